@@ -1,19 +1,15 @@
 //! Startup and shutdown of a broker: its cores, support thread and listeners.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::{fmt, io};
 
 use corelog_control::handshake::Secret;
 use corelog_engine::controller::{BrokerStart, TopicDefaults};
 use corelog_engine::core_state::CoreSettings;
-use corelog_engine::fairness::Share;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
-use corelog_engine::metadata::{Address, Image};
+use corelog_engine::metadata::Address;
 use corelog_engine::partition::compaction::CompactionSettings;
 use corelog_engine::partition::protocol::ReplicationSettings;
 use corelog_engine::producer::ProducerLimits;
@@ -21,42 +17,36 @@ use corelog_engine::store::StoreSettings;
 use corelog_net::endpoint::{Endpoint, ListenerAddress};
 use corelog_net::http::payloads::UrlSigner;
 use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
-use corelog_runtime::channel::{Reply, Sender, bounded, reply};
+use corelog_runtime::channel::{Sender, bounded, reply};
 use corelog_runtime::{
-    Accepted, BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions,
-    check_io_uring, check_locked_memory, clock, place_cores, run_core, spawn_local, tenants,
+    BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions, check_io_uring,
+    check_locked_memory, clock, place_cores, run_core,
 };
 use corelog_store::StoreOptions;
-use futures_lite::future::or;
 
-use crate::acceptor::accept;
 use crate::audit::{AuditLog, AuditWriters};
-use crate::authentication::{
-    AuthenticationMode, AuthenticationOptions, AuthenticationSettings, Session, hash_password_file,
-    sweep_sessions,
-};
-use crate::counters::{AdmissionRejection, Counter};
+use crate::connection_limit::Protocol;
 use crate::data_directory::DataDirectory;
 use crate::data_directory::loss::remedy;
-use crate::disk::Disk;
+use crate::data_directory::objects::missing_directory;
+use crate::event_loop::{self, CoreAddresses, CoreSetup};
 use crate::http::ConsoleFiles;
 use crate::io_limits::IoLimits;
-use crate::links::{self, PeerIdentity};
 use crate::mesh::{
-    CoreSenders, INBOX_MESSAGES_MAX, Inbox, Protocol, SUPPORT_MESSAGES_MAX, ToCore, ToSupport,
+    CoreSenders, INBOX_MESSAGES_MAX, Inbox, SUPPORT_MESSAGES_MAX, ToCore, ToSupport,
 };
-use crate::object_store;
+use crate::password_hashing::hash_password_file;
 use crate::randomness::random_id;
 use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
-use crate::shard::{ApiSettings, Shard, TenantInboxes};
+use crate::settings::{
+    ApiSettings, AuthenticationMode, AuthenticationOptions, AuthenticationSettings,
+};
 use crate::support::certificates::CertificateReloader;
-use crate::support::startup::{PROGRESS_INTERVAL, StartupServer};
+use crate::support::startup::StartupServer;
 use crate::support::{self, InitialOperator, PeerSettings, SupportOptions, SupportThread};
-use crate::tls::{self, TlsOptions};
-
-/// Timeout for a graceful shutdown. Logs that are not closed by then are recovered at the next
-/// start.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+use crate::tls::TlsOptions;
+use crate::tls::peer::PeerIdentity;
+use crate::{links, object_store};
 
 /// The configuration of a broker.
 #[derive(Clone, Debug)]
@@ -220,22 +210,6 @@ pub struct Broker {
     _certificates: CertificateReloader,
 }
 
-/// The state that moves to a core's thread at startup.
-struct CoreSetup {
-    settings: CoreSettings,
-    image: Image,
-    data_dir: PathBuf,
-    audit: AuditLog,
-    inbox: Inbox,
-    senders: CoreSenders,
-    to_support: Sender<ToSupport>,
-    api_settings: ApiSettings,
-    /// The Kafka and HTTP sockets.
-    client_sockets: Vec<(BoundAddress, Protocol)>,
-    addresses: CoreAddresses,
-    listening: Reply<io::Result<()>>,
-}
-
 impl Broker {
     /// Starts a broker and returns once it is listening. Logs may still be opening: see
     /// [`Broker::is_ready`].
@@ -251,8 +225,13 @@ impl Broker {
             Err(error) => return Err(BrokerError::new("failed to start a core", error)),
         };
         check_nodes(&options).map_err(|message| BrokerError { message })?;
-        let store_options = object_store::resolve(&options)
-            .map_err(|error| BrokerError::new("failed to configure the object store", error))?;
+        let store_options = object_store::resolve(
+            options.object_store.clone(),
+            options.cores,
+            &options.data_dir,
+            options.cluster.is_none(),
+        )
+        .map_err(|error| BrokerError::new("failed to configure the object store", error))?;
         let peer_host = options
             .cluster
             .as_ref()
@@ -283,7 +262,8 @@ impl Broker {
             .iter()
             .find(|(_, protocol)| *protocol == Protocol::Http && options.cluster.is_some())
             .map(|(socket, _)| {
-                StartupServer::start(socket, &certificates, broker, options.authentication.mode)
+                let is_required = options.authentication.mode == AuthenticationMode::Required;
+                StartupServer::start(socket, &certificates, broker, is_required)
             })
             .transpose()
             .map_err(|error| BrokerError::new("failed to listen", error))?;
@@ -350,8 +330,7 @@ impl Broker {
         }
         if options.cluster.is_none()
             && options.object_store.url.is_empty()
-            && let Some(missing) =
-                object_store::missing_directory(&options.data_dir, &image, directory.cluster())
+            && let Some(missing) = missing_directory(&options.data_dir, &image, directory.cluster())
         {
             let cause = format!(
                 "{} is missing. {}",
@@ -404,6 +383,7 @@ impl Broker {
                 senders: senders.clone(),
                 to_support: to_support.clone(),
                 api_settings: api_settings.clone(),
+                console: options.console.clone(),
                 // The first core accepts client connections for all cores.
                 client_sockets: std::mem::take(&mut client_sockets),
                 addresses,
@@ -421,7 +401,7 @@ impl Broker {
                 name: format!("core-{index}"),
                 ..CoreOptions::default()
             };
-            let handle = run_core(core_options, move || run(setup))
+            let handle = run_core(core_options, move || event_loop::run(setup))
                 .map_err(|error| BrokerError::new("failed to start a core", error))?;
             cores.push(handle);
             listening.push(receiver);
@@ -616,14 +596,6 @@ fn bind_client_listeners(
     Ok(sockets)
 }
 
-/// The listener sockets that are specific to one core.
-struct CoreAddresses {
-    /// The core's virtual node listener for Kafka clients.
-    node: Option<BoundAddress>,
-    /// The listener for links from other brokers.
-    links: Option<BoundAddress>,
-}
-
 impl CoreAddresses {
     fn bind(options: &BrokerOptions, index: usize) -> Result<Self, BrokerError> {
         let index = u16::try_from(index).unwrap_or(u16::MAX);
@@ -791,7 +763,7 @@ fn build_api_settings(
         auto_create_topics: options.auto_create_topics,
         requires_authentication: options.authentication.mode == AuthenticationMode::Required,
         authentication: AuthenticationSettings::default(),
-        console: options.console.clone(),
+
         defaults,
         cores: u16::try_from(options.cores).unwrap_or(u16::MAX),
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),
@@ -816,153 +788,4 @@ fn build_api_settings(
         controller_id: Arc::default(),
         control_faults: Arc::default(),
     }
-}
-
-/// The main loop of one core.
-async fn run(setup: CoreSetup) {
-    let disk = Disk::new(&setup.data_dir, setup.api_settings.resources.open_files);
-    let shard = Shard::new(
-        setup.settings,
-        setup.image,
-        disk,
-        setup.audit,
-        setup.senders,
-        setup.to_support,
-        setup.api_settings,
-    );
-    let listen_result = listen(&shard, setup.client_sockets, setup.addresses);
-    let failed = listen_result.is_err();
-    let _ = setup.listening.send(listen_result);
-    if failed {
-        return;
-    }
-    spawn_local(sweep_sessions(Rc::clone(&shard))).detach();
-    spawn_local(log_recovery_progress(Rc::clone(&shard))).detach();
-    spawn_local(report_floors(Rc::clone(&shard))).detach();
-    let tenant_inboxes = TenantInboxes::default();
-    while let Ok(message) = setup.inbox.recv().await {
-        if matches!(message, ToCore::Finish) {
-            break;
-        }
-        if let Some(message) = tenant_inboxes.offer(&shard, message).await
-            && let Some((accepted, protocol)) = shard.on_message(message)
-        {
-            serve(&shard, accepted, protocol, None);
-        }
-    }
-    shard.finish(SHUTDOWN_TIMEOUT).await;
-}
-
-async fn report_floors(shard: Rc<Shard>) {
-    while !shard.is_stopping() {
-        shard.report_floors();
-        corelog_runtime::sleep(support::FLOORS_INTERVAL).await;
-    }
-}
-
-async fn log_recovery_progress(shard: Rc<Shard>) {
-    loop {
-        corelog_runtime::sleep(PROGRESS_INTERVAL).await;
-        let report = shard.report();
-        if report.is_ready || shard.is_stopping() {
-            return;
-        }
-        let (core, (opened, logs)) = (shard.core(), report.opened);
-        tracing::info!(%core, opened, logs, "waiting for logs to open and group coordinators to load");
-    }
-}
-
-/// Starts all listeners of this core.
-fn listen(
-    shard: &Rc<Shard>,
-    client_sockets: Vec<(BoundAddress, Protocol)>,
-    addresses: CoreAddresses,
-) -> io::Result<()> {
-    if let Some((identity, bound)) = shard.settings().peers.as_ref().zip(addresses.links) {
-        links::listen(shard, identity, bound)?;
-    }
-    for (bound, protocol) in client_sockets {
-        accept_round_robin(shard, bound, protocol)?;
-    }
-    if let Some(bound) = addresses.node {
-        let node = shard.core().get();
-        accept(shard, bound, move |shard, accepted| {
-            serve(shard, accepted, Protocol::Kafka, Some(node));
-        })?;
-    }
-    Ok(())
-}
-
-/// Distributes connections to the cores round-robin. `SO_REUSEPORT` would distribute them by
-/// address hash, which is uneven for few connections.
-fn accept_round_robin(
-    shard: &Rc<Shard>,
-    bound: BoundAddress,
-    protocol: Protocol,
-) -> io::Result<()> {
-    let mut sequence = 0_usize;
-    accept(shard, bound, move |shard, accepted| {
-        shard.dispatch_connection(sequence, accepted, protocol);
-        sequence = sequence.wrapping_add(1);
-    })
-}
-
-impl Shard {
-    fn dispatch_connection(
-        self: &Rc<Self>,
-        sequence: usize,
-        accepted: Accepted,
-        protocol: Protocol,
-    ) {
-        let index = sequence % self.core_senders().len();
-        if index == usize::from(self.core().get()) {
-            serve(self, accepted, protocol, None);
-        } else if let Some(core) = self.core_senders().get(index) {
-            // A core with a full inbox is overloaded, so the connection is closed.
-            if core.try_send(ToCore::Accepted(accepted, protocol)).is_err() {
-                self.counters
-                    .record_rejection(AdmissionRejection::Connection);
-            }
-        }
-    }
-}
-
-fn serve(shard: &Rc<Shard>, accepted: Accepted, protocol: Protocol, node: Option<u16>) {
-    let guard = shard.track_connection(protocol);
-    let stream = match accepted.into_stream() {
-        Ok(stream) => stream,
-        Err(error) => return tracing::debug!(%error, "connection closed before it was served"),
-    };
-    let limit = &shard.connection_limit;
-    let slot = Rc::new(if shard.settings().requires_authentication {
-        limit.accept_pending(protocol, stream.peer_address().ip())
-    } else {
-        limit.accept(protocol)
-    });
-    let session = Session::new(shard, stream.peer_address().ip(), &slot);
-    let shard = Rc::clone(shard);
-    spawn_local(async move {
-        tenants::assign(Share::UNAUTHENTICATED);
-        let evicted = async {
-            slot.evicted().await;
-            if slot.is_pending() {
-                shard.counters.increment(Counter::SessionClosed("evicted"))
-            } else {
-                shard.reject_connection()
-            }
-        };
-        let served = async {
-            let Some(stream) = tls::listener::accept(&shard, stream, protocol).await else {
-                return;
-            };
-            session.set_transport(&stream);
-            match protocol {
-                Protocol::Kafka => crate::kafka::serve(&shard, stream, node, &slot, &session).await,
-                Protocol::Http => crate::http::serve(&shard, stream, &slot, &session).await,
-            }
-        };
-        or(or(evicted, session.ended()), served).await;
-        drop(guard);
-    })
-    .detach();
 }

@@ -21,12 +21,19 @@ use std::rc::Rc;
 use corelog_control::pending::source_of;
 use corelog_engine::ids::TenantId;
 
-use crate::mesh::Protocol;
-use crate::quotas::ConnectionPermit;
 use crate::stop_signal::{StopSignal, StopWait};
 
 /// Bounds the memory of a core's pending connections.
 const PENDING_MAX: usize = 1024;
+
+/// The protocol of a client connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// The Kafka wire protocol.
+    Kafka,
+    /// HTTP/1.1.
+    Http,
+}
 
 /// A source and a protocol.
 type Source = (IpAddr, usize);
@@ -108,8 +115,6 @@ pub struct ConnectionLimit {
 
 /// The slot of one connection, freed on drop.
 pub struct ConnectionSlot {
-    /// Counts an HTTP connection against the quota of its tenant.
-    pub tenant: Cell<Option<ConnectionPermit>>,
     limit: Rc<ConnectionLimit>,
     protocol: usize,
     is_regular: Cell<bool>,
@@ -155,7 +160,7 @@ impl ConnectionLimit {
             is_regular: Cell::new(false),
             owner: Cell::new(None),
             reserved: Cell::new(None),
-            tenant: Cell::new(None),
+
             pending: Cell::new(None),
             eviction: Rc::default(),
         }

@@ -8,6 +8,7 @@ mod floors;
 mod journal;
 pub mod loss;
 mod metadata_store;
+pub(crate) mod objects;
 pub mod recovery;
 mod trial;
 

@@ -75,6 +75,15 @@ pub struct Chunk {
     window_bytes: usize,
 }
 
+/// The numbers of operations in a [`DiskQueue`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueueDepths {
+    /// Operations that have started.
+    pub in_flight: usize,
+    /// Operations that wait for their turn.
+    pub waiting: usize,
+}
+
 /// The scheduling class of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoClass {
@@ -309,11 +318,14 @@ impl DiskQueue {
     }
 
     /// Returns the numbers of in-flight and queued operations.
-    pub fn depths(&self) -> (usize, usize) {
+    pub fn depths(&self) -> QueueDepths {
         let queues = [&self.large_reads, &self.removals, &self.background];
         let waiting: usize = queues.iter().map(|queue| queue.waiting.len()).sum();
         let later: usize = self.later_reads.values().map(VecDeque::len).sum();
-        (self.in_flight, self.ready.len() + waiting + later)
+        QueueDepths {
+            in_flight: self.in_flight,
+            waiting: self.ready.len() + waiting + later,
+        }
     }
 
     /// Each tenant with the bytes charged to it and its number of queued foreground operations.

@@ -19,7 +19,7 @@ use std::rc::Rc;
 use bytes::{Bytes, BytesMut};
 use corelog_control::handshake::ConnectionKind;
 use corelog_engine::fairness::SharedLimit;
-use corelog_engine::ids::{BrokerId, CoreIndex, TenantId};
+use corelog_engine::ids::TenantId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::tenant::Principal;
@@ -27,22 +27,20 @@ use corelog_net::peer::forward::{self, ForwardedRequest, ForwardedResponse, Mirr
 use corelog_runtime::channel::{
     LocalReply, LocalReplyReceiver, Receiver, Sender, bounded, local_reply,
 };
-use corelog_runtime::{Stream, spawn_local, timeout};
-use futures_lite::FutureExt;
+use corelog_runtime::{Stream, clock, spawn_local, timeout};
 
+use crate::core_context::CoreContext;
 use crate::counters::AdmissionRejection;
-use crate::links::{CONNECT_TIMEOUT, PeerIdentity, connect, read_frame};
-use crate::service::{Routing, Service};
-use crate::shard::Shard;
+use crate::links::{connect, read_frame};
+use crate::mesh::Owner;
+use crate::reservation::Pools;
+use crate::tls::peer::{CONNECT_TIMEOUT, PeerIdentity};
 
 /// Maximum pending requests per remote core.
 const REQUESTS_MAX: usize = 4_096;
 
 /// Maximum queued frames per connection.
-const QUEUED_FRAMES_MAX: usize = 1_024;
-
-/// The broker and core that own a replica.
-pub type Owner = (BrokerId, CoreIndex);
+pub(crate) const QUEUED_FRAMES_MAX: usize = 1_024;
 
 /// The party on whose behalf a request is sent.
 #[derive(Clone, Copy, Debug)]
@@ -55,12 +53,19 @@ pub enum Origin<'a> {
     Broker(TenantId),
 }
 
+/// A request that awaits its response.
+#[derive(Debug)]
+struct PendingRequest {
+    tenant: TenantId,
+    reply: LocalReply<RequestResult>,
+}
+
 /// The send queue and pending requests of one connection.
 #[derive(Debug)]
 struct LeaderConnection {
     frames: Sender<(TenantId, Bytes)>,
     frame_limit: RefCell<SharedLimit>,
-    pending: RefCell<HashMap<RequestId, (TenantId, LocalReply<RequestResult>)>>,
+    pending: RefCell<HashMap<RequestId, PendingRequest>>,
     pending_limit: RefCell<SharedLimit>,
 }
 
@@ -98,14 +103,16 @@ impl LeaderConnection {
         (limit.fits(tenant, 1) && self.enqueue(tenant, frame)).then(|| {
             limit.add(tenant, 1);
             let (reply, receiver) = local_reply();
-            self.pending.borrow_mut().insert(id, (tenant, reply));
+            self.pending
+                .borrow_mut()
+                .insert(id, PendingRequest { tenant, reply });
             receiver
         })
     }
 
     fn complete(&self, id: RequestId, result: RequestResult) {
         let pending = self.pending.borrow_mut().remove(&id);
-        if let Some((tenant, reply)) = pending {
+        if let Some(PendingRequest { tenant, reply }) = pending {
             self.pending_limit.borrow_mut().release(tenant, 1);
             // The caller may have been canceled.
             drop(reply.send(result));
@@ -113,37 +120,48 @@ impl LeaderConnection {
     }
 
     fn fail_pending(&self, rejection: Rejection) {
-        for (_, (_, reply)) in self.pending.borrow_mut().drain() {
+        for (_, PendingRequest { reply, .. }) in self.pending.borrow_mut().drain() {
             drop(reply.send(Err(rejection)));
         }
     }
 }
 
 /// One core's forwarding connections to other brokers.
-#[derive(Debug, Default)]
-pub struct Forwarder(RefCell<HashMap<Owner, Rc<LeaderConnection>>>);
+#[derive(Debug)]
+pub struct Forwarder {
+    context: Rc<CoreContext>,
+    pools: Rc<Pools>,
+    connections: RefCell<HashMap<Owner, Rc<LeaderConnection>>>,
+}
 
 impl Forwarder {
+    pub(crate) fn new(context: &Rc<CoreContext>, pools: &Rc<Pools>) -> Rc<Self> {
+        Rc::new(Self {
+            context: Rc::clone(context),
+            pools: Rc::clone(pools),
+            connections: RefCell::default(),
+        })
+    }
+
     /// Sends a request to a core of another broker.
     ///
     /// # Errors
     /// [`Rejection::Overloaded`] if too many requests are pending, or
     /// [`Rejection::MessageTooLarge`] if the request cannot be encoded.
     pub fn send_request(
-        &self,
-        shard: &Rc<Shard>,
+        self: &Rc<Self>,
         identity: &PeerIdentity,
         owner: Owner,
-        (id, request): (RequestId, Request),
+        id: RequestId,
+        request: Request,
         origin: Origin<'_>,
     ) -> Result<LocalReplyReceiver<RequestResult>, Rejection> {
-        let mut connections = self.0.borrow_mut();
+        let mut connections = self.connections.borrow_mut();
         let connection = connections.entry(owner).or_insert_with(|| {
             let (connection, queue) = LeaderConnection::new();
-            let (shard, identity) = (Rc::clone(shard), identity.clone());
             spawn_local(run_connection(
-                shard,
-                identity,
+                Rc::clone(self),
+                identity.clone(),
                 owner,
                 Rc::clone(&connection),
                 queue,
@@ -151,7 +169,7 @@ impl Forwarder {
             .detach();
             connection
         });
-        let now = shard.now().monotonic;
+        let now = clock::monotonic();
         let request = Box::new(request);
         let (tenant, message) = match origin {
             Origin::Broker(tenant) => (tenant, ForwardedRequest::Internal(id, request)),
@@ -170,7 +188,7 @@ impl Forwarder {
         let frame = forward::encode_request(message, now);
         let frame = frame.map_err(|_| Rejection::MessageTooLarge)?;
         connection.submit(tenant, id, frame).ok_or_else(|| {
-            shard
+            self.context
                 .counters
                 .record_rejection(AdmissionRejection::LinkFull);
             Rejection::Overloaded
@@ -178,13 +196,13 @@ impl Forwarder {
     }
 
     /// Requests an immediate response to a waiting fetch.
-    pub fn complete_early(&self, shard: &Shard, owner: Owner, id: RequestId) {
-        let connections = self.0.borrow();
-        let connection = connections
-            .get(&owner)
-            .and_then(|connection| Some((connection, connection.pending.borrow().get(&id)?.0)));
+    pub fn complete_early(&self, owner: Owner, id: RequestId) {
+        let connections = self.connections.borrow();
+        let connection = connections.get(&owner).and_then(|connection| {
+            Some((connection, connection.pending.borrow().get(&id)?.tenant))
+        });
         let frame =
-            forward::encode_request(ForwardedRequest::CompleteEarly(id), shard.now().monotonic);
+            forward::encode_request(ForwardedRequest::CompleteEarly(id), clock::monotonic());
         if let (Some((connection, tenant)), Ok(frame)) = (connection, frame) {
             // If the queue is full, the fetch completes at its own deadline.
             connection.enqueue(tenant, frame);
@@ -193,7 +211,7 @@ impl Forwarder {
 
     /// Removes a closed connection, so that the next request reconnects.
     fn remove_connection(&self, owner: Owner, connection: &Rc<LeaderConnection>) {
-        let mut connections = self.0.borrow_mut();
+        let mut connections = self.connections.borrow_mut();
         if connections
             .get(&owner)
             .is_some_and(|current| Rc::ptr_eq(current, connection))
@@ -205,30 +223,34 @@ impl Forwarder {
 
 /// Opens one connection and drives it until it closes.
 async fn run_connection(
-    shard: Rc<Shard>,
+    forwarder: Rc<Forwarder>,
     identity: PeerIdentity,
     owner: Owner,
     connection: Rc<LeaderConnection>,
     frames: Receiver<(TenantId, Bytes)>,
 ) {
-    let lane = ConnectionKind::Requests { core: owner.1 };
-    let connected = timeout(CONNECT_TIMEOUT, connect(&shard, &identity, owner.0, lane)).await;
+    let lane = ConnectionKind::Requests { core: owner.core };
+    let connected = timeout(
+        CONNECT_TIMEOUT,
+        connect(&forwarder.context, &identity, owner.broker, lane),
+    )
+    .await;
     let (rejection, error) = match connected {
         Some(Ok(stream)) => {
-            let error = exchange_frames(&shard, &stream, &connection, &frames).await;
+            let error = exchange_frames(&forwarder.pools, &stream, &connection, &frames).await;
             (Rejection::RequestTimedOut, error)
         }
         Some(Err(error)) => (Rejection::NotLeader, error),
         None => (Rejection::NotLeader, io::ErrorKind::TimedOut.into()),
     };
-    tracing::debug!(broker = %owner.0, core = %owner.1, %error, "forwarding connection closed");
-    shard.forwarder().remove_connection(owner, &connection);
+    tracing::debug!(broker = %owner.broker, core = %owner.core, %error, "forwarding connection closed");
+    forwarder.remove_connection(owner, &connection);
     connection.fail_pending(rejection);
 }
 
 /// Sends requests and receives responses. Returns the error that closed the connection.
 async fn exchange_frames(
-    shard: &Rc<Shard>,
+    pools: &Rc<Pools>,
     stream: &Stream,
     connection: &Rc<LeaderConnection>,
     frames: &Receiver<(TenantId, Bytes)>,
@@ -245,7 +267,7 @@ async fn exchange_frames(
     let receiving = async {
         let mut received = BytesMut::new();
         loop {
-            let decoded = match read_frame(shard, stream, &mut received).await {
+            let decoded = match read_frame(pools, stream, &mut received).await {
                 Ok(frame) => forward::decode_response(&frame).map_err(io::Error::other),
                 Err(error) => Err(error),
             };
@@ -256,84 +278,6 @@ async fn exchange_frames(
         }
     };
     futures_lite::future::or(sending, receiving).await
-}
-
-/// Serves requests forwarded by another broker until the connection closes.
-///
-/// # Errors
-/// Always returns the error that closed the connection.
-pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
-    let (responses, response_queue) = bounded::<Bytes>(QUEUED_FRAMES_MAX);
-    let writer = stream.clone();
-    let write_task = spawn_local(async move {
-        while let Ok(frame) = response_queue.recv().await {
-            if writer.write_all_parts(&mut [frame]).await.is_err() {
-                return;
-            }
-        }
-    });
-    // Maps the remote core's request IDs to local ones.
-    let local_ids: Rc<RefCell<HashMap<RequestId, RequestId>>> = Rc::default();
-    let mut received = BytesMut::new();
-    let anonymous = Service::new(shard, Principal::anonymous(), Routing::Broker);
-    let close_error = loop {
-        let frame = match read_frame(shard, stream, &mut received).await {
-            Ok(frame) => frame,
-            Err(error) => break error,
-        };
-        let (id, request, service) = match forward::decode_request(&frame, shard.now().monotonic) {
-            Ok(ForwardedRequest::CompleteEarly(id)) => {
-                let local_id = local_ids.borrow().get(&id).copied();
-                local_id
-                    .into_iter()
-                    .for_each(|local_id| shard.complete_early(shard.core(), local_id));
-                continue;
-            }
-            Ok(ForwardedRequest::Request(id, request)) => (id, request, Some(anonymous.clone())),
-            Ok(ForwardedRequest::Internal(id, request)) => (id, request, None),
-            Ok(ForwardedRequest::Authenticated(id, request, principal)) => (
-                id,
-                request,
-                Some(Service::new(shard, principal, Routing::Broker)),
-            ),
-            Ok(ForwardedRequest::Fenced(id, request, principal, fence)) => {
-                let service = Service::new(shard, principal, Routing::Broker);
-                (id, request, Some(service.with_fence(fence)))
-            }
-            Err(error) => break io::Error::other(error),
-        };
-        let (local_id, pending) = match service {
-            Some(service) => {
-                let (id, pending) = service.serve_forwarded(*request);
-                (id, pending.boxed_local())
-            }
-            None => {
-                let pending = shard.send_to_core(shard.core(), *request);
-                (Some(pending.id()), pending.boxed_local())
-            }
-        };
-        local_ids
-            .borrow_mut()
-            .extend(local_id.map(|local_id| (id, local_id)));
-        let (responses, local_ids) = (responses.clone(), Rc::clone(&local_ids));
-        spawn_local(async move {
-            let result = pending.await;
-            local_ids.borrow_mut().remove(&id);
-            match forward::encode_response(&ForwardedResponse { id, result }) {
-                Ok(frame) => drop(responses.send(frame).await),
-                Err(error) => {
-                    tracing::error!(%error, "failed to encode the response to a forwarded request")
-                }
-            }
-        })
-        .detach();
-    };
-    // A waiting share fetch would otherwise lease messages that cannot be sent.
-    for local_id in local_ids.take().into_values() {
-        shard.complete_early(shard.core(), local_id);
-    }
-    write_task.cancel().await;
-    Err(close_error)
 }
 
 #[cfg(test)]

@@ -1,39 +1,44 @@
 //! The per-core runtime of a broker: the reactor loop, disk I/O, connections and the channels
 //! between cores. It executes the engine's effects and makes no policy decisions.
 //!
-//! Modules are listed in dependency order.
+//! Modules are listed in dependency order. `core_context` has what the subsystems of a core share, and
+//! [`shard`] composes them. The service layer and the adapters use the shard, and `event_loop` starts them.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 pub mod randomness;
-pub mod data_directory;
 pub mod io_limits;
-pub mod disk;
 pub mod disk_queue;
+pub mod disk;
+pub mod data_directory;
+pub mod object_store;
 pub mod resources;
 pub mod counters;
 pub mod audit;
 pub mod log_limiter;
+pub mod stop_signal;
+mod semaphore;
+mod memory_pool;
+mod password_hashing;
+pub mod connection_limit;
+pub mod tls;
 pub mod mesh;
 pub mod support;
-pub mod stop_signal;
-pub mod connection_limit;
-mod memory_pool;
+pub mod settings;
+mod core_context;
 pub mod reservation;
-mod semaphore;
-pub mod forwarding;
-mod acceptor;
-mod links;
-pub mod tls;
-pub mod authentication;
 mod quotas;
+mod links;
+pub mod forwarding;
 pub mod shard;
+mod acceptor;
 mod service;
+pub mod authentication;
 pub mod kafka;
 pub mod http;
-pub mod object_store;
+mod peer_server;
+mod event_loop;
 pub mod broker;
 
-pub use authentication::{AuthenticationMode, AuthenticationOptions, OauthOptions};
 pub use broker::{Broker, BrokerError, BrokerOptions, ClusterOptions, VirtualNodeOptions};
 pub use corelog_control::handshake::Secret;
 pub use corelog_engine::controller::TopicLimits;
@@ -47,4 +52,6 @@ pub use corelog_runtime::{IoBackend, MachineShare, check_io_uring};
 pub use corelog_store::{StoreOptions, directory_url};
 pub use io_limits::IoLimits;
 pub use resources::{Capacity, ProcessLimits, ResourceOptions};
+pub use settings::{AuthenticationMode, AuthenticationOptions};
+pub use support::token_keys::OauthOptions;
 pub use tls::{ClientAuth, PeerTlsMode, TlsMode, TlsOptions};

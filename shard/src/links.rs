@@ -18,24 +18,20 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use corelog_control::handshake::{ConnectionKind, HandshakeError, Secret};
-use corelog_engine::effect::Event;
+use corelog_control::handshake::ConnectionKind;
 use corelog_engine::fairness::{FairQueue, Share, SharedLimit};
-use corelog_engine::ids::{BrokerId, ClusterId, CoreIndex, IncarnationId};
+use corelog_engine::ids::BrokerId;
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::partition::protocol::{PeerBody, PeerMessage};
 use corelog_net::peer::replication::{self, Frames, LENGTH_BYTES};
 use corelog_runtime::dns::resolve;
-use corelog_runtime::{
-    BoundAddress, Connector, SocketOptions, Stream, sleep, spawn_local, timeout,
-};
+use corelog_runtime::{Connector, SocketOptions, Stream, sleep, spawn_local, timeout};
 
-use crate::acceptor::accept;
+use crate::core_context::CoreContext;
 use crate::counters::AdmissionRejection;
-use crate::forwarding;
-use crate::reservation::{Pool, Reservation};
-use crate::shard::Shard;
-use crate::tls;
+use crate::mesh::Owner;
+use crate::reservation::{Pool, Pools, Reservation};
+use crate::tls::peer::{self, CONNECT_TIMEOUT, PeerIdentity};
 
 /// The listener name under which a broker registers the address of its first core. The other cores
 /// use the following ports.
@@ -57,9 +53,6 @@ const WRITE_COALESCE_BYTES: usize = 1 << 20;
 /// Approximate size of a message without its batches.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
-/// Timeout for connecting and for the handshake.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Delay before reconnecting to a core.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
@@ -67,39 +60,26 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// little of a large frame needs copying.
 const RECEIVE_BYTES: usize = 32 << 10;
 
-/// The identity that this broker presents to its peers.
-#[derive(Clone, Debug)]
-pub struct PeerIdentity {
-    /// The shared cluster secret.
-    pub secret: Secret,
-    /// The cluster ID.
-    pub cluster: ClusterId,
-    /// The broker ID.
-    pub broker: BrokerId,
-    /// The ID of this broker process.
-    pub incarnation: IncarnationId,
-}
-
 /// All links of one core.
 #[derive(Debug, Default)]
 pub struct Links(RefCell<SendQueues>);
 
-type SendQueues = BTreeMap<(BrokerId, CoreIndex), Rc<RefCell<SendQueue>>>;
+type SendQueues = BTreeMap<Owner, Rc<RefCell<SendQueue>>>;
 
 impl Links {
     /// Queues a message for a core of another broker. Delivery is not guaranteed.
     pub fn send(
         &self,
-        shard: &Rc<Shard>,
+        context: &Rc<CoreContext>,
         identity: &PeerIdentity,
-        to: (BrokerId, CoreIndex),
+        to: Owner,
         message: PeerMessage,
     ) {
         let mut links = self.0.borrow_mut();
         let link = links.entry(to).or_insert_with(|| {
             let queue = Rc::new(RefCell::new(SendQueue::new()));
             spawn_local(run_link(
-                Rc::clone(shard),
+                Rc::clone(context),
                 identity.clone(),
                 to,
                 Rc::clone(&queue),
@@ -107,9 +87,9 @@ impl Links {
             .detach();
             queue
         });
-        let share = shard.image(|image| image.share_of_topic(message.partition.topic));
+        let share = context.image(|image| image.share_of_topic(message.partition.topic));
         if !link.borrow_mut().push(share, message) {
-            shard
+            context
                 .counters
                 .record_rejection(AdmissionRejection::LinkFull);
         }
@@ -173,12 +153,12 @@ impl SendQueue {
 
 /// Waits until the queue is not empty.
 async fn wait_for_message(queue: &RefCell<SendQueue>) {
-    poll_fn(|context| {
+    poll_fn(|task| {
         let mut queue = queue.borrow_mut();
         if !queue.messages.is_empty() {
             return Poll::Ready(());
         }
-        queue.sender = Some(context.waker().clone());
+        queue.sender = Some(task.waker().clone());
         Poll::Pending
     })
     .await;
@@ -186,15 +166,19 @@ async fn wait_for_message(queue: &RefCell<SendQueue>) {
 
 /// Drives a link until the core exits, connecting whenever a message is queued.
 async fn run_link(
-    shard: Rc<Shard>,
+    context: Rc<CoreContext>,
     identity: PeerIdentity,
-    to: (BrokerId, CoreIndex),
+    to: Owner,
     queue: Rc<RefCell<SendQueue>>,
 ) {
     loop {
         wait_for_message(&queue).await;
-        let lane = ConnectionKind::Replicas { core: to.1 };
-        let connected = timeout(CONNECT_TIMEOUT, connect(&shard, &identity, to.0, lane)).await;
+        let lane = ConnectionKind::Replicas { core: to.core };
+        let connected = timeout(
+            CONNECT_TIMEOUT,
+            connect(&context, &identity, to.broker, lane),
+        )
+        .await;
         let connected = connected.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
         let error = match connected {
             Ok(stream) => send_messages(&stream, &queue).await,
@@ -202,14 +186,14 @@ async fn run_link(
                 // Discard the queued messages, which would be stale by the time the peer is
                 // reachable.
                 while queue.borrow_mut().pop().is_some() {
-                    shard
+                    context
                         .counters
                         .record_rejection(AdmissionRejection::LinkDown);
                 }
                 error
             }
         };
-        tracing::debug!(broker = %to.0, core = %to.1, %error, "outgoing peer link failed");
+        tracing::debug!(broker = %to.broker, core = %to.core, %error, "outgoing peer link failed");
         sleep(RECONNECT_DELAY).await;
     }
 }
@@ -249,7 +233,7 @@ async fn send_messages(stream: &Stream, queue: &RefCell<SendQueue>) -> io::Error
 /// # Errors
 /// If the broker is unknown or unreachable, or the handshake fails.
 pub async fn connect(
-    shard: &Rc<Shard>,
+    context: &CoreContext,
     identity: &PeerIdentity,
     broker: BrokerId,
     kind: ConnectionKind,
@@ -257,12 +241,12 @@ pub async fn connect(
     let (ConnectionKind::Replicas { core } | ConnectionKind::Requests { core }) = kind else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let address = shard.image(|image| image.broker(broker)?.address(LISTENER).cloned());
+    let address = context.image(|image| image.broker(broker)?.address(LISTENER).cloned());
     let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let port = address.port.checked_add(core.get());
     let port = port.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let stream = connect_to_host(&address.host, port).await?;
-    let (stream, id) = tls::peer::connect(shard, identity, stream, &address.host, kind).await?;
+    let (stream, id) = peer::connect(&context.tls, identity, stream, &address.host, kind).await?;
     // The metadata is briefly stale after brokers swap addresses.
     if id != broker {
         return Err(io::Error::other(format!(
@@ -289,51 +273,8 @@ async fn connect_to_host(host: &str, port: u16) -> io::Result<Stream> {
     Err(last_error)
 }
 
-/// Accepts links from other brokers on this core's peer port.
-///
-/// # Errors
-/// See [`accept`].
-pub fn listen(shard: &Rc<Shard>, identity: &PeerIdentity, bound: BoundAddress) -> io::Result<()> {
-    let identity = identity.clone();
-    accept(shard, bound, move |shard, accepted| {
-        let (shard, identity) = (Rc::clone(shard), identity.clone());
-        spawn_local(async move {
-            let served = match accepted.into_stream() {
-                Ok(stream) => serve(&shard, &identity, stream).await,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = served {
-                tracing::debug!(%error, "incoming peer link closed");
-            }
-        })
-        .detach();
-    })
-}
-
-/// Serves an incoming link.
-async fn serve(shard: &Rc<Shard>, identity: &PeerIdentity, stream: Stream) -> io::Result<()> {
-    let (stream, kind) = tls::peer::accept(shard, identity, stream).await?;
-    match kind {
-        ConnectionKind::Replicas { core } if core == shard.core() => {}
-        ConnectionKind::Requests { core } if core == shard.core() => {
-            return forwarding::serve(shard, &stream).await;
-        }
-        _ => return Err(io::Error::other(HandshakeError::NotABroker)),
-    }
-    let (mut received, mut events) = (BytesMut::new(), Vec::new());
-    loop {
-        let mut next = Some(read_frame(shard, &stream, &mut received).await?);
-        while let Some(frame) = next {
-            let message = replication::decode(frame).map_err(io::Error::other)?;
-            events.push(Event::Peer(message));
-            next = take_frame(&mut received)?;
-        }
-        shard.step_all(events.drain(..));
-    }
-}
-
 /// Removes the next frame from `received` and strips its length prefix, if the frame is complete.
-fn take_frame(received: &mut BytesMut) -> io::Result<Option<Bytes>> {
+pub fn take_frame(received: &mut BytesMut) -> io::Result<Option<Bytes>> {
     let length = replication::frame_length(received).map_err(io::Error::other)?;
     let length = length.filter(|length| LENGTH_BYTES + length <= received.len());
     Ok(length.map(|length| {
@@ -347,11 +288,14 @@ fn take_frame(received: &mut BytesMut) -> io::Result<Option<Bytes>> {
 /// The frame gets its own allocation: batches stay cached for a long time, and a small one must not
 /// pin the receive buffer.
 pub async fn read_frame(
-    shard: &Rc<Shard>,
+    pools: &Rc<Pools>,
     stream: &Stream,
     received: &mut BytesMut,
 ) -> io::Result<Bytes> {
     let length = loop {
+        if let Some(frame) = take_frame(received)? {
+            return Ok(frame);
+        }
         if let Some(length) = replication::frame_length(received).map_err(io::Error::other)? {
             break length;
         }
@@ -362,13 +306,10 @@ pub async fn read_frame(
         }
     };
     received.advance(LENGTH_BYTES);
-    let missing = length.saturating_sub(received.len());
-    if missing == 0 {
-        return Ok(copy_frame(received, length));
-    }
+    let missing = length - received.len();
     // Waiting could deadlock: the requests that hold the memory may need a later frame of this link.
     // Forwarded requests are bounded by the budget of the broker that received them.
-    let reservation = Reservation::charged(shard, Pool::Unqueued, missing);
+    let reservation = Reservation::charged(pools, Pool::Unqueued, missing);
     let mut frame = BytesMut::with_capacity(length);
     frame.extend_from_slice(received);
     received.clear();

@@ -26,8 +26,13 @@ const OVERDRAFTS_MAX: usize = 3;
 /// See invariant 4. Overdrafts account for at most half of it.
 const GUARANTEED_TOTAL_FACTOR: usize = 6;
 
-/// Identifies a reservation by its tenant and a number. Older reservations have lower numbers.
-pub type Ticket = (TenantId, u64);
+/// Identifies a reservation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    pub tenant: TenantId,
+    /// Older reservations have lower numbers.
+    number: u64,
+}
 
 #[derive(Debug)]
 struct Waiter {
@@ -81,7 +86,10 @@ impl MemoryPool {
     /// Issues the ticket of a new reservation.
     pub fn ticket(&mut self, tenant: TenantId) -> Ticket {
         self.last_ticket += 1;
-        (tenant, self.last_ticket)
+        Ticket {
+            tenant,
+            number: self.last_ticket,
+        }
     }
 
     /// Whether `bytes` more stay within the tenant's limit or its guaranteed bytes.
@@ -111,7 +119,7 @@ impl MemoryPool {
         bytes: usize,
         waker: &Waker,
     ) -> Poll<()> {
-        let (tenant, number) = ticket;
+        let Ticket { tenant, number } = ticket;
         if !self.overdrafts.contains(&ticket) {
             let queue = self.queues.get(&tenant);
             let is_first = queue.is_none_or(|queue| queue.waiters.range(..number).next().is_none());
@@ -156,7 +164,7 @@ impl MemoryPool {
 
     /// Takes back `bytes` of a reservation that is not waiting, or ends one that holds them.
     pub fn release(&mut self, ticket: Ticket, bytes: usize) {
-        self.usage.release(ticket.0, bytes);
+        self.usage.release(ticket.tenant, bytes);
         self.finish(ticket);
     }
 
@@ -164,12 +172,12 @@ impl MemoryPool {
         let held_by_waiters = self.queues.get(&tenant).map_or(0, |queue| queue.held_bytes);
         let is_blocked = held_by_waiters == self.usage.used(tenant);
         self.overdrafts.len() < OVERDRAFTS_MAX
-            && self.overdrafts.iter().all(|holder| holder.0 != tenant)
+            && self.overdrafts.iter().all(|holder| holder.tenant != tenant)
             && (self.usage.fits(tenant, 0)
                 || (is_blocked && self.usage.capped_total() / 2 <= self.limit))
     }
 
-    fn dequeue(&mut self, (tenant, number): Ticket) -> Option<Waiter> {
+    fn dequeue(&mut self, Ticket { tenant, number }: Ticket) -> Option<Waiter> {
         let queue = self.queues.get_mut(&tenant)?;
         let waiter = queue.waiters.remove(&number)?;
         queue.held_bytes -= waiter.held_bytes;
@@ -198,6 +206,10 @@ mod tests {
     const A: TenantId = TenantId(0);
     const B: TenantId = TenantId(1);
 
+    fn ticket(tenant: TenantId, number: u64) -> Ticket {
+        Ticket { tenant, number }
+    }
+
     fn acquire(pool: &mut MemoryPool, ticket: Ticket, bytes: usize) -> bool {
         pool.poll_acquire(ticket, 0, bytes, Waker::noop())
             .is_ready()
@@ -207,53 +219,53 @@ mod tests {
     fn small_reservations_do_not_overtake_a_large_one() {
         let mut pool = MemoryPool::new(100);
         pool.charge(A, 110);
-        assert!(!acquire(&mut pool, (A, 1), 90));
-        pool.release((A, 0), 20);
-        assert!(!acquire(&mut pool, (A, 2), 1));
-        assert!(acquire(&mut pool, (A, 1), 90));
-        pool.release((A, 1), 90);
-        assert!(acquire(&mut pool, (A, 2), 1));
+        assert!(!acquire(&mut pool, ticket(A, 1), 90));
+        pool.release(ticket(A, 0), 20);
+        assert!(!acquire(&mut pool, ticket(A, 2), 1));
+        assert!(acquire(&mut pool, ticket(A, 1), 90));
+        pool.release(ticket(A, 1), 90);
+        assert!(acquire(&mut pool, ticket(A, 2), 1));
     }
 
     #[test]
     fn partial_requests_that_fill_the_pool_complete_one_at_a_time() {
         let mut pool = MemoryPool::new(100);
-        assert!(acquire(&mut pool, (A, 1), 50) && acquire(&mut pool, (A, 2), 50));
-        assert!(acquire(&mut pool, (A, 2), 50));
-        assert!(!acquire(&mut pool, (A, 1), 80));
-        assert!(acquire(&mut pool, (A, 2), 50));
-        pool.finish((A, 2));
-        assert!(!acquire(&mut pool, (A, 1), 80));
-        pool.release((A, 2), 150);
-        assert!(acquire(&mut pool, (A, 1), 80));
+        assert!(acquire(&mut pool, ticket(A, 1), 50) && acquire(&mut pool, ticket(A, 2), 50));
+        assert!(acquire(&mut pool, ticket(A, 2), 50));
+        assert!(!acquire(&mut pool, ticket(A, 1), 80));
+        assert!(acquire(&mut pool, ticket(A, 2), 50));
+        pool.finish(ticket(A, 2));
+        assert!(!acquire(&mut pool, ticket(A, 1), 80));
+        pool.release(ticket(A, 2), 150);
+        assert!(acquire(&mut pool, ticket(A, 1), 80));
     }
 
     #[test]
     fn canceled_waiter_does_not_block_the_queue() {
         let mut pool = MemoryPool::new(100);
         pool.charge(A, 101);
-        assert!(!acquire(&mut pool, (A, 1), 1) && !acquire(&mut pool, (A, 2), 1));
-        pool.release((A, 0), 101);
-        pool.release((A, 1), 0);
-        assert!(acquire(&mut pool, (A, 2), 1));
+        assert!(!acquire(&mut pool, ticket(A, 1), 1) && !acquire(&mut pool, ticket(A, 2), 1));
+        pool.release(ticket(A, 0), 101);
+        pool.release(ticket(A, 1), 0);
+        assert!(acquire(&mut pool, ticket(A, 2), 1));
     }
 
     #[test]
     fn stalled_tenant_with_an_overdraft_blocks_only_itself() {
         let mut pool = MemoryPool::new(100);
-        assert!(acquire(&mut pool, (A, 1), 100) && acquire(&mut pool, (A, 2), 500));
-        assert!(!acquire(&mut pool, (A, 3), 1));
-        assert!(acquire(&mut pool, (B, 4), 20) && acquire(&mut pool, (B, 5), 90));
-        assert!(!acquire(&mut pool, (B, 6), 1));
+        assert!(acquire(&mut pool, ticket(A, 1), 100) && acquire(&mut pool, ticket(A, 2), 500));
+        assert!(!acquire(&mut pool, ticket(A, 3), 1));
+        assert!(acquire(&mut pool, ticket(B, 4), 20) && acquire(&mut pool, ticket(B, 5), 90));
+        assert!(!acquire(&mut pool, ticket(B, 6), 1));
     }
 
     #[test]
     fn partial_requests_complete_although_another_tenant_lowered_their_limit() {
         let mut pool = MemoryPool::new(100);
-        assert!(acquire(&mut pool, (A, 1), 50) && acquire(&mut pool, (A, 2), 50));
-        assert!(acquire(&mut pool, (B, 3), 20));
+        assert!(acquire(&mut pool, ticket(A, 1), 50) && acquire(&mut pool, ticket(A, 2), 50));
+        assert!(acquire(&mut pool, ticket(B, 3), 20));
         let mut grow = |number| {
-            pool.poll_acquire((A, number), 50, 10, Waker::noop())
+            pool.poll_acquire(ticket(A, number), 50, 10, Waker::noop())
                 .is_ready()
         };
         assert_eq!(
@@ -267,17 +279,17 @@ mod tests {
         let mut pool = MemoryPool::new(100);
         pool.guarantee(25);
         for tenant in (1..=3).map(TenantId) {
-            assert!(acquire(&mut pool, (tenant, 1), 500) && pool.may_keep(tenant, 500));
-            pool.finish((tenant, 1));
+            assert!(acquire(&mut pool, ticket(tenant, 1), 500) && pool.may_keep(tenant, 500));
+            pool.finish(ticket(tenant, 1));
         }
-        assert!(!acquire(&mut pool, (A, 1), 26));
-        pool.release((A, 1), 0);
-        assert!(acquire(&mut pool, (A, 2), 20) && acquire(&mut pool, (A, 3), 5));
-        assert!(!acquire(&mut pool, (A, 4), 1));
+        assert!(!acquire(&mut pool, ticket(A, 1), 26));
+        pool.release(ticket(A, 1), 0);
+        assert!(acquire(&mut pool, ticket(A, 2), 20) && acquire(&mut pool, ticket(A, 3), 5));
+        assert!(!acquire(&mut pool, ticket(A, 4), 1));
         assert!(pool.may_keep(A, 25) && !pool.may_keep(A, 26));
 
         for tenant in (4..100).map(TenantId) {
-            assert_eq!(acquire(&mut pool, (tenant, 1), 25), tenant.0 < 15);
+            assert_eq!(acquire(&mut pool, ticket(tenant, 1), 25), tenant.0 < 15);
         }
         assert_eq!(pool.usage.capped_total(), 600);
     }
@@ -286,8 +298,8 @@ mod tests {
     fn usage_is_bounded_for_any_number_of_tenants() {
         let mut pool = MemoryPool::new(100);
         for tenant in (0..100).map(TenantId) {
-            acquire(&mut pool, (tenant, 1), 30);
-            pool.finish((tenant, 1));
+            acquire(&mut pool, ticket(tenant, 1), 30);
+            pool.finish(ticket(tenant, 1));
         }
         assert_eq!(pool.usage.capped_total(), 210);
     }

@@ -21,7 +21,7 @@ use corelog_engine::load::{BrokerLoad, Traffic};
 use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::{Image, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
-use corelog_engine::quota::UsageTable;
+use corelog_engine::quota::{QuotaView, Rate, TokenGrant, TokenRequest, UsageTable};
 use corelog_engine::rejection::DetailedRejection;
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
 use corelog_engine::share::Stall;
@@ -31,8 +31,9 @@ use corelog_net::auth::token::TokenValidator;
 use corelog_runtime::Accepted;
 use corelog_runtime::channel::{Receiver, Reply, Sender};
 
+use crate::connection_limit::Protocol;
 use crate::counters::CounterValues;
-use crate::quotas::{QuotaRequest, QuotaUpdate};
+use crate::disk_queue::QueueDepths;
 use crate::tls::TlsState;
 
 /// Capacity of a core's inbox. When it is full, requests are rejected with `Overloaded`.
@@ -41,13 +42,13 @@ pub const INBOX_MESSAGES_MAX: usize = 16_384;
 /// Capacity of the support thread's inbox.
 pub const SUPPORT_MESSAGES_MAX: usize = 65_536;
 
-/// The protocol of a client connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
-    /// The Kafka wire protocol.
-    Kafka,
-    /// HTTP/1.1.
-    Http,
+/// The core that owns a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Owner {
+    /// The broker.
+    pub broker: BrokerId,
+    /// The core of that broker.
+    pub core: CoreIndex,
 }
 
 /// A message to a core.
@@ -120,44 +121,56 @@ pub struct CoreReport {
     pub is_ready: bool,
     /// The I/O backend in use.
     pub io_backend: corelog_runtime::IoBackend,
-    /// The number of open logs and the total number of logs.
-    pub opened: (usize, usize),
+    /// The number of open logs.
+    pub open_logs: usize,
+    /// The number of logs, including those that are not open yet.
+    pub logs: usize,
     /// The engine's counters.
     pub counters: Counters,
     /// The counters of the Kafka and HTTP APIs.
     pub shard_counters: CounterValues,
-    /// Usage and limit of the core's memory budget, in bytes.
-    pub budget_bytes: (usize, usize),
+    /// The used part of the core's memory budget, in bytes.
+    pub budget_used_bytes: usize,
+    /// The size of that budget, in bytes.
+    pub budget_bytes: usize,
     /// Size of the tail cache, in bytes.
     pub tail_cache_bytes: usize,
-    /// Memory that producer state uses, and its limit.
-    pub producer_state_bytes: (usize, usize),
+    /// Memory that producer state uses, in bytes.
+    pub producer_state_bytes: usize,
+    /// The limit of that memory, in bytes.
+    pub producer_state_bytes_max: usize,
     /// Disk space that counts against the preallocation budget, in bytes.
     pub preallocated_bytes: u64,
     /// The connection limit, excluding the admin reserve.
     pub connections_max: usize,
-    /// Open Kafka and HTTP connections, in that order.
-    pub connections: (usize, usize),
+    /// Open Kafka connections.
+    pub kafka_connections: usize,
+    /// Open HTTP connections.
+    pub http_connections: usize,
     /// The state of each local replica.
     pub partitions: HashMap<PartitionId, PartitionDescription>,
     /// The activity of each local replica that has any.
     pub activity: HashMap<PartitionId, ReplicaActivity>,
     /// The topic and the traffic per second of each hot key in the partitions that this core leads.
     pub hot_keys: Vec<(TopicId, Traffic)>,
-    /// The write load per second of the core's replicas, and of those that it leads.
-    pub load: (u64, u64),
+    /// The write load per second of the core's replicas.
+    pub load: u64,
+    /// The part of that load in the partitions that the core leads.
+    pub leader_load: u64,
     /// The reason for each stalled retry log that this core leads.
     pub share_stalls: Vec<Stall>,
     /// Memory that share groups use, in bytes.
     pub share_memory_bytes: usize,
-    /// The number of incomplete transactions that this core coordinates, and the age of the oldest in milliseconds.
-    pub open_transactions: (u64, u64),
+    /// The number of incomplete transactions that this core coordinates.
+    pub open_transactions: u64,
+    /// The age of the oldest of them, in milliseconds.
+    pub oldest_transaction_ms: u64,
     /// Each tenant with its CPU time in nanoseconds and its number of waiting tasks.
-    pub tenant_cpu: Vec<(TenantId, u64, usize)>,
+    pub tenant_cpu: Vec<TenantShare>,
     /// Each tenant with its disk traffic in bytes and its number of waiting operations.
-    pub tenant_disk: Vec<(TenantId, u64, usize)>,
+    pub tenant_disk: Vec<TenantShare>,
     /// The numbers of in-flight and queued disk operations.
-    pub disk_operations: (usize, usize),
+    pub disk_operations: QueueDepths,
     /// The free space level of the disk.
     pub disk_level: DiskLevel,
 }
@@ -171,6 +184,35 @@ pub struct ReplicaActivity {
     pub load: u64,
     /// The committed records that the slowest follower lacks; 0 unless the replica is the leader.
     pub follower_lag: u64,
+}
+
+/// What a tenant has used of a resource that a core schedules.
+#[derive(Clone, Copy, Debug)]
+pub struct TenantShare {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The amount that was charged to it.
+    pub used: u64,
+    /// The number of its tasks or operations that wait for the resource.
+    pub waiting: usize,
+}
+
+/// A quota message from a core to the support thread.
+#[derive(Debug)]
+pub enum QuotaRequest {
+    /// Requests or returns tokens. The response is a [`QuotaUpdate::Grant`].
+    Tokens(TenantId, Rate, TokenRequest),
+    /// Reports a tenant's connections on the core. The response is their number in the cluster.
+    Connections(TenantId, u64, Option<Reply<u64>>),
+}
+
+/// A quota message from the support thread to a core.
+#[derive(Debug)]
+pub enum QuotaUpdate {
+    /// The response to [`QuotaRequest::Tokens`].
+    Grant(TenantId, Rate, TokenGrant),
+    /// The latest usage, and the amounts in it that the receiving core reported.
+    View(Arc<QuotaView>, UsageTable),
 }
 
 /// The result of creating or altering a topic.

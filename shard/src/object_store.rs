@@ -1,68 +1,43 @@
 //! Selects and opens the broker's object store.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use corelog_engine::ids::ClusterId;
 use corelog_engine::metadata::Image;
 use corelog_store::{Store, StoreOptions, directory_url};
 
-use crate::broker::BrokerOptions;
 use crate::data_directory::create_all;
+use crate::data_directory::objects::is_in_use;
 
-/// The subdirectory of the data directory that is the default store of a standalone broker.
-pub const DEFAULT_DIRECTORY: &str = "objects";
+pub use crate::data_directory::objects::{DEFAULT_DIRECTORY, prefix};
 
 /// Returns the validated options of the store, or `None` for a cluster without `object_store_url`.
 ///
 /// # Errors
 /// If the options are invalid, or if a standalone broker with objects became a cluster member without a store.
-pub(crate) fn resolve(options: &BrokerOptions) -> Result<Option<StoreOptions>, String> {
-    let mut store = options.object_store.clone();
-    store.threads = store.threads.max(options.cores.div_ceil(2).min(8));
+pub(crate) fn resolve(
+    mut store: StoreOptions,
+    cores: usize,
+    data_dir: &Path,
+    is_standalone: bool,
+) -> Result<Option<StoreOptions>, String> {
+    store.threads = store.threads.max(cores.div_ceil(2).min(8));
     if !store.url.is_empty() {
         store.check().map_err(|error| error.to_string())?;
         return Ok(Some(store));
     }
-    let directory = options.data_dir.join(DEFAULT_DIRECTORY);
-    match options.cluster {
-        None => {
-            store.url = directory_url(&directory).map_err(|error| error.to_string())?;
-            Ok(Some(store))
-        }
-        Some(_) if contains_files(&directory) => Err(format!(
+    let directory = data_dir.join(DEFAULT_DIRECTORY);
+    if is_standalone {
+        store.url = directory_url(&directory).map_err(|error| error.to_string())?;
+        Ok(Some(store))
+    } else if contains_files(&directory) {
+        Err(format!(
             "{} contains objects, which other brokers cannot read; move them to a shared store and \
              set object_store_url (docs/tiered-storage.md)",
             directory.display()
-        )),
-        Some(_) => Ok(None),
+        ))
+    } else {
+        Ok(None)
     }
-}
-
-/// The path below `object_store_url` that holds the objects of a cluster. It is the cluster's first ID,
-/// because `cluster recover` assigns a new one.
-pub fn prefix(image: &Image, cluster: ClusterId) -> String {
-    let first = image.recoveries().first();
-    first
-        .map_or(cluster, |recovery| recovery.request.previous_cluster)
-        .to_string()
-}
-
-/// The directory of the default store, if it is missing although the metadata refers to objects.
-pub(crate) fn missing_directory(
-    data_dir: &Path,
-    image: &Image,
-    cluster: ClusterId,
-) -> Option<PathBuf> {
-    let directory = data_dir
-        .join(DEFAULT_DIRECTORY)
-        .join(prefix(image, cluster));
-    let is_missing = directory.try_exists().is_ok_and(|exists| !exists);
-    (is_missing && is_in_use(image)).then_some(directory)
-}
-
-fn is_in_use(image: &Image) -> bool {
-    let mut partitions = image.partitions();
-    image.objects_topic().is_some() || partitions.any(|(_, partition)| partition.remote.is_some())
 }
 
 /// Opens the store without contacting it, and adds a notice if existing objects are out of reach.

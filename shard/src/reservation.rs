@@ -15,12 +15,11 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::future::poll_fn;
 use std::rc::Rc;
 
-use corelog_engine::core_state::CoreState;
 use corelog_runtime::tenants;
 
+use crate::core_context::CoreContext;
 use crate::counters::Counter;
 use crate::memory_pool::{MemoryPool, Ticket};
-use crate::shard::Shard;
 
 /// Each connection may have one admin request of up to this size in flight without waiting for memory.
 pub(crate) const ADMIN_REQUEST_BYTES: usize = 64 << 10;
@@ -78,7 +77,8 @@ impl Pool {
 
 /// The pools of one core, indexed by [`Pool`].
 #[derive(Debug)]
-pub(crate) struct Pools {
+pub struct Pools {
+    context: Rc<CoreContext>,
     pools: [RefCell<MemoryPool>; 10],
     budget_bytes: usize,
     reserved_bytes: Cell<usize>,
@@ -89,7 +89,8 @@ pub(crate) struct Pools {
 impl Pools {
     /// Divides a budget. The remaining sixteenth is left for replication and disk reads.
     /// Entries, descriptions, transfers and expansions have no part of their own, and displace cached batches.
-    pub fn new(budget_bytes: usize) -> Self {
+    pub(crate) fn new(context: &Rc<CoreContext>) -> Rc<Self> {
+        let budget_bytes = context.settings.resources.memory_bytes;
         let part = budget_bytes / 16;
         let limits = [
             4 * part,
@@ -106,16 +107,36 @@ impl Pools {
         let mut pools = limits.map(MemoryPool::new);
         let descriptions = &mut pools[Pool::Descriptions as usize];
         descriptions.guarantee(descriptions.limit() / GUARANTEE_DIVISOR);
-        Self {
+        Rc::new(Self {
+            context: Rc::clone(context),
             pools: pools.map(RefCell::new),
             budget_bytes,
             reserved_bytes: Cell::new(0),
             charged_bytes: Cell::new(0),
-        }
+        })
+    }
+
+    /// Reserves `bytes` in `pool`, waiting behind earlier reservations of that pool.
+    pub async fn reserve(self: &Rc<Self>, pool: Pool, bytes: usize) -> Reservation {
+        let mut reservation = Reservation::new(self, pool);
+        reservation.grow_to(bytes).await;
+        reservation.finish();
+        reservation
+    }
+
+    /// Whether `bytes` more fit in the budget, after evicting cached batches if necessary.
+    fn budget_fits(&self, bytes: usize) -> bool {
+        let bytes = bytes.saturating_add(self.uncharged_bytes());
+        let mut state = self.context.state.borrow_mut();
+        state
+            .reserve(bytes)
+            .map(|()| state.budget().release(bytes))
+            .is_ok()
     }
 
     /// Changes the total of all reservations, and updates the engine's budget.
-    pub fn update_total(&self, state: &mut CoreState, change: impl FnOnce(usize) -> usize) {
+    fn update_total(&self, change: impl FnOnce(usize) -> usize) {
+        let mut state = self.context.state.borrow_mut();
         let mut bytes = change(self.reserved_bytes.get());
         self.reserved_bytes.set(bytes);
         let charged_max = self.budget_bytes / 8 * 5;
@@ -151,7 +172,7 @@ impl Pools {
 /// Bytes of a core's budget, released on drop.
 #[derive(Debug)]
 pub struct Reservation {
-    shard: Rc<Shard>,
+    pools: Rc<Pools>,
     pool: Pool,
     ticket: Ticket,
     bytes: usize,
@@ -159,10 +180,10 @@ pub struct Reservation {
 
 impl Reservation {
     /// An empty reservation. Its position in the pool's queue is fixed now.
-    pub fn new(shard: &Rc<Shard>, pool: Pool) -> Self {
-        let ticket = shard.pools.get(pool).ticket(tenants::current().tenant);
+    pub fn new(pools: &Rc<Pools>, pool: Pool) -> Self {
+        let ticket = pools.get(pool).ticket(tenants::current().tenant);
         Self {
-            shard: Rc::clone(shard),
+            pools: Rc::clone(pools),
             pool,
             ticket,
             bytes: 0,
@@ -170,32 +191,35 @@ impl Reservation {
     }
 
     /// Accounts for `bytes` without waiting. While the pool is over its limit, other reservations wait.
-    pub fn charged(shard: &Rc<Shard>, pool: Pool, bytes: usize) -> Self {
-        let mut reservation = Self::new(shard, pool);
+    pub fn charged(pools: &Rc<Pools>, pool: Pool, bytes: usize) -> Self {
+        let mut reservation = Self::new(pools, pool);
         reservation.charge(bytes);
         reservation
     }
 
     /// Adds `bytes` without waiting, like [`Self::charged`].
     pub fn charge(&mut self, bytes: usize) {
-        self.pool().charge(self.ticket.0, bytes);
-        self.shard.charge_budget(bytes);
+        self.pool().charge(self.ticket.tenant, bytes);
+        self.pools.update_total(|total| total + bytes);
         self.bytes += bytes;
     }
 
     /// Reserves `bytes` if the pool has capacity for them now.
-    pub fn try_new(shard: &Rc<Shard>, pool: Pool, bytes: usize) -> Option<Self> {
-        let fits = shard.pools.get(pool).fits(tenants::current().tenant, bytes);
-        fits.then(|| Self::charged(shard, pool, bytes))
+    pub fn try_new(pools: &Rc<Pools>, pool: Pool, bytes: usize) -> Option<Self> {
+        let fits = pools.get(pool).fits(tenants::current().tenant, bytes);
+        fits.then(|| Self::charged(pools, pool, bytes))
     }
 
     /// Adds `bytes` if the core's budget as a whole has capacity for them now. With several tenants,
     /// the tenant's part of the pool is also sufficient.
     pub fn try_grow(&mut self, bytes: usize) -> bool {
-        let tenant = self.ticket.0;
-        let has_grown = self.shard.budget_fits(bytes)
+        let tenant = self.ticket.tenant;
+        let has_grown = self.pools.budget_fits(bytes)
             || (self.pool != Pool::Unqueued
-                && self.shard.image(|image| image.has_several_tenants())
+                && self
+                    .pools
+                    .context
+                    .image(|image| image.has_several_tenants())
                 && self.pool().fits(tenant, bytes));
         if has_grown {
             self.charge(bytes);
@@ -216,12 +240,12 @@ impl Reservation {
                 .pool()
                 .poll_acquire(self.ticket, self.bytes, more, context.waker());
             if poll.is_pending() && !std::mem::replace(&mut has_waited, true) {
-                self.shard.counters.increment(Counter::BudgetWait);
+                self.pools.context.counters.increment(Counter::BudgetWait);
             }
             poll
         })
         .await;
-        self.shard.charge_budget(more);
+        self.pools.update_total(|total| total + more);
         self.bytes = bytes;
     }
 
@@ -233,7 +257,7 @@ impl Reservation {
     /// Sets the size to that of memory which is already in use, without waiting.
     pub fn resize(&mut self, bytes: usize) {
         // The new reservation exists before the old one is dropped, so no waiter gets ahead.
-        *self = Self::charged(&self.shard, self.pool, bytes);
+        *self = Self::charged(&self.pools, self.pool, bytes);
     }
 
     /// Releases all but `bytes`, and keeps the position in the pool's queue.
@@ -241,14 +265,14 @@ impl Reservation {
         let excess = self.bytes.saturating_sub(bytes);
         if excess > 0 {
             self.pool().release(self.ticket, excess);
-            self.shard.release_budget(excess);
+            self.pools.update_total(|total| total - excess);
             self.bytes = bytes;
         }
     }
 
     /// Whether the tenant may hold `bytes` of this pool until a client has read them.
     pub fn may_keep(&self, bytes: usize) -> bool {
-        self.pool().may_keep(self.ticket.0, bytes)
+        self.pool().may_keep(self.ticket.tenant, bytes)
     }
 
     /// Declares that the reservation will not wait again.
@@ -257,13 +281,13 @@ impl Reservation {
     }
 
     fn pool(&self) -> RefMut<'_, MemoryPool> {
-        self.shard.pools.get(self.pool)
+        self.pools.get(self.pool)
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.pool().release(self.ticket, self.bytes);
-        self.shard.release_budget(self.bytes);
+        self.pools.update_total(|total| total - self.bytes);
     }
 }

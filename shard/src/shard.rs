@@ -1,5 +1,5 @@
-//! The runtime of one core: feeds events to the engine's [`CoreState`], executes its effects and
-//! routes requests to other cores.
+//! The state that the tasks of one core share. It feeds events to the engine's [`CoreState`], executes its
+//! effects and routes requests to other cores.
 //!
 //! Invariants:
 //! 1. The state is borrowed for one step at a time and never across an `.await`.
@@ -20,7 +20,7 @@ use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
 use corelog_engine::health::ClusterView;
-use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::ids::{BrokerId, CoreIndex, TenantId};
 use corelog_engine::lag::LagHistory;
 use corelog_engine::log::IssuedRequest;
 use corelog_engine::metadata::Image;
@@ -33,19 +33,21 @@ use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
 use corelog_runtime::{clock, sleep, spawn_background, spawn_local, tenants};
 
 use crate::audit::AuditLog;
-use crate::authentication::{Sessions, Verifier};
-use crate::connection_limit::ConnectionLimit;
+use crate::connection_limit::Protocol;
+use crate::core_context::CoreContext;
 use crate::counters::{AdmissionRejection, ShardCounters};
 use crate::disk::Disk;
 use crate::disk_queue::{DiskOperation, DiskQueue, IoClass};
 use crate::forwarding::Forwarder;
 use crate::links::Links;
-use crate::mesh::{CoreReport, CoreSenders, Protocol, ReplicaActivity, ToCore, ToSupport};
-use crate::quotas::{CoreQuotas, QuotaRequest};
-use crate::reservation::{Pool, Pools, Reservation};
+use crate::mesh::{
+    CoreReport, CoreSenders, Owner, ReplicaActivity, TenantShare, ToCore, ToSupport,
+};
+use crate::quotas::CoreQuotas;
+use crate::reservation::Pools;
 use crate::semaphore::Semaphore;
-use crate::service::Service;
-use crate::stop_signal::{StopSignal, StopWait};
+use crate::settings::ApiSettings;
+use crate::stop_signal::StopWait;
 use crate::tls::CoreTls;
 
 mod calls;
@@ -53,12 +55,11 @@ mod intake;
 mod pending;
 mod proposals;
 mod routing;
-mod api_settings;
+
 mod reports;
 mod store_requests;
 mod tenant_inboxes;
 
-pub use api_settings::ApiSettings;
 pub use pending::PendingResponse;
 pub(crate) use tenant_inboxes::TenantInboxes;
 
@@ -85,15 +86,13 @@ enum Responder {
 
 /// The runtime state of one core, shared by its tasks through an `Rc`.
 pub struct Shard {
-    core: CoreIndex,
-    state: RefCell<CoreState>,
+    context: Rc<CoreContext>,
     /// The broker generates the keys, so clients cannot cause hash collisions.
     responders: RefCell<HashMap<RequestId, Responder, ahash::RandomState>>,
     next_id: Cell<u64>,
     intake: RefCell<intake::Intake>,
     timer_deadline: Cell<Option<Monotonic>>,
     cores: CoreSenders,
-    support: Sender<ToSupport>,
     proposals: proposals::ProposalQueue,
     disk: Rc<Disk>,
     disk_queue: RefCell<DiskQueue>,
@@ -108,26 +107,20 @@ pub struct Shard {
     kafka_requests_in_flight: Cell<usize>,
     /// Limits concurrent validation and recompression of large batches.
     pub(crate) validation_permits: Rc<Semaphore>,
-    pub(crate) pools: Pools,
-    pub(crate) quotas: CoreQuotas,
-    pub(crate) connection_limit: Rc<ConnectionLimit>,
-    pub(crate) verifier: Verifier,
-    pub(crate) sessions: Sessions,
-    stopping: Rc<StopSignal>,
+    pub(crate) pools: Rc<Pools>,
+    pub(crate) quotas: Rc<CoreQuotas>,
     links: Links,
-    pub(crate) tls: CoreTls,
-    forwarder: Forwarder,
+    forwarder: Rc<Forwarder>,
     lag_history: RefCell<LagHistory>,
     pub(crate) audit: AuditLog,
     pub(crate) failovers: RefCell<FailoverTracker>,
     /// The counters of the Kafka and HTTP APIs.
-    pub counters: ShardCounters,
-    settings: ApiSettings,
+    pub counters: Rc<ShardCounters>,
 }
 
 impl std::fmt::Debug for Shard {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "Shard({})", self.core)
+        write!(formatter, "Shard({})", self.context.core)
     }
 }
 
@@ -147,9 +140,9 @@ impl Shard {
         let validations_max = resources.memory_bytes.div_ceil(BUDGET_PER_VALIDATION_BYTES);
         let mut effects = Effects::new();
         let state = CoreState::new(core, image, clock::now(), &mut effects);
+        let context = CoreContext::new(index, state, support, settings);
+        let (settings, pools) = (&context.settings, Pools::new(&context));
         let shard = Rc::new(Self {
-            core: index,
-            state: RefCell::new(state),
             responders: RefCell::new(HashMap::with_hasher(ahash::RandomState::with_seeds(
                 1, 2, 3, 4,
             ))),
@@ -157,7 +150,6 @@ impl Shard {
             intake: RefCell::new(intake::Intake::new(settings.commit_window_us)),
             timer_deadline: Cell::new(None),
             cores,
-            support,
             proposals: Default::default(),
             disk: Rc::new(disk),
             disk_queue: RefCell::new(DiskQueue::new(settings.shared_disk_window_bytes)),
@@ -169,22 +161,14 @@ impl Shard {
             connections: [Cell::new(0), Cell::new(0)],
             kafka_requests_in_flight: Cell::new(0),
             validation_permits: Semaphore::new(validations_max.min(CONCURRENT_VALIDATIONS_MAX)),
-            pools: Pools::new(resources.memory_bytes),
-            connection_limit: ConnectionLimit::new(
-                resources.connections,
-                resources.admin_connections,
-            ),
-            verifier: Verifier::new(),
-            sessions: Sessions::default(),
-            stopping: Rc::default(),
-            quotas: CoreQuotas::default(),
+            quotas: CoreQuotas::new(&context),
             links: Links::default(),
-            tls: CoreTls::new(Arc::clone(&settings.initial_tls), resources.connections),
-            forwarder: Forwarder::default(),
+            forwarder: Forwarder::new(&context, &pools),
+            pools,
             audit,
             failovers: RefCell::default(),
-            counters: ShardCounters::default(),
-            settings,
+            counters: Rc::clone(&context.counters),
+            context,
         });
         shard.perform(&mut effects);
         shard.arm_timer();
@@ -193,12 +177,17 @@ impl Shard {
 
     /// The index of this core.
     pub fn core(&self) -> CoreIndex {
-        self.core
+        self.context.core
     }
 
     /// The settings for client connections.
     pub fn settings(&self) -> &ApiSettings {
-        &self.settings
+        &self.context.settings
+    }
+
+    /// The core's TLS configuration.
+    pub(crate) fn tls(&self) -> &CoreTls {
+        &self.context.tls
     }
 
     /// The current monotonic and wall-clock time.
@@ -208,19 +197,19 @@ impl Shard {
 
     /// Reads this core's copy of the metadata image.
     pub fn image<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
-        read(self.state.borrow().image())
+        self.context.image(read)
     }
 
     /// Whether authentication is required although the first operator does not exist yet.
     pub(crate) fn lacks_operator(&self) -> bool {
-        self.settings.requires_authentication
+        self.context.settings.requires_authentication
             && !self.image(|image| image.registry().has_operator())
     }
 
     /// Whether the image may be missing revocations, because the control lease has ended.
     pub(crate) fn has_stale_credentials(&self) -> bool {
-        self.settings.peers.is_some()
-            && self.state.borrow().has_stale_metadata()
+        self.context.settings.peers.is_some()
+            && self.context.state.borrow().has_stale_metadata()
             && self.image(|image| image.registry().has_users())
     }
 
@@ -241,12 +230,12 @@ impl Shard {
 
     /// Whether the core has stopped accepting work.
     pub fn is_stopping(&self) -> bool {
-        self.stopping.is_triggered()
+        self.context.is_stopping()
     }
 
     /// Completes when the core stops accepting work.
     pub fn until_stopping(&self) -> StopWait {
-        self.stopping.wait()
+        self.context.stopping.wait()
     }
 
     /// Passes an event to the engine and executes the resulting effects.
@@ -264,7 +253,7 @@ impl Shard {
 
     fn run_step(self: &Rc<Self>, step: impl FnOnce(&mut CoreState, &mut Effects)) {
         let mut effects = self.spare_effects.borrow_mut().pop().unwrap_or_default();
-        step(&mut self.state.borrow_mut(), &mut effects);
+        step(&mut self.context.state.borrow_mut(), &mut effects);
         self.perform(&mut effects);
         self.spare_effects.borrow_mut().push(effects);
         self.complete_barriers();
@@ -274,7 +263,7 @@ impl Shard {
     /// Barriers wait for the logs of a new topic to open. Otherwise a publish could be rejected by
     /// an opening log while later pipelined publishes succeed.
     fn complete_barriers(&self) {
-        if self.barriers.borrow().is_empty() || !self.state.borrow().is_ready() {
+        if self.barriers.borrow().is_empty() || !self.context.state.borrow().is_ready() {
             return;
         }
         for done in self.barriers.borrow_mut().drain(..) {
@@ -302,9 +291,7 @@ impl Shard {
                     partition,
                     request,
                 } => calls::spawn(self, id, partition, request),
-                Effect::CreateDeadLetterTopic(retry) => {
-                    Service::create_dead_letter_topic(self, retry)
-                }
+                Effect::CreateDeadLetterTopic(retry) => self.create_dead_letter_topic(retry),
                 Effect::Store { id, request } => store_requests::spawn(self, id, request),
                 Effect::Propose(record) => self.propose(record),
                 Effect::Send {
@@ -315,6 +302,7 @@ impl Shard {
                 Effect::ReportToController(partition, log_id, report) => {
                     // The replica resends the report for as long as it is relevant.
                     let _ = self
+                        .context
                         .support
                         .try_send(ToSupport::Report(partition, log_id, report));
                 }
@@ -326,12 +314,13 @@ impl Shard {
 
     /// Sends a message to another replica. A standalone broker has no remote peers.
     fn send_to_peer(self: &Rc<Self>, broker: BrokerId, core: CoreIndex, message: PeerMessage) {
-        if broker == self.settings.broker {
+        if broker == self.context.settings.broker {
             if let Some(inbox) = self.cores.get(usize::from(core.get())) {
                 let _ = inbox.try_send(ToCore::Peer(message));
             }
-        } else if let Some(peers) = &self.settings.peers {
-            self.links.send(self, peers, (broker, core), message);
+        } else if let Some(peers) = &self.context.settings.peers {
+            self.links
+                .send(&self.context, peers, Owner { broker, core }, message);
         }
     }
 
@@ -388,7 +377,7 @@ impl Shard {
 
     /// Schedules the engine's next tick, unless an earlier one is already scheduled.
     fn arm_timer(self: &Rc<Self>) {
-        let next = self.state.borrow().next_wake();
+        let next = self.context.state.borrow().next_wake();
         if self
             .timer_deadline
             .get()
@@ -409,12 +398,8 @@ impl Shard {
         .detach();
     }
 
-    /// Handles a message from another core or the support thread. An accepted connection is
-    /// returned for the caller to serve.
-    pub fn on_message(
-        self: &Rc<Self>,
-        message: ToCore,
-    ) -> Option<(corelog_runtime::Accepted, Protocol)> {
+    /// Handles a message from another core or the support thread.
+    pub fn on_message(self: &Rc<Self>, message: ToCore) {
         match message {
             ToCore::Request {
                 id,
@@ -432,12 +417,7 @@ impl Shard {
                 .borrow_mut()
                 .record_activity(share, clock::monotonic()),
             ToCore::CompleteEarly(id, _) => self.step(Event::CompleteEarly(id)),
-            ToCore::Accepted(accepted, protocol) => return Some((accepted, protocol)),
-            ToCore::Metadata(record) => {
-                self.sessions.request_sweep();
-                self.step(Event::Metadata(record));
-            }
-            ToCore::TokenKeys(keys) => self.verifier.on_keys(self, keys),
+            ToCore::Metadata(record) => self.step(Event::Metadata(record)),
             ToCore::Peer(message) => self.step(Event::Peer(message)),
             ToCore::Control(partition, request) => self.step(Event::Control(partition, request)),
             ToCore::HeartbeatAcked(wall) => self.step(Event::ControllerResponded(wall)),
@@ -457,7 +437,7 @@ impl Shard {
             ToCore::PreallocationLimit(bytes) => self.step(Event::PreallocationLimit(bytes)),
             ToCore::Ping(reply) => drop(reply.send(())),
             ToCore::IsTopicReleased(topic, reply) => {
-                let is_released = self.state.borrow().is_topic_removed(topic);
+                let is_released = self.context.state.borrow().is_topic_removed(topic);
                 let _ = reply.send(is_released);
             }
             ToCore::Report(reply) => drop(reply.send(self.report())),
@@ -469,48 +449,54 @@ impl Shard {
                 drop(reply.send(rates.collect()));
             }
             ToCore::Health(reply) => {
-                let mut usage = self.state.borrow().tenant_amounts();
-                self.quotas.collect(self, &mut usage);
-                let state = self.state.borrow();
+                let mut usage = self.context.state.borrow().tenant_amounts();
+                self.quotas.collect(&mut usage);
+                let state = self.context.state.borrow();
                 let _ = reply.send((state.health(), usage, state.load()));
             }
-            ToCore::Quota(update) => self.quotas.update(self, update),
-            ToCore::Tls(state) => self.tls.update(state),
+            ToCore::Quota(update) => self.quotas.update(update, |event| self.step(event)),
+            ToCore::Tls(state) => self.context.tls.update(state),
             ToCore::ClusterView(view) => {
                 *self.cluster_view.borrow_mut() = (view, clock::monotonic())
             }
             ToCore::Stop(ack) => {
-                self.stopping.trigger();
+                self.context.stopping.trigger();
                 let _ = ack.send(());
             }
-            // Handled by the core's main loop.
-            ToCore::Finish => {}
+            // Handled by the event loop.
+            ToCore::Accepted(..) | ToCore::TokenKeys(_) | ToCore::Finish => {}
         }
-        None
     }
 
     /// Returns the status of this core.
     pub fn report(&self) -> CoreReport {
-        let mut state = self.state.borrow_mut();
-        let budget = (
-            state.budget().used_bytes() + self.pools.uncharged_bytes(),
-            state.budget().limit_bytes(),
-        );
+        let mut state = self.context.state.borrow_mut();
+        let (open_logs, logs) = state.open_progress();
+        let (producer_state_bytes, producer_state_bytes_max) = state.producer_state_bytes();
+        let transaction_ages_ms = state.open_transactions().map(|(_, age_ms)| age_ms);
+        let (open_transactions, oldest_transaction_ms) = transaction_ages_ms
+            .fold((0, 0), |(count, oldest_ms), age_ms| {
+                (count + 1, age_ms.max(oldest_ms))
+            });
         let load = state.load();
         let is_exiting =
-            self.settings.peers.is_none() && state.counters().last_replicas_damaged > 0;
+            self.context.settings.peers.is_none() && state.counters().last_replicas_damaged > 0;
         CoreReport {
             is_ready: state.is_ready() && !self.is_stopping() && !is_exiting,
             io_backend: corelog_runtime::active_backend(),
-            opened: state.open_progress(),
+            open_logs,
+            logs,
             counters: state.counters().clone(),
             shard_counters: self.counters.snapshot(),
-            budget_bytes: budget,
+            budget_used_bytes: state.budget().used_bytes() + self.pools.uncharged_bytes(),
+            budget_bytes: state.budget().limit_bytes(),
             tail_cache_bytes: state.tail_cache_bytes(),
-            producer_state_bytes: state.producer_state_bytes(),
+            producer_state_bytes,
+            producer_state_bytes_max,
             preallocated_bytes: state.preallocated_bytes(),
-            connections_max: self.settings.resources.connections,
-            connections: (self.connections[0].get(), self.connections[1].get()),
+            connections_max: self.context.settings.resources.connections,
+            kafka_connections: self.connections(Protocol::Kafka),
+            http_connections: self.connections(Protocol::Http),
             partitions: state
                 .replicas()
                 .map(|replica| (replica.partition(), replica.describe()))
@@ -521,19 +507,17 @@ impl Shard {
                 .filter(|(_, activity)| *activity != ReplicaActivity::default())
                 .collect(),
             hot_keys: state.hot_key_rates().collect(),
-            load: (load.cores.iter().sum(), load.led),
+            load: load.cores.iter().sum(),
+            leader_load: load.led,
             share_stalls: state
                 .share_statuses()
                 .filter_map(|(_, status)| status.stall)
                 .collect(),
             share_memory_bytes: state.share_memory_bytes(),
-            open_transactions: state
-                .open_transactions()
-                .fold((0, 0), |(count, oldest_ms), (_, age_ms)| {
-                    (count + 1, age_ms.max(oldest_ms))
-                }),
-            tenant_cpu: tenants::usage(),
-            tenant_disk: self.disk_queue.borrow().usage(),
+            open_transactions,
+            oldest_transaction_ms,
+            tenant_cpu: tenant_shares(tenants::usage()),
+            tenant_disk: tenant_shares(self.disk_queue.borrow().usage()),
             disk_operations: self.disk_queue.borrow().depths(),
             disk_level: self.disk_level.get(),
         }
@@ -546,7 +530,7 @@ impl Shard {
     ) -> impl Future<Output = Result<T, DetailedRejection>> {
         let stopping = |rejection| DetailedRejection::new(rejection, "the broker is stopping");
         let (reply_to, receiver) = reply();
-        let sent = match self.support.try_send(build_message(reply_to)) {
+        let sent = match self.context.support.try_send(build_message(reply_to)) {
             Ok(()) => Ok(receiver),
             Err(SendError::Full(_)) => {
                 let message = "too many pending metadata changes; try again";
@@ -563,31 +547,16 @@ impl Shard {
         }
     }
 
-    /// Sends a quota request to the support thread. Returns false if its inbox is full or closed.
-    pub(crate) fn send_quota_request(&self, request: QuotaRequest) -> bool {
-        self.support
-            .try_send(ToSupport::Quota(self.core, request))
-            .is_ok()
-    }
-
     /// Passes the floors of this core's logs to the support thread, which stores them.
     pub(crate) fn report_floors(&self) {
-        let floors = self.state.borrow().floors();
+        let floors = self.context.state.borrow().floors();
         // If the inbox is full, the previous floors remain valid.
-        let _ = self.support.try_send(ToSupport::Floors(floors));
-    }
-
-    /// Reserves `bytes` in `pool`, waiting behind earlier reservations of that pool.
-    pub async fn reserve(self: &Rc<Self>, pool: Pool, bytes: usize) -> Reservation {
-        let mut reservation = Reservation::new(self, pool);
-        reservation.grow_to(bytes).await;
-        reservation.finish();
-        reservation
+        let _ = self.context.support.try_send(ToSupport::Floors(floors));
     }
 
     /// Whether a request that needs `bytes` is larger than the whole budget. If so, it is counted and logged.
     pub fn exceeds_budget(&self, bytes: usize) -> bool {
-        let limit = self.settings.resources.memory_bytes;
+        let limit = self.context.settings.resources.memory_bytes;
         if bytes > limit {
             self.counters
                 .record_rejection(AdmissionRejection::ExceedsBudget);
@@ -600,31 +569,11 @@ impl Shard {
         bytes > limit
     }
 
-    pub(crate) fn charge_budget(&self, bytes: usize) {
-        self.pools
-            .update_total(&mut self.state.borrow_mut(), |total| total + bytes);
-    }
-
-    /// Whether `bytes` more fit in the budget, after evicting cached batches if necessary.
-    pub(crate) fn budget_fits(&self, bytes: usize) -> bool {
-        let bytes = bytes.saturating_add(self.pools.uncharged_bytes());
-        let mut state = self.state.borrow_mut();
-        state
-            .reserve(bytes)
-            .map(|()| state.budget().release(bytes))
-            .is_ok()
-    }
-
-    pub(crate) fn release_budget(&self, bytes: usize) {
-        self.pools
-            .update_total(&mut self.state.borrow_mut(), |total| total - bytes);
-    }
-
     /// Counts and logs a connection that is closed because of the connection limit.
     pub(crate) fn reject_connection(&self) {
         self.counters
             .record_rejection(AdmissionRejection::Connection);
-        let limit = self.settings.resources.connections;
+        let limit = self.context.settings.resources.connections;
         tracing::warn!(
             limit,
             "closed a connection: connections_per_core_max reached"
@@ -654,10 +603,10 @@ impl Shard {
     /// Closes every log: rejects new publishes, then writes checkpoints and clean-shutdown markers.
     /// Returns once the final responses are also sent, or after `timeout`.
     pub async fn finish(self: &Rc<Self>, timeout: Duration) {
-        self.stopping.trigger();
+        self.context.stopping.trigger();
         self.step(Event::Stop);
         let deadline = self.now().monotonic.plus_ms(timeout.as_millis() as u64);
-        while !self.state.borrow().is_stopped() && self.now().monotonic < deadline {
+        while !self.context.state.borrow().is_stopped() && self.now().monotonic < deadline {
             sleep(Duration::from_millis(1)).await;
         }
         self.report_floors();
@@ -714,4 +663,13 @@ fn activity(replica: &Replica) -> ReplicaActivity {
         load: replica.write_load(),
         follower_lag: replica.follower_lag(),
     }
+}
+
+fn tenant_shares(usage: Vec<(TenantId, u64, usize)>) -> Vec<TenantShare> {
+    let share = |(tenant, used, waiting)| TenantShare {
+        tenant,
+        used,
+        waiting,
+    };
+    usage.into_iter().map(share).collect()
 }

@@ -57,10 +57,10 @@ pub(crate) use self::losses::FLOORS_INTERVAL;
 use self::losses::FloorWriter;
 use self::quotas::QuotaDriver;
 use crate::data_directory::{DeletionScan, Losses};
-use crate::links::PeerIdentity;
 use crate::mesh::{CoreSenders, Proposal, ToCore, ToSupport};
 use crate::randomness::random_id;
 use crate::resources::Resources;
+use crate::tls::peer::PeerIdentity;
 
 /// Capacity of the queue of messages from other brokers.
 const INBOUND_MAX: usize = 4_096;

@@ -8,8 +8,7 @@ use bytes::Bytes;
 
 use crate::memory::IoMemory;
 
-/// The unit of direct I/O: positions, lengths and addresses are multiples of it.
-pub const BLOCK_BYTES: usize = 4096;
+pub use crate::memory::BLOCK_BYTES;
 
 /// Maximum buffer size in bytes.
 pub const BUFFER_BYTES_MAX: usize = 64 << 20;

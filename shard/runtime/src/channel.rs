@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use crate::core::{on_core, yield_now};
+use crate::tasks::{on_core, yield_now};
 
 /// The number of messages that a receiver returns without waiting before it yields to the reactor.
 const MESSAGES_PER_YIELD: u32 = 256;

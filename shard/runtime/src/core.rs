@@ -1,17 +1,14 @@
 //! Starts core threads, and provides task spawning and timers on them.
 
 use std::future::Future;
-use std::io;
-use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use async_task::FallibleTask;
 use futures_lite::future::{block_on, poll_once};
 
-use crate::backend::IoBackend;
 use crate::channel::ReplyReceiver;
 use crate::reactor::Reactor;
 use crate::tasks::{self, Metadata, Priority};
@@ -19,6 +16,7 @@ use crate::timers::Sleep;
 use crate::{blocking_pool, ring};
 
 pub use crate::blocking_pool::blocking;
+pub use crate::reactor::CoreOptions;
 pub use crate::tasks::yield_now;
 
 /// The stack of a core. An unoptimized build copies a handler's future at each level of calls, which
@@ -27,41 +25,6 @@ const STACK_BYTES: usize = 16 << 20;
 
 /// The polling interval of [`CoreHandle::wait_for_reply`].
 const REPLY_POLL_INTERVAL: Duration = Duration::from_micros(200);
-
-/// Makes a type neither `Send` nor `Sync`. Required for every handle into a thread-local table.
-pub(super) type ThreadBound = PhantomData<*const ()>;
-
-/// Options for [`run_core`].
-#[derive(Clone, Debug)]
-pub struct CoreOptions {
-    /// The CPU to pin the thread to; `None` leaves it to the scheduler.
-    pub cpu: Option<usize>,
-    /// How long to busy-poll before sleeping, in microseconds. A value of 50 makes a round trip
-    /// between cores ten times faster. Must be 0 if there are more reactors than CPUs (see
-    /// `affinity`).
-    pub busy_poll_us: u64,
-    /// Registered memory for disk I/O, in bytes. It counts against the locked-memory limit.
-    pub io_memory_bytes: usize,
-    /// The size of the submission queue. A larger burst of operations takes several system calls.
-    pub ring_depth: u32,
-    /// The kernel interface for I/O.
-    pub io_backend: IoBackend,
-    /// The thread's name.
-    pub name: String,
-}
-
-impl Default for CoreOptions {
-    fn default() -> Self {
-        Self {
-            cpu: None,
-            busy_poll_us: 0,
-            io_memory_bytes: 16 << 20,
-            ring_depth: 256,
-            io_backend: IoBackend::Auto,
-            name: String::from("core"),
-        }
-    }
-}
 
 /// A running core.
 #[derive(Debug)]
@@ -132,11 +95,6 @@ where
         Ok(Err(error)) => Err(error),
         Err(_) => Err(io::Error::other("core thread exited during startup")),
     }
-}
-
-/// Whether this thread is running a reactor.
-pub(super) fn on_core() -> bool {
-    tasks::is_initialized()
 }
 
 /// The number of disk operations and blocking jobs in flight on this core.

@@ -313,13 +313,13 @@ async fn retry_if_canceled(
     resubmit: impl Fn(Resources) -> Operation,
 ) -> (io::Result<usize>, Resources) {
     for _ in 0..CANCELED_RETRIES_MAX {
-        let completion = operation.await;
+        let (result, resources) = operation.await;
         let is_canceled = |error: &io::Error| error.raw_os_error() == Some(libc::ECANCELED);
-        if !completion.0.as_ref().is_err_and(is_canceled) {
-            return completion;
+        if !result.as_ref().is_err_and(is_canceled) {
+            return (result, resources);
         }
         sleep(CANCELED_BACKOFF).await;
-        operation = resubmit(completion.1);
+        operation = resubmit(resources);
     }
     operation.await
 }

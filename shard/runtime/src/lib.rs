@@ -38,12 +38,15 @@ pub mod process_limits;
 mod reactor;
 mod ring;
 mod probe;
+mod running_task;
+mod socket;
 pub mod stream;
 mod tasks;
 pub mod tcp;
 pub mod tenants;
 #[cfg(test)]
 mod tests;
+mod thread_bound;
 mod timers;
 mod tls;
 mod worker;

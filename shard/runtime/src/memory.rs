@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 use crossbeam_queue::SegQueue;
 
-use crate::buffer::BLOCK_BYTES;
+/// The unit of direct I/O: positions, lengths and addresses are multiples of it.
+pub const BLOCK_BYTES: usize = 4096;
 
 thread_local! {
     /// The region of this core.
@@ -77,17 +78,20 @@ struct Pool {
     free: FreeList,
 }
 
-/// Allocates the region of this core, and returns its address and its size in bytes.
+/// Allocates the region of this core, and returns its address range.
 ///
 /// # Panics
 /// If the core already has a region.
-pub(super) fn open(bytes: usize) -> (*mut u8, usize) {
+pub(super) fn open(bytes: usize) -> *mut [u8] {
     let blocks = u32::try_from(bytes.div_ceil(BLOCK_BYTES).max(1)).unwrap_or(u32::MAX);
     let region = Region {
         memory: Allocation::new(blocks),
         returned: SegQueue::new(),
     };
-    let bounds = (region.memory.start.as_ptr(), region.memory.layout.size());
+    let bounds = std::ptr::slice_from_raw_parts_mut(
+        region.memory.start.as_ptr(),
+        region.memory.layout.size(),
+    );
     let pool = Pool {
         region: Arc::new(region),
         free: FreeList::new(blocks),

@@ -12,12 +12,45 @@ use std::time::Duration;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use crate::core::{CoreOptions, ThreadBound};
-use crate::tasks::{Priority, RemoteHandle};
-use crate::{blocking_pool, clock, memory, ring, tasks, timers};
+use crate::backend::IoBackend;
+use crate::tasks::{self, Priority, RemoteHandle};
+use crate::thread_bound::ThreadBound;
+use crate::{blocking_pool, clock, memory, ring, timers};
 
 /// An arbitrary upper bound on one sleep. Correctness does not depend on it.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
+
+/// Options for [`crate::run_core`].
+#[derive(Clone, Debug)]
+pub struct CoreOptions {
+    /// The CPU to pin the thread to; `None` leaves it to the scheduler.
+    pub cpu: Option<usize>,
+    /// How long to busy-poll before sleeping, in microseconds. A value of 50 makes a round trip
+    /// between cores ten times faster. Must be 0 if there are more reactors than CPUs (see
+    /// `affinity`).
+    pub busy_poll_us: u64,
+    /// Registered memory for disk I/O, in bytes. It counts against the locked-memory limit.
+    pub io_memory_bytes: usize,
+    /// The size of the submission queue. A larger burst of operations takes several system calls.
+    pub ring_depth: u32,
+    /// The kernel interface for I/O.
+    pub io_backend: IoBackend,
+    /// The thread's name.
+    pub name: String,
+}
+
+impl Default for CoreOptions {
+    fn default() -> Self {
+        Self {
+            cpu: None,
+            busy_poll_us: 0,
+            io_memory_bytes: 16 << 20,
+            ring_depth: 256,
+            io_backend: IoBackend::Auto,
+            name: String::from("core"),
+        }
+    }
+}
 
 /// The reactor of this thread.
 pub(super) struct Reactor {
@@ -46,7 +79,7 @@ impl Reactor {
         };
         let memory = memory::open(options.io_memory_bytes);
         // SAFETY: `Reactor::drop` closes the ring before it releases the memory.
-        unsafe { ring::open(options, event, memory) }?;
+        unsafe { ring::open(options.io_backend, options.ring_depth, event, memory) }?;
         blocking_pool::open(&options.name, allowed_cpus);
         Ok(reactor)
     }

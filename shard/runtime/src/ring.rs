@@ -34,9 +34,9 @@ use socket2::Socket;
 
 use crate::backend::IoBackend;
 use crate::buffer::FilledBuffer;
-use crate::core::{CoreOptions, ThreadBound};
 use crate::epoll::Epoll;
 use crate::memory::IoMemory;
+use crate::thread_bound::ThreadBound;
 
 /// Size of the completion queue relative to the submission queue. All connections may become ready
 /// at once.
@@ -112,25 +112,24 @@ struct Ring {
 /// `memory` must remain valid until [`close`].
 #[allow(unsafe_code)]
 pub(super) unsafe fn open(
-    options: &CoreOptions,
+    backend: IoBackend,
+    depth: u32,
     event: Arc<OwnedFd>,
-    memory: (*mut u8, usize),
+    memory: *mut [u8],
 ) -> io::Result<()> {
-    let uring = options
-        .io_backend
-        .try_ring(|| build_ring(options.ring_depth.max(8)))?;
+    let uring = backend.try_ring(|| build_ring(depth.max(8)))?;
     let region = libc::iovec {
-        iov_base: memory.0.cast(),
-        iov_len: memory.1,
+        iov_base: memory.cast(),
+        iov_len: memory.len(),
     };
     // SAFETY: the caller keeps the memory valid until the ring is closed.
     let registered = uring
         .as_ref()
         .map(|uring| unsafe { uring.submitter().register_buffers(&[region]) });
-    let base = memory.0 as usize;
+    let base = region.iov_base as usize;
     let registered = match registered {
         None => base..base,
-        Some(Ok(())) => base..base + memory.1,
+        Some(Ok(())) => base..base + memory.len(),
         Some(Err(error)) => {
             tracing::warn!(%error, "failed to register I/O buffers with io_uring; disk I/O will be slower");
             base..base

@@ -5,102 +5,22 @@
 //! before it reads again.
 
 use std::cell::RefCell;
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::AsRawFd;
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
+use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes, BytesMut};
 use socket2::{SockRef, Socket};
 
 use crate::ring::Operation;
-use crate::tcp::{SocketOptions, local_address, peer_address};
-use crate::tenants;
-use crate::timers::Sleep;
+use crate::socket::{
+    BYTES_PER_YIELD, Connection, PARTS_PER_CALL, SocketOptions, local_address, peer_address,
+};
 use crate::tls::Session;
 use crate::worker::Worker;
-
-/// Bytes that one direction transfers without waiting before it yields, and the limit of one send
-/// of parts. A produce request needs several reactor iterations, which large fetch responses would
-/// otherwise prolong.
-const BYTES_PER_YIELD: usize = 512 << 10;
-
-/// System calls that one direction makes without waiting before it yields.
-const CALLS_PER_YIELD: u32 = 64;
-
-/// Maximum number of buffers in one vectored send.
-const PARTS_PER_CALL: usize = 64;
-
-/// The work that one direction may do before it yields to the reactor.
-struct Budget {
-    bytes_left: usize,
-    calls_left: u32,
-    /// Whether the task has yielded since the budget ran out.
-    has_yielded: bool,
-}
-
-impl Budget {
-    const fn new() -> Self {
-        Self {
-            bytes_left: BYTES_PER_YIELD,
-            calls_left: CALLS_PER_YIELD,
-            has_yielded: false,
-        }
-    }
-
-    fn refill(&mut self) {
-        *self = Self::new();
-    }
-
-    fn spend(&mut self, bytes: usize) {
-        self.bytes_left = self.bytes_left.saturating_sub(bytes);
-        self.calls_left = self.calls_left.saturating_sub(1);
-    }
-
-    /// Yields once if the budget is exhausted, then refills it.
-    fn poll_proceed(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.bytes_left == 0
-            || self.calls_left == 0
-            || self.has_yielded
-            || tenants::is_yield_due()
-        {
-            if !self.has_yielded {
-                self.has_yielded = true;
-                context.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            self.refill();
-        }
-        Poll::Ready(())
-    }
-}
-
-struct Connection {
-    /// Declared before `socket`, so that the waits are canceled first on drop.
-    readable: Option<Operation>,
-    writable: Option<Operation>,
-    socket: Rc<Socket>,
-    read_budget: Budget,
-    write_budget: Budget,
-    /// The remaining bytes of [`Stream::limit_reads`].
-    read_limit: Option<usize>,
-    /// The task that waits for a higher `read_limit`.
-    limited_reader: Option<Waker>,
-    /// Whether the last read emptied the socket, so that the next one should wait for readiness
-    /// first.
-    is_drained: bool,
-    /// Timeout for a send that makes no progress.
-    write_timeout: Option<Duration>,
-    /// Runs while a send makes no progress.
-    stall_timer: Option<Sleep>,
-    /// Whether `stall_timer` has expired, which makes the next send the final attempt.
-    has_timed_out: bool,
-}
 
 /// A TCP connection on this core. Clones are cheap and share the connection. At most one task may
 /// read and one task may write at a time.
@@ -122,19 +42,7 @@ impl Stream {
     pub(super) fn new(socket: Rc<Socket>, options: &SocketOptions) -> io::Result<Self> {
         options.apply(&SockRef::from(&*socket))?;
         let peer = peer_address(&socket)?;
-        let connection = Connection {
-            readable: None,
-            writable: None,
-            socket,
-            read_budget: Budget::new(),
-            write_budget: Budget::new(),
-            read_limit: None,
-            limited_reader: None,
-            is_drained: true,
-            write_timeout: options.write_timeout.filter(|timeout| !timeout.is_zero()),
-            stall_timer: None,
-            has_timed_out: false,
-        };
+        let connection = Connection::new(socket, options);
         Ok(Self {
             connection: Rc::new(RefCell::new(connection)),
             tls: None,
@@ -162,8 +70,8 @@ impl Stream {
         acquire: impl AsyncFn() -> Permit,
     ) -> io::Result<Self> {
         assert!(!self.is_tls(), "TLS started twice");
-        let session =
-            Session::establish(self.clone(), Box::new(connection), worker, acquire).await?;
+        let transport = Rc::clone(&self.connection);
+        let session = Session::establish(transport, Box::new(connection), worker, acquire).await?;
         Ok(Self {
             tls: Some(Rc::new(RefCell::new(session))),
             ..self.clone()
@@ -173,11 +81,7 @@ impl Stream {
     /// Limits the further bytes that are read from the socket, including TLS overhead. At the limit, reads wait
     /// for the next call, so the caller must apply a timeout.
     pub fn limit_reads(&self, bytes: Option<usize>) {
-        let mut connection = self.connection.borrow_mut();
-        connection.read_limit = bytes;
-        if let Some(reader) = connection.limited_reader.take() {
-            reader.wake();
-        }
+        self.connection.borrow_mut().limit_reads(bytes);
     }
 
     /// Whether the connection uses TLS.
@@ -211,26 +115,13 @@ impl Stream {
     ///
     /// # Errors
     /// Any socket error.
-    #[allow(unsafe_code)]
     pub async fn peek(&self) -> io::Result<Option<u8>> {
-        let mut byte = [MaybeUninit::new(0)];
-        loop {
-            poll_fn(|context| self.connection.borrow_mut().poll_readable(context)).await?;
-            let mut connection = self.connection.borrow_mut();
-            match connection.socket.peek(&mut byte) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    connection.is_drained = true
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // SAFETY: the byte was initialized above.
-                received => return Ok((received? > 0).then_some(unsafe { byte[0].assume_init() })),
-            }
-        }
+        poll_fn(|context| self.connection.borrow_mut().poll_peek(context)).await
     }
 
     /// Waits until the peer closes or resets its side of the connection, without reading.
     pub async fn until_peer_closes(&self) {
-        let closed = Operation::wait(&self.connection.borrow().socket, libc::POLLRDHUP);
+        let closed = Operation::wait(self.connection.borrow().socket(), libc::POLLRDHUP);
         if closed.await.0.is_err() {
             std::future::pending().await
         }
@@ -241,7 +132,7 @@ impl Stream {
     /// # Errors
     /// Any error from `getsockname`.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
-        local_address(&self.connection.borrow().socket)
+        local_address(self.connection.borrow().socket())
     }
 
     /// Waits for data and reads it into `buffer`. Returns the number of bytes read, or 0 at end of
@@ -372,7 +263,7 @@ impl Stream {
         if let Some(session) = &self.tls {
             session.borrow_mut().close();
         }
-        self.connection.borrow().socket.shutdown(Shutdown::Write)
+        self.connection.borrow().socket().shutdown(Shutdown::Write)
     }
 
     /// Resets the connection immediately, discarding unsent data and waking the tasks that wait on
@@ -407,22 +298,9 @@ impl Stream {
         if let Some(session) = &self.tls {
             return session.borrow_mut().poll_read(context, buffer);
         }
-        let mut connection = self.connection.borrow_mut();
-        if connection.read_limit == Some(0) {
-            connection.limited_reader = Some(context.waker().clone());
-            return Poll::Pending;
-        }
-        ready!(connection.read_budget.poll_proceed(context));
-        loop {
-            ready!(connection.poll_readable(context))?;
-            match connection.receive(buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    connection.is_drained = true;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                received => return Poll::Ready(received),
-            }
-        }
+        self.connection
+            .borrow_mut()
+            .poll_read_uninit(context, buffer)
     }
 
     /// Sends the data that TLS has buffered. Must follow the last `poll_write` of a message.
@@ -431,11 +309,6 @@ impl Stream {
             Some(session) => session.borrow_mut().poll_flush(context),
             None => Poll::Ready(Ok(())),
         }
-    }
-
-    /// Sends a prefix of `slices` on the socket without waiting or encrypting.
-    pub(super) fn try_send(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.connection.borrow_mut().send(slices)
     }
 
     /// Sends a prefix of `bytes` and returns its length. Fails like [`Stream::write_all`].
@@ -478,109 +351,7 @@ impl Stream {
         if let Some(session) = &self.tls {
             return session.borrow_mut().poll_write(context, slices);
         }
-        let mut connection = self.connection.borrow_mut();
-        ready!(connection.write_budget.poll_proceed(context));
-        loop {
-            // Finish a pending wait for writability before sending again.
-            if connection.writable.is_some() {
-                ready!(connection.poll_writable(context))?;
-            }
-            match connection.send(slices) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    if connection.has_timed_out {
-                        // Frees the send buffer and wakes the reader, which would otherwise keep the connection open.
-                        connection.reset();
-                        return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-                    }
-                    ready!(connection.poll_writable(context))?;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                sent => return Poll::Ready(sent),
-            }
-        }
-    }
-}
-
-impl Connection {
-    /// Sends a reset now, by connecting to `AF_UNSPEC` (connect(2)). `shutdown` would send a FIN, which the peer takes for an
-    /// orderly end, and `SO_LINGER` acts only when the last reference to the socket is dropped.
-    #[allow(unsafe_code)]
-    fn reset(&self) {
-        let address = libc::sockaddr {
-            sa_family: libc::AF_UNSPEC as libc::sa_family_t,
-            sa_data: [0; 14],
-        };
-        let length = size_of_val(&address) as libc::socklen_t;
-        // SAFETY: the socket is open, and the kernel reads `length` bytes of a live address.
-        if unsafe { libc::connect(self.socket.as_raw_fd(), &raw const address, length) } != 0 {
-            // For sandboxes without that call. Both fail only if the connection has already ended.
-            let _ = self.socket.set_linger(Some(Duration::ZERO));
-            let _ = self.socket.shutdown(Shutdown::Both);
-        }
-    }
-
-    /// Receives the available data without blocking.
-    fn receive(&mut self, buffer: &mut [MaybeUninit<u8>]) -> io::Result<usize> {
-        let length = buffer.len().min(self.read_limit.unwrap_or(usize::MAX));
-        let count = self.socket.recv(&mut buffer[..length])?;
-        self.is_drained = count < length;
-        self.read_limit = self.read_limit.map(|limit| limit - count);
-        self.read_budget.spend(count);
-        Ok(count)
-    }
-
-    /// Sends as much as the socket buffer accepts without blocking.
-    fn send(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let flags = libc::MSG_NOSIGNAL;
-        let count = match slices {
-            [slice] => self.socket.send_with_flags(slice, flags)?,
-            several => self.socket.send_vectored_with_flags(several, flags)?,
-        };
-        self.write_budget.spend(count);
-        self.stall_timer = None;
-        self.has_timed_out = false;
-        Ok(count)
-    }
-
-    /// Ready once the socket may be readable.
-    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.is_drained {
-            return Poll::Ready(Ok(()));
-        }
-        let socket = &self.socket;
-        let readable = self
-            .readable
-            .get_or_insert_with(|| Operation::wait(socket, libc::POLLIN));
-        let Poll::Ready((result, _)) = Pin::new(readable).poll(context) else {
-            self.read_budget.refill();
-            return Poll::Pending;
-        };
-        self.readable = None;
-        self.is_drained = false;
-        Poll::Ready(result.map(drop))
-    }
-
-    /// Ready once the socket may be writable, or the write timeout has expired. A send may succeed
-    /// even then: the kernel reports writability only when a third of the buffer is free, which can
-    /// take a slow reader longer than the timeout.
-    fn poll_writable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let socket = &self.socket;
-        let writable = self
-            .writable
-            .get_or_insert_with(|| Operation::wait(socket, libc::POLLOUT));
-        if let Poll::Ready((result, _)) = Pin::new(writable).poll(context) {
-            self.writable = None;
-            return Poll::Ready(result.map(drop));
-        }
-        self.write_budget.refill();
-        if let Some(timeout) = self.write_timeout {
-            let stall_timer = self.stall_timer.get_or_insert_with(|| Sleep::new(timeout));
-            ready!(Pin::new(stall_timer).poll(context));
-            self.writable = None;
-            self.has_timed_out = true;
-            return Poll::Ready(Ok(()));
-        }
-        Poll::Pending
+        self.connection.borrow_mut().poll_write(context, slices)
     }
 }
 

@@ -23,8 +23,8 @@ use crossbeam_queue::SegQueue;
 use pin_project_lite::pin_project;
 use slab::Slab;
 
-use crate::core::ThreadBound;
-use crate::{clock, cost, ring, tenants};
+use crate::thread_bound::ThreadBound;
+use crate::{clock, cost, ring, running_task};
 
 /// While foreground tasks are ready, background work pauses for this multiple of its last run time.
 const BACKGROUND_PAUSE_FACTOR: u64 = 9;
@@ -199,8 +199,8 @@ pub(super) fn close(remote: &RemoteHandle) {
     drop(SCHEDULER.take());
 }
 
-/// Whether this thread has a scheduler.
-pub(super) fn is_initialized() -> bool {
+/// Whether this thread is running a reactor.
+pub(super) fn on_core() -> bool {
     SCHEDULER
         .try_with(|scheduler| {
             scheduler
@@ -315,7 +315,7 @@ fn run_foreground() -> Option<()> {
     })?;
     let key = ready.metadata().key;
     let poll = || cost::count_poll(|| ready.run());
-    let (new_owner, payer) = tenants::run_as(owner, slice_end_ns, poll);
+    let (new_owner, payer) = running_task::run_as(owner, slice_end_ns, poll);
     SCHEDULER.with_borrow_mut(|scheduler| {
         let scheduler = scheduler.as_mut()?;
         if new_owner != owner

@@ -11,86 +11,22 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 use crate::clock;
-use crate::core::{on_core, timeout};
+use crate::core::timeout;
 use crate::ring::Operation;
+use crate::socket::{local_address, peer_address};
 use crate::stream::Stream;
+use crate::tasks::on_core;
+
+pub use crate::socket::SocketOptions;
 
 /// How long to retry binding an address that is in use, in milliseconds.
 const BIND_TIMEOUT_MS: u64 = 5_000;
 
 /// Delay between bind attempts.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// TCP socket options.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SocketOptions {
-    /// The length of the accept queue.
-    pub backlog: u32,
-    /// The kernel's receive buffer in bytes; `None` lets the kernel size it.
-    pub receive_buffer_bytes: Option<usize>,
-    /// The kernel's send buffer in bytes; `None` lets the kernel size it.
-    pub send_buffer_bytes: Option<usize>,
-    /// How long a send may make no progress at all before it fails with `TimedOut`.
-    pub write_timeout: Option<Duration>,
-    /// Idle time before the first keepalive probe.
-    pub keepalive: Option<Duration>,
-    /// `TCP_USER_TIMEOUT`: how long sent data may stay unacknowledged before the connection fails.
-    /// With `None`, the kernel retransmits with exponential backoff for about 15 minutes.
-    pub user_timeout: Option<Duration>,
-    /// `SO_REUSEPORT`: lets several listeners bind the same address, with the kernel distributing
-    /// connections.
-    pub reuse_port: bool,
-}
-
-impl Default for SocketOptions {
-    fn default() -> Self {
-        Self {
-            backlog: 1024,
-            receive_buffer_bytes: None,
-            send_buffer_bytes: None,
-            write_timeout: Some(Duration::from_secs(30)),
-            keepalive: Some(Duration::from_secs(60)),
-            user_timeout: None,
-            reuse_port: false,
-        }
-    }
-}
-
-impl SocketOptions {
-    /// Options for connections between brokers, which must detect and recover from network
-    /// partitions quickly.
-    pub fn inter_broker() -> Self {
-        Self {
-            keepalive: Some(Duration::from_secs(1)),
-            user_timeout: Some(Duration::from_secs(3)),
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn apply(&self, socket: &SockRef<'_>) -> io::Result<()> {
-        socket.set_tcp_nodelay(true)?;
-        if let Some(bytes) = self.receive_buffer_bytes {
-            socket.set_recv_buffer_size(bytes)?;
-        }
-        if let Some(bytes) = self.send_buffer_bytes {
-            socket.set_send_buffer_size(bytes)?;
-        }
-        if let Some(idle_time) = self.keepalive {
-            socket.set_tcp_keepalive(
-                &TcpKeepalive::new()
-                    .with_time(idle_time)
-                    .with_interval((idle_time / 4).max(Duration::from_secs(1))),
-            )?;
-        }
-        if self.user_timeout.is_some() {
-            socket.set_tcp_user_timeout(self.user_timeout)?;
-        }
-        Ok(())
-    }
-}
 
 /// A socket that is bound but not yet listening. Connection attempts fail until
 /// [`BoundAddress::listen`].
@@ -248,20 +184,6 @@ fn is_transient(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock
     )
-}
-
-pub(super) fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
-    let address = socket.local_addr()?.as_socket();
-    address.ok_or_else(|| io::Error::other("socket has no local IP address"))
-}
-
-/// The peer's address in canonical form.
-pub(super) fn peer_address(socket: &Socket) -> io::Result<SocketAddr> {
-    let address = socket.peer_addr()?.as_socket();
-    // A dual-stack listener reports IPv4 clients as `::ffff:a.b.c.d`.
-    let address =
-        address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
-    address.ok_or_else(|| io::Error::other("socket has no peer IP address"))
 }
 
 /// An accepted connection that can be sent to any core.

@@ -4,43 +4,13 @@
 //! monotonic clock once per poll, which needs no system call. The measured time therefore includes
 //! any time for which the kernel preempted the thread.
 
-use std::cell::Cell;
-
 use corelog_base::fairness::Share;
 use corelog_base::ids::TenantId;
 
-use crate::{clock, tasks};
+use crate::running_task::{count_entries, is_yield_due};
+use crate::tasks;
 
-/// The number of request entries after which [`consume_budget`] yields.
-pub const ENTRIES_PER_POLL: usize = 256;
-
-thread_local! {
-    /// The owner of the running task.
-    static OWNER: Cell<Share> = const { Cell::new(Share::SYSTEM) };
-    /// The argument of [`charge_to`] during this poll.
-    static PAYER: Cell<Option<Share>> = const { Cell::new(None) };
-    /// The end of the running task's time slice, if it has one.
-    static SLICE_END_NS: Cell<Option<u64>> = const { Cell::new(None) };
-    /// The calls to [`consume_budget`] in the current poll.
-    static ENTRIES: Cell<usize> = const { Cell::new(0) };
-}
-
-/// Moves the running task to a tenant, starting with the current poll. Tasks that it spawns do not
-/// inherit the tenant.
-pub fn assign(share: Share) {
-    OWNER.set(share);
-}
-
-/// The owner of the running task.
-pub fn current() -> Share {
-    OWNER.get()
-}
-
-/// Charges the current poll to a tenant's share of the core, but not to its [`take_cpu_ns`]. The
-/// task keeps its owner.
-pub fn charge_to(share: Share) {
-    PAYER.set(Some(share));
-}
+pub use crate::running_task::{ENTRIES_PER_POLL, assign, charge_to, current};
 
 /// The time for which a tenant's tasks ran on this core since the previous call, in nanoseconds.
 pub fn take_cpu_ns(tenant: TenantId) -> u64 {
@@ -72,9 +42,7 @@ pub async fn consume_budget() {
 
 /// Like [`consume_budget`], for work that costs as much as `count` entries.
 pub async fn consume_entries(count: usize) {
-    ENTRIES.set(ENTRIES.get().saturating_add(count));
-    if ENTRIES.get() > ENTRIES_PER_POLL {
-        ENTRIES.set(0);
+    if count_entries(count) {
         tasks::yield_now().await;
     }
 }
@@ -102,25 +70,4 @@ pub async fn collect_yielding<T>(items: impl Iterator<Item = T>) -> Vec<T> {
         consume_budget().await;
     }
     collected
-}
-
-pub(super) fn is_yield_due() -> bool {
-    SLICE_END_NS
-        .get()
-        .is_some_and(|end_ns| clock::monotonic_ns() >= end_ns)
-}
-
-/// Polls a task of `owner`. Returns its new owner, and the share that it passed to [`charge_to`].
-pub(super) fn run_as(
-    owner: Share,
-    slice_end_ns: Option<u64>,
-    poll: impl FnOnce() -> bool,
-) -> (Share, Option<Share>) {
-    OWNER.set(owner);
-    PAYER.set(None);
-    ENTRIES.set(0);
-    SLICE_END_NS.set(slice_end_ns);
-    poll();
-    SLICE_END_NS.set(None);
-    (OWNER.replace(Share::SYSTEM), PAYER.get())
 }

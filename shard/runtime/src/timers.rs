@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use crate::clock;
-use crate::core::ThreadBound;
+use crate::thread_bound::ThreadBound;
 
 thread_local! {
     static TIMERS: RefCell<Timers> =

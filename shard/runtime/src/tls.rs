@@ -1,4 +1,4 @@
-//! TLS for a [`Stream`]. The handshake runs on a [`Worker`], and records are encrypted and decrypted on the core.
+//! TLS for a [`crate::Stream`]. The handshake runs on a [`Worker`], and records are encrypted and decrypted on the core.
 //!
 //! This module uses rustls's buffered API, because the unbuffered one has no exporter and copies each record as well.
 //!
@@ -12,11 +12,12 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 use std::mem::MaybeUninit;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use rustls::Connection;
 
-use crate::stream::Stream;
+use crate::socket;
 use crate::worker::Worker;
 
 /// Maximum size of one socket read or write.
@@ -38,19 +39,21 @@ thread_local! {
     static CIPHERTEXT: RefCell<Box<[u8]>> = RefCell::new(vec![0; TRANSFER_BYTES_MAX].into());
 }
 
+/// The TCP connection that carries a session.
+type Transport = Rc<RefCell<socket::Connection>>;
+
 /// An established TLS session.
 pub(super) struct Session {
     connection: Box<Connection>,
-    /// The underlying TCP stream.
-    transport: Stream,
+    transport: Transport,
     /// Ciphertext that was received but not yet passed to rustls.
     unread: Vec<u8>,
 }
 
 impl Session {
-    /// See [`Stream::start_tls`].
+    /// See [`crate::Stream::start_tls`].
     pub(super) async fn establish<Permit>(
-        transport: Stream,
+        transport: Transport,
         mut connection: Box<Connection>,
         worker: Worker,
         acquire: impl AsyncFn() -> Permit,
@@ -106,10 +109,11 @@ impl Session {
         CIPHERTEXT.with_borrow_mut(|ciphertext| {
             let limit = ciphertext.len().min(buffer.len() + RECORD_BYTES_MAX);
             loop {
-                let Poll::Ready(received) = self
+                let read = self
                     .transport
-                    .poll_read(context, &mut ciphertext[..limit])?
-                else {
+                    .borrow_mut()
+                    .poll_read(context, &mut ciphertext[..limit]);
+                let Poll::Ready(received) = read? else {
                     // rustls shrinks its receive buffer only when it reads.
                     let _ = self.connection.read_tls(&mut NoData);
                     return Poll::Pending;
@@ -168,7 +172,7 @@ fn complete_record(bytes: &[u8]) -> Option<usize> {
 
 /// Reads until `unread` starts with a complete record, and deducts the bytes from `allowance`.
 async fn receive_record(
-    transport: &Stream,
+    transport: &Transport,
     unread: &mut Vec<u8>,
     allowance: &mut usize,
 ) -> io::Result<()> {
@@ -179,7 +183,8 @@ async fn receive_record(
         }
         let start = unread.len();
         unread.resize(start + HANDSHAKE_READ_BYTES.min(*allowance), 0);
-        let received = transport.read(&mut unread[start..]).await?;
+        let buffer = &mut unread[start..];
+        let received = poll_fn(|context| transport.borrow_mut().poll_read(context, buffer)).await?;
         if received == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
         }
@@ -246,16 +251,15 @@ fn decrypt(
 /// Sends all queued records.
 fn poll_send(
     connection: &mut Connection,
-    transport: &Stream,
+    transport: &Transport,
     context: &mut Context<'_>,
 ) -> Poll<io::Result<()>> {
-    let mut writer =
-        WriteWith(
-            |slices: &[IoSlice<'_>]| match transport.poll_write_slices(context, slices) {
-                Poll::Ready(sent) => sent,
-                Poll::Pending => Err(ErrorKind::WouldBlock.into()),
-            },
-        );
+    let mut writer = WriteWith(|slices: &[IoSlice<'_>]| {
+        match transport.borrow_mut().poll_write(context, slices) {
+            Poll::Ready(sent) => sent,
+            Poll::Pending => Err(ErrorKind::WouldBlock.into()),
+        }
+    });
     while connection.wants_write() {
         match connection.write_tls(&mut writer) {
             Ok(_) => {}
@@ -267,9 +271,9 @@ fn poll_send(
 }
 
 /// Sends the queued alert if the socket accepts it without waiting.
-fn send_alert(connection: &mut Connection, transport: &Stream) {
+fn send_alert(connection: &mut Connection, transport: &Transport) {
     let _ = connection.write_tls(&mut WriteWith(|slices: &[IoSlice<'_>]| {
-        transport.try_send(slices)
+        transport.borrow_mut().send(slices)
     }));
 }
 

@@ -10,18 +10,11 @@
 //! 2. Password hashes and signatures are never computed on a core.
 //! 3. A connection closes within two sweep intervals after its login expires or the core learns of a revocation.
 
-mod hashing;
-mod options;
 mod session;
 mod verifier;
 
 use std::time::Duration;
 
-pub use self::hashing::hash_password;
-pub(crate) use self::hashing::hash_password_file;
-pub use self::options::{
-    AuthenticationMode, AuthenticationOptions, AuthenticationSettings, OauthOptions,
-};
 pub use self::session::Session;
 pub(crate) use self::session::{Sessions, sweep_sessions};
 pub(crate) use self::verifier::{Login, Verifier};

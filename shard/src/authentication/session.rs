@@ -4,16 +4,18 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_engine::tenant::Principal;
 use corelog_engine::time::Wall;
 use corelog_net::auth::certificate::ClientCertificate;
+use corelog_net::auth::token::TokenValidator;
 use corelog_net::auth::{AuthError, Credentials, LOGIN_BYTES_MAX};
 use corelog_net::http::payloads::Grant;
 use corelog_runtime::{Stream, clock, sleep, timeout, yield_now};
 
-use super::{LOGIN_TIMEOUT, Login};
+use super::{LOGIN_TIMEOUT, Login, Verifier};
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::service::{Routing, Service};
@@ -35,6 +37,7 @@ const CREDENTIALS_CHANGED: AuthError =
 /// The authentication state of one connection.
 pub struct Session {
     shard: Rc<Shard>,
+    sessions: Rc<Sessions>,
     id: u64,
     client: IpAddr,
     is_tls: Cell<bool>,
@@ -56,10 +59,16 @@ pub struct Session {
 
 impl Session {
     /// Creates the session of a new connection.
-    pub(crate) fn new(shard: &Rc<Shard>, client: IpAddr, slot: &Rc<ConnectionSlot>) -> Rc<Self> {
-        let next_id = &shard.sessions.next_id;
+    pub(crate) fn new(
+        shard: &Rc<Shard>,
+        sessions: &Rc<Sessions>,
+        client: IpAddr,
+        slot: &Rc<ConnectionSlot>,
+    ) -> Rc<Self> {
+        let next_id = &sessions.next_id;
         Rc::new(Self {
             shard: Rc::clone(shard),
+            sessions: Rc::clone(sessions),
             id: next_id.replace(next_id.get() + 1),
             client: client.to_canonical(),
             is_tls: Cell::new(false),
@@ -135,7 +144,8 @@ impl Session {
                 self.unverified.set(Some((mechanism, user.to_owned())));
             }
         };
-        let result = shard
+        let result = self
+            .sessions
             .verifier
             .verify(shard, self.client, credentials, on_miss)
             .await;
@@ -161,7 +171,7 @@ impl Session {
         routing: Routing,
     ) -> Result<Service, AuthError> {
         let shard = &self.shard;
-        if login.is_revoked(shard) {
+        if login.is_revoked(shard, &self.sessions.verifier) {
             return Err(CREDENTIALS_CHANGED);
         }
         if login.is_stale(shard) {
@@ -171,7 +181,7 @@ impl Session {
             if expires <= clock::wall() {
                 return Err(AuthError::Expired);
             }
-            shard.sessions.sweep_at(expires);
+            self.sessions.sweep_at(expires);
         }
         let mut current = self.current.borrow_mut();
         let service = match &*current {
@@ -182,8 +192,7 @@ impl Session {
                 let host = self.client.to_string();
                 let principal = shard.image(|image| image.registry().principal(&login.user, host));
                 let service = Service::new(shard, principal.ok_or(CREDENTIALS_CHANGED)?, routing);
-                shard
-                    .sessions
+                self.sessions
                     .authenticated
                     .borrow_mut()
                     .insert(self.id, Rc::downgrade(self));
@@ -287,16 +296,16 @@ impl Session {
             return;
         };
         let reason = match self.expiry(login) {
-            _ if login.is_revoked(&self.shard) => "revoked",
+            _ if login.is_revoked(&self.shard, &self.sessions.verifier) => "revoked",
             _ if login.is_stale(&self.shard) => "stale",
             Some(expires) if expires <= now => "expired",
-            Some(expires) => return self.shard.sessions.sweep_at(expires),
+            Some(expires) => return self.sessions.sweep_at(expires),
             None => return,
         };
         if self.is_closing.replace(true) {
             self.close(reason);
         } else {
-            self.shard.sessions.request_sweep();
+            self.sessions.request_sweep();
         }
     }
 
@@ -316,17 +325,13 @@ impl Drop for Session {
             let error = AuthError::Unavailable("the connection closed during verification");
             self.record_failure(mechanism, &user, error);
         }
-        self.shard
-            .sessions
-            .authenticated
-            .borrow_mut()
-            .remove(&self.id);
+        self.sessions.authenticated.borrow_mut().remove(&self.id);
     }
 }
 
-/// The sessions of one core.
-#[derive(Default)]
+/// The sessions of one core, and the verifier of their credentials.
 pub(crate) struct Sessions {
+    verifier: Verifier,
     next_id: Cell<u64>,
     authenticated: RefCell<BTreeMap<u64, Weak<Session>>>,
     /// The earliest time at which a login can be invalid. Until then, idle sessions cost nothing.
@@ -334,6 +339,23 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
+    pub fn new() -> Self {
+        Self {
+            verifier: Verifier::new(),
+            next_id: Cell::new(0),
+            authenticated: RefCell::default(),
+            sweep_due: Cell::new(None),
+        }
+    }
+
+    /// Applies the outcome of an attempt to load the keys that sign tokens.
+    pub fn on_keys(&self, shard: &Shard, loaded: Option<Arc<TokenValidator>>) {
+        if loaded.is_some() {
+            self.request_sweep();
+        }
+        self.verifier.on_keys(shard, loaded);
+    }
+
     /// Schedules a sweep because users or signing keys may have changed.
     pub fn request_sweep(&self) {
         self.sweep_at(Wall(0));
@@ -345,18 +367,14 @@ impl Sessions {
     }
 
     fn last_before(&self, id: u64) -> Option<Rc<Session>> {
-        self.authenticated
-            .borrow()
-            .range(..id)
-            .next_back()?
-            .1
-            .upgrade()
+        let authenticated = self.authenticated.borrow();
+        let (_, session) = authenticated.range(..id).next_back()?;
+        session.upgrade()
     }
 }
 
 /// Closes revoked and expired sessions until the core stops.
-pub(crate) async fn sweep_sessions(shard: Rc<Shard>) {
-    let sessions = &shard.sessions;
+pub(crate) async fn sweep_sessions(shard: Rc<Shard>, sessions: Rc<Sessions>) {
     while !shard.is_stopping() {
         sleep(SWEEP_INTERVAL).await;
         let now = clock::wall();

@@ -16,8 +16,8 @@ use corelog_net::auth::token::{SigningKey, Token, TokenValidator};
 use corelog_net::auth::{AuthError, CredentialHasher, Credentials, password};
 use corelog_runtime::{clock, timeout};
 
-use super::hashing::{HASHES, WorkerPermit};
 use crate::counters::Counter;
+use crate::password_hashing::{HASHES, WorkerPermit};
 use crate::randomness::random_id;
 use crate::shard::Shard;
 use crate::stop_signal::StopSignal;
@@ -60,8 +60,8 @@ impl Login {
     }
 
     /// Whether the user was deleted, its credentials changed, or the signing key was withdrawn.
-    pub(super) fn is_revoked(&self, shard: &Shard) -> bool {
-        let tokens = shard.verifier.tokens.borrow();
+    pub(super) fn is_revoked(&self, shard: &Shard, verifier: &Verifier) -> bool {
+        let tokens = verifier.tokens.borrow();
         let key = self.key.as_ref().zip(tokens.as_ref());
         credential_version(shard, &self.user) != Some(self.version)
             || key.is_some_and(|(key, tokens)| !tokens.contains(key))
@@ -92,10 +92,9 @@ impl Verifier {
     }
 
     /// Applies the outcome of an attempt to load the key set.
-    pub fn on_keys(&self, shard: &Shard, loaded: Option<Arc<TokenValidator>>) {
+    pub(super) fn on_keys(&self, shard: &Shard, loaded: Option<Arc<TokenValidator>>) {
         if loaded.is_some() {
             self.tokens.replace(loaded);
-            shard.sessions.request_sweep();
         } else if shard.core().get() == 0 {
             shard.counters.increment(Counter::KeySetLoadFailure);
         }
@@ -203,7 +202,7 @@ impl Verifier {
     fn cached(&self, shard: &Shard, digest: &[u8; 32]) -> Option<Login> {
         let login = self.cache.borrow().get(digest)?.clone();
         let is_expired = login.expires.is_some_and(|expiry| expiry <= clock::wall());
-        (!is_expired && !login.is_revoked(shard)).then_some(login)
+        (!is_expired && !login.is_revoked(shard, self)).then_some(login)
     }
 
     fn insert(&self, digest: [u8; 32], login: Login) {

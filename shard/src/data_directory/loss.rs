@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::journal::{self, JournalLoss};
 use super::metadata_store::{self, StoreFile};
+use super::objects::{DEFAULT_DIRECTORY, missing_directory};
 use super::trial::{ExpectedLog, JournalWrites, Trial};
 use super::{
     DELETING_NAME, IDENTITY_NAME, REMOVED_NAME, TOPICS_NAME, create_all, floors, ignore_not_found,
@@ -37,7 +38,6 @@ use super::{
     write_durably,
 };
 use crate::disk::Disk;
-use crate::object_store::{DEFAULT_DIRECTORY, missing_directory};
 use crate::randomness::random_id;
 
 /// The [`LossList`] while the command runs.

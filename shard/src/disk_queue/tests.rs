@@ -43,7 +43,13 @@ fn in_flight_limit_holds_and_queued_operations_start_in_order() {
         queue.push(work(operation, false), NOW);
     }
     assert_eq!(started(&mut queue), (0..max).collect::<Vec<_>>());
-    assert_eq!(queue.depths(), (IN_FLIGHT_MAX, 3));
+    assert_eq!(
+        queue.depths(),
+        QueueDepths {
+            in_flight: IN_FLIGHT_MAX,
+            waiting: 3
+        }
+    );
     queue.finish(chunk(IoClass::Foreground), None);
     queue.finish(chunk(IoClass::Foreground), None);
     assert_eq!(started(&mut queue), [max, max + 1]);

@@ -13,7 +13,7 @@ use hyper::header::{
 use hyper::{Method, Request, Response, StatusCode};
 
 use super::body::ResponseBody;
-use super::console::ROUTE_LABEL;
+use super::console::{ConsoleFiles, ROUTE_LABEL};
 use super::dispatch::reject_unrouted;
 use crate::authentication::Session;
 use crate::counters::{AdmissionRejection, Counter};
@@ -30,6 +30,7 @@ const BEARER_CHALLENGE: HeaderValue = HeaderValue::from_static("Bearer realm=\"c
 /// console are served to anyone.
 pub(super) async fn authenticated(
     shard: &Shard,
+    console: &ConsoleFiles,
     session: &Rc<Session>,
     request: Request<Incoming>,
     serve: impl AsyncFnOnce(Service, Request<Incoming>) -> Response<ResponseBody>,
@@ -37,7 +38,7 @@ pub(super) async fn authenticated(
     let settings = shard.settings();
     // A Basic challenge makes a browser open its own dialog, also for a script that has a login form.
     let is_script = request.headers().contains_key(REQUESTED_WITH);
-    let file = settings.console.respond(&request);
+    let file = console.respond(&request);
     let mut response = match file {
         Some(file) => {
             let status_class = (file.status().as_u16() / 100) as u8;

@@ -148,7 +148,7 @@ pub(super) async fn read_body(
             content_length
         });
     let mut reservation = Reservation::new(
-        shard,
+        &shard.pools,
         Pool::for_request(size_bound.saturating_mul(MEMORY_FACTOR)),
     );
     // Reserve memory as data arrives, because announcing a length costs the sender nothing.

@@ -22,6 +22,7 @@ use hyper::service::service_fn;
 
 use super::authentication::authenticated;
 use super::body::RATE_BYTES_MIN;
+use super::console::ConsoleFiles;
 use super::dispatch::{expand_parse_error, serve_request};
 use super::write_buffer::BufferedStream;
 use crate::authentication::Session;
@@ -64,6 +65,7 @@ enum Phase {
 /// Serves a connection until it closes.
 pub async fn serve(
     shard: &Rc<Shard>,
+    console: &ConsoleFiles,
     stream: Stream,
     slot: &ConnectionSlot,
     session: &Rc<Session>,
@@ -82,14 +84,16 @@ pub async fn serve(
     } else {
         HEAD_BYTES_MAX
     };
+    // Counts the connection against the quota of its tenant.
+    let permit = &Cell::new(None);
     let handler = service_fn(|request| {
         phase.set(Phase::Handler);
         let (phase, stream) = (Rc::clone(&phase), &stream);
         async move {
             let serve = async |service, request| {
-                serve_request(Rc::clone(shard), &service, stream, slot, request).await
+                serve_request(Rc::clone(shard), &service, stream, slot, permit, request).await
             };
-            let response = authenticated(shard, session, request, serve).await;
+            let response = authenticated(shard, console, session, request, serve).await;
             phase.set(Phase::Idle);
             Ok::<_, Infallible>(response)
         }

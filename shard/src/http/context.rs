@@ -177,7 +177,7 @@ impl RequestContext {
         let bytes = bytes.min(self.shard.pools.limit(self.expansion_pool));
         let held = self.expansion_reservation.take();
         let mut reservation =
-            held.unwrap_or_else(|| Reservation::new(&self.shard, self.expansion_pool));
+            held.unwrap_or_else(|| Reservation::new(&self.shard.pools, self.expansion_pool));
         let grown = grow(&mut reservation, bytes).await;
         self.expansion_reservation.set(Some(reservation));
         grown
@@ -230,7 +230,7 @@ impl RequestContext {
         let mut reservation = records
             .or_else(|| self.expansion_reservation.take())
             .or_else(|| self.body_reservation.take())
-            .unwrap_or_else(|| Reservation::new(&self.shard, self.expansion_pool));
+            .unwrap_or_else(|| Reservation::new(&self.shard.pools, self.expansion_pool));
         reservation.resize(bytes);
         Some(reservation)
     }

@@ -29,6 +29,7 @@ use super::{
 };
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
+use crate::quotas::ConnectionPermit;
 use crate::randomness::random_id;
 use crate::reservation::{Pool, Reservation};
 use crate::service::Service;
@@ -49,6 +50,7 @@ pub(super) async fn serve_request(
     service: &Service,
     stream: &Stream,
     slot: &ConnectionSlot,
+    permit: &Cell<Option<ConnectionPermit>>,
     request: Request<Incoming>,
 ) -> Response<ResponseBody> {
     service.assign_task();
@@ -65,7 +67,7 @@ pub(super) async fn serve_request(
                 (route.label(), problem.into_response(), None, true)
             }
             Ok((route, mut context)) => {
-                let result = match throttle::admit(service, slot, &route, &mut context).await {
+                let result = match throttle::admit(service, permit, &route, &mut context).await {
                     Ok(admitted) => {
                         let (permit, _prepayment) = admitted.unzip();
                         context.permit = permit;

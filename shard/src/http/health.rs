@@ -66,7 +66,7 @@ fn not_ready_reason(reports: &[CoreReport], cores: usize, is_stopping: bool) -> 
     }
     if !reports.iter().all(|report| report.is_ready) {
         let sum = |count: fn(&CoreReport) -> usize| reports.iter().map(count).sum::<usize>();
-        let (opened, logs) = (sum(|report| report.opened.0), sum(|report| report.opened.1));
+        let (opened, logs) = (sum(|report| report.open_logs), sum(|report| report.logs));
         return Some(if opened < logs {
             format!("{opened} of {logs} logs are open")
         } else {
@@ -90,53 +90,62 @@ mod tests {
 
     use super::*;
 
-    fn report(is_ready: bool, opened: (usize, usize)) -> CoreReport {
+    fn report(is_ready: bool, open_logs: usize, logs: usize) -> CoreReport {
         CoreReport {
             io_backend: crate::IoBackend::IoUring,
             shard_counters: Default::default(),
             is_ready,
-            opened,
+            open_logs,
+            logs,
             counters: Default::default(),
-            budget_bytes: (0, 0),
+            budget_used_bytes: 0,
+            budget_bytes: 0,
             tail_cache_bytes: 0,
             hot_keys: Vec::new(),
-            load: (0, 0),
-            producer_state_bytes: (0, 0),
+            load: 0,
+            leader_load: 0,
+            producer_state_bytes: 0,
+            producer_state_bytes_max: 0,
             preallocated_bytes: 0,
             connections_max: 0,
-            connections: (0, 0),
+            kafka_connections: 0,
+            http_connections: 0,
             partitions: HashMap::new(),
             activity: HashMap::new(),
             share_stalls: Vec::new(),
             share_memory_bytes: 0,
-            open_transactions: (0, 0),
+            open_transactions: 0,
+            oldest_transaction_ms: 0,
             tenant_cpu: Vec::new(),
             tenant_disk: Vec::new(),
-            disk_operations: (0, 0),
+            disk_operations: crate::disk_queue::QueueDepths {
+                in_flight: 0,
+                waiting: 0,
+            },
             disk_level: DiskLevel::Normal,
         }
     }
 
     #[test]
     fn unready_core_fails_readiness_and_reports_progress() {
-        let reports = [report(true, (3, 3)), report(false, (1, 4))];
+        let reports = [report(true, 3, 3), report(false, 1, 4)];
         assert_eq!(
             not_ready_reason(&reports, 2, false).unwrap(),
             "4 of 7 logs are open"
         );
-        let reports = [report(true, (3, 3)), report(false, (4, 4))];
+        let reports = [report(true, 3, 3), report(false, 4, 4)];
         assert!(
             not_ready_reason(&reports, 2, false)
                 .unwrap()
                 .contains("loading")
         );
-        let reports = [report(true, (3, 3)), report(true, (4, 4))];
+        let reports = [report(true, 3, 3), report(true, 4, 4)];
         assert_eq!(not_ready_reason(&reports, 2, false), None);
     }
 
     #[test]
     fn unresponsive_core_full_disk_or_shutdown_fails_readiness() {
-        let mut reports = [report(true, (3, 3))];
+        let mut reports = [report(true, 3, 3)];
         assert_eq!(
             not_ready_reason(&reports, 2, false).unwrap(),
             "1 of 2 cores responded"

@@ -92,7 +92,7 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
         service.describe_cluster(|image| SchedulingMetrics::collect(image.registry(), &cores))?;
     let group_lags = group_lags(service, &cores).await;
     let settings = shard.settings();
-    let tls = shard.tls.state();
+    let tls = shard.tls().state();
     let snapshot = Snapshot {
         cores_expected: settings.cores,
         scheduling,
@@ -247,12 +247,12 @@ impl Snapshot {
         out.gauges(
             "corelog_logs_opened",
             "Open logs on the core",
-            self.by_core(|core| core.opened.0 as u64),
+            self.by_core(|core| core.open_logs as u64),
         )?;
         out.gauges(
             "corelog_logs",
             "Logs that the core owns",
-            self.by_core(|core| core.opened.1 as u64),
+            self.by_core(|core| core.logs as u64),
         )
     }
 
@@ -260,12 +260,12 @@ impl Snapshot {
         out.gauges(
             "corelog_memory_budget_used_bytes",
             "Memory used by in-flight requests and the tail cache",
-            self.by_core(|core| core.budget_bytes.0 as u64),
+            self.by_core(|core| core.budget_used_bytes as u64),
         )?;
         out.gauges(
             "corelog_memory_budget_limit_bytes",
             "Memory limit for in-flight requests and the tail cache",
-            self.by_core(|core| core.budget_bytes.1 as u64),
+            self.by_core(|core| core.budget_bytes as u64),
         )?;
         out.gauges(
             "corelog_tail_cache_bytes",
@@ -291,8 +291,8 @@ impl Snapshot {
                 (labels, count as u64)
             };
             [
-                sample("kafka", core.connections.0),
-                sample("http", core.connections.1),
+                sample("kafka", core.kafka_connections),
+                sample("http", core.http_connections),
             ]
         });
         out.gauges("corelog_connections", "Open connections", connections)?;
@@ -302,8 +302,8 @@ impl Snapshot {
                 (labels, count as u64)
             };
             [
-                sample("in_flight", core.disk_operations.0),
-                sample("waiting", core.disk_operations.1),
+                sample("in_flight", core.disk_operations.in_flight),
+                sample("waiting", core.disk_operations.waiting),
             ]
         });
         out.gauges(

@@ -1,5 +1,7 @@
 //! Applies the tenant's quotas to an HTTP request.
 
+use std::cell::Cell;
+
 use corelog_engine::quota::Overflow;
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::Route;
@@ -7,8 +9,7 @@ use corelog_runtime::clock;
 
 use super::context::RequestContext;
 use super::publish;
-use crate::connection_limit::ConnectionSlot;
-use crate::quotas::{Prepayment, RequestKind, RequestPermit};
+use crate::quotas::{ConnectionPermit, Prepayment, RequestKind, RequestPermit};
 use crate::service::Service;
 
 /// How long a request may queue with the tenant's delayed Kafka requests, in milliseconds.
@@ -17,7 +18,7 @@ const DELAY_MS_MAX: u64 = 1_000;
 /// Admits a request before its body is read. The caller holds the result while it handles the request.
 pub(super) async fn admit<'a>(
     service: &'a Service,
-    slot: &ConnectionSlot,
+    connection: &Cell<Option<ConnectionPermit>>,
     route: &Route,
     context: &mut RequestContext,
 ) -> Result<Option<(RequestPermit, Prepayment<'a>)>, Rejection> {
@@ -50,7 +51,7 @@ pub(super) async fn admit<'a>(
     if is_exempt && (service.is_operator() || service.principal().version.is_none()) {
         return Ok(None);
     }
-    if let Err(rejection) = meter.admit_connection(&slot.tenant).await {
+    if let Err(rejection) = meter.admit_connection(connection).await {
         context.closes_connection = true;
         if !is_exempt {
             return Err(rejection);

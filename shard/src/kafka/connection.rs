@@ -199,11 +199,11 @@ async fn read_request(
     let mut reservation = if is_admin && bytes <= ADMIN_REQUEST_BYTES {
         let unqueued = async {
             queue.drained().await;
-            Reservation::new(shard, Pool::Unqueued)
+            Reservation::new(&shard.pools, Pool::Unqueued)
         };
-        futures_lite::future::or(unqueued, shard.reserve(Pool::Requests, bytes)).await
+        futures_lite::future::or(unqueued, shard.pools.reserve(Pool::Requests, bytes)).await
     } else {
-        Reservation::new(shard, Pool::for_request(bytes))
+        Reservation::new(&shard.pools, Pool::for_request(bytes))
     };
     let is_oversized = shard.exceeds_budget(bytes);
     let frame = match (is_oversized, api) {

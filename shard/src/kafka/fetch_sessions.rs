@@ -132,7 +132,7 @@ impl FetchSessions {
 
     /// Tries to reserve memory without waiting.
     fn reserve(&self, bytes: usize) -> Option<Reservation> {
-        Reservation::try_new(&self.shard, Pool::FetchSessions, bytes)
+        Reservation::try_new(&self.shard.pools, Pool::FetchSessions, bytes)
     }
 }
 

@@ -67,7 +67,7 @@ pub(super) async fn reserve_entries(
         queue.drained().await;
     }
     call.covered_bytes += bytes;
-    Some(call.shard.reserve(pool, bytes).await)
+    Some(call.shard.pools.reserve(pool, bytes).await)
 }
 
 /// Whether the handler sends one request to a core for each entry.

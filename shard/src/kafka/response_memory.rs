@@ -40,7 +40,7 @@ impl ResponseMemory {
         if uncovered > UNRESERVED_BYTES_MAX {
             let held = self.reservation.take();
             let mut reservation =
-                held.unwrap_or_else(|| Reservation::new(shard, Pool::Descriptions));
+                held.unwrap_or_else(|| Reservation::new(&shard.pools, Pool::Descriptions));
             reservation.grow_to(uncovered).await;
             self.reservation.set(Some(reservation));
         }
@@ -52,6 +52,6 @@ impl ResponseMemory {
         self.bytes.set(0);
         let _estimate = self.reservation.take()?;
         (encoded_bytes > UNRESERVED_BYTES_MAX)
-            .then(|| Reservation::charged(shard, Pool::Descriptions, encoded_bytes))
+            .then(|| Reservation::charged(&shard.pools, Pool::Descriptions, encoded_bytes))
     }
 }

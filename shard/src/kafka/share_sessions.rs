@@ -45,10 +45,10 @@ impl OpenSession {
         let (shard, pool) = (&self.call.shard, Pool::FetchSessions);
         let bytes = self.state.memory_bytes() + self.group.len() + self.member.len();
         self.reservation = None;
-        let reserved = Reservation::try_new(shard, pool, bytes);
+        let reserved = Reservation::try_new(&shard.pools, pool, bytes);
         let fits = reserved.is_some();
         self.reservation =
-            Some(reserved.unwrap_or_else(|| Reservation::charged(shard, pool, bytes)));
+            Some(reserved.unwrap_or_else(|| Reservation::charged(&shard.pools, pool, bytes)));
         fits
     }
 

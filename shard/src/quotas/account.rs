@@ -13,9 +13,9 @@ use corelog_engine::time::Monotonic;
 use corelog_runtime::clock;
 use corelog_runtime::tenants::take_cpu_ns;
 
-use super::QuotaRequest;
+use super::CoreQuotas;
 use super::wait_queue::{Ticket, WaitQueue};
-use crate::shard::Shard;
+use crate::mesh::QuotaRequest;
 
 /// How long past its deadline a request waits for the support thread, in milliseconds. A tenant that
 /// is within its quota must not be rejected because a grant is late.
@@ -26,6 +26,14 @@ const RECHECK_MS: u64 = 100;
 
 /// An account without connections is dropped after this many collections without usage.
 const IDLE_COLLECTIONS: u8 = 20;
+
+/// How a request waits for a quota.
+#[derive(Clone, Copy)]
+pub(super) struct Wait {
+    pub overflow: Overflow,
+    /// When the request stops waiting.
+    pub deadline: Monotonic,
+}
 
 #[derive(Default)]
 struct RateState {
@@ -64,18 +72,22 @@ impl Account {
     }
 
     /// Reads the tenant's metadata, unless the tenant was deleted.
-    pub fn read<T>(&self, shard: &Shard, read: impl FnOnce(&Tenant) -> Option<T>) -> Option<T> {
-        shard.image(|image| read(image.registry().tenant(self.tenant)?))
+    pub fn read<T>(
+        &self,
+        quotas: &CoreQuotas,
+        read: impl FnOnce(&Tenant) -> Option<T>,
+    ) -> Option<T> {
+        quotas
+            .context
+            .image(|image| read(image.registry().tenant(self.tenant)?))
     }
 
-    pub fn quota(&self, shard: &Shard, quota: Quota) -> Option<u64> {
-        self.read(shard, |tenant| tenant.quotas.get(&quota).copied())
+    pub fn quota(&self, quotas: &CoreQuotas, quota: Quota) -> Option<u64> {
+        self.read(quotas, |tenant| tenant.quotas.get(&quota).copied())
     }
 
-    pub fn limit(&self, shard: &Shard, rate: Rate) -> Option<RateLimit> {
-        let limit = self.read(shard, |tenant| {
-            shard.quotas.view.borrow().limit(tenant, rate)
-        });
+    pub fn limit(&self, quotas: &CoreQuotas, rate: Rate) -> Option<RateLimit> {
+        let limit = self.read(quotas, |tenant| quotas.view.borrow().limit(tenant, rate));
         let state = &self.rates[rate as usize];
         if state.limit.replace(limit) != limit {
             state.bucket.borrow_mut().reset();
@@ -89,22 +101,23 @@ impl Account {
     /// [`Rejection::Throttled`] if the tokens are not available by `deadline`.
     pub async fn acquire(
         &self,
-        shard: &Shard,
+        quotas: &CoreQuotas,
         rate: Rate,
         cost: impl Fn(RateLimit) -> u64,
-        (overflow, deadline): (Overflow, Monotonic),
+        Wait { overflow, deadline }: Wait,
     ) -> Result<u64, Rejection> {
         let state = &self.rates[rate as usize];
-        let send = |request| self.send(shard, rate, request);
+        let send = |request| self.send(quotas, rate, request);
         let mut ticket: Option<Ticket<'_>> = None;
-        while let Some(limit) = self.limit(shard, rate) {
+        while let Some(limit) = self.limit(quotas, rate) {
             let now = clock::monotonic();
             let mut wake = if now < deadline {
                 deadline
             } else {
                 now.plus_ms(RECHECK_MS)
             };
-            let mut must_fail = shard.is_stopping() || now >= deadline.plus_ms(GRANT_TIMEOUT_MS);
+            let mut must_fail =
+                quotas.context.is_stopping() || now >= deadline.plus_ms(GRANT_TIMEOUT_MS);
             if state.waiting.is_empty() || ticket.as_ref().is_some_and(|ticket| ticket.is_first()) {
                 let (mut bucket, cost) = (state.bucket.borrow_mut(), cost(limit).max(1));
                 if bucket.take(cost, now) {
@@ -117,11 +130,11 @@ impl Account {
             }
             let delay_ms = self.throttle_time_ms(rate);
             if must_fail || now >= deadline && delay_ms > 0 {
-                let view = shard.quotas.view.borrow();
+                let view = quotas.view.borrow();
                 let used = view.cluster.get(self.tenant, rate.quota()).used;
                 // The measured rate lags, but a throttled tenant is using its whole limit.
-                let used = used.max(self.quota(shard, rate.quota()).unwrap_or(0));
-                return Err(self.throttled(shard, rate.quota(), used, delay_ms.max(1)));
+                let used = used.max(self.quota(quotas, rate.quota()).unwrap_or(0));
+                return Err(self.throttled(quotas, rate.quota(), used, delay_ms.max(1)));
             }
             let ticket = ticket.get_or_insert_with(|| state.waiting.join());
             ticket.wait(wake).await;
@@ -170,13 +183,13 @@ impl Account {
     /// Counts a request as in flight, until [`Self::finish_request`].
     pub async fn start_request(
         &self,
-        shard: &Shard,
-        (overflow, deadline): (Overflow, Monotonic),
+        quotas: &CoreQuotas,
+        Wait { overflow, deadline }: Wait,
     ) -> Result<(), Rejection> {
         let (quota, queue) = (Quota::InFlightRequests, &self.waiting_to_start);
         let mut ticket: Option<Ticket<'_>> = None;
-        while let Some(limit) = self.quota(shard, quota) {
-            let remote = shard.quotas.remote_amount(self.tenant, quota);
+        while let Some(limit) = self.quota(quotas, quota) {
+            let remote = quotas.remote_amount(self.tenant, quota);
             let running = self.in_flight.get();
             let used = running.saturating_add(remote);
             let local = running + queue.len().max(1);
@@ -190,8 +203,8 @@ impl Account {
                 break;
             }
             let now = clock::monotonic();
-            if overflow == Overflow::Reject || now >= deadline || shard.is_stopping() {
-                return Err(self.throttled(shard, quota, used, 0));
+            if overflow == Overflow::Reject || now >= deadline || quotas.context.is_stopping() {
+                return Err(self.throttled(quotas, quota, used, 0));
             }
             let wake = if is_first {
                 deadline.min(now.plus_ms(RECHECK_MS))
@@ -210,10 +223,16 @@ impl Account {
         self.waiting_to_start.wake_first();
     }
 
-    pub fn throttled(&self, shard: &Shard, quota: Quota, used: u64, delay_ms: u64) -> Rejection {
+    pub fn throttled(
+        &self,
+        quotas: &CoreQuotas,
+        quota: Quota,
+        used: u64,
+        delay_ms: u64,
+    ) -> Rejection {
         Rejection::Throttled(Some(QuotaUse {
             quota,
-            limit: self.quota(shard, quota).unwrap_or(0),
+            limit: self.quota(quotas, quota).unwrap_or(0),
             used,
             retry_after_ms: u32::try_from(delay_ms).unwrap_or(u32::MAX),
         }))
@@ -224,7 +243,7 @@ impl Account {
     }
 
     /// Moves the usage to `table`. Returns whether the account was used recently.
-    pub fn collect(&self, shard: &Shard, table: &mut UsageTable) -> bool {
+    pub fn collect(&self, quotas: &CoreQuotas, table: &mut UsageTable) -> bool {
         self.charge_cpu();
         let in_flight = self.in_flight.get() + self.waiting_to_start.len();
         table.add_used(self.tenant, Quota::InFlightRequests, in_flight);
@@ -243,8 +262,11 @@ impl Account {
             table.add(self.tenant, quota, usage[quota as usize]);
         }
         for (rate, state) in Rate::ALL.into_iter().zip(&self.rates) {
-            if let Some(limit) = self.limit(shard, rate).filter(|_| state.waiting.is_empty()) {
-                let send = |request| self.send(shard, rate, request);
+            if let Some(limit) = self
+                .limit(quotas, rate)
+                .filter(|_| state.waiting.is_empty())
+            {
+                let send = |request| self.send(quotas, rate, request);
                 state
                     .bucket
                     .borrow_mut()
@@ -260,7 +282,7 @@ impl Account {
         self.usage.borrow_mut()[quota as usize].throttled_ms += delay_ms;
     }
 
-    fn send(&self, shard: &Shard, rate: Rate, request: TokenRequest) -> bool {
-        shard.send_quota_request(QuotaRequest::Tokens(self.tenant, rate, request))
+    fn send(&self, quotas: &CoreQuotas, rate: Rate, request: TokenRequest) -> bool {
+        quotas.send(QuotaRequest::Tokens(self.tenant, rate, request))
     }
 }

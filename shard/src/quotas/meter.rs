@@ -15,10 +15,10 @@ use corelog_engine::time::Monotonic;
 use corelog_runtime::channel::reply;
 use corelog_runtime::{blocking, clock, sleep};
 
-use super::QuotaRequest;
-use super::account::Account;
+use super::CoreQuotas;
+use super::account::{Account, Wait};
 use crate::counters::AdmissionRejection;
-use crate::shard::Shard;
+use crate::mesh::QuotaRequest;
 
 /// The assumed size of a record until the tenant has published a batch, in bytes.
 const ASSUMED_RECORD_BYTES: u64 = 16;
@@ -72,10 +72,10 @@ impl RequestKind {
 
 /// The quota state of one connection, which admits one request at a time.
 pub struct Meter {
-    shard: Rc<Shard>,
+    quotas: Rc<CoreQuotas>,
     account: Rc<Account>,
     /// How, and until when, the latest request waits for tokens.
-    wait: Cell<(Overflow, Monotonic)>,
+    wait: Cell<Wait>,
     /// Tokens that were acquired but not yet spent, by rate.
     prepaid: [Cell<u64>; Rate::ALL.len()],
     allowance: Cell<Allowance>,
@@ -83,11 +83,14 @@ pub struct Meter {
 
 impl Meter {
     /// A meter for a client of `tenant`.
-    pub fn new(shard: &Rc<Shard>, tenant: TenantId) -> Self {
+    pub fn new(quotas: &Rc<CoreQuotas>, tenant: TenantId) -> Self {
         Self {
-            shard: Rc::clone(shard),
-            account: shard.quotas.account(tenant),
-            wait: Cell::new((Overflow::Reject, Monotonic(u64::MAX))),
+            quotas: Rc::clone(quotas),
+            account: quotas.account(tenant),
+            wait: Cell::new(Wait {
+                overflow: Overflow::Reject,
+                deadline: Monotonic(u64::MAX),
+            }),
             prepaid: Default::default(),
             allowance: Cell::new(Allowance::new(clock::monotonic())),
         }
@@ -101,7 +104,7 @@ impl Meter {
         &self,
         permit: &Cell<Option<ConnectionPermit>>,
     ) -> Result<(), Rejection> {
-        let (shard, account) = (&self.shard, &self.account);
+        let (quotas, account) = (&self.quotas, &self.account);
         if let Some(held) = permit
             .take()
             .filter(|permit| permit.account.tenant == account.tenant)
@@ -112,22 +115,25 @@ impl Meter {
         let open = account.connections.get() + 1;
         account.connections.set(open);
         let counted = ConnectionPermit {
-            shard: Rc::clone(shard),
+            quotas: Rc::clone(quotas),
             account: Rc::clone(account),
         };
-        if let Some(limit) = account.quota(shard, Quota::Connections) {
+        if let Some(limit) = account.quota(quotas, Quota::Connections) {
             let (sender, total) = reply();
-            shard.send_quota_request(QuotaRequest::Connections(
+            quotas.send(QuotaRequest::Connections(
                 account.tenant,
                 open,
                 Some(sender),
             ));
-            let remote = shard
-                .quotas
-                .remote_amount(account.tenant, Quota::Connections);
+            let remote = quotas.remote_amount(account.tenant, Quota::Connections);
             let total = total.await.unwrap_or(open.saturating_add(remote));
             if total > limit {
-                return Err(self.count(account.throttled(shard, Quota::Connections, total - 1, 0)));
+                return Err(self.count(account.throttled(
+                    quotas,
+                    Quota::Connections,
+                    total - 1,
+                    0,
+                )));
             }
         }
         permit.set(Some(counted));
@@ -150,11 +156,13 @@ impl Meter {
         if kind == RequestKind::Exempt {
             return Ok(None);
         }
-        let admitted = self.admit_cpu(kind, bytes, (overflow, deadline)).await;
+        let admitted = self
+            .admit_cpu(kind, bytes, Wait { overflow, deadline })
+            .await;
         if kind == RequestKind::Essential {
             return Ok(None);
         }
-        self.wait.set((overflow, deadline));
+        self.wait.set(Wait { overflow, deadline });
         admitted?;
         let prepayment = Prepayment(self, &[Rate::IngressBytes, Rate::IngressMessages]);
         if kind == RequestKind::Publish {
@@ -167,7 +175,7 @@ impl Meter {
         };
         let account = &self.account;
         account
-            .start_request(&self.shard, (overflow, deadline))
+            .start_request(&self.quotas, Wait { overflow, deadline })
             .await?;
         Ok(Some((RequestPermit(Rc::clone(account)), prepayment)))
     }
@@ -178,11 +186,11 @@ impl Meter {
         &self,
         kind: RequestKind,
         bytes: u64,
-        (overflow, deadline): (Overflow, Monotonic),
+        Wait { overflow, deadline }: Wait,
     ) -> Result<(), Rejection> {
-        let (shard, account) = (&self.shard, &self.account);
+        let (quotas, account) = (&self.quotas, &self.account);
         account.charge_cpu();
-        if account.limit(shard, Rate::Cpu).is_none() {
+        if account.limit(quotas, Rate::Cpu).is_none() {
             return Ok(());
         }
         let (now, mut remaining) = (clock::monotonic(), self.allowance.get());
@@ -200,11 +208,17 @@ impl Meter {
                 self.allowance.set(remaining);
                 return Ok(());
             }
-            RequestKind::Essential => (Overflow::Delay, covered_at),
-            _ => (overflow, deadline.max(covered_at)),
+            RequestKind::Essential => Wait {
+                overflow: Overflow::Delay,
+                deadline: covered_at,
+            },
+            _ => Wait {
+                overflow,
+                deadline: deadline.max(covered_at),
+            },
         };
-        let acquired = account.acquire(shard, Rate::Cpu, |_| 1, wait).await;
-        if acquired.is_err() && !shard.is_stopping() {
+        let acquired = account.acquire(quotas, Rate::Cpu, |_| 1, wait).await;
+        if acquired.is_err() && !quotas.context.is_stopping() {
             self.allowance.set(remaining);
             sleep(Duration::from_millis(
                 covered_at.ms_since(clock::monotonic()),
@@ -261,15 +275,15 @@ impl Meter {
     /// # Errors
     /// [`Rejection::Throttled`] once the request may wait no longer. The error is not [counted](Self::count).
     pub async fn charge_expansion(&self, bytes: usize, may_wait: bool) -> Result<(), Rejection> {
-        let (shard, account, wait) = (&self.shard, &self.account, self.wait.get());
+        let (quotas, account, wait) = (&self.quotas, &self.account, self.wait.get());
         let (bytes, mut acquired) = (bytes as u64, 0);
         let paid = async {
             if may_wait {
                 account.charge_cpu();
-                let tokens = account.acquire(shard, Rate::Cpu, |_| 1, wait).await?;
+                let tokens = account.acquire(quotas, Rate::Cpu, |_| 1, wait).await?;
                 account.spend(Rate::Cpu, 0, tokens);
                 acquired = account
-                    .acquire(shard, Rate::IngressBytes, |_| bytes, wait)
+                    .acquire(quotas, Rate::IngressBytes, |_| bytes, wait)
                     .await?;
             }
             Ok(())
@@ -282,7 +296,7 @@ impl Meter {
     /// Whether the request has paid for more than a second of the ingress quota in advance.
     pub fn has_prepaid_burst(&self) -> bool {
         let prepaid = self.prepaid[Rate::IngressBytes as usize].get();
-        let limit = self.account.limit(&self.shard, Rate::IngressBytes);
+        let limit = self.account.limit(&self.quotas, Rate::IngressBytes);
         limit.is_some_and(|limit| prepaid > limit.tokens_in(1_000))
     }
 
@@ -313,7 +327,7 @@ impl Meter {
     /// Waits for the token of a new producer id and spends it.
     pub async fn charge_producer_id(&self) -> Result<(), Rejection> {
         let paid = self
-            .prepay(Rate::ProducerIds, |_| 1, self.wait.get().1)
+            .prepay(Rate::ProducerIds, |_| 1, self.wait.get().deadline)
             .await;
         paid.map_err(|rejection| self.count(rejection))?;
         self.spend(Rate::ProducerIds, 1);
@@ -332,20 +346,20 @@ impl Meter {
         read: impl AsyncFn(usize, bool) -> (T, usize),
     ) -> Result<T, Rejection> {
         const RATE: Rate = Rate::EgressBytes;
-        let (account, (overflow, request_deadline)) = (&self.account, self.wait.get());
+        let (account, wait) = (&self.account, self.wait.get());
         let expected = &account.fetch_bytes;
         let mut pays_first = account.throttle_time_ms(RATE) > 0;
         loop {
             let _refund = Prepayment(self, &[RATE]);
             if pays_first {
-                let deadline = deadline.min(request_deadline);
+                let deadline = deadline.min(wait.deadline);
                 let paid = self.prepay(RATE, |_| expected.get(), deadline).await;
-                paid.map_err(|rejection| match overflow {
+                paid.map_err(|rejection| match wait.overflow {
                     Overflow::Reject => self.count(rejection),
                     Overflow::Delay => rejection,
                 })?;
             }
-            let limit = account.limit(&self.shard, RATE);
+            let limit = account.limit(&self.quotas, RATE);
             let bytes_max =
                 limit.map_or(usize::MAX, |limit| limit.tokens_in(FETCH_MS_MAX) as usize);
             // A fetch must not hold tokens while it waits for data.
@@ -379,7 +393,8 @@ impl Meter {
             }
             Rejection::DiskPressure => {
                 self.account.count_rejection(Quota::StoredBytes);
-                self.shard
+                self.quotas
+                    .context
                     .counters
                     .record_rejection(AdmissionRejection::DiskLevel);
             }
@@ -390,8 +405,8 @@ impl Meter {
 
     /// Checks the quota of stored bytes and the disk pressure.
     pub fn admit_storage(&self) -> Result<(), Rejection> {
-        let (view, account) = (self.shard.quotas.view.borrow(), &self.account);
-        let rejection = account.read(&self.shard, |tenant| {
+        let (view, account) = (self.quotas.view.borrow(), &self.account);
+        let rejection = account.read(&self.quotas, |tenant| {
             view.admit_publish(tenant, account.recent_bytes.get()).err()
         });
         rejection.map_or(Ok(()), Err)
@@ -399,18 +414,18 @@ impl Meter {
 
     /// Whether the tenant has a quota for `rate`.
     pub fn is_limited(&self, rate: Rate) -> bool {
-        self.account.quota(&self.shard, rate.quota()).is_some()
+        self.account.quota(&self.quotas, rate.quota()).is_some()
     }
 
     /// Waits for the tokens of the next chunk of a large payload and spends them. Returns the size of
     /// the chunk, from 1 to `bytes_max`.
     pub async fn pace(&self, rate: Rate, bytes_max: usize) -> Result<usize, Rejection> {
         let cost = |limit: RateLimit| limit.tokens_in(FETCH_MS_MAX).min(bytes_max as u64);
-        let wait = (
-            Overflow::Delay,
-            clock::monotonic().plus_ms(CHUNK_DELAY_MS_MAX),
-        );
-        let acquired = self.account.acquire(&self.shard, rate, cost, wait).await;
+        let wait = Wait {
+            overflow: Overflow::Delay,
+            deadline: clock::monotonic().plus_ms(CHUNK_DELAY_MS_MAX),
+        };
+        let acquired = self.account.acquire(&self.quotas, rate, cost, wait).await;
         let tokens = acquired.map_err(|rejection| self.count(rejection))?;
         let bytes = if tokens == 0 {
             bytes_max
@@ -445,8 +460,8 @@ impl Meter {
     }
 
     fn admit_bytes(&self, quota: Quota, recent_bytes: u64, bytes: u64) -> Result<(), Rejection> {
-        let view = self.shard.quotas.view.borrow();
-        let rejection = self.account.read(&self.shard, |tenant| {
+        let view = self.quotas.view.borrow();
+        let rejection = self.account.read(&self.quotas, |tenant| {
             view.admit_bytes(tenant, quota, recent_bytes, bytes).err()
         });
         rejection.map_or(Ok(()), |rejection| Err(self.count(rejection)))
@@ -458,8 +473,11 @@ impl Meter {
         cost: impl Fn(RateLimit) -> u64,
         deadline: Monotonic,
     ) -> Result<(), Rejection> {
-        let wait = (self.wait.get().0, deadline);
-        let tokens = self.account.acquire(&self.shard, rate, cost, wait).await?;
+        let wait = Wait {
+            deadline,
+            ..self.wait.get()
+        };
+        let tokens = self.account.acquire(&self.quotas, rate, cost, wait).await?;
         let prepaid = &self.prepaid[rate as usize];
         prepaid.set(prepaid.get() + tokens);
         Ok(())
@@ -498,18 +516,18 @@ impl Drop for RequestPermit {
 
 /// Counts a connection for its tenant until it is dropped.
 pub struct ConnectionPermit {
-    shard: Rc<Shard>,
+    quotas: Rc<CoreQuotas>,
     account: Rc<Account>,
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let Self { shard, account } = self;
+        let Self { quotas, account } = self;
         let open = account.connections.get() - 1;
         account.connections.set(open);
-        if account.quota(shard, Quota::Connections).is_some() {
+        if account.quota(quotas, Quota::Connections).is_some() {
             // If the queue is full, the next collection corrects the count.
-            shard.send_quota_request(QuotaRequest::Connections(account.tenant, open, None));
+            quotas.send(QuotaRequest::Connections(account.tenant, open, None));
         }
     }
 }

@@ -16,36 +16,18 @@ use std::sync::Arc;
 
 use corelog_engine::effect::Event;
 use corelog_engine::ids::TenantId;
-use corelog_engine::quota::{QuotaView, Rate, TokenGrant, TokenRequest, UsageTable};
+use corelog_engine::quota::{QuotaView, UsageTable};
 use corelog_engine::tenant::Quota;
-use corelog_runtime::channel::Reply;
 
 use self::account::Account;
-use crate::shard::Shard;
+use crate::core_context::CoreContext;
+use crate::mesh::{QuotaRequest, QuotaUpdate, ToSupport};
 
 pub use self::meter::{ConnectionPermit, Meter, Prepayment, RequestKind, RequestPermit};
 
-/// A quota message from a core to the support thread.
-#[derive(Debug)]
-pub enum QuotaRequest {
-    /// Requests or returns tokens. The response is a [`QuotaUpdate::Grant`].
-    Tokens(TenantId, Rate, TokenRequest),
-    /// Reports a tenant's connections on the core. The response is their number in the cluster.
-    Connections(TenantId, u64, Option<Reply<u64>>),
-}
-
-/// A quota message from the support thread to a core.
-#[derive(Debug)]
-pub enum QuotaUpdate {
-    /// The response to [`QuotaRequest::Tokens`].
-    Grant(TenantId, Rate, TokenGrant),
-    /// The latest usage, and the amounts in it that the receiving core reported.
-    View(Arc<QuotaView>, UsageTable),
-}
-
 /// The accounts of the tenants that have recently used this core.
-#[derive(Default)]
 pub struct CoreQuotas {
+    context: Rc<CoreContext>,
     accounts: RefCell<BTreeMap<TenantId, Rc<Account>>>,
     view: RefCell<Arc<QuotaView>>,
     /// This core's part of the amounts in the view.
@@ -53,13 +35,22 @@ pub struct CoreQuotas {
 }
 
 impl CoreQuotas {
+    pub fn new(context: &Rc<CoreContext>) -> Rc<Self> {
+        Rc::new(Self {
+            context: Rc::clone(context),
+            accounts: RefCell::default(),
+            view: RefCell::default(),
+            reported: RefCell::default(),
+        })
+    }
+
     /// The latest usage of the cluster.
     pub fn view(&self) -> Arc<QuotaView> {
         Arc::clone(&self.view.borrow())
     }
 
-    /// Applies a message from the support thread.
-    pub fn update(&self, shard: &Rc<Shard>, update: QuotaUpdate) {
+    /// Applies a message from the support thread, and passes what the engine must know of it to `step`.
+    pub fn update(&self, update: QuotaUpdate, mut step: impl FnMut(Event)) {
         match update {
             QuotaUpdate::Grant(tenant, rate, grant) => self.account(tenant).on_grant(rate, grant),
             QuotaUpdate::View(view, reported) => {
@@ -69,21 +60,24 @@ impl CoreQuotas {
                     account.recent_bytes.set(0);
                     account.recent_payload_bytes.set(0);
                 }
-                let groups = view.cluster.iter().filter(|entry| entry.1 == Quota::Groups);
+                let groups = view
+                    .cluster
+                    .iter()
+                    .filter(|(_, quota, _)| *quota == Quota::Groups);
                 let remote = groups.map(|(id, quota, _)| (id, self.remote_amount(id, quota)));
-                shard.step(Event::RemoteGroups(remote.collect()));
-                let headroom =
-                    shard.image(|image| view.storage_headroom(image.registry()).collect());
-                shard.step(Event::StorageHeadroom(headroom));
+                step(Event::RemoteGroups(remote.collect()));
+                let headroom = self
+                    .context
+                    .image(|image| view.storage_headroom(image.registry()).collect());
+                step(Event::StorageHeadroom(headroom));
             }
         }
     }
 
     /// Adds the usage since the previous call to `table`, and drops idle accounts.
-    pub fn collect(&self, shard: &Shard, table: &mut UsageTable) {
+    pub fn collect(&self, table: &mut UsageTable) {
         let mut accounts = self.accounts.borrow_mut();
-        accounts
-            .retain(|_, account| account.collect(shard, table) || Rc::strong_count(account) > 1);
+        accounts.retain(|_, account| account.collect(self, table) || Rc::strong_count(account) > 1);
     }
 
     /// The amount in use on all other cores of the cluster.
@@ -96,5 +90,11 @@ impl CoreQuotas {
         let mut accounts = self.accounts.borrow_mut();
         let create = || Rc::new(Account::new(tenant));
         Rc::clone(accounts.entry(tenant).or_insert_with(create))
+    }
+
+    /// Sends a request to the support thread. Returns false if its inbox is full or closed.
+    fn send(&self, request: QuotaRequest) -> bool {
+        let message = ToSupport::Quota(self.context.core, request);
+        self.context.support.try_send(message).is_ok()
     }
 }

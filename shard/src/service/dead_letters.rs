@@ -285,7 +285,7 @@ impl Service {
     ) -> Result<(DeadLetterPage, Reservation), Rejection> {
         let (mut entries, mut next) = (Vec::new(), scope.seek(start));
         let (mut retained_bytes, mut reservation) =
-            (0, Reservation::new(&self.shard, Pool::Responses));
+            (0, Reservation::new(&self.shard.pools, Pool::Responses));
         for _ in 0..PAGE_READS_MAX {
             let has_capacity = entries.len() < size && retained_bytes < PAGE_BYTES;
             let Some((topic, (partition, offset))) = scope.topic.zip(next).filter(|_| has_capacity)

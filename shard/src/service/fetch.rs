@@ -31,7 +31,7 @@ use corelog_runtime::{sleep, timeout};
 use super::Service;
 use super::access::ReadChecker;
 use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS, Routing, is_retriable};
-use crate::forwarding::Owner;
+use crate::mesh::Owner;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::PendingResponse;
 
@@ -106,7 +106,7 @@ impl Service {
         let failed = |rejection| FetchResult {
             partitions: vec![Err(fetch_error(rejection)); requested.len()],
             bytes: 0,
-            reservation: Reservation::new(&self.shard, Pool::Responses),
+            reservation: Reservation::new(&self.shard.pools, Pool::Responses),
         };
         let now = self.shard.now().monotonic;
         let read = async |bytes_max: usize, may_wait| {
@@ -165,7 +165,7 @@ impl Service {
         parameters: &FetchParameters<'_>,
     ) -> Option<FetchResult> {
         let shard = &self.shard;
-        let reserve = |bytes| shard.reserve(Pool::Responses, bytes);
+        let reserve = |bytes| shard.pools.reserve(Pool::Responses, bytes);
         // Wait for memory before reading, because afterwards the memory is already in use.
         drop(match parameters.delivery {
             Delivery::ZeroCopy => reserve(1).await,
@@ -193,7 +193,7 @@ impl Service {
             .flat_map(|fetched| &fetched.batches);
         let bytes: usize = batches.map(Bytes::len).sum();
         let reservation = match parameters.delivery {
-            Delivery::ZeroCopy => Reservation::charged(shard, Pool::Responses, bytes),
+            Delivery::ZeroCopy => Reservation::charged(&shard.pools, Pool::Responses, bytes),
             Delivery::Decoded => timeout(RESERVE_TIMEOUT, reserve(2 * bytes)).await?,
         };
         Some(FetchResult {

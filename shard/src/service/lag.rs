@@ -16,8 +16,8 @@ use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
 
 use super::Service;
-use crate::forwarding::{Origin, Owner};
-use crate::mesh::ToCore;
+use crate::forwarding::Origin;
+use crate::mesh::{Owner, ToCore};
 use crate::reservation::Pool;
 
 /// Rates are unknown if the core that keeps the history does not respond within this time.
@@ -230,7 +230,11 @@ impl Service {
         fetch: Fetch,
         results: &mut NextRecords,
     ) {
-        let _reservation = self.shard.reserve(Pool::Responses, SEARCH_BYTES_MAX).await;
+        let _reservation = self
+            .shard
+            .pools
+            .reserve(Pool::Responses, SEARCH_BYTES_MAX)
+            .await;
         let request = Request::Fetch(fetch.clone());
         let pending = self.shard.send_from(Origin::Broker(tenant), owner, request);
         let Ok(Response::Fetched(parts)) = pending.await else {

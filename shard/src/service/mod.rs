@@ -85,7 +85,7 @@ impl Service {
     pub fn new(shard: &Rc<Shard>, principal: Principal, routing: Routing) -> Self {
         Self {
             shard: Rc::clone(shard),
-            meter: Rc::new(Meter::new(shard, principal.tenant_id)),
+            meter: Rc::new(Meter::new(&shard.quotas, principal.tenant_id)),
             principal: Rc::new(principal),
             routing,
             grant: None,

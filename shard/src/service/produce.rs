@@ -313,7 +313,7 @@ impl Produce {
 
     /// Reserves the memory that the batches take beyond their size as received.
     fn reserve_growth(&self, bytes: usize) -> Result<Reservation, Rejection> {
-        let mut reservation = Reservation::new(&self.service.shard, Pool::Unqueued);
+        let mut reservation = Reservation::new(&self.service.shard.pools, Pool::Unqueued);
         if !reservation.try_grow(bytes) {
             let counters = &self.service.shard.counters;
             counters.record_rejection(AdmissionRejection::ExceedsBudget);

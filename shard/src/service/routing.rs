@@ -16,7 +16,8 @@ use futures_lite::future::or;
 
 use super::access::topic_checks;
 use super::{Leases, Service};
-use crate::forwarding::{Origin, Owner};
+use crate::forwarding::Origin;
+use crate::mesh::Owner;
 use crate::shard::PendingResponse;
 
 /// Maximum in-flight requests to cores per operation. All senders share a core's inbox, which holds
@@ -72,7 +73,10 @@ impl Service {
                 }
             };
             let replica = replica.ok_or(Rejection::NotLeader)?;
-            Ok((replica.broker, replica.core))
+            Ok(Owner {
+                broker: replica.broker,
+                core: replica.core,
+            })
         })
     }
 
@@ -269,7 +273,7 @@ impl Retry {
     /// that it lost leadership.
     async fn response_while_leader(&self, pending: PendingResponse) -> RequestResult {
         let owner = pending.owner();
-        if owner.0 == self.service.shard.settings().broker {
+        if owner.broker == self.service.shard.settings().broker {
             return pending.await;
         }
         let leader_changed = async {

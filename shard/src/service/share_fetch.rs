@@ -35,7 +35,7 @@ use super::fetch::{RESERVE_TIMEOUT, THROTTLE_WAIT_MS_MIN};
 use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS};
 use super::{Delivery, Service};
 use crate::counters::Counter;
-use crate::forwarding::Owner;
+use crate::mesh::Owner;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::PendingResponse;
 
@@ -224,7 +224,7 @@ impl Service {
         let logs = [front, back].concat();
         let read = async |bytes_max: usize, may_wait| {
             // Wait for memory first, because a lease runs during any later wait.
-            if timeout(RESERVE_TIMEOUT, shard.reserve(Pool::Responses, 1))
+            if timeout(RESERVE_TIMEOUT, shard.pools.reserve(Pool::Responses, 1))
                 .await
                 .is_none()
             {
@@ -241,11 +241,13 @@ impl Service {
                 .await;
             let bytes = leases.bytes();
             let reservation = match parameters.delivery {
-                Delivery::ZeroCopy => Some(Reservation::charged(shard, Pool::Responses, bytes)),
+                Delivery::ZeroCopy => {
+                    Some(Reservation::charged(&shard.pools, Pool::Responses, bytes))
+                }
                 Delivery::Decoded => {
                     let limit =
                         RESERVE_TIMEOUT.min(Duration::from_millis(u64::from(lease.lease_ms) / 2));
-                    timeout(limit, shard.reserve(Pool::Responses, 2 * bytes)).await
+                    timeout(limit, shard.pools.reserve(Pool::Responses, 2 * bytes)).await
                 }
             };
             match reservation {

@@ -8,8 +8,6 @@
 //! 2. Of concurrent requests for one subscription, the first that commits determines the start offsets.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
-use std::sync::Arc;
 
 use corelog_engine::admission::RequestClass;
 use corelog_engine::controller::{self, SubscriptionRequest, TopicDefaults};
@@ -27,9 +25,8 @@ use corelog_runtime::spawn_local;
 use corelog_runtime::tenants::{collect_yielding, consume_budget, retain_yielding};
 
 use super::{Routing, Service};
-use crate::mesh::{PlanResult, Proposal, ToSupport};
+use crate::mesh::PlanResult;
 use crate::randomness::random_id;
-use crate::shard::Shard;
 
 /// Maximum concurrent group deletions of one request.
 const IN_FLIGHT_DELETIONS_MAX: usize = 64;
@@ -418,20 +415,6 @@ impl Service {
         self.audited("alter_group", resource, alteration).await
     }
 
-    /// Starts creating a subscription's default dead-letter topic, on the broker's own authority.
-    pub fn create_dead_letter_topic(shard: &Rc<Shard>, retry_topic: TopicId) {
-        let shard = Rc::clone(shard);
-        spawn_local(async move {
-            let creation = commit(&shard, move |image, defaults, _| controller::create_dead_letter_topic(image, retry_topic, defaults, &mut random_id));
-            if let Err(error) = creation.await
-                && let Some(policy) = shard.image(|image| image.retry_policy(retry_topic))
-            {
-                tracing::warn!(%error, topic = policy.dead_letter_topic, "failed to create a dead-letter topic");
-            }
-        })
-        .detach();
-    }
-
     /// Adds a redrive to a subscription. The caller authorizes and audits the request.
     pub(super) async fn propose_redrive(
         &self,
@@ -467,15 +450,6 @@ impl Service {
         plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
     ) -> Result<(), DetailedRejection> {
         self.pace_metadata_change().await?;
-        commit(&self.shard, plan).await
+        self.shard.commit(plan).await
     }
-}
-
-async fn commit(
-    shard: &Shard,
-    plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
-) -> Result<(), DetailedRejection> {
-    shard
-        .call_support(|reply| ToSupport::Propose(Proposal(Arc::new(plan)), reply))
-        .await
 }

@@ -98,7 +98,7 @@ impl Transfer {
         let shard = &self.service.shard;
         let limit = shard.pools.transfer_bytes();
         let bytes = (bytes as usize).clamp(limit / TRANSFERS_MAX, limit / TRANSFERS_MIN);
-        let mut reservation = Reservation::new(shard, Pool::Transfers);
+        let mut reservation = Reservation::new(&shard.pools, Pool::Transfers);
         let reserved = timeout(RESERVE_TIMEOUT, reservation.grow_to(bytes)).await;
         reservation.finish();
         self.reservation = Some(reservation);

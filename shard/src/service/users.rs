@@ -7,7 +7,7 @@ use corelog_engine::tenant::{
 };
 
 use super::Service;
-use crate::authentication::hash_password;
+use crate::password_hashing::hash_password;
 
 /// The variants of a change to a user that depend on the user's current state.
 #[derive(Clone, Copy, PartialEq)]

@@ -14,6 +14,7 @@ use futures_lite::future::yield_now;
 
 use super::Shard;
 use crate::forwarding::Origin;
+use crate::mesh::Owner;
 use crate::quotas::Meter;
 
 /// Sends the request in a task, which passes the response to the engine. The engine limits the calls
@@ -38,13 +39,16 @@ async fn call(shard: &Rc<Shard>, share: Share, id: PartitionId, request: Request
             .ok_or(Rejection::UnknownTopicOrPartition)?;
         let replica = image
             .active_leader(partition)
-            .or(partition.replica_on(shard.settings.broker));
+            .or(partition.replica_on(shard.context.settings.broker));
         replica
-            .map(|replica| (replica.broker, replica.core))
+            .map(|replica| Owner {
+                broker: replica.broker,
+                core: replica.core,
+            })
             .ok_or(Rejection::NotLeader)
     })?;
     if let Request::Publish(publish) = &request {
-        let meter = Meter::new(shard, share.tenant);
+        let meter = Meter::new(&shard.quotas, share.tenant);
         let bytes = publish.batches.bytes().len();
         meter.admit_batch(bytes, bytes)?;
         meter.charge_stored(bytes);

@@ -70,7 +70,7 @@ impl Shard {
         if intake.closer.is_none() {
             let width_us = intake
                 .window
-                .open(self.state.borrow().is_journal_in_use(), now);
+                .open(self.context.state.borrow().is_journal_in_use(), now);
             intake.closer = Some(spawn_local(Rc::clone(self).close_window(width_us, share)));
         }
         intake.window.record(now);

@@ -11,7 +11,7 @@ use corelog_engine::request::{RequestId, RequestResult};
 use corelog_runtime::channel::{LocalReplyReceiver, ReplyReceiver};
 
 use super::Shard;
-use crate::forwarding::Owner;
+use crate::mesh::Owner;
 
 pub(super) enum ResponseState {
     Local(LocalReplyReceiver<RequestResult>),
@@ -43,7 +43,10 @@ impl PendingResponse {
     pub fn rejected(rejection: Rejection) -> Self {
         Self {
             shard: None,
-            owner: (BrokerId::ZERO, CoreIndex::ZERO),
+            owner: Owner {
+                broker: BrokerId::ZERO,
+                core: CoreIndex::ZERO,
+            },
             id: RequestId(0),
             state: ResponseState::Rejected(rejection),
         }
@@ -90,11 +93,10 @@ impl PendingResponse {
                 ResponseState::Local(_) | ResponseState::Remote(_)
             )
         {
-            match self.owner {
-                (broker, core) if broker == shard.settings().broker => {
-                    shard.complete_early(core, self.id)
-                }
-                owner => shard.forwarder().complete_early(shard, owner, self.id),
+            if self.owner.broker == shard.settings().broker {
+                shard.complete_early(self.owner.core, self.id);
+            } else {
+                shard.forwarder.complete_early(self.owner, self.id);
             }
         }
     }

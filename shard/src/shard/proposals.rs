@@ -3,13 +3,19 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use corelog_engine::metadata::MetadataRecord;
+use corelog_engine::controller::{self, TopicDefaults};
+use corelog_engine::disk::DiskLevel;
+use corelog_engine::ids::TopicId;
+use corelog_engine::metadata::{Image, MetadataRecord};
+use corelog_engine::rejection::DetailedRejection;
 use corelog_runtime::channel::{SendError, reply};
 use corelog_runtime::spawn_local;
 
 use super::Shard;
-use crate::mesh::ToSupport;
+use crate::mesh::{PlanResult, Proposal, ToSupport};
+use crate::randomness::random_id;
 
 /// Maximum queued records. Later ones are dropped, and the engine proposes them again.
 const QUEUED_MAX: usize = 4_096;
@@ -34,7 +40,7 @@ impl Shard {
         else {
             return self.queue_proposal(record);
         };
-        let support = self.support.clone();
+        let support = self.context.support.clone();
         let message = ToSupport::InitializeLog {
             partition,
             log_id,
@@ -68,6 +74,7 @@ impl Shard {
             }
             let (done, receiver) = reply();
             if self
+                .context
                 .support
                 .send(ToSupport::ProposeEach(batch, done))
                 .await
@@ -76,5 +83,31 @@ impl Shard {
                 let _ = receiver.await;
             }
         }
+    }
+
+    /// Commits the records that `plan` derives from the latest image, and waits until all cores have applied them.
+    pub(crate) async fn commit(
+        &self,
+        plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
+    ) -> Result<(), DetailedRejection> {
+        self.call_support(|reply| ToSupport::Propose(Proposal(Arc::new(plan)), reply))
+            .await
+    }
+
+    /// Starts creating a subscription's default dead-letter topic, on the broker's own authority.
+    pub(super) fn create_dead_letter_topic(self: &Rc<Self>, retry_topic: TopicId) {
+        let shard = Rc::clone(self);
+        spawn_local(async move {
+            let creation = shard.commit(move |image, defaults, _| {
+                controller::create_dead_letter_topic(image, retry_topic, defaults, &mut random_id)
+            });
+            if let Err(error) = creation.await
+                && let Some(policy) = shard.image(|image| image.retry_policy(retry_topic))
+            {
+                let topic = policy.dead_letter_topic;
+                tracing::warn!(%error, topic, "failed to create a dead-letter topic");
+            }
+        })
+        .detach();
     }
 }

@@ -14,11 +14,11 @@ impl Shard {
         let Report::DataLost(partition, cause) = report else {
             return log_report(report);
         };
-        let remedy = remedy(&self.settings.data_dir);
+        let remedy = remedy(&self.context.settings.data_dir);
         let message = format!("acknowledged data is lost: {cause}. {remedy}");
         tracing::error!(%partition, "{message}");
-        if self.settings.peers.is_none() {
-            let support = self.support.clone();
+        if self.context.settings.peers.is_none() {
+            let support = self.context.support.clone();
             spawn_local(async move { support.send(ToSupport::DataLost(message)).await.is_ok() })
                 .detach();
         }

@@ -13,20 +13,20 @@ use corelog_runtime::tenants;
 use super::pending::ResponseState;
 use super::{CORE_SHIFT, PendingResponse, Responder, Shard};
 use crate::counters::AdmissionRejection;
-use crate::forwarding::{Forwarder, Origin, Owner};
-use crate::mesh::ToCore;
+use crate::forwarding::Origin;
+use crate::mesh::{Owner, ToCore};
 
 impl Shard {
     fn next_request_id(&self) -> RequestId {
         let counter = self.next_id.get();
         self.next_id.set(counter + 1);
-        RequestId(u64::from(self.core.get()) << CORE_SHIFT | counter)
+        RequestId(u64::from(self.context.core.get()) << CORE_SHIFT | counter)
     }
 
     /// Sends a request to a core of this broker.
     pub fn send_to_core(self: &Rc<Self>, core: CoreIndex, request: Request) -> PendingResponse {
         let id = self.next_request_id();
-        if core == self.core {
+        if core == self.context.core {
             let (reply_to, receiver) = local_reply();
             self.responders
                 .borrow_mut()
@@ -34,7 +34,10 @@ impl Shard {
             self.submit(id, request, tenants::current());
             return PendingResponse {
                 shard: Some(Rc::clone(self)),
-                owner: (self.settings.broker, core),
+                owner: Owner {
+                    broker: self.context.settings.broker,
+                    core,
+                },
                 id,
                 state: ResponseState::Local(receiver),
             };
@@ -54,7 +57,10 @@ impl Shard {
         }) {
             Ok(()) => PendingResponse {
                 shard: Some(Rc::clone(self)),
-                owner: (self.settings.broker, core),
+                owner: Owner {
+                    broker: self.context.settings.broker,
+                    core,
+                },
                 id,
                 state: ResponseState::Remote(receiver),
             },
@@ -83,12 +89,12 @@ impl Shard {
         owner: Owner,
         request: Request,
     ) -> PendingResponse {
-        match &self.settings.peers {
-            Some(peers) if owner.0 != self.settings.broker => {
+        match &self.context.settings.peers {
+            Some(peers) if owner.broker != self.context.settings.broker => {
                 let id = self.next_request_id();
                 match self
                     .forwarder
-                    .send_request(self, peers, owner, (id, request), origin)
+                    .send_request(peers, owner, id, request, origin)
                 {
                     Ok(receiver) => {
                         PendingResponse::forwarded(Rc::clone(self), owner, id, receiver)
@@ -96,18 +102,13 @@ impl Shard {
                     Err(rejection) => PendingResponse::rejected(rejection),
                 }
             }
-            _ => self.send_to_core(owner.1, request),
+            _ => self.send_to_core(owner.core, request),
         }
-    }
-
-    /// The forwarder for requests to other brokers.
-    pub(crate) fn forwarder(&self) -> &Forwarder {
-        &self.forwarder
     }
 
     /// Completes a fetch that is waiting on a core of this broker.
     pub(crate) fn complete_early(self: &Rc<Self>, core: CoreIndex, id: RequestId) {
-        if core == self.core {
+        if core == self.context.core {
             self.step(Event::CompleteEarly(id));
         } else if let Some(inbox) = self.cores.get(usize::from(core.get())) {
             // If the inbox is full, the fetch completes at its own deadline.

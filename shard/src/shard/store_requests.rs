@@ -14,7 +14,7 @@ use super::Shard;
 pub(super) fn spawn(shard: &Rc<Shard>, id: StoreId, request: StoreRequest) {
     let shard = Rc::clone(shard);
     spawn_local(async move {
-        let result = match &shard.settings.store {
+        let result = match &shard.context.settings.store {
             Some(store) => perform(store, request).await.map_err(|error| match error {
                 Error::NotFound => StoreError::NotFound,
                 _ => StoreError::Unavailable,

@@ -7,8 +7,7 @@ use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::quota::BrokerQuotas;
 use corelog_runtime::clock;
 
-use crate::mesh::{CoreSenders, ToCore};
-use crate::quotas::{QuotaRequest, QuotaUpdate};
+use crate::mesh::{CoreSenders, QuotaRequest, QuotaUpdate, ToCore};
 
 /// A handle to the quota state. Only tasks of the support thread use it, so the lock is never contended.
 #[derive(Clone)]

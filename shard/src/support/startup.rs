@@ -25,8 +25,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::certificates::CertificateReloader;
-use crate::authentication::AuthenticationMode;
-use crate::mesh::Protocol;
+use crate::connection_limit::Protocol;
 use crate::tls::TlsState;
 use crate::tls::files::ListenerTls;
 use crate::tls::listener::plaintext_rejection;
@@ -55,7 +54,7 @@ impl StartupServer {
         address: &BoundAddress,
         certificates: &CertificateReloader,
         broker: BrokerId,
-        mode: AuthenticationMode,
+        requires_authentication: bool,
     ) -> io::Result<Self> {
         let socket = address.duplicate_socket()?;
         let tls = certificates.watch();
@@ -66,7 +65,7 @@ impl StartupServer {
         let run = async move {
             tokio::select! {
                 _ = stopped => {}
-                Err(error) = listen(socket, tls, broker, mode) => {
+                Err(error) = listen(socket, tls, broker, requires_authentication) => {
                     tracing::warn!(%error, "failed to serve health requests during startup");
                 }
             }
@@ -92,7 +91,7 @@ async fn listen(
     socket: Socket,
     tls: watch::Receiver<Arc<TlsState>>,
     broker: BrokerId,
-    mode: AuthenticationMode,
+    requires_authentication: bool,
 ) -> io::Result<()> {
     sleep(LISTEN_DELAY).await;
     socket.listen(CONNECTIONS_MAX as i32)?;
@@ -104,7 +103,9 @@ async fn listen(
             Ok((stream, client)) => {
                 let evicted = connections.admit(client.ip()).await;
                 let tls = tls.borrow().client.config.clone();
-                let served = async move { serve(accept(stream, tls).await?, broker, mode).await };
+                let served = async move {
+                    serve(accept(stream, tls).await?, broker, requires_authentication).await
+                };
                 tokio::spawn(async move {
                     tokio::select! {
                         _ = evicted => {}
@@ -140,14 +141,18 @@ async fn accept(socket: TcpStream, tls: Option<ListenerTls>) -> io::Result<Box<d
 }
 
 /// Serves one request. The response depends on the request line only.
-async fn serve(stream: Box<dyn Io>, broker: BrokerId, mode: AuthenticationMode) -> io::Result<()> {
+async fn serve(
+    stream: Box<dyn Io>,
+    broker: BrokerId,
+    requires_authentication: bool,
+) -> io::Result<()> {
     let (reader, mut writer) = tokio::io::split(stream);
     let mut reader = BufReader::new(reader.take(REQUEST_BYTES_MAX));
     let mut line = String::new();
     reader.read_line(&mut line).await?;
     let mut words = line.split([' ', '?']);
     let (method, path) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
-    let response = respond(method, path, broker, mode);
+    let response = respond(method, path, broker, requires_authentication);
     let head = format!(
         "HTTP/1.1 {}\r\ncontent-type: {}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
         StatusCode::from_u16(response.status).map_err(io::Error::other)?,
@@ -165,11 +170,16 @@ async fn serve(stream: Box<dyn Io>, broker: BrokerId, mode: AuthenticationMode) 
         .map(drop)
 }
 
-fn respond(method: &str, path: &str, broker: BrokerId, mode: AuthenticationMode) -> HttpResponse {
+fn respond(
+    method: &str,
+    path: &str,
+    broker: BrokerId,
+    requires_authentication: bool,
+) -> HttpResponse {
     match route(method, path, None) {
         Ok(Route::Live) => health_response(Ok(())),
         // Credentials cannot be verified before the metadata is loaded.
-        _ if mode == AuthenticationMode::Required => health_response(Err("the broker is starting")),
+        _ if requires_authentication => health_response(Err("the broker is starting")),
         Ok(Route::Metrics) => metrics_response(Bytes::from_static(METRICS.as_bytes())),
         Ok(Route::ClusterHealth) => ClusterHealth::unavailable(broker, REASON).response(),
         _ => health_response(Err(REASON)),

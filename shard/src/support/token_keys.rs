@@ -5,6 +5,7 @@
 use std::error::Error;
 use std::fs::File;
 use std::io::Read;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
@@ -16,7 +17,6 @@ use rustls::pki_types::pem::PemObject;
 use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-use crate::authentication::OauthOptions;
 use crate::mesh::{CoreSenders, ToCore};
 
 /// Minimum time between loads. Any client can request one by sending a token with an unknown key id.
@@ -26,6 +26,23 @@ const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How bearer tokens are validated.
+#[derive(Clone, Debug)]
+pub struct OauthOptions {
+    /// The path or `https` URL of the JSON Web Key Set.
+    pub jwks: String,
+    /// The CA certificates for the URL, or `None` for those of the operating system.
+    pub jwks_ca_file: Option<PathBuf>,
+    /// The interval between reloads of the key set.
+    pub jwks_refresh_ms: u64,
+    /// The required `iss` claim.
+    pub issuer: String,
+    /// The required `aud` claim.
+    pub audience: String,
+    /// The claim that holds the user name.
+    pub subject_claim: String,
+}
 
 /// A handle to the thread, which exits when the last handle is dropped.
 #[derive(Clone, Debug)]

@@ -6,13 +6,12 @@ use std::time::Duration;
 use corelog_control::transport::{Outcome, TLS_FIRST_BYTE};
 use corelog_net::http::Problem;
 use corelog_runtime::{Stream, Worker, timeout};
-use futures_lite::future::or;
 use rustls::ServerConnection;
 
+use super::CoreTls;
 use super::files::ListenerTls;
+use crate::connection_limit::Protocol;
 use crate::counters::Counter;
-use crate::mesh::Protocol;
-use crate::shard::Shard;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -24,30 +23,22 @@ const LINGER_READ_BYTES: usize = 512;
 /// A fatal `unexpected_message` alert (RFC 8446, 6), from which Kafka clients can infer that the listener uses TLS.
 const PLAINTEXT_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 10];
 
-/// Returns the stream to serve, or `None` if the connection was rejected or the core is stopping.
-pub(crate) async fn accept(shard: &Shard, stream: Stream, protocol: Protocol) -> Option<Stream> {
-    let stopping = async {
-        shard.until_stopping().await;
-        None
-    };
-    or(negotiate(shard, stream, protocol), stopping).await
-}
-
-async fn negotiate(shard: &Shard, stream: Stream, protocol: Protocol) -> Option<Stream> {
-    let tls = shard.tls.state().client.config.clone();
+/// Returns the stream to serve, or `None` if the connection was rejected.
+pub(crate) async fn accept(core: &CoreTls, stream: Stream, protocol: Protocol) -> Option<Stream> {
+    let tls = core.state().client.config.clone();
     if !tls.as_ref().is_some_and(|tls| tls.is_required) {
         // A plaintext client may stay idle before its first request.
         let first = timeout(HANDSHAKE_TIMEOUT, stream.peek()).await;
         if !matches!(first, Some(Ok(Some(TLS_FIRST_BYTE)))) {
-            count(shard, Outcome::Plaintext);
+            count(core, Outcome::Plaintext);
             return Some(stream);
         }
     }
     match tls {
         // Boxed, so that an established connection does not keep the memory of the handshake.
-        Some(tls) => Box::pin(handshake(shard, stream, protocol, tls)).await,
+        Some(tls) => Box::pin(handshake(core, stream, protocol, tls)).await,
         None => {
-            count(shard, Outcome::TlsDisabled);
+            count(core, Outcome::TlsDisabled);
             let client = stream.peer_address().ip();
             tracing::warn!(%client, ?protocol, "a client started a TLS handshake, but tls = off");
             // The protocol's parser rejects the data.
@@ -57,13 +48,13 @@ async fn negotiate(shard: &Shard, stream: Stream, protocol: Protocol) -> Option<
 }
 
 async fn handshake(
-    shard: &Shard,
+    core: &CoreTls,
     stream: Stream,
     protocol: Protocol,
     tls: ListenerTls,
 ) -> Option<Stream> {
     let client = stream.peer_address().ip();
-    let slot = shard.tls.clients.admit(client);
+    let slot = core.clients.admit(client);
     let handshake = async {
         if stream.peek().await?.ok_or(ErrorKind::UnexpectedEof)? != TLS_FIRST_BYTE {
             return Ok(None);
@@ -77,17 +68,17 @@ async fn handshake(
     };
     let response = match slot.run(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Some(stream)) => {
-            count(shard, Outcome::Tls);
+            count(core, Outcome::Tls);
             return Some(stream);
         }
         Ok(None) => {
-            count(shard, Outcome::TlsRequired);
+            count(core, Outcome::TlsRequired);
             tracing::warn!(%client, ?protocol, "rejected a plaintext client because tls = required");
             plaintext_rejection(protocol)
         }
         Err(error) => {
             let outcome = Outcome::of_error(&error);
-            count(shard, outcome);
+            count(core, outcome);
             if !outcome.is_rejection() {
                 return None;
             }
@@ -101,8 +92,8 @@ async fn handshake(
     None
 }
 
-fn count(shard: &Shard, outcome: Outcome) {
-    shard.counters.increment(Counter::ClientHandshake(outcome));
+fn count(core: &CoreTls, outcome: Outcome) {
+    core.counters.increment(Counter::ClientHandshake(outcome));
 }
 
 /// The response to a plaintext request on a listener that requires TLS.

@@ -18,6 +18,7 @@ use std::sync::Arc;
 pub use self::files::TlsState;
 pub use self::options::{ClientAuth, PeerTlsMode, TlsMode, TlsOptions};
 use self::pending::PendingHandshakes;
+use crate::counters::ShardCounters;
 
 /// Handshakes may take one in this many of a core's connection slots.
 const CONNECTIONS_PER_HANDSHAKE: usize = 4;
@@ -32,10 +33,15 @@ pub(crate) struct CoreTls {
     state: RefCell<Arc<TlsState>>,
     clients: Rc<PendingHandshakes>,
     peers: Rc<PendingHandshakes>,
+    counters: Rc<ShardCounters>,
 }
 
 impl CoreTls {
-    pub(crate) fn new(state: Arc<TlsState>, connections_max: usize) -> Self {
+    pub(crate) fn new(
+        state: Arc<TlsState>,
+        connections_max: usize,
+        counters: Rc<ShardCounters>,
+    ) -> Self {
         let handshakes_max = connections_max / CONNECTIONS_PER_HANDSHAKE;
         Self {
             state: RefCell::new(state),
@@ -43,6 +49,7 @@ impl CoreTls {
                 handshakes_max.clamp(CLIENT_HANDSHAKES_MIN, CLIENT_HANDSHAKES_MAX),
             ),
             peers: PendingHandshakes::new(PEER_HANDSHAKES_MAX),
+            counters,
         }
     }
 

@@ -2,25 +2,41 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use corelog_control::handshake::{Caller, ConnectionKind};
+use corelog_control::handshake::{Caller, ConnectionKind, Secret};
 use corelog_control::transport::{
     BINDING_LABEL, ChannelBinding, Negotiation, Transport, report_peer_handshake,
 };
-use corelog_engine::ids::BrokerId;
+use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
 use corelog_runtime::{Stream, Worker};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 
+use super::CoreTls;
 use super::pending::HandshakeSlot;
 use crate::counters::Counter;
-use crate::links::{CONNECT_TIMEOUT, PeerIdentity};
 use crate::randomness::random_id;
-use crate::shard::Shard;
+
+/// Timeout for connecting and for the handshake.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The identity that this broker presents to its peers.
+#[derive(Clone, Debug)]
+pub struct PeerIdentity {
+    /// The shared cluster secret.
+    pub secret: Secret,
+    /// The cluster ID.
+    pub cluster: ClusterId,
+    /// The broker ID.
+    pub broker: BrokerId,
+    /// The ID of this broker process.
+    pub incarnation: IncarnationId,
+}
 
 /// Authenticates a connection to `host`. Returns the stream to use and the broker that responded.
 pub(crate) async fn connect(
-    shard: &Shard,
+    core: &CoreTls,
     identity: &PeerIdentity,
     stream: Stream,
     host: &str,
@@ -33,9 +49,9 @@ pub(crate) async fn connect(
         kind,
     };
     let transport = CoreTransport { stream, slot: None };
-    let result = Box::pin(negotiation(shard, identity).connect(transport, host, &caller)).await;
+    let result = Box::pin(negotiation(core, identity).connect(transport, host, &caller)).await;
     report(
-        shard,
+        core,
         &host,
         result.map(|(transport, _, broker)| (transport.stream, broker)),
     )
@@ -43,41 +59,41 @@ pub(crate) async fn connect(
 
 /// Authenticates an incoming connection. Returns the stream to use and its purpose.
 pub(crate) async fn accept(
-    shard: &Shard,
+    core: &CoreTls,
     identity: &PeerIdentity,
     stream: Stream,
 ) -> io::Result<(Stream, ConnectionKind)> {
     let host = stream.peer_address().ip();
-    let slot = shard.tls.peers.admit(host);
+    let slot = core.peers.admit(host);
     let transport = CoreTransport {
         stream,
         slot: Some(&slot),
     };
     let handshake =
-        negotiation(shard, identity).accept(transport, identity.cluster, identity.broker);
+        negotiation(core, identity).accept(transport, identity.cluster, identity.broker);
     let result = slot.run(CONNECT_TIMEOUT, Box::pin(handshake)).await;
     report(
-        shard,
+        core,
         &host,
         result.map(|(transport, caller)| (transport.stream, caller.kind)),
     )
 }
 
-fn negotiation(shard: &Shard, identity: &PeerIdentity) -> Negotiation {
+fn negotiation(core: &CoreTls, identity: &PeerIdentity) -> Negotiation {
     Negotiation {
         secret: identity.secret.clone(),
-        tls: shard.tls.state().peer.config.clone(),
+        tls: core.state().peer.config.clone(),
         nonce: random_id(),
     }
 }
 
 fn report<T>(
-    shard: &Shard,
+    core: &CoreTls,
     host: &dyn std::fmt::Display,
     result: io::Result<(Stream, T)>,
 ) -> io::Result<(Stream, T)> {
     let outcome = report_peer_handshake(host, result.as_ref().map(|(stream, _)| stream.is_tls()));
-    shard.counters.increment(Counter::PeerHandshake(outcome));
+    core.counters.increment(Counter::PeerHandshake(outcome));
     result
 }
 

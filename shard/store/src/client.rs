@@ -18,7 +18,7 @@ use object_store::{
     BackoffConfig, ClientOptions, GetOptions, GetResult, ObjectStore, ObjectStoreExt, RetryConfig,
 };
 
-use crate::directory::Page;
+use crate::listing::Page;
 use crate::options::{Entries, is_secret};
 use crate::presigning::Presigner;
 use crate::{Error, ObjectInfo, StoreOptions};

@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::ObjectInfo;
+use crate::listing::{ObjectInfo, Page};
 
 /// A staging file that was not written for this long belongs to a process that has crashed. It cannot
 /// be removed at startup, because several brokers may share the directory.
@@ -16,25 +16,7 @@ const STAGING_AGE: Duration = Duration::from_secs(3600);
 /// An empty directory younger than this may be about to receive its first object.
 const EMPTY_DIRECTORY_AGE: Duration = Duration::from_secs(60);
 
-/// A page of a listing.
-pub(crate) struct Page {
-    pub prefix: String,
-    /// Only greater paths are listed.
-    pub after: String,
-    pub limit: usize,
-    pub objects: Vec<ObjectInfo>,
-}
-
 impl Page {
-    pub fn new(prefix: &str, after: Option<&str>, limit: usize) -> Self {
-        Self {
-            prefix: String::from(prefix),
-            after: String::from(after.unwrap_or_default()),
-            limit,
-            objects: Vec::new(),
-        }
-    }
-
     /// Adds the objects in `root/parent` in order. `parent` is empty or ends with `/`.
     pub fn fill(&mut self, root: &Path, parent: &str) -> io::Result<()> {
         let Some(entries) = if_exists(fs::read_dir(root.join(parent)))? else {

@@ -15,9 +15,11 @@
 mod error;
 mod options;
 mod counters;
+mod listing;
 mod directory;
-mod client;
 mod presigning;
+mod client;
+mod probe;
 mod store;
 mod transfer;
 #[cfg(test)]
@@ -25,6 +27,7 @@ mod tests;
 
 pub use counters::{Operation, StoreCounters};
 pub use error::Error;
+pub use listing::ObjectInfo;
 pub use options::{StoreOptions, directory_url};
-pub use store::{ObjectInfo, Store};
+pub use store::Store;
 pub use transfer::{Download, Upload};

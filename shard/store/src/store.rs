@@ -14,9 +14,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::client::Client;
-use crate::directory::{self, Page};
+use crate::listing::Page;
 use crate::options::Entries;
-use crate::{Error, Operation, StoreCounters, StoreOptions, presigning};
+use crate::{Error, ObjectInfo, Operation, StoreCounters, StoreOptions, directory, probe};
 
 /// Maximum concurrent requests of [`Store::get_range`] and [`Store::head`].
 const READS_MAX: usize = 64;
@@ -38,17 +38,6 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval between cleanups of a directory store.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
-
-/// An entry of a listing.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ObjectInfo {
-    /// The path, relative to the prefix of the store.
-    pub path: String,
-    /// The size in bytes.
-    pub size: u64,
-    /// The time of the write by the store's clock, in milliseconds since the Unix epoch.
-    pub modified_ms: i64,
-}
 
 /// A handle to an object store. Clones share the threads, which stop when the last clone is dropped.
 ///
@@ -132,7 +121,7 @@ impl Store {
             .enable_all()
             .build()
             .map_err(Error::unavailable)?;
-        runtime.spawn(presigning::probe(Arc::downgrade(&client)));
+        runtime.spawn(probe::run(Arc::downgrade(&client)));
         if let Some(directory) = client.object_directory() {
             runtime.spawn(clean_up_periodically(directory));
         }
@@ -407,7 +396,7 @@ async fn reload_periodically(shared: Arc<Shared>, entries: Entries) {
         match client {
             Ok(client) if client.encryption == shared.encryption => {
                 let client = Arc::new(client);
-                tokio::spawn(presigning::probe(Arc::downgrade(&client)));
+                tokio::spawn(probe::run(Arc::downgrade(&client)));
                 shared.client.send_replace(client);
                 tracing::info!("reloaded object_store_options_file");
             }

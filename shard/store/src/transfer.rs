@@ -211,7 +211,7 @@ impl Writer {
         expected: Option<Summary>,
     ) -> Result<Summary, Error> {
         let capacity = expected
-            .map_or(size_max, |summary| summary.0)
+            .map_or(size_max, |(size, _)| size)
             .min(PART_BYTES as u64) as usize;
         let (mut actual, mut hasher, mut part) = (0, Context::new(&SHA256), Vec::new());
         let canceled = || Error::unavailable("the upload was canceled");

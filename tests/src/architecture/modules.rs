@@ -40,17 +40,6 @@ const KNOWN_CYCLES: &[(&str, &str)] = &[
         "net/wire/src/",
         "api definition messages primitives rejection schema",
     ),
-    (
-        "shard/runtime/src/",
-        "blocking_pool buffer channel core memory reactor ring stream tasks tcp tenants timers \
-         tls",
-    ),
-    (
-        "shard/src/",
-        "acceptor authentication broker connection_limit data_directory forwarding http kafka \
-         links mesh object_store quotas reservation service shard support tls",
-    ),
-    ("shard/store/src/", "client directory presigning store"),
     ("tests/src/", "broker delivery sim zones"),
     ("tuning/bench/src/", "producer publish round_trip"),
 ];

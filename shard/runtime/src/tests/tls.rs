@@ -142,7 +142,7 @@ fn worker_bounds_its_queue_and_skips_canceled_jobs() {
         });
         assert!(is_bounded);
         assert_eq!(
-            Worker::ClientHandshakes.run(crate::core::on_core).await,
+            Worker::ClientHandshakes.run(crate::tasks::on_core).await,
             Ok(false)
         );
         barrier.wait();

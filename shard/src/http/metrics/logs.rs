@@ -176,12 +176,12 @@ impl Snapshot {
         out.gauges(
             "corelog_replica_load_bytes_per_second",
             "Write load of all replicas on the core",
-            self.by_core(|core| core.load.0),
+            self.by_core(|core| core.load),
         )?;
         out.gauges(
             "corelog_leader_load_bytes_per_second",
             "Write load of the partitions that the core leads",
-            self.by_core(|core| core.load.1),
+            self.by_core(|core| core.leader_load),
         )
     }
 

@@ -43,12 +43,12 @@ impl Snapshot {
         out.gauges(
             "corelog_producer_state_bytes",
             "Estimated memory of the producer tables",
-            self.by_core(|core| core.producer_state_bytes.0 as u64),
+            self.by_core(|core| core.producer_state_bytes as u64),
         )?;
         out.gauges(
             "corelog_producer_state_limit_bytes",
             "Memory that the producer tables may use",
-            self.by_core(|core| core.producer_state_bytes.1 as u64),
+            self.by_core(|core| core.producer_state_bytes_max as u64),
         )?;
         out.counters(
             "corelog_timed_out_publishes",

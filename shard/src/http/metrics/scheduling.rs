@@ -7,7 +7,7 @@ use corelog_engine::ids::{CoreIndex, TenantId};
 use corelog_engine::tenant::Registry;
 
 use super::exposition::Exposition;
-use crate::mesh::CoreReport;
+use crate::mesh::{CoreReport, TenantShare};
 
 /// Maximum tenants with series. Those with the most CPU time are exported.
 const TENANTS_MAX: usize = 1_000;
@@ -29,12 +29,22 @@ impl SchedulingMetrics {
     pub fn collect(registry: &Registry, cores: &[(CoreIndex, CoreReport)]) -> Self {
         let mut totals = BTreeMap::<TenantId, TenantTotals>::new();
         for (_, core) in cores {
-            for &(tenant, cpu_ns, waiting) in &core.tenant_cpu {
+            for &TenantShare {
+                tenant,
+                used: cpu_ns,
+                waiting,
+            } in &core.tenant_cpu
+            {
                 let totals = totals.entry(tenant).or_default();
                 totals.cpu_us += cpu_ns / 1_000;
                 totals.waiting_tasks += waiting as u64;
             }
-            for &(tenant, bytes, waiting) in &core.tenant_disk {
+            for &TenantShare {
+                tenant,
+                used: bytes,
+                waiting,
+            } in &core.tenant_disk
+            {
                 let totals = totals.entry(tenant).or_default();
                 totals.disk_bytes += bytes;
                 totals.waiting_operations += waiting as u64;

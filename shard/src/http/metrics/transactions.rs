@@ -65,12 +65,12 @@ impl Snapshot {
         out.gauges(
             "corelog_open_transactions",
             "Transactions that the core coordinates and that are open or await markers",
-            self.by_core(|core| core.open_transactions.0),
+            self.by_core(|core| core.open_transactions),
         )?;
         out.gauges(
             "corelog_oldest_open_transaction_seconds",
             "Time since the start of the oldest such transaction",
-            self.by_core(|core| core.open_transactions.1 / 1_000),
+            self.by_core(|core| core.oldest_transaction_ms / 1_000),
         )
     }
 }

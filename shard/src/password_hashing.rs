@@ -21,7 +21,7 @@ use corelog_runtime::{Worker, spawn_local};
 use crate::randomness::random_id;
 use crate::semaphore::{Permit, Semaphore};
 
-pub(super) const HASHES: [ScramMechanism; 2] = [ScramMechanism::Sha256, ScramMechanism::Sha512];
+pub(crate) const HASHES: [ScramMechanism; 2] = [ScramMechanism::Sha256, ScramMechanism::Sha512];
 
 thread_local! {
     /// The sources that have jobs. Each job belongs to an open connection, which bounds their number.
@@ -29,7 +29,7 @@ thread_local! {
 }
 
 /// Permission to queue one job.
-pub(super) struct WorkerPermit(Permit);
+pub(crate) struct WorkerPermit(Permit);
 
 impl WorkerPermit {
     /// Waits for the earlier jobs of `client`. All password changes share the source `None`.

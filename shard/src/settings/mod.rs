@@ -1,5 +1,7 @@
 //! Settings of the Kafka and HTTP APIs.
 
+mod authentication;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,11 +11,11 @@ use corelog_engine::ids::BrokerId;
 use corelog_net::http::payloads::UrlSigner;
 use corelog_store::Store;
 
-use crate::authentication::AuthenticationSettings;
-use crate::http::ConsoleFiles;
-use crate::links::PeerIdentity;
 use crate::resources::Resources;
 use crate::tls::TlsState;
+use crate::tls::peer::PeerIdentity;
+
+pub use self::authentication::{AuthenticationMode, AuthenticationOptions, AuthenticationSettings};
 
 /// Settings shared by all client connections of a broker.
 #[derive(Clone, Debug)]
@@ -34,8 +36,7 @@ pub struct ApiSettings {
     pub requires_authentication: bool,
     /// How credentials are accepted.
     pub authentication: AuthenticationSettings,
-    /// The files of the web console.
-    pub console: ConsoleFiles,
+
     /// Default settings for new topics.
     pub defaults: TopicDefaults,
     /// The number of cores of this broker.

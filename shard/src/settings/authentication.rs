@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::mesh::CoreSenders;
-use crate::support::token_keys::{self, KeyReloader};
+use crate::support::token_keys::{self, KeyReloader, OauthOptions};
 
 /// Whether clients must authenticate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,29 +48,12 @@ pub struct AuthenticationOptions {
     pub http_allowed_hosts: Vec<String>,
 }
 
-/// How bearer tokens are validated.
-#[derive(Clone, Debug)]
-pub struct OauthOptions {
-    /// The path or `https` URL of the JSON Web Key Set.
-    pub jwks: String,
-    /// The CA certificates for the URL, or `None` for those of the operating system.
-    pub jwks_ca_file: Option<PathBuf>,
-    /// The interval between reloads of the key set.
-    pub jwks_refresh_ms: u64,
-    /// The required `iss` claim.
-    pub issuer: String,
-    /// The required `aud` claim.
-    pub audience: String,
-    /// The claim that holds the user name.
-    pub subject_claim: String,
-}
-
 /// The part of the options that the cores use.
 #[derive(Clone, Debug, Default)]
 pub struct AuthenticationSettings {
-    pub(super) allow_plaintext_credentials: bool,
+    pub(crate) allow_plaintext_credentials: bool,
     /// Requests a reload of the key set. `None` if tokens are disabled.
-    pub(super) reload_keys: Option<KeyReloader>,
+    pub(crate) reload_keys: Option<KeyReloader>,
     /// Host names that anonymous HTTP clients may use.
     pub(crate) allowed_hosts: Vec<String>,
     /// Whether `allowed_hosts` also applies to clients on other machines.

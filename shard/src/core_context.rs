@@ -1,0 +1,74 @@
+//! What all subsystems of a core share: the engine's state, the settings and the way to the support thread.
+//!
+//! The memory pools, the quotas and the connections to other brokers are built on it, and
+//! [`crate::shard::Shard`] is composed of them.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use corelog_engine::core_state::CoreState;
+use corelog_engine::ids::CoreIndex;
+use corelog_engine::metadata::Image;
+use corelog_runtime::channel::Sender;
+
+use crate::counters::ShardCounters;
+use crate::mesh::ToSupport;
+use crate::settings::ApiSettings;
+use crate::stop_signal::StopSignal;
+use crate::tls::CoreTls;
+
+/// The state that the subsystems of one core share through an `Rc`.
+pub(crate) struct CoreContext {
+    pub core: CoreIndex,
+    pub settings: ApiSettings,
+    /// Only the shard steps it. It is never borrowed across an `.await`.
+    pub state: RefCell<CoreState>,
+    pub counters: Rc<ShardCounters>,
+    pub tls: CoreTls,
+    pub support: Sender<ToSupport>,
+    /// Triggered when the core stops accepting work.
+    pub stopping: Rc<StopSignal>,
+}
+
+impl fmt::Debug for CoreContext {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "CoreContext({})", self.core)
+    }
+}
+
+impl CoreContext {
+    pub fn new(
+        core: CoreIndex,
+        state: CoreState,
+        support: Sender<ToSupport>,
+        settings: ApiSettings,
+    ) -> Rc<Self> {
+        let counters = Rc::new(ShardCounters::default());
+        let tls = CoreTls::new(
+            Arc::clone(&settings.initial_tls),
+            settings.resources.connections,
+            Rc::clone(&counters),
+        );
+        Rc::new(Self {
+            core,
+            settings,
+            state: RefCell::new(state),
+            counters,
+            tls,
+            support,
+            stopping: Rc::default(),
+        })
+    }
+
+    /// Reads this core's copy of the metadata image.
+    pub fn image<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
+        read(self.state.borrow().image())
+    }
+
+    /// Whether the core has stopped accepting work.
+    pub fn is_stopping(&self) -> bool {
+        self.stopping.is_triggered()
+    }
+}

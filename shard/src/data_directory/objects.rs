@@ -1,0 +1,37 @@
+//! The location of a cluster's objects, and the default object store in the data directory.
+
+use std::path::{Path, PathBuf};
+
+use corelog_engine::ids::ClusterId;
+use corelog_engine::metadata::Image;
+
+/// The subdirectory of the data directory that is the default store of a standalone broker.
+pub const DEFAULT_DIRECTORY: &str = "objects";
+
+/// The path below `object_store_url` that holds the objects of a cluster. It is the cluster's first ID,
+/// because `cluster recover` assigns a new one.
+pub fn prefix(image: &Image, cluster: ClusterId) -> String {
+    let first = image.recoveries().first();
+    first
+        .map_or(cluster, |recovery| recovery.request.previous_cluster)
+        .to_string()
+}
+
+/// The directory of the default store, if it is missing although the metadata refers to objects.
+pub(crate) fn missing_directory(
+    data_dir: &Path,
+    image: &Image,
+    cluster: ClusterId,
+) -> Option<PathBuf> {
+    let directory = data_dir
+        .join(DEFAULT_DIRECTORY)
+        .join(prefix(image, cluster));
+    let is_missing = directory.try_exists().is_ok_and(|exists| !exists);
+    (is_missing && is_in_use(image)).then_some(directory)
+}
+
+/// Whether the metadata refers to objects.
+pub(crate) fn is_in_use(image: &Image) -> bool {
+    let mut partitions = image.partitions();
+    image.objects_topic().is_some() || partitions.any(|(_, partition)| partition.remote.is_some())
+}
