@@ -8,5 +8,6 @@ pub mod auth;
 pub mod endpoint;
 pub mod http;
 pub mod kafka;
+pub mod operations;
 pub mod peer;
 pub mod socket;

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use corelog_control::transport::Outcome;
-use corelog_net::http::payloads::Direction;
+use corelog_net::operations::payloads::Direction;
 
 /// A counter and its labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -23,7 +23,7 @@ use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex, TenantId};
 use corelog_engine::lag::LagHistory;
 use corelog_engine::log::IssuedRequest;
-use corelog_engine::metadata::Image;
+use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::protocol::PeerMessage;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
@@ -618,6 +618,11 @@ impl Shard {
         while is_draining() && self.now().monotonic < deadline {
             sleep(Duration::from_millis(1)).await;
         }
+    }
+
+    /// Whether every broker supports transactions. Clients learn this before they authenticate.
+    pub fn supports_transactions(&self) -> bool {
+        self.image(|image| image.feature_level() >= FeatureLevel::TRANSACTIONS)
     }
 }
 

@@ -1,8 +1,8 @@
 //! `GET /v1/groups/{group}/dead-letters` and `POST /v1/groups/{group}/messages:dead-letter`.
 
 use base64::Engine as _;
+use corelog_batch::payload::PayloadRef;
 use corelog_engine::ids::{Offset, PartitionIndex};
-use corelog_engine::request::MemberFence;
 use corelog_engine::share::{DeadLetter, DeadLetterFilter, ERROR_BYTES_MAX, ErrorClass, Settled};
 use serde::{Deserialize, Serialize};
 
@@ -17,17 +17,6 @@ use super::{HttpResponse, Problem, query};
 use super::{messages::MessageView, openapi::schema};
 
 json_enum!(ErrorClassName: ErrorClass { Transient, Permanent, LeaseExpired });
-
-/// The dead letters of a group that a request refers to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Selection {
-    /// The source topic.
-    pub topic: String,
-    /// The topic to read instead of the group's current dead-letter topic.
-    pub dead_letter_topic: Option<String>,
-    /// The filter.
-    pub filter: DeadLetterFilter,
-}
 
 /// Defines a request with the fields of a [`Selection`]. `serde(flatten)` supports neither
 /// `deny_unknown_fields` nor numbers in a query.
@@ -79,6 +68,9 @@ macro_rules! with_selection {
         }
     };
 }
+pub use crate::operations::dead_letters::{
+    DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, PagePosition, Selection,
+};
 pub(super) use with_selection;
 
 pub(super) fn decode_key(
@@ -114,20 +106,6 @@ with_selection! {
         /// The `next_page_token` of the previous page.
         page_token: Option<String>,
     }
-}
-
-/// A partition of the dead-letter topic and an offset in it.
-pub type PagePosition = (PartitionIndex, Offset);
-
-/// A validated request for a page of dead letters.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeadLetterQuery {
-    /// The dead letters to list.
-    pub selection: Selection,
-    /// Where the page starts, unless it is the first.
-    pub start: Option<PagePosition>,
-    /// Maximum number of dead letters.
-    pub page_size: usize,
 }
 
 /// The unparsed query of `GET dead-letters`.
@@ -174,44 +152,16 @@ fn parse_token(token: &str) -> Option<PagePosition> {
     ))
 }
 
-/// One page of dead letters.
-#[derive(Debug, Default)]
-pub struct DeadLetterPage {
-    /// The name of the dead-letter topic.
-    pub dead_letter_topic: String,
-    /// The dead letters, in the order of that topic's partitions and offsets.
-    pub entries: Vec<DeadLetterEntry>,
-    /// Where the next page starts.
-    pub next: Option<PagePosition>,
-    /// On the first page, the number of dead letters that have not reached that topic.
-    pub pending: Option<u64>,
-}
-
-/// An entry of a [`DeadLetterPage`].
-#[derive(Debug)]
-pub struct DeadLetterEntry {
-    /// The partition of the dead-letter topic.
-    pub stored_in: PartitionIndex,
-    /// The dead letter.
-    pub dead_letter: DeadLetter,
-    /// Whether it was redriven, or `None` if its retry log is unavailable.
-    pub is_redriven: Option<bool>,
-    /// The URL of a large payload.
-    pub payload_ref: Option<Box<PayloadLink>>,
-}
-
-impl DeadLetterEntry {
-    /// The approximate size of the entry in JSON.
-    pub fn json_bytes(&self) -> usize {
-        let message = &self.dead_letter.message;
-        let content = Content {
-            key: message.key.as_deref(),
-            payload: message.value.as_deref(),
-            headers: &message.headers,
-        };
-        let failures = message.history.failures.iter();
-        content.json_bytes() + failures.map(|failure| failure.error.len()).sum::<usize>()
-    }
+/// The approximate size of an entry in JSON.
+pub fn entry_json_bytes(entry: &DeadLetterEntry) -> usize {
+    let message = &entry.dead_letter.message;
+    let content = Content {
+        key: message.key.as_deref(),
+        payload: message.value.as_deref(),
+        headers: &message.headers,
+    };
+    let failures = message.history.failures.iter();
+    content.json_bytes() + failures.map(|failure| failure.error.len()).sum::<usize>()
 }
 
 #[derive(Serialize)]
@@ -271,6 +221,10 @@ impl DeadLetterView {
             message,
             ..
         } = entry.dead_letter;
+        let reference = PayloadRef::from_headers(message.headers.refs());
+        let payload_ref = reference
+            .zip(entry.payload_url)
+            .map(|(reference, url)| Box::new(PayloadLink::new(&reference, url)));
         let message_id = message.id().map(str::to_owned);
         let last = message.history.last_failure();
         let history = message.history.failures.iter().map(|failure| AttemptView {
@@ -289,7 +243,7 @@ impl DeadLetterView {
                 message_id,
                 headers: message.headers,
                 payload: message.value,
-                payload_ref: entry.payload_ref,
+                payload_ref,
                 delivery: None,
             },
             attempts: message.history.attempts,
@@ -341,21 +295,6 @@ pub struct DeadLetterBody {
     member_id: Option<String>,
     generation: Option<u32>,
     instance_id: Option<String>,
-}
-
-/// A validated [`DeadLetterBody`].
-#[derive(Debug)]
-pub struct DeadLetterRequest {
-    /// The source topic.
-    pub topic: String,
-    /// The source partition.
-    pub partition: PartitionIndex,
-    /// The offset of the message.
-    pub offset: Offset,
-    /// The error text.
-    pub error: String,
-    /// The member, or `None` for a consumer that has not joined the group.
-    pub fence: Option<MemberFence>,
 }
 
 impl DeadLetterBody {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::OFFSET_METADATA_BYTES_MAX;
-use corelog_engine::rejection::{CommitBound, Rejection};
+use corelog_engine::rejection::Rejection;
 use corelog_engine::request::MemberFence;
 use serde::{Deserialize, Serialize};
 
@@ -114,24 +114,6 @@ impl CommitBody {
             });
         }
         Ok(CommitRequest { fence, offsets })
-    }
-}
-
-/// Rejects a commit past the log end offset, which no consumer can have reached. The high watermark
-/// is not used as the bound, because on a new leader it may lag behind the value that a consumer
-/// has already seen.
-///
-/// # Errors
-///
-/// [`Rejection::CommitPastEnd`].
-pub fn check_within_log(offset: Offset, log_end_offset: Offset) -> Result<(), Rejection> {
-    if offset > log_end_offset {
-        Err(Rejection::CommitPastEnd(Some(CommitBound {
-            offset,
-            log_end_offset,
-        })))
-    } else {
-        Ok(())
     }
 }
 
@@ -254,17 +236,6 @@ mod tests {
         assert_eq!(
             validate(&body).unwrap_err().kind(),
             "offset_metadata_too_large"
-        );
-    }
-
-    #[test]
-    fn commit_past_log_end_is_rejected() {
-        assert_eq!(check_within_log(Offset(7), Offset(7)), Ok(()));
-        assert_eq!(
-            check_within_log(Offset(8), Offset(7))
-                .unwrap_err()
-                .to_string(),
-            "cannot commit offset 8: the log end offset is 7"
         );
     }
 

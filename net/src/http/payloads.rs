@@ -10,57 +10,22 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Buf, BufMut};
-use corelog_batch::payload::{ObjectId, PAYLOAD_BYTES_MAX, PayloadRef, hex, parse_hex};
+use corelog_batch::payload::{ObjectId, PayloadRef, hex, parse_hex};
 use corelog_engine::ids::TenantId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use ring::{digest, hmac};
+use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 use super::openapi::schema;
 use super::{HttpResponse, Problem};
+pub use crate::operations::payloads::{Direction, Grant, payload_too_large};
 
 /// The path of a signed URL, up to its token.
 pub const SIGNED_PATH_PREFIX: &str = "/v1/objects/";
 
 /// The size of an encoded [`Grant`] without its signature.
 const GRANT_BYTES: usize = 1 + 4 + 16 + 8 + 32 + 8;
-
-/// The direction of a transfer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Direction {
-    /// `PUT`.
-    Upload = 1,
-    /// `GET` or `HEAD`.
-    Download = 2,
-}
-
-impl Direction {
-    /// The metric label.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Upload => "upload",
-            Self::Download => "download",
-        }
-    }
-}
-
-/// The transfer that a signed URL permits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grant {
-    /// Determines the HTTP method.
-    pub direction: Direction,
-    /// The owner of the object, whose quotas apply.
-    pub tenant: TenantId,
-    /// The object.
-    pub id: ObjectId,
-    /// The size of the payload, in bytes.
-    pub size: u64,
-    /// The SHA-256 digest of the payload.
-    pub sha256: [u8; 32],
-    /// The end of the URL's validity, in Unix milliseconds.
-    pub expires_at_ms: u64,
-}
 
 /// Signs and verifies tokens with HMAC-SHA-256.
 #[derive(Clone, Debug)]
@@ -131,35 +96,6 @@ pub fn invalid_url() -> Problem {
         403,
         "the signed URL is invalid, has expired or does not permit this method; request a new URL",
     )
-}
-
-/// Computes the digest of a payload as it is read.
-pub struct PayloadHasher(digest::Context);
-
-impl Default for PayloadHasher {
-    fn default() -> Self {
-        Self(digest::Context::new(&digest::SHA256))
-    }
-}
-
-impl PayloadHasher {
-    /// Adds the next part of the payload.
-    pub fn update(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
-    }
-
-    /// Whether the parts so far have this SHA-256 digest.
-    pub fn matches(&self, sha256: &[u8; 32]) -> bool {
-        self.0.clone().finish().as_ref() == sha256
-    }
-}
-
-/// Returns the error for a payload above [`PAYLOAD_BYTES_MAX`].
-pub fn payload_too_large() -> DetailedRejection {
-    let detail = format!(
-        "the payload exceeds the limit of {PAYLOAD_BYTES_MAX} bytes; split it into several messages"
-    );
-    DetailedRejection::new(Rejection::PayloadTooLarge, detail)
 }
 
 /// The size and digest of the payload to upload.

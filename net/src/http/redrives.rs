@@ -6,7 +6,7 @@ use base64::Engine as _;
 use corelog_engine::ids::Offset;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
-    DeadLetterFilter, REDRIVE_KEY_BYTES_MAX, Redrive, RedriveId, RedriveProgress, RedriveState,
+    DeadLetterFilter, REDRIVE_KEY_BYTES_MAX, RedriveId, RedriveProgress, RedriveState,
     TENANT_REDRIVE_RATE_MAX,
 };
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,7 @@ use super::dead_letters::{ErrorClassName, Selection, with_selection};
 #[cfg(test)]
 use super::openapi::schema;
 use super::{HttpResponse, Problem};
+pub use crate::operations::dead_letters::{RedriveDescription, RedriveRequest};
 
 const RATE_DEFAULT: u32 = 100;
 const RATE_MAX: u64 = TENANT_REDRIVE_RATE_MAX as u64;
@@ -33,19 +34,6 @@ with_selection! {
         /// Delivers to this group instead, and changes nothing in the real one.
         shadow_group: Option<String>,
     }
-}
-
-/// A validated [`RedriveBody`].
-#[derive(Debug)]
-pub struct RedriveRequest {
-    /// The dead letters to redrive.
-    pub selection: Selection,
-    /// Maximum number of messages per second.
-    pub rate_per_s: u32,
-    /// Whether to only count them.
-    pub dry_run: bool,
-    /// The group that receives them instead of the real one.
-    pub shadow_group: Option<String>,
 }
 
 impl RedriveBody {
@@ -90,42 +78,6 @@ pub fn parse_redrive_id(text: &str) -> Result<RedriveId, Rejection> {
     u64::from_str_radix(text, 16)
         .map(RedriveId)
         .map_err(|_| Rejection::UnknownRedrive)
-}
-
-/// A redrive with its names and its progress.
-#[derive(Debug)]
-pub struct RedriveDescription {
-    /// The definition.
-    pub redrive: Redrive,
-    /// The source topic.
-    pub topic: String,
-    /// The group that receives the messages.
-    pub receiving_group: String,
-    /// The dead-letter topic, unless it was deleted.
-    pub dead_letter_topic: Option<String>,
-    /// The progress of each source partition, or `None` if its retry log is unavailable.
-    pub partitions: Vec<Option<RedriveProgress>>,
-    /// For a new redrive, the number of dead letters that have not reached the dead-letter topic.
-    pub pending: Option<u64>,
-}
-
-impl RedriveDescription {
-    /// The effective state. The metadata records a completion only when its capacity is needed.
-    pub fn state(&self) -> RedriveState {
-        let is_complete = |partition: &Option<RedriveProgress>| {
-            partition
-                .as_ref()
-                .is_some_and(|progress| progress.is_complete)
-        };
-        if !self.redrive.state.is_final()
-            && !self.partitions.is_empty()
-            && self.partitions.iter().all(is_complete)
-        {
-            RedriveState::Completed
-        } else {
-            self.redrive.state
-        }
-    }
 }
 
 /// The offsets of the dead-letter topic when the request was made.

@@ -12,7 +12,7 @@ use corelog_engine::time::Wall;
 use corelog_net::auth::certificate::ClientCertificate;
 use corelog_net::auth::token::TokenValidator;
 use corelog_net::auth::{AuthError, Credentials, LOGIN_BYTES_MAX};
-use corelog_net::http::payloads::Grant;
+use corelog_net::operations::payloads::Grant;
 use corelog_runtime::{Stream, clock, sleep, timeout, yield_now};
 
 use super::{LOGIN_TIMEOUT, Login, Verifier};

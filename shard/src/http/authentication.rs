@@ -5,7 +5,8 @@ use std::rc::Rc;
 use corelog_net::auth::Credentials;
 use corelog_net::auth::http::{check_host, check_origin, parse_authorization};
 use corelog_net::http::Problem;
-use corelog_net::http::payloads::{Direction, SIGNED_PATH_PREFIX, invalid_url};
+use corelog_net::http::payloads::{SIGNED_PATH_PREFIX, invalid_url};
+use corelog_net::operations::payloads::Direction;
 use hyper::body::Incoming;
 use hyper::header::{
     AUTHORIZATION, CONNECTION, HOST, HeaderName, HeaderValue, ORIGIN, WWW_AUTHENTICATE,

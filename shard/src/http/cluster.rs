@@ -14,7 +14,8 @@ pub(super) fn describe(context: &RequestContext) -> Result<HttpResponse, Problem
     let view = context.shard.cluster_view();
     Ok(context
         .service
-        .describe_cluster(|image| cluster_response(image, &settings.cluster, &view))?)
+        .cluster()
+        .describe(|image| cluster_response(image, &settings.cluster, &view))?)
 }
 
 /// `GET /v1/cluster/partitions`.
@@ -22,7 +23,8 @@ pub(super) fn partitions(context: &RequestContext, page: &Page) -> Result<HttpRe
     let view = context.shard.cluster_view();
     Ok(context
         .service
-        .describe_cluster(|image| placement_response(image, &view, page))?)
+        .cluster()
+        .describe(|image| placement_response(image, &view, page))?)
 }
 
 /// `GET /v1/cluster/health`.
@@ -33,7 +35,8 @@ pub(super) fn health(context: &RequestContext) -> Result<HttpResponse, Problem> 
     );
     Ok(context
         .service
-        .describe_cluster(|image| ClusterHealth::evaluate(broker, image, &view).response())?)
+        .cluster()
+        .describe(|image| ClusterHealth::evaluate(broker, image, &view).response())?)
 }
 
 /// `POST /v1/cluster/changes`. Responds once the change is committed to the metadata. The resulting
@@ -44,23 +47,30 @@ pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse,
     let body = context.read_json().await?;
     let change: ClusterChange = body.parse()?;
     let service = &context.service;
-    let command = service.plan_commands(|_, _| match change.partition() {
-        Some((name, index)) => {
-            if !service.administered_topic(name, |topic| topic.is_retry_topic())? {
-                service.require_partition(name, index)?;
+    let command = service
+        .cluster()
+        .plan_commands(|_, _| match change.partition() {
+            Some((name, index)) => {
+                if !service
+                    .topics()
+                    .read_administered(name, |topic| topic.is_retry_topic())?
+                {
+                    service.partitions().require(name, index)?;
+                }
+                service
+                    .topics()
+                    .read_administered(name, |topic| change.to_admin_command(Some(topic)))
             }
-            service.administered_topic(name, |topic| change.to_admin_command(Some(topic)))
-        }
-        None => Ok(change.to_admin_command(None)),
-    })??;
-    let result = service.run_command(command?).await;
+            None => Ok(change.to_admin_command(None)),
+        })??;
+    let result = service.cluster().run_command(command?).await;
     result.map_err(|rejection| with_topic_name(context, rejection))?;
     Ok(HttpResponse::no_content())
 }
 
 /// Replaces the topic id in a controller error with the topic name, which users recognize.
 fn with_topic_name(context: &RequestContext, rejection: DetailedRejection) -> DetailedRejection {
-    let rewritten = context.service.plan_commands(|catalog, image| {
+    let rewritten = context.service.cluster().plan_commands(|catalog, image| {
         let found = image
             .topics()
             .map(|topic| (topic.id.to_string(), catalog.name(topic)))

@@ -3,15 +3,17 @@
 use corelog_batch::payload::PayloadRef;
 use corelog_engine::share::RedriveState;
 use corelog_net::http::dead_letters::{
-    DeadLetterBody, DeadLetterEntry, DeadLetterQuery, dead_letter_response, dead_letters_response,
+    DeadLetterBody, DeadLetterQuery, dead_letter_response, dead_letters_response, entry_json_bytes,
 };
 use corelog_net::http::redrives::{
-    EmptyBody, RedriveBody, parse_redrive_id, redrive_response, redrives_response,
+    EmptyBody, RedriveBody, RedrivePreview, RedriveScope, parse_redrive_id, redrive_response,
+    redrives_response,
 };
 use corelog_net::http::{HttpResponse, Problem};
 
 use super::context::{RequestContext, entry_work, offload_if_large};
 use super::payloads;
+use crate::service::RedriveCounts;
 
 /// Returns a page of dead letters.
 pub(super) async fn list(
@@ -19,18 +21,19 @@ pub(super) async fn list(
     group: &str,
     query: &DeadLetterQuery,
 ) -> Result<HttpResponse, Problem> {
-    let (mut page, reservation) = context.service.list_dead_letters(group, query).await?;
-    let links = page.entries.iter_mut().filter_map(|entry| {
-        Some((
-            PayloadRef::from_headers(entry.dead_letter.message.headers.refs())?,
-            &mut entry.payload_ref,
-        ))
-    });
-    context
+    let (mut page, reservation) = context
         .service
-        .link_payloads(links, || payloads::origin(context))
-        .await;
-    let bytes = page.entries.iter().map(DeadLetterEntry::json_bytes).sum();
+        .dead_letters()
+        .list(group, query, entry_json_bytes)
+        .await?;
+    let mut urls = context.service.payloads().download_urls();
+    for entry in &mut page.entries {
+        if let Some(reference) = PayloadRef::from_headers(entry.dead_letter.message.headers.refs())
+        {
+            entry.payload_url = Some(urls.issue(&reference, &payloads::origin(context)).await.url);
+        }
+    }
+    let bytes = page.entries.iter().map(entry_json_bytes).sum();
     context.response_reservation = Some(reservation);
     let topic = query.selection.topic.clone();
     Ok(offload_if_large(&context.service, bytes, move || {
@@ -50,7 +53,11 @@ pub(super) async fn create(
         .parse::<DeadLetterBody>()?
         .validate()?;
     Ok(dead_letter_response(
-        context.service.dead_letter(group, request).await?,
+        context
+            .service
+            .dead_letters()
+            .create(group, request)
+            .await?,
     ))
 }
 
@@ -66,17 +73,35 @@ pub(super) async fn create_redrive(
         .validate()?;
     let service = &context.service;
     Ok(if request.dry_run {
-        HttpResponse::json(200, &service.preview_redrive(group, &request).await?)
+        preview_response(
+            service
+                .dead_letters()
+                .preview_redrive(group, &request)
+                .await?,
+        )
     } else {
-        redrive_response(201, group, service.create_redrive(group, request).await?)
+        redrive_response(201, group, service.redrives().create(group, request).await?)
     })
+}
+
+fn preview_response(counts: RedriveCounts) -> HttpResponse {
+    let preview = RedrivePreview {
+        dry_run: true,
+        scope: RedriveScope::new(Some(counts.dead_letter_topic), &counts.ranges),
+        matched: counts.matched,
+        already_redriven: counts.already_redriven,
+        eligible: counts.eligible,
+        truncated: counts.truncated,
+        dead_letters_pending: counts.pending,
+    };
+    HttpResponse::json(200, &preview)
 }
 
 pub(super) async fn list_redrives(
     context: &RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let redrives = context.service.list_redrives(group).await?;
+    let redrives = context.service.redrives().list(group).await?;
     let ranges = redrives
         .iter()
         .map(|described| described.redrive.ranges.len() + 1);
@@ -94,7 +119,8 @@ pub(super) async fn describe_redrive(
 ) -> Result<HttpResponse, Problem> {
     let described = context
         .service
-        .describe_redrive(group, parse_redrive_id(id)?);
+        .redrives()
+        .describe(group, parse_redrive_id(id)?);
     Ok(redrive_response(200, group, described.await?))
 }
 
@@ -108,6 +134,7 @@ pub(super) async fn change_redrive(
     context.read_json().await?.parse::<EmptyBody>()?;
     let changed = context
         .service
-        .change_redrive(group, parse_redrive_id(id)?, state);
+        .redrives()
+        .change(group, parse_redrive_id(id)?, state);
     Ok(redrive_response(200, group, Box::pin(changed).await?))
 }

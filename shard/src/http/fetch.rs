@@ -90,7 +90,8 @@ pub(super) async fn fetch(
         // A position in a partition that is being revoked is not a mistake of the client.
         context
             .service
-            .call_group(group, Heartbeat(fence.clone()))
+            .groups()
+            .call(group, Heartbeat(fence.clone()))
             .await?;
     }
     let mut planned = planned?;
@@ -138,7 +139,8 @@ pub(super) async fn fetch(
             consume_budget().await;
             let has_slots = context
                 .service
-                .topic(topic, |topic| topic.slot_map.is_some());
+                .topics()
+                .read(topic, |topic| topic.slot_map.is_some());
             if has_slots.unwrap_or(false) {
                 // The next request decides whether the partitions of a cutover are drained.
                 wait_until = context.shard.now().monotonic;
@@ -164,7 +166,8 @@ pub(super) async fn read_positions(
 ) -> Result<HttpResponse, Problem> {
     context
         .service
-        .topic_for(TopicAccess::Read, topic, |_| ())?;
+        .topics()
+        .read_for(TopicAccess::Read, topic, |_| ())?;
     let name = topic.to_owned();
     let request = context
         .parse(move |body: ReadBody| body.validate(&name))
@@ -217,6 +220,7 @@ async fn withhold_undrained(
         let positions = Vec::from_iter(added.unfinished.into_iter().map(position));
         let service = &context.service;
         let found = service
+            .lag()
             .next_messages(&positions, SEARCHED_SOURCES_MAX)
             .await;
         added = AddedPartitions::find(context, request, committed, &found).await;
@@ -253,7 +257,7 @@ impl AddedPartitions {
         for name in &request.topics {
             consume_budget().await;
             // The read reports a deleted topic.
-            let _ = context.service.topic(name, |topic| {
+            let _ = context.service.topics().read(name, |topic| {
                 let Some(map) = &topic.slot_map else { return };
                 let name = Arc::<str>::from(name.as_str());
                 let key = |index| (name.clone(), PartitionIndex(index));
@@ -405,7 +409,11 @@ async fn read_from(
         delivery: Delivery::Decoded,
         reader: reader_id(request),
     };
-    let fetched = context.service.fetch(&requested, &parameters).await;
+    let fetched = context
+        .service
+        .fetcher()
+        .fetch(&requested, &parameters)
+        .await;
     let mut decoder = BatchDecoder::new(&context.service, request.reader(), fetched.reservation);
     let partitions =
         decode_partitions(&mut decoder, request, planned, starts, fetched.partitions).await;
@@ -463,7 +471,7 @@ async fn member_assignment(
         protocol: None,
         assignments: Vec::new(),
     };
-    let assignment = context.service.call_group(group, sync).await?.assignment;
+    let assignment = context.service.groups().call(group, sync).await?.assignment;
     // In a classic group, added partitions are assigned only after the group leader rejoins.
     let counts = decode_partition_counts(&assignment);
     if has_new_partitions(context, &counts).await {
@@ -507,9 +515,11 @@ pub(super) async fn all_partitions(
     let mut total = 0;
     for name in topics {
         consume_budget().await;
-        let count = context
-            .service
-            .topic_for(TopicAccess::Read, name, Topic::partition_count)?;
+        let count =
+            context
+                .service
+                .topics()
+                .read_for(TopicAccess::Read, name, Topic::partition_count)?;
         total += count as usize;
         if total > PARTITIONS_MAX {
             return Err(
@@ -540,7 +550,7 @@ async fn committed_offsets(
         consume_budget().await;
         let (topic, index) = topic_partition;
         if !request.positions.contains_key(topic_partition)
-            && let Ok(id) = context.service.partition(topic, index.get())
+            && let Ok(id) = context.service.partitions().find(topic, index.get())
         {
             requested.insert(id, topic_partition);
         }
@@ -557,7 +567,7 @@ async fn committed_offsets(
     let deadline = wait_until.max(now().plus_ms(TRANSACTION_WAIT_MS_MIN));
     let (mut interval, interval_max) = STABLE_POLL_INTERVALS;
     let offsets = loop {
-        match context.service.call_group(group, offsets.clone()).await {
+        match context.service.groups().call(group, offsets.clone()).await {
             Err(Rejection::UnstableOffsetCommit) if now() < deadline => sleep(interval).await,
             result => break result?,
         }
@@ -597,7 +607,10 @@ async fn resolve_starts(
             FetchStart::Earliest => (Offset::ZERO, Some(OffsetQuery::Earliest)),
             FetchStart::Latest => (Offset::ZERO, Some(OffsetQuery::Latest)),
         };
-        let partition = context.service.partition(&part.topic, part.partition.get());
+        let partition = context
+            .service
+            .partitions()
+            .find(&part.topic, part.partition.get());
         starts.push(partition.map(|partition| (partition, offset)));
         if let (Ok(partition), Some(query)) = (partition, query) {
             let lookup = FindOffset {
@@ -611,7 +624,7 @@ async fn resolve_starts(
         }
     }
     let operations = lookups.iter().map(|(_, lookup)| Ok(*lookup));
-    let results = context.service.call_each(operations).await;
+    let results = context.service.partitions().call_each(operations).await;
     for ((index, lookup), found) in lookups.into_iter().zip(results) {
         let offset = found.and_then(|found| found.offset.ok_or(Rejection::OffsetNotAvailable));
         starts[index] = offset.map(|offset| (lookup.partition, offset));

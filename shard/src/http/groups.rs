@@ -43,14 +43,19 @@ pub(super) async fn join(
     };
     let mut join = body
         .parse::<JoinBody>()?
-        .or_session_timeout(context.service.session_timeout_ms(group))
+        .or_session_timeout(context.service.group_settings().session_timeout_ms(group))
         .validate(client)?;
     let lease_ms = join.session_timeout_ms;
     let rebalance_ms = u64::from(join.rebalance_timeout_ms);
     let deadline = context.shard.now().monotonic.plus_ms(rebalance_ms);
     let is_new_member = join.member_id.is_empty() && join.instance_id.is_none();
     let rejection = loop {
-        let joined = match context.service.join_incrementally(group, &join).await {
+        let joined = match context
+            .service
+            .groups()
+            .join_incrementally(group, &join)
+            .await
+        {
             Ok(joined) => joined,
             Err(rejection) => break rejection,
         };
@@ -70,7 +75,11 @@ pub(super) async fn join(
             member_id: join.member_id,
             instance_id: None,
         };
-        let _ = context.service.call_group(group, Leave(vec![member])).await;
+        let _ = context
+            .service
+            .groups()
+            .call(group, Leave(vec![member]))
+            .await;
     }
     Err(rejection.into())
 }
@@ -103,7 +112,7 @@ async fn sync(
         protocol: Some(joined.protocol.clone()),
         assignments: assign(context, joined).await?,
     };
-    let assignment = context.service.call_group(group, sync).await?.assignment;
+    let assignment = context.service.groups().call(group, sync).await?.assignment;
     decode_assignment(&assignment).map_err(|_| Rejection::InconsistentGroupProtocol)
 }
 
@@ -131,7 +140,7 @@ async fn assign(
         .await
     {
         consume_budget().await;
-        if let Ok(count) = service.topic(&topic, Topic::partition_count) {
+        if let Ok(count) = service.topics().read(&topic, Topic::partition_count) {
             counts.insert(topic, count);
         }
     }
@@ -146,7 +155,11 @@ pub(super) async fn heartbeat(
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let fence = body.parse::<HeartbeatBody>()?.fence()?;
-    context.service.call_group(group, Heartbeat(fence)).await?;
+    context
+        .service
+        .groups()
+        .call(group, Heartbeat(fence))
+        .await?;
     Ok(HttpResponse::no_content())
 }
 
@@ -157,7 +170,7 @@ pub(super) async fn leave(
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let member = body.parse::<LeaveBody>()?.member()?;
-    let left = context.service.call_group(group, Leave(vec![member]));
+    let left = context.service.groups().call(group, Leave(vec![member]));
     for outcome in left.await? {
         outcome?;
     }
@@ -171,7 +184,7 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
     });
     let visit = async |listed: GroupListing| builder.offer(listed.group.clone(), listed);
     let after = page.after.as_deref().unwrap_or_default();
-    context.service.list_groups(after, visit).await?;
+    context.service.groups().list(after, visit).await?;
     let (has_more, listed) = (builder.has_more(), builder.into_entries());
     let work = entry_work(listed.len());
     let encode = move || list_groups_response(&listed, has_more);
@@ -183,7 +196,7 @@ pub(super) async fn describe(
     context: &RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let description = context.service.describe_group(group).await?;
+    let description = context.service.groups().describe(group).await?;
     if description.state == GroupState::Dead {
         return Err(Rejection::GroupIdNotFound.into());
     }
@@ -192,7 +205,7 @@ pub(super) async fn describe(
         .map(|member| member_entries(&member.assignment))
         .sum();
     context.reserve_entries(entries).await?;
-    let progress = context.service.group_progress(group).await?;
+    let progress = context.service.groups().progress(group).await?;
     let (lags, net_rate) = partition_lags(context, group, &description, &progress, entries).await?;
     let withheld = withheld_partitions(context, progress).await;
     let (group, now_ms) = (group.to_owned(), context.shard.now().wall.0);
@@ -222,7 +235,7 @@ async fn withheld_partitions(
 
 /// Removes an empty group with its offsets, subscriptions and settings.
 pub(super) async fn delete(context: &RequestContext, group: &str) -> Result<HttpResponse, Problem> {
-    context.service.delete_group(group).await?;
+    context.service.groups().delete(group).await?;
     Ok(HttpResponse::no_content())
 }
 
@@ -230,7 +243,7 @@ pub(super) async fn delete(context: &RequestContext, group: &str) -> Result<Http
 pub(super) fn settings(context: &RequestContext, group: &str) -> Result<HttpResponse, Problem> {
     Ok(group_settings_response(
         group,
-        &context.service.group_config(group)?,
+        &context.service.group_settings().explicit(group)?,
     ))
 }
 
@@ -243,7 +256,8 @@ pub(super) async fn change_settings(
     let values = Vec::from_iter(body.parse::<ChangeGroupSettingsBody>()?.settings);
     context
         .service
-        .alter_group_config(group, values, false, false)
+        .group_settings()
+        .alter(group, values, false, false)
         .await?;
     settings(context, group)
 }

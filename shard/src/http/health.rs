@@ -50,7 +50,7 @@ pub(super) async fn ready(shard: &Shard, service: &Service) -> HttpResponse {
 }
 
 async fn readiness_problem(shard: &Shard, service: &Service) -> Option<String> {
-    let reports = service.core_reports().await;
+    let reports = service.cluster().core_reports().await;
     let reports: Vec<CoreReport> = reports.into_iter().map(|(_, report)| report).collect();
     let cores = usize::from(shard.settings().cores);
     let problem = quorum_problem(&shard.cluster_view());

@@ -45,7 +45,7 @@ pub(super) async fn partition_lags(
     reserved_entries: usize,
 ) -> Result<(Vec<PartitionLag>, Option<f64>), Problem> {
     let service = &context.service;
-    let mut offsets = service.positions(group).await?;
+    let mut offsets = service.offsets().positions(group).await?;
     context.shrink_listing(reserved_entries + 2 * offsets.len());
     for assignment in description.members.iter().map(|member| &member.assignment) {
         for (topic, partitions) in decode_assignment(assignment).unwrap_or_default() {
@@ -55,13 +55,14 @@ pub(super) async fn partition_lags(
             }
             for index in partitions {
                 consume_budget().await;
-                if let Ok(partition) = service.partition(&topic, index) {
+                if let Ok(partition) = service.partitions().find(&topic, index) {
                     offsets.entry(partition).or_default();
                 }
             }
         }
     }
     let shares = service
+        .lag()
         .share_statuses(service.principal().tenant_id, group)
         .await;
     for partition in shares.keys() {
@@ -70,7 +71,7 @@ pub(super) async fn partition_lags(
     context
         .reserve_entries(reserved_entries + 2 * offsets.len())
         .await?;
-    let logs = service.describe_partitions(offsets.keys()).await;
+    let logs = service.partitions().describe(offsets.keys()).await;
     let mut lags = combine(&offsets, &shares, logs);
     skip_to_starts(&mut lags, progress);
     skip_empty_offsets(service, group, &mut lags).await;
@@ -101,7 +102,8 @@ pub(super) fn combine(
         .iter()
         .zip(logs)
         .map(|((id, committed), mut log)| {
-            let share = match shares.get(id) {
+            let retry_log = shares.get(id);
+            let share = match retry_log.map(|log| (log.kind, &log.status)) {
                 None | Some((SubscriptionKind::Consumer, _)) => None,
                 Some((_, Err(rejection))) => {
                     log = Err(*rejection);
@@ -125,7 +127,7 @@ pub(super) fn combine(
                     .map(|share| share.start_offset)
                     .or(*committed),
                 share,
-                is_shadow: matches!(shares.get(id), Some((SubscriptionKind::Shadow, _))),
+                is_shadow: retry_log.is_some_and(|log| log.kind == SubscriptionKind::Shadow),
                 empty_until: None,
                 stats: log.map(|log| LogStats {
                     log_start_offset: log.log_start_offset,
@@ -159,10 +161,12 @@ async fn skip_empty_offsets(service: &Service, group: &str, lags: &mut Lags) {
         positions.extend(lag.first_unread().map(|offset| ReadPosition {
             partition,
             offset,
-            isolation: service.lag_isolation(group, partition),
+            isolation: service.lag().isolation(group, partition),
         }));
     }
-    let found = service.next_messages(&positions, SEARCHED_BACKLOGS_MAX);
+    let found = service
+        .lag()
+        .next_messages(&positions, SEARCHED_BACKLOGS_MAX);
     for (partition, next) in found.await {
         lags.entry(partition)
             .and_modify(|lag| lag.empty_until = Some(next.offset));
@@ -181,7 +185,8 @@ async fn net_rate(service: &Service, group: &str, lags: &Lags) -> Option<f64> {
         .into_iter()
         .map(|(topic, records)| ((tenant, group.to_owned(), topic), records));
     service
-        .lag_rates(observed.collect())
+        .lag()
+        .rates(observed.collect())
         .await?
         .into_iter()
         .try_fold(0.0, |sum, rate| Some(sum + rate?))

@@ -20,14 +20,15 @@ pub(super) async fn delete(
 ) -> Result<HttpResponse, Problem> {
     let id = context
         .service
-        .topic_for(TopicAccess::Delete, topic, |topic| topic.id)?;
+        .topics()
+        .read_for(TopicAccess::Delete, topic, |topic| topic.id)?;
     let requested = context.parse(DeleteMessagesBody::validate).await?;
     let service = &context.service;
     let deletions = requested.iter().map(|(index, before)| {
-        let partition = service.partition(id, index.get())?;
+        let partition = service.partitions().find(id, index.get())?;
         Ok(DeleteRecords(partition, Some(*before)))
     });
-    let results = service.call_each(deletions).await;
+    let results = service.partitions().call_each(deletions).await;
     let outcomes: Vec<_> = requested.into_keys().zip(results).collect();
     let work = entry_work(outcomes.len());
     Ok(offload_if_large(service, work, move || delete_messages_response(&outcomes)).await)
@@ -42,7 +43,10 @@ pub(super) async fn read(
     isolation: Isolation,
 ) -> Result<HttpResponse, Problem> {
     let format = MessageFormat::negotiate(context.header(ACCEPT))?;
-    let id = context.service.require_partition(topic, partition.get())?;
+    let id = context
+        .service
+        .partitions()
+        .require(topic, partition.get())?;
     let mut read = read_one(context, topic, id, offset, isolation).await;
     let message = read
         .messages

@@ -74,22 +74,25 @@ struct Snapshot {
 /// Collects and encodes the metrics of all cores.
 pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResponse, Problem> {
     // The first call rejects other principals than operators and monitors before the cores do any work.
-    let recoveries = service.describe_cluster(|image| image.recoveries().len() as u64);
+    let recoveries = service
+        .cluster()
+        .describe(|image| image.recoveries().len() as u64);
     let recoveries = recoveries.map_err(|rejection| match rejection {
         Rejection::ClusterAuthorizationFailed(_) => Problem::rejected(rejection)
             .with_detail("reading the metrics requires the role monitor or operator"),
         _ => Problem::rejected(rejection),
     })?;
-    let cores = service.core_reports().await;
+    let cores = service.cluster().core_reports().await;
     let health = HealthMetrics::collect(shard, service).await?;
-    let (logs, partition_sums) = service.describe_cluster(|image| {
+    let (logs, partition_sums) = service.cluster().describe(|image| {
         (
             collect_log_metrics(image, &cores),
             PartitionCounts::compute(image, &health.view),
         )
     })?;
-    let scheduling =
-        service.describe_cluster(|image| SchedulingMetrics::collect(image.registry(), &cores))?;
+    let scheduling = service
+        .cluster()
+        .describe(|image| SchedulingMetrics::collect(image.registry(), &cores))?;
     let group_lags = group_lags(service, &cores).await;
     let settings = shard.settings();
     let tls = shard.tls().state();
@@ -101,7 +104,8 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
         partition_sums,
         health,
         tenants: service
-            .describe_cluster(|image| TenantMetrics::new(shard.quotas.view(), image.registry()))?,
+            .cluster()
+            .describe(|image| TenantMetrics::new(shard.quotas.view(), image.registry()))?,
         resident_bytes: blocking(resident_bytes).await,
         tls_files: [
             ("client", tls.client.status.clone()),

@@ -39,7 +39,9 @@ pub(super) async fn commit(
     for entry in &request.offsets {
         consume_budget().await;
         let partition =
-            service.partition_for(TopicAccess::Read, &entry.topic, entry.partition.get());
+            service
+                .partitions()
+                .find_for(TopicAccess::Read, &entry.topic, entry.partition.get());
         partitions.push(partition);
         commit
             .offsets
@@ -52,7 +54,7 @@ pub(super) async fn commit(
     }
     // A broker to which the commit is forwarded then checks each topic once.
     commit.offsets.sort_by_key(|entry| entry.partition);
-    let results = BTreeMap::from_iter(service.commit_within_log(group, commit).await?);
+    let results = BTreeMap::from_iter(service.offsets().commit_within_log(group, commit).await?);
     let result = |id| *results.get(&id).ok_or(Rejection::CoordinatorUnavailable)?;
     let outcomes: Vec<_> = partitions.iter().map(|id| id.and_then(result)).collect();
     let work = entry_work(outcomes.len());
@@ -68,11 +70,11 @@ pub(super) async fn reset(
     let request = context.parse(ResetBody::validate).await?;
     let partitions = partitions_to_reset(context, &request).await?;
     context.reserve_offsets(group, partitions.len()).await?;
-    let described = context.service.call_group(group, DescribeGroup).await?;
+    let described = context.service.groups().call(group, DescribeGroup).await?;
     if !described.members.is_empty() {
         return Err(Rejection::NonEmptyGroup.into());
     }
-    let log_state = context.service.describe_partitions(&partitions).await;
+    let log_state = context.service.partitions().describe(&partitions).await;
     let mut log_state: Vec<PartitionDescription> =
         log_state.into_iter().collect::<Result<_, Rejection>>()?;
     if request.isolation == Isolation::ReadCommitted {
@@ -122,18 +124,22 @@ async fn partitions_to_reset(
     request: &ResetRequest,
 ) -> Result<Vec<PartitionId>, DetailedRejection> {
     let (service, topic) = (&context.service, &request.topic);
-    let find = |index: &PartitionIndex| service.require_partition(topic, index.get());
+    let find = |index: &PartitionIndex| service.partitions().require(topic, index.get());
     match &request.partitions {
         Some(selected) => {
             // Any further index would follow one that does not exist.
-            let count = service.topic(topic, |topic| topic.partition_count())?;
+            let count = service
+                .topics()
+                .read(topic, |topic| topic.partition_count())?;
             let up_to_first_unknown = selected.iter().take(count as usize + 1);
             collect_yielding(up_to_first_unknown.map(find))
                 .await
                 .into_iter()
                 .collect()
         }
-        None => service.topic(topic, |topic| topic.iter().map(|(id, _)| id).collect()),
+        None => service
+            .topics()
+            .read(topic, |topic| topic.iter().map(|(id, _)| id).collect()),
     }
 }
 
@@ -154,7 +160,11 @@ async fn find_offsets(
         isolation: request.isolation,
         reader: None,
     });
-    let results = context.service.call_each(lookups.map(Ok)).await;
+    let results = context
+        .service
+        .partitions()
+        .call_each(lookups.map(Ok))
+        .await;
     results.into_iter().map(|found| Ok(Some(found?))).collect()
 }
 
@@ -168,7 +178,7 @@ async fn previous_offsets(
         partitions: Some(partitions.to_vec()),
         requires_stable: false,
     };
-    let offsets = context.service.call_group(group, action).await?;
+    let offsets = context.service.groups().call(group, action).await?;
     let offsets = offsets.into_iter();
     Ok(offsets
         .filter_map(|stored| Some((stored.partition, stored.offset.position()?)))
@@ -191,7 +201,7 @@ async fn commit_targets(
         fence: None,
         offsets: targets.iter().map(to_store).collect(),
     };
-    let stored = context.service.reset_offsets(group, commit).await;
+    let stored = context.service.offsets().reset(group, commit).await;
     match stored {
         Ok(stored) => {
             for (_, result) in stored {

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use corelog_batch::payload::PayloadRef;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::http::payloads::{
-    DownloadBody, UploadBody, download_response, invalid_url, parse_object,
+    DownloadBody, DownloadUrl, PayloadLink, UploadBody, UploadSession, download_response,
+    invalid_url, parse_object,
 };
 use corelog_net::http::{HttpResponse, Message, Problem};
 use corelog_runtime::channel::bounded;
@@ -36,19 +37,19 @@ pub(super) fn origin(context: &RequestContext) -> String {
         .filter(is_valid)
     {
         Some(host) => format!("{}://{host}", if is_tls { "https" } else { "http" }),
-        None => context.service.http_origin(is_tls),
+        None => context.service.payloads().http_origin(is_tls),
     }
 }
 
 /// Sets the `payload_ref` of each message that refers to an object.
 pub(super) async fn link(context: &RequestContext, messages: &mut [Message]) {
-    let links = messages
-        .iter_mut()
-        .filter_map(|message| Some((message.reference()?, &mut message.payload_ref)));
-    context
-        .service
-        .link_payloads(links, || origin(context))
-        .await;
+    let mut urls = context.service.payloads().download_urls();
+    for message in messages {
+        if let Some(reference) = message.reference() {
+            let url = urls.issue(&reference, &origin(context)).await.url;
+            message.payload_ref = Some(Box::new(PayloadLink::new(&reference, url)));
+        }
+    }
 }
 
 pub(super) async fn create_upload(
@@ -60,10 +61,17 @@ pub(super) async fn create_upload(
         .await?
         .parse::<UploadBody>()?
         .validate()?;
-    let session = context
+    let opened = context
         .service
+        .payloads()
         .open_upload(topic, size, sha256, &origin(context))
         .await?;
+    let session = UploadSession {
+        upload_id: opened.upload_id,
+        url: opened.url,
+        headers: opened.headers,
+        expires_at_ms: opened.expires_at_ms,
+    };
     Ok(HttpResponse::json(201, &session))
 }
 
@@ -73,10 +81,15 @@ pub(super) async fn create_download(
 ) -> Result<HttpResponse, Problem> {
     let body: DownloadBody = context.read_json().await?.parse()?;
     let reference = parse_object(body.object.as_bytes())?;
-    let download = context
+    let located = context
         .service
-        .locate_object(topic, reference, &origin(context))
+        .payloads()
+        .locate(topic, reference, &origin(context))
         .await?;
+    let download = DownloadUrl {
+        url: located.url,
+        expires_at_ms: located.expires_at_ms,
+    };
     Ok(HttpResponse::json(200, &download))
 }
 
@@ -85,6 +98,7 @@ pub(super) async fn put(context: &mut RequestContext) -> Result<HttpResponse, Pr
     let grant = context.service.grant().ok_or_else(invalid_url)?;
     let mut upload = context
         .service
+        .transfers()
         .start_granted_upload(&grant, context.content_length())
         .await?;
     receive(context, Bytes::new(), &mut upload).await?;
@@ -97,6 +111,7 @@ pub(super) async fn get(context: &mut RequestContext) -> Result<HttpResponse, Pr
     let grant = context.service.grant().ok_or_else(invalid_url)?;
     let mut download = context
         .service
+        .transfers()
         .download(grant.id, grant.size, grant.sha256)
         .await?;
     download.is_verified_by_client = context.header(VERIFIES_DIGEST).is_some();
@@ -112,6 +127,7 @@ pub(super) async fn read(
 ) -> Result<HttpResponse, Problem> {
     let download = context
         .service
+        .transfers()
         .download(reference.id, reference.size, reference.sha256)
         .await?;
     send(context, download, reference.size);

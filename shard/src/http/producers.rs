@@ -9,6 +9,6 @@ use super::context::RequestContext;
 pub(super) async fn init(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let previous = body.parse::<ProducerBody>()?.producer()?;
-    let granted = context.service.init_producer(previous).await;
+    let granted = context.service.publisher().init_producer(previous).await;
     Ok(producer_response(granted?))
 }

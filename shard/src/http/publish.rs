@@ -25,7 +25,7 @@ use super::context::{
 };
 use super::{payloads, throttle};
 use crate::randomness::random_id;
-use crate::service::{Produce, Service};
+use crate::service::{Produce, Service, WritableTopic};
 
 /// Publish timeout. Messages that are not acknowledged in time get the status `unknown`.
 pub(super) const PUBLISH_TIMEOUT_MS: u64 = 30_000;
@@ -33,9 +33,11 @@ pub(super) const PUBLISH_TIMEOUT_MS: u64 = 30_000;
 /// How long a request waits for paused slots, in milliseconds. A cutover may include a failover.
 const CUTOVER_WAIT_MS: u64 = 10_000;
 
-/// The first and the longest delay before paused messages are published again.
-const CUTOVER_BACKOFF: (Duration, Duration) =
-    (Duration::from_millis(10), Duration::from_millis(250));
+/// The first delay before paused messages are published again.
+const CUTOVER_BACKOFF_MIN: Duration = Duration::from_millis(10);
+
+/// The longest such delay.
+const CUTOVER_BACKOFF_MAX: Duration = Duration::from_millis(250);
 
 /// Largest batch built from a request, even if the topic allows larger ones.
 const PLANNED_BATCH_BYTES_MAX: usize = 8 << 20;
@@ -56,7 +58,8 @@ pub(super) async fn publish(
     // Reject the request before its body is read, if possible.
     context
         .service
-        .publish_rules(topic, context.shard.now().wall)?;
+        .publisher()
+        .topic(topic, context.shard.now().wall)?;
     let bytes_max = raw_bytes_max(context, topic, parameters).unwrap_or(usize::MAX);
     let size = context.content_length();
     let is_announced_large = is_payload && size.is_some_and(|size| size > bytes_max as u64);
@@ -89,22 +92,24 @@ pub(super) async fn publish(
         }
     };
     let (service, now, name) = (&context.service, context.shard.now(), topic);
-    let (topic, mut current) = publish_context(service, name, now.wall)?;
+    let writable = service.publisher().topic(name, now.wall)?;
+    let (topic, keeps_key_order) = (writable.id, writable.keeps_key_order);
+    let mut current = plan_context(writable, now.wall)?;
     let source = Source {
         content,
         parameters: parameters.clone(),
     };
     // Only a topic whose keys may move needs the body again.
-    let may_replan = current.routing.is_some() || service.keeps_key_order(topic);
+    let may_replan = current.routing.is_some() || keeps_key_order;
     let retained = may_replan.then(|| source.clone());
     let first = current.clone();
     let planned = offload_if_large(service, source.work(), move || {
         plan_publish(&source.parse()?, &first)
     });
     let mut plan = planned.await?;
-    let mut produce = service.produce(now, PUBLISH_TIMEOUT_MS, false)?;
+    let mut produce = service.publisher().begin(now, PUBLISH_TIMEOUT_MS, false)?;
     let mut outcomes = Vec::with_capacity(plan.batches.len());
-    let mut backoff = CUTOVER_BACKOFF.0;
+    let mut backoff = CUTOVER_BACKOFF_MIN;
     loop {
         let batches = &mut plan.batches[outcomes.len()..];
         outcomes.extend(send(service, &mut produce, topic, &current, batches).await);
@@ -117,16 +122,16 @@ pub(super) async fn publish(
             break;
         }
         sleep(backoff).await;
-        backoff = CUTOVER_BACKOFF.1.min(2 * backoff);
+        backoff = CUTOVER_BACKOFF_MAX.min(2 * backoff);
         let next = publish_context(service, name, now.wall);
-        let Some((_, next)) = next.ok().filter(|next| next.0 == topic) else {
+        let Some((_, next)) = next.ok().filter(|(id, _)| *id == topic) else {
             break;
         };
         let results = std::mem::take(&mut plan.batches).into_iter().zip(outcomes);
         let (rejected, kept): (Vec<_>, Vec<_>) =
-            results.partition(|result| awaits_cutover(&result.1, &current));
+            results.partition(|(_, outcome)| awaits_cutover(outcome, &current));
         (plan.batches, outcomes) = kept.into_iter().unzip();
-        let rejected = Vec::from_iter(rejected.into_iter().map(|result| result.0));
+        let rejected = Vec::from_iter(rejected.into_iter().map(|(batch, _)| batch));
         (current.partitions, current.routing) = (next.partitions, next.routing);
         let (source, current) = (source.clone(), current.clone());
         let planned = offload_if_large(service, source.work(), move || {
@@ -190,7 +195,10 @@ async fn send(
     batches: &mut [PlannedBatch],
 ) -> Vec<Result<Published, Rejection>> {
     let partitions = batches.iter().map(|batch| batch.partition);
-    service.wait_for_leaders(topic, partitions).await;
+    service
+        .partitions()
+        .wait_for_leaders(topic, partitions)
+        .await;
     let mut outcomes = vec![Err(Rejection::SlotPaused); batches.len()];
     let mut unsent = Vec::from_iter(0..batches.len());
     // A pause can end between two batches, so with a slot table each partition gets one batch per round.
@@ -253,7 +261,13 @@ pub(super) fn raw_bytes_max(
 ) -> Option<usize> {
     is_raw_payload(context.header(CONTENT_TYPE)).then_some(())?;
     let capacity = INLINE_BYTES_MAX.saturating_sub(parameters.record_bytes());
-    Some(context.service.inline_bytes_max(topic)?.min(capacity))
+    Some(
+        context
+            .service
+            .publisher()
+            .inline_bytes_max(topic)?
+            .min(capacity),
+    )
 }
 
 /// Streams a raw payload to the object store, and returns its upload id.
@@ -263,9 +277,17 @@ async fn upload(
     size: Option<u64>,
     prefix: Bytes,
 ) -> Result<String, Problem> {
-    let mut streamed = context.service.start_streamed_upload(topic, size).await?;
+    let mut streamed = context
+        .service
+        .payloads()
+        .start_streamed_upload(topic, size)
+        .await?;
     payloads::receive(context, prefix, &mut streamed.upload).await?;
-    Ok(context.service.finish_streamed_upload(streamed).await?)
+    Ok(context
+        .service
+        .payloads()
+        .finish_streamed_upload(streamed)
+        .await?)
 }
 
 pub(super) fn publish_context(
@@ -273,10 +295,15 @@ pub(super) fn publish_context(
     name: &str,
     now: Wall,
 ) -> Result<(TopicId, PublishContext), Problem> {
-    let (topic, partitions, rules) = service.publish_rules(name, now)?;
-    let context = PublishContext {
-        partitions: NonZeroU32::new(partitions).ok_or(Rejection::UnknownTopicOrPartition)?,
-        routing: service.key_routing(topic),
+    let topic = service.publisher().topic(name, now)?;
+    Ok((topic.id, plan_context(topic, now)?))
+}
+
+fn plan_context(topic: WritableTopic, now: Wall) -> Result<PublishContext, Rejection> {
+    let rules = topic.rules;
+    Ok(PublishContext {
+        partitions: NonZeroU32::new(topic.partitions).ok_or(Rejection::UnknownTopicOrPartition)?,
+        routing: topic.routing,
         batch_bytes_max: rules.batch_bytes_max.min(PLANNED_BATCH_BYTES_MAX),
         timestamp_range_ms: rules.timestamps_ms,
         delay_ms_max: rules.deliver_at_ms_max.saturating_sub(now.0),
@@ -285,6 +312,5 @@ pub(super) fn publish_context(
         now,
         unkeyed_partition_seed: next_request_number(),
         message_id_seed: u128::from_be_bytes(random_id()),
-    };
-    Ok((topic, context))
+    })
 }

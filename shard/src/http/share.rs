@@ -52,8 +52,11 @@ pub(super) async fn fetch(
     for name in &request.topics {
         consume_budget().await;
         // The response has no field for the granted duration, so a worker would outlast a shortened lease.
-        let lease_ms_max =
-            service.limit_lease_ms(group, service.topic(name, |topic| topic.id)?, lease_ms);
+        let lease_ms_max = service.group_settings().limit_lease_ms(
+            group,
+            service.topics().read(name, |topic| topic.id)?,
+            lease_ms,
+        );
         if lease_ms_max < lease_ms {
             return Err(Problem::rejected(Rejection::InvalidLease).with_detail(format!(
                 "lease_ms is {lease_ms}, but corelog.lease.max.ms is {lease_ms_max} for topic {name}; request a shorter lease"
@@ -68,8 +71,11 @@ pub(super) async fn fetch(
     let (mut sources, mut retry_topics) = (BTreeMap::new(), BTreeMap::new());
     for name in &request.topics {
         consume_budget().await;
-        let (id, contract) = service.topic(name, |topic| (topic.id, topic.settings.contract()))?;
+        let (id, contract) = service
+            .topics()
+            .read(name, |topic| (topic.id, topic.settings.contract()))?;
         let retry_topic = service
+            .subscriptions()
             .subscribe(group, id, SubscriptionKind::Share, from)
             .await?;
         sources.insert(retry_topic, Source { name, id, contract });
@@ -100,7 +106,7 @@ pub(super) async fn fetch(
         None
     };
     let Some(fetched) = or(disconnected, async {
-        Some(service.share_fetch(&logs, &parameters).await)
+        Some(service.share_fetcher().fetch(&logs, &parameters).await)
     })
     .await
     else {
@@ -161,6 +167,7 @@ async fn decode(
     end: &mut Offset,
 ) -> Result<(), (Rejection, Option<String>)> {
     let sign = service
+        .share_groups()
         .receipt_signer(log.topic)
         .ok_or((Rejection::UnknownTopicOrPartition, None))?;
     let first = decoder.reader().messages_mut().len();
@@ -198,7 +205,12 @@ pub(super) async fn settle<B: DeserializeOwned + 'static>(
     };
     let mut results = Vec::with_capacity(receipts.len());
     for receipts in receipts.chunks(chunk) {
-        results.extend(service.settle_receipts(group, receipts, &outcome).await);
+        results.extend(
+            service
+                .share_groups()
+                .settle_receipts(group, receipts, &outcome)
+                .await,
+        );
     }
     if results
         .iter()
@@ -225,7 +237,8 @@ pub(super) async fn list_paused(
     while partition.get() < partitions && entries.len() <= size {
         let list = ListPaused(offset, (size + 1 - entries.len()) as u32);
         let keys = service
-            .call_share(PartitionId { topic, partition }, list)
+            .share_groups()
+            .call(PartitionId { topic, partition }, list)
             .await?;
         let next = keys
             .last()
@@ -249,7 +262,7 @@ pub(super) async fn skip(
     let (topic, partitions) = find_subscription(service, group, &body.topic).await?;
     let (index, key) = body.target(partitions)?;
     let by_key = key.as_deref().filter(|_| !body.has_partition());
-    let candidates = service.topic(&body.topic, |topic| {
+    let candidates = service.topics().read(&body.topic, |topic| {
         let owner = topic.key_routing()?.table.partition_of(by_key?);
         let map = topic.slot_map.as_ref();
         Some(map.map_or_else(|| vec![owner], |map| map.lineage(owner)))
@@ -257,9 +270,11 @@ pub(super) async fn skip(
     for index in candidates.unwrap_or_else(|| vec![index]) {
         let log = PartitionId {
             topic,
-            ..service.require_partition(&body.topic, index)?
+            ..service.partitions().require(&body.topic, index)?
         };
-        let skipped = service.call_share(log, Skip(key.clone().map(Into::into)));
+        let skipped = service
+            .share_groups()
+            .call(log, Skip(key.clone().map(Into::into)));
         match skipped.await {
             Err(Rejection::NotPaused) => {}
             skipped => return Ok(skip_response(index, skipped?)),
@@ -277,9 +292,10 @@ pub(super) async fn reset(
 ) -> Result<BTreeMap<PartitionId, Offset>, Problem> {
     let logs = targets
         .iter()
-        .filter_map(|(source, _)| service.retry_log(group, *source));
+        .filter_map(|(source, _)| service.subscriptions().retry_log(group, *source));
     let statuses = service
-        .call_shares(Vec::from_iter(logs.map(|log| (log, DescribeShare))))
+        .share_groups()
+        .call_each(Vec::from_iter(logs.map(|log| (log, DescribeShare))))
         .await;
     let mut previous = BTreeMap::new();
     // The reset starts only if all partitions are available, because it is atomic only within each.
@@ -289,8 +305,11 @@ pub(super) async fn reset(
     if let Some((source, _)) = targets.first().filter(|_| !is_dry_run) {
         let offsets =
             BTreeMap::from_iter(targets.iter().map(|(id, offset)| (id.partition, *offset)));
-        let topic = service.subscribe_at(group, source.topic, &offsets).await?;
-        let errors = service.reset_shares(topic, &offsets).await;
+        let topic = service
+            .subscriptions()
+            .subscribe_at(group, source.topic, &offsets)
+            .await?;
+        let errors = service.share_groups().reset(topic, &offsets).await;
         if let Some(error) = errors.into_values().next() {
             return Err(error.into());
         }
@@ -302,14 +321,15 @@ pub(super) async fn reset(
 pub(super) fn is_share_group(service: &Service, group: &str) -> bool {
     service.permits(Action::Group(GroupAccess::Describe, group))
         && service
-            .subscriptions(group)
+            .subscriptions()
+            .list(group)
             .iter()
             .flatten()
-            .any(|(.., kind)| *kind != SubscriptionKind::Consumer)
+            .any(|subscribed| subscribed.kind != SubscriptionKind::Consumer)
 }
 
 async fn is_consumer_group(service: &Service, group: &str) -> bool {
-    let described = service.call_group(group, DescribeGroup).await;
+    let described = service.groups().call(group, DescribeGroup).await;
     described.is_ok_and(|description| {
         description.state != GroupState::Dead && description.group_type != GroupType::Share
     })
@@ -321,12 +341,16 @@ async fn find_subscription(
     group: &str,
     topic: &str,
 ) -> Result<(TopicId, u32), Problem> {
-    let (source, partitions) = service.topic_for(TopicAccess::Read, topic, |topic| {
-        (topic.id, topic.partition_count())
-    })?;
-    let mut subscriptions = service.subscriptions(group)?.into_iter();
-    match subscriptions.find(|(id, _, kind)| *id == source && *kind != SubscriptionKind::Consumer) {
-        Some((_, retry_topic, _)) => Ok((retry_topic, partitions)),
+    let (source, partitions) = service
+        .topics()
+        .read_for(TopicAccess::Read, topic, |topic| {
+            (topic.id, topic.partition_count())
+        })?;
+    let mut subscriptions = service.subscriptions().list(group)?.into_iter();
+    match subscriptions.find(|subscribed| {
+        subscribed.source == source && subscribed.kind != SubscriptionKind::Consumer
+    }) {
+        Some(subscribed) => Ok((subscribed.retry_topic, partitions)),
         None if is_consumer_group(service, group).await => Err(Rejection::WrongGroupType.into()),
         None => Err(
             Problem::rejected(Rejection::GroupIdNotFound).with_detail(format!(

@@ -12,7 +12,7 @@ use super::context::{RequestContext, UNPAGED_BYTES_MAX, entry_work, offload_if_l
 
 /// `GET /v1/tenants`.
 pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
-    let tenants = context.service.tenants(TenantView::new)?;
+    let tenants = context.service.tenants().list(TenantView::new)?;
     let (work, page) = (entry_work(tenants.len()), page.clone());
     let encode = move || list_tenants_response(tenants, &page);
     Ok(offload_if_large(&context.service, work, encode).await)
@@ -23,16 +23,21 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
     let body = context.read_json().await?;
     let requested: CreateTenantBody = body.parse()?;
     let (tenant, settings) = (requested.name.as_str(), requested.settings()?);
-    context.service.create_tenant(tenant, settings).await?;
-    let view = context.service.tenant(Some(tenant), TenantView::new)?;
+    context.service.tenants().create(tenant, settings).await?;
+    let view = context
+        .service
+        .tenants()
+        .read(Some(tenant), TenantView::new)?;
     Ok(HttpResponse::json(201, &view))
 }
 
 /// `GET /v1/tenants/{tenant}`.
 pub(super) fn describe(context: &RequestContext, tenant: &str) -> Result<HttpResponse, Problem> {
     let service = &context.service;
-    let (id, view) = service.tenant(Some(tenant), |tenant| (tenant.id, TenantView::new(tenant)))?;
-    Ok(describe_tenant_response(view, &service.tenant_usage(id)))
+    let (id, view) = service
+        .tenants()
+        .read(Some(tenant), |tenant| (tenant.id, TenantView::new(tenant)))?;
+    Ok(describe_tenant_response(view, &service.tenants().usage(id)))
 }
 
 /// `PATCH /v1/tenants/{tenant}`.
@@ -42,8 +47,15 @@ pub(super) async fn change(
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let patch = body.parse::<ChangeTenantBody>()?.patch()?;
-    context.service.alter_tenant(tenant, patch, false).await?;
-    let view = context.service.tenant(Some(tenant), TenantView::new)?;
+    context
+        .service
+        .tenants()
+        .alter(tenant, patch, false)
+        .await?;
+    let view = context
+        .service
+        .tenants()
+        .read(Some(tenant), TenantView::new)?;
     Ok(HttpResponse::json(200, &view))
 }
 
@@ -52,7 +64,7 @@ pub(super) async fn delete(
     context: &RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
-    context.service.delete_tenant(tenant).await?;
+    context.service.tenants().delete(tenant).await?;
     Ok(HttpResponse::no_content())
 }
 
@@ -61,7 +73,10 @@ pub(super) fn describe_quotas(
     context: &RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
-    let view = context.service.tenant(Some(tenant), TenantView::new)?;
+    let view = context
+        .service
+        .tenants()
+        .read(Some(tenant), TenantView::new)?;
     Ok(HttpResponse::json(200, &view.quotas))
 }
 
@@ -72,7 +87,11 @@ pub(super) async fn change_quotas(
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let patch = body.parse::<QuotasBody>()?.patch()?;
-    context.service.alter_tenant(tenant, patch, false).await?;
+    context
+        .service
+        .tenants()
+        .alter(tenant, patch, false)
+        .await?;
     describe_quotas(context, tenant)
 }
 
@@ -81,7 +100,10 @@ pub(super) async fn list_acls(
     context: &RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
-    let acls = context.service.acls(Some(tenant), &AclFilter::default())?;
+    let acls = context
+        .service
+        .tenants()
+        .acls(Some(tenant), &AclFilter::default())?;
     Ok(encode_acls(context, acls).await)
 }
 
@@ -92,7 +114,11 @@ pub(super) async fn create_acls(
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let acls = body.parse::<CreateAclsBody>()?.into_acls();
-    context.service.create_acls(Some(tenant), acls).await?;
+    context
+        .service
+        .tenants()
+        .create_acls(Some(tenant), acls)
+        .await?;
     Ok(HttpResponse::no_content())
 }
 
@@ -104,7 +130,11 @@ pub(super) async fn delete_acls(
     let body = context.read_json().await?;
     let filters = body.parse::<DeleteAclsBody>()?.into_filters();
     context.reserve_listing(UNPAGED_BYTES_MAX).await?;
-    let deleted = context.service.delete_acls(Some(tenant), filters).await?;
+    let deleted = context
+        .service
+        .tenants()
+        .delete_acls(Some(tenant), filters)
+        .await?;
     Ok(encode_acls(context, deleted.into_iter().flatten().collect()).await)
 }
 

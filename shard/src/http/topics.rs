@@ -50,7 +50,7 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
         configs: configs.map(|(key, value)| (key, Some(value))).collect(),
         ..TopicRequest::default()
     };
-    let plan = context.service.create_topic(request).await?;
+    let plan = context.service.topics().create(request).await?;
     Ok(create_topic_response(&info_from_plan(
         context,
         &requested.name,
@@ -72,7 +72,8 @@ pub(super) async fn change(
     };
     let (id, tag) = context
         .service
-        .topic_for(access, topic, |topic| (topic.id, topic.tag()))?;
+        .topics()
+        .read_for(access, topic, |topic| (topic.id, topic.tag()))?;
     let change = TopicChange {
         topic: id,
         settings: requested.settings.into_iter().collect(),
@@ -82,7 +83,7 @@ pub(super) async fn change(
         validate_only: requested.validate_only,
         ..TopicChange::default()
     };
-    let plan = context.service.alter_topic(change).await;
+    let plan = context.service.topics().alter(change).await;
     let info = info_from_plan(context, topic, &plan?);
     Ok(alter_topic_response(&info, requested.validate_only))
 }
@@ -104,7 +105,7 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
         ControlFlow::Continue(())
     };
     let after = page.after.as_deref().unwrap_or_default();
-    context.service.visit_topics(after, visit).await?;
+    context.service.topics().visit(after, visit).await?;
     let work = settings_bytes + entry_work(topics.len());
     let encode = move || list_topics_response(&topics, has_more);
     Ok(offload_if_large(&context.service, work, encode).await)
@@ -117,7 +118,8 @@ pub(super) async fn describe(
 ) -> Result<HttpResponse, Problem> {
     let mut info = context
         .service
-        .administered_topic(topic, |found| TopicInfo {
+        .topics()
+        .read_administered(topic, |found| TopicInfo {
             slots: found.slot_map.as_deref().map(SlotsView::new),
             placement: found.checked_hashes().map(PlacementView::new),
             ..topic_info(context, topic, found)
@@ -131,18 +133,21 @@ pub(super) async fn describe(
         })
         .collect();
     // Run all concurrently, because each waits for unavailable leaders.
-    let described = context.service.describe_partitions(&partitions);
+    let described = context.service.partitions().describe(&partitions);
     let match_offsets = context
         .service
+        .partitions()
         .call_each(partitions.iter().map(|id| Ok(DescribeReplicas(*id))));
-    let shows_keys = context.service.permits_hot_keys(info.id);
+    let shows_keys = context.service.topics().permits_hot_keys(info.id);
     let queried = partitions.iter().filter(|_| shows_keys);
     let hot_keys = context
         .service
+        .partitions()
         .call_each(queried.map(|id| Ok(DescribeHotKeys(*id))));
     let checked = partitions.iter().filter(|_| info.placement.is_some());
     let conflicts = context
         .service
+        .partitions()
         .call_each(checked.map(|id| Ok(DescribeConflict(*id))));
     let ((described, responses), (hot_keys, conflicts)) =
         zip(zip(described, match_offsets), zip(hot_keys, conflicts)).await;
@@ -208,9 +213,10 @@ fn replica_states(
 pub(super) async fn delete(context: &RequestContext, topic: &str) -> Result<HttpResponse, Problem> {
     let (id, tag) = context
         .service
-        .topic_for(TopicAccess::Delete, topic, |topic| (topic.id, topic.tag()))?;
+        .topics()
+        .read_for(TopicAccess::Delete, topic, |topic| (topic.id, topic.tag()))?;
     let expected = expected_tag(context.header(IF_MATCH), tag)?;
-    context.service.delete_topic(id, expected).await?;
+    context.service.topics().delete(id, expected).await?;
     Ok(HttpResponse::no_content())
 }
 

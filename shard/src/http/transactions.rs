@@ -57,7 +57,9 @@ impl Drop for AbortGuard {
             let service = self.service.clone();
             // If this fails, the timeout or the next request with the id aborts the transaction.
             let abort = async move {
-                let ended = service.end_transaction(&id, producer, Outcome::Abort, Protocol::V2);
+                let ended = service
+                    .transactions()
+                    .end(&id, producer, Outcome::Abort, Protocol::V2);
                 let _ = ended.await;
             };
             spawn_local(abort).detach();
@@ -69,7 +71,9 @@ impl Drop for AbortGuard {
 pub(super) async fn run(context: &mut RequestContext, id: &str) -> Result<HttpResponse, Problem> {
     let mut prepared = prepare(context, id).await.map_err(aborted)?;
     let (service, request) = (&context.service, &prepared.request);
-    let producer = service.init_transactions(id, request.timeout_ms, request.current, true);
+    let producer = service
+        .transactions()
+        .init(id, request.timeout_ms, request.current, true);
     let producer = producer.await.map_err(|error| aborted(error.into()))?;
     if prepared.plan.batches.is_empty() && prepared.commit.is_none() {
         return Ok(transaction_response(request, &prepared.plan, &[], producer));
@@ -80,7 +84,9 @@ pub(super) async fn run(context: &mut RequestContext, id: &str) -> Result<HttpRe
     };
     let first_offsets = write(service, &mut prepared, id, producer).await;
     let first_offsets = first_offsets.map_err(aborted)?;
-    let ended = service.end_transaction(id, producer, Outcome::Commit, Protocol::V2);
+    let ended = service
+        .transactions()
+        .end(id, producer, Outcome::Commit, Protocol::V2);
     let next = ended.await.map_err(|rejection| match rejection {
         // The transaction has timed out.
         Rejection::InvalidTxnState => aborted(rejection.into()),
@@ -132,7 +138,7 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     let produce = if plan.batches.is_empty() {
         None
     } else {
-        Some(service.produce(now, PUBLISH_TIMEOUT_MS, false)?)
+        Some(service.publisher().begin(now, PUBLISH_TIMEOUT_MS, false)?)
     };
     Ok(Prepared {
         request,
@@ -157,9 +163,13 @@ async fn check_commit(
     };
     for entry in &request.offsets {
         consume_budget().await;
-        service.topic_for(TopicAccess::Read, &entry.topic, |_| ())?;
+        service
+            .topics()
+            .read_for(TopicAccess::Read, &entry.topic, |_| ())?;
         commit.offsets.push(OffsetToCommit {
-            partition: service.require_partition(&entry.topic, entry.partition.get())?,
+            partition: service
+                .partitions()
+                .require(&entry.topic, entry.partition.get())?,
             offset: entry.offset.into(),
             leader_epoch: None,
             metadata: entry.metadata.clone(),
@@ -167,10 +177,10 @@ async fn check_commit(
     }
     // A broker to which the commit is forwarded then checks each topic once.
     commit.offsets.sort_by_key(|entry| entry.partition);
-    service.require_within_log(&commit).await?;
+    service.offsets().require_within_log(&commit).await?;
     // The coordinator accepts such a commit in a transaction, because older Kafka clients name no member.
     if commit.fence.is_none()
-        && !(service.call_group(group, DescribeGroup).await?.members).is_empty()
+        && !(service.groups().call(group, DescribeGroup).await?.members).is_empty()
     {
         return Err(Rejection::UnknownMember.into());
     }
@@ -199,6 +209,7 @@ async fn write(
         for (topic, partitions) in prepared.topics.iter().zip(partitions) {
             consume_budget().await;
             service
+                .partitions()
                 .wait_for_leaders(*topic, partitions.into_iter())
                 .await;
         }
@@ -226,7 +237,9 @@ async fn write(
         }
     }
     if let Some((group, commit)) = prepared.commit.take() {
-        let results = service.commit_in_transaction(transaction, producer, &group, commit);
+        let results = service
+            .transactions()
+            .commit_offsets(transaction, producer, &group, commit);
         for (_, result) in results.await? {
             result?;
         }
@@ -243,7 +256,8 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
     let after = page.after.as_deref();
     context
         .service
-        .visit_transactions(filter, after, visit)
+        .transactions()
+        .visit(filter, after, visit)
         .await?;
     let (has_more, listed) = (builder.has_more(), builder.into_entries());
     let work = entry_work(listed.len());
@@ -253,7 +267,7 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
 
 /// `GET /v1/transactions/{transactional_id}`.
 pub(super) async fn describe(context: &RequestContext, id: &str) -> Result<HttpResponse, Problem> {
-    let description = context.service.describe_transaction(id).await?;
+    let description = context.service.transactions().describe(id).await?;
     let (service, count) = (&context.service, description.participants.len());
     context.reserve_entries(count).await?;
     let mut partitions = Vec::new();
@@ -282,9 +296,10 @@ pub(super) async fn describe(context: &RequestContext, id: &str) -> Result<HttpR
 pub(super) async fn abort(context: &RequestContext, id: &str) -> Result<HttpResponse, Problem> {
     let service = &context.service;
     service.require_transaction(TransactionAccess::Write, id)?;
-    let timeout_ms = service.describe_transaction(id).await?.timeout_ms;
+    let timeout_ms = service.transactions().describe(id).await?.timeout_ms;
     service
-        .init_transactions(id, timeout_ms, None, true)
+        .transactions()
+        .init(id, timeout_ms, None, true)
         .await?;
     Ok(HttpResponse::no_content())
 }
@@ -295,7 +310,10 @@ pub(super) async fn list_open(
     topic: &str,
     partition: PartitionIndex,
 ) -> Result<HttpResponse, Problem> {
-    let partition = context.service.require_partition(topic, partition.get())?;
+    let partition = context
+        .service
+        .partitions()
+        .require(topic, partition.get())?;
     let open = open_transactions(&context.service, partition).await?;
     Ok(open_transactions_response(&open))
 }
@@ -309,7 +327,7 @@ pub(super) async fn abort_hanging(
 ) -> Result<HttpResponse, Problem> {
     let service = &context.service;
     service.require_abort_permission()?;
-    let partition = service.require_partition(topic, partition.get())?;
+    let partition = service.partitions().require(topic, partition.get())?;
     let open = open_transactions(service, partition).await?;
     match open
         .into_iter()
@@ -317,7 +335,8 @@ pub(super) async fn abort_hanging(
     {
         Some((hanging, None)) => {
             service
-                .abort_transaction(partition, hanging.producer)
+                .transactions()
+                .abort(partition, hanging.producer)
                 .await?
         }
         Some((_, Some(id))) => return Err(not_hanging(&id)),
@@ -331,7 +350,10 @@ async fn open_transactions(
     service: &Service,
     partition: PartitionId,
 ) -> Result<Vec<(OpenTransaction, Option<String>)>, Problem> {
-    let mut open = service.call(DescribeOpenTransactions(partition)).await?;
+    let mut open = service
+        .partitions()
+        .call(DescribeOpenTransactions(partition))
+        .await?;
     if open.is_empty() {
         return Ok(Vec::new());
     }
@@ -342,14 +364,17 @@ async fn open_transactions(
         ..TransactionFilter::default()
     };
     let mut owners = BTreeMap::new();
-    for listed in service.list_transactions(filter, async |_| {}).await? {
-        let described = service.describe_transaction(&listed.id).await?;
+    for listed in service.transactions().list(filter, async |_| {}).await? {
+        let described = service.transactions().describe(&listed.id).await?;
         if (described.participants.iter()).any(|participant| participant.partition == partition) {
             owners.insert(listed.producer.id, listed.id);
         }
     }
     // A transaction that has ended meanwhile must not be reported as hanging.
-    let remaining = service.call(DescribeOpenTransactions(partition)).await?;
+    let remaining = service
+        .partitions()
+        .call(DescribeOpenTransactions(partition))
+        .await?;
     let remaining = BTreeMap::from_iter(remaining.iter().map(|open| (open.first_offset, open)));
     open.retain(|transaction| remaining.get(&transaction.first_offset) == Some(&transaction));
     open.sort_unstable_by_key(|transaction| transaction.first_offset);

@@ -17,7 +17,7 @@ pub(super) fn whoami(context: &RequestContext) -> Result<HttpResponse, Problem> 
 /// `GET /v1/users`.
 pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
     let after = page.after.as_deref().unwrap_or_default();
-    let users = context.service.users_after(after, page.size + 1)?;
+    let users = context.service.users().list_after(after, page.size + 1)?;
     let (work, page) = (entry_work(users.len()), page.clone());
     let encode = move || list_users_response(users, &page);
     Ok(offload_if_large(&context.service, work, encode).await)
@@ -29,19 +29,20 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
     let requested: CreateUserBody = body.parse()?;
     let (service, name) = (&context.service, &requested.name);
     let credentials = match &requested.password {
-        Field::Text(password) => service.hash_password(name, &password.0).await?,
+        Field::Text(password) => service.users().hash_password(name, &password.0).await?,
         Field::Absent | Field::Null => Vec::new(),
     };
     let role = requested.role.map_or(Role::User, Role::from);
     service
-        .create_user(name, requested.tenant.as_deref(), role, credentials)
+        .users()
+        .create(name, requested.tenant.as_deref(), role, credentials)
         .await?;
-    Ok(user_response(201, service.user(name)?))
+    Ok(user_response(201, service.users().describe(name)?))
 }
 
 /// `GET /v1/users/{user}`.
 pub(super) fn describe(context: &RequestContext, user: &str) -> Result<HttpResponse, Problem> {
-    Ok(user_response(200, context.service.user(user)?))
+    Ok(user_response(200, context.service.users().describe(user)?))
 }
 
 /// `PATCH /v1/users/{user}`.
@@ -57,17 +58,17 @@ pub(super) async fn change(
         ..UserPatch::default()
     };
     if let Field::Text(password) = &requested.password {
-        patch.set_credentials = service.hash_password(user, &password.0).await?;
+        patch.set_credentials = service.users().hash_password(user, &password.0).await?;
     }
     match requested.password {
-        Field::Null => service.delete_password(user, patch.role).await?,
-        _ => service.alter_user(user, patch).await?,
+        Field::Null => service.users().delete_password(user, patch.role).await?,
+        _ => service.users().alter(user, patch).await?,
     }
     Ok(HttpResponse::no_content())
 }
 
 /// `DELETE /v1/users/{user}`.
 pub(super) async fn delete(context: &RequestContext, user: &str) -> Result<HttpResponse, Problem> {
-    context.service.delete_user(user).await?;
+    context.service.users().delete(user).await?;
     Ok(HttpResponse::no_content())
 }

@@ -52,7 +52,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
 }
 
 async fn all_topics(call: &Call, with_operations: bool) -> Vec<MetadataResponseTopic> {
-    let keys = || call.service.topic_ids().into_iter().map(TopicKey::Id);
+    let keys = || call.service.topics().ids().into_iter().map(TopicKey::Id);
     failover::wait_for_topics(call, std::iter::once_with(keys).flatten()).await;
     let mut topics = Vec::new();
     for key in keys() {
@@ -177,7 +177,7 @@ async fn create(call: &Call, name: &str) -> Result<(), Rejection> {
         replication_factor: -1,
         ..TopicRequest::default()
     };
-    let created = call.service.create_topic(request).await;
+    let created = call.service.topics().create(request).await;
     created.map(drop).map_err(|rejection| rejection.rejection)
 }
 
@@ -216,7 +216,8 @@ pub(super) async fn describe_topic_partitions(
 ) -> DescribeTopicPartitionsResponse {
     let keys: Vec<TopicKey> = if request.topics.is_empty() {
         call.service
-            .topic_ids()
+            .topics()
+            .ids()
             .into_iter()
             .map(TopicKey::Id)
             .collect()
@@ -268,7 +269,8 @@ async fn coordinator(call: &Call, kind: CoordinatorKind, key: WireString) -> Coo
             .and_then(|()| service.coordinator(&key)),
         CoordinatorKind::Transaction => {
             service
-                .require_transaction_coordinator(TransactionAccess::Describe, &key)
+                .transactions()
+                .require_coordinator(TransactionAccess::Describe, &key)
                 .await
         }
         CoordinatorKind::Other => Err(Rejection::InvalidRequest),

@@ -55,12 +55,16 @@ fn describe_resource(
     detail: DescribeConfigsOptions,
 ) -> DescribeConfigsResult {
     let described = match resource.resource_type {
-        RESOURCE_TOPIC => call.service.topic_for(
+        RESOURCE_TOPIC => call.service.topics().read_for(
             TopicAccess::DescribeConfigs,
             &resource.resource_name,
             |topic| topic_configs(resource, topic, detail),
         ),
-        RESOURCE_GROUP => match call.service.group_config(&resource.resource_name) {
+        RESOURCE_GROUP => match call
+            .service
+            .group_settings()
+            .explicit(&resource.resource_name)
+        {
             Ok(config) => Ok(group_configs(resource, &config, detail)),
             Err(rejection) => Err(rejection.into()),
         },
@@ -253,7 +257,8 @@ async fn alter_each<R>(
                 }
                 return call
                     .service
-                    .alter_group_config(
+                    .group_settings()
+                    .alter(
                         &name,
                         change.settings,
                         change.replaces_settings,
@@ -263,11 +268,12 @@ async fn alter_each<R>(
             }
             let mut change =
                 call.service
-                    .topic_for(TopicAccess::AlterConfigs, &name, |topic| {
+                    .topics()
+                    .read_for(TopicAccess::AlterConfigs, &name, |topic| {
                         change(topic.id, resource)
                     })??;
             change.validate_only = validate_only;
-            call.service.alter_topic(change).await.map(drop)
+            call.service.topics().alter(change).await.map(drop)
         };
         responses.push(alter_result(kind, &name, &outcome.await));
     }
@@ -308,7 +314,7 @@ async fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource
     if lists_all || types.contains(&RESOURCE_TOPIC) {
         let visible = call
             .service
-            .catalog_of(TopicAccess::Describe, call.service.topic_ids());
+            .catalog_of(TopicAccess::Describe, call.service.topics().ids());
         visible.await.read(|catalog| {
             listed.extend(
                 catalog
@@ -325,7 +331,7 @@ async fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource
         );
     }
     if lists_all || types.contains(&RESOURCE_GROUP) {
-        let groups = call.service.configured_groups().await;
+        let groups = call.service.group_settings().configured_groups().await;
         listed.extend(groups.iter().map(|group| resource(RESOURCE_GROUP, group)));
     }
     Ok(listed)

@@ -14,7 +14,7 @@ use super::call::Call;
 
 /// Waits until no partition of the topics is failing over, or until the failover window ends.
 pub(super) async fn wait_for_topics(call: &Call, topics: impl Iterator<Item = TopicKey>) {
-    let Some(deadline) = call.service.failover_deadline() else {
+    let Some(deadline) = call.service.cluster().failover_deadline() else {
         return;
     };
     let mut partitions = Vec::new();
@@ -26,12 +26,15 @@ pub(super) async fn wait_for_topics(call: &Call, topics: impl Iterator<Item = To
             }
         });
     }
-    call.service.wait_for_failover(partitions, deadline).await;
+    call.service
+        .cluster()
+        .wait_for_failover(partitions, deadline)
+        .await;
 }
 
 /// Like [`wait_for_topics`], for the coordinators of groups or transactional ids.
 pub(super) async fn wait_for_coordinators(call: &Call, kind: CoordinatorKind, keys: &[WireString]) {
-    let Some(deadline) = call.service.failover_deadline() else {
+    let Some(deadline) = call.service.cluster().failover_deadline() else {
         return;
     };
     let mut partitions = BTreeSet::new();
@@ -39,10 +42,13 @@ pub(super) async fn wait_for_coordinators(call: &Call, kind: CoordinatorKind, ke
         consume_budget().await;
         partitions.extend(match kind {
             CoordinatorKind::Group => call.service.coordinator(key).ok(),
-            CoordinatorKind::Transaction => call.service.transaction_coordinator(key),
+            CoordinatorKind::Transaction => call.service.transactions().coordinator(key),
             CoordinatorKind::Other => None,
         });
     }
     let partitions = partitions.into_iter().collect();
-    call.service.wait_for_failover(partitions, deadline).await;
+    call.service
+        .cluster()
+        .wait_for_failover(partitions, deadline)
+        .await;
 }

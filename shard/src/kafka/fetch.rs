@@ -66,7 +66,7 @@ pub(super) fn fetch(
         };
         let resolved =
             collect_yielding(requested.iter().map(|partition| resolve(&call, partition))).await;
-        let fetched = call.service.fetch(&resolved, &parameters).await;
+        let fetched = call.service.fetcher().fetch(&resolved, &parameters).await;
         if let Some(Err(error)) = fetched.partitions.first()
             && matches!(error.rejection, Rejection::Throttled(_))
         {
@@ -106,9 +106,11 @@ fn throttled(call: &Call, sessions: &FetchSessions, mut session: SessionContext)
 
 fn resolve(call: &Call, entry: &RequestedPartition) -> Result<FetchPartition, Rejection> {
     Ok(FetchPartition {
-        partition: call
-            .service
-            .partition_for(TopicAccess::Read, &entry.topic, entry.index)?,
+        partition: call.service.partitions().find_for(
+            TopicAccess::Read,
+            &entry.topic,
+            entry.index,
+        )?,
         offset: entry.offset.ok_or(Rejection::OffsetOutOfRange(None))?,
         bytes_max: entry.bytes_max,
         leader_epoch: entry.leader_epoch,
@@ -147,7 +149,11 @@ fn preferred_read_replica(
     fetched: &Fetched,
 ) -> Option<i32> {
     let broker = fetched.preferred_replica?;
-    let partition = call.service.partition(&entry.topic, entry.index).ok()?;
+    let partition = call
+        .service
+        .partitions()
+        .find(&entry.topic, entry.index)
+        .ok()?;
     call.service.catalog(|catalog| {
         let placement = catalog.placement();
         let replica = placement.replica(partition, broker)?;

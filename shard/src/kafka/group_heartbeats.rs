@@ -30,7 +30,7 @@ fn send(
     let sent = heartbeat.map(|mut heartbeat| {
         heartbeat.client_id = client_id.to_owned();
         heartbeat.client_host = format!("/{}", call.peer.ip());
-        call.service.call_group(group, heartbeat)
+        call.service.groups().call(group, heartbeat)
     });
     async move { sent?.await }
 }
@@ -73,6 +73,7 @@ pub(super) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatReq
             // errors of one topic.
             if service.permits_topic(TopicAccess::Read, assigned.topic)
                 && let Err(error) = service
+                    .subscriptions()
                     .subscribe(&group, assigned.topic, SubscriptionKind::Share, None)
                     .await
                 && (error.rejection.is_retriable() || error.rejection == Rejection::WrongGroupType)
@@ -130,7 +131,7 @@ async fn describe(
     call.reserve_read().await;
     let mut groups = Vec::new();
     for name in unique_by(names, Clone::clone) {
-        let result = call.service.call_group(name, DescribeGroup).await;
+        let result = call.service.groups().call(name, DescribeGroup).await;
         let operations = with_operations.then(|| call.service.group_operations(name));
         let group = described_group(name.clone(), expected, result, operations);
         groups.push(call.reserve_for(group).await);

@@ -42,13 +42,21 @@ pub(super) async fn commit(call: Call, request: OffsetCommitRequest) -> Pending 
                 .iter()
                 .map(|topic| (topic.name.as_str(), topic.mirror_source.as_str()));
             let result = match service.fenced(sources.collect()).await {
-                Ok(service) => service.commit(&request.group_id, plan.take_commit()).await,
+                Ok(service) => {
+                    service
+                        .offsets()
+                        .commit(&request.group_id, plan.take_commit())
+                        .await
+                }
                 Err(error) => Err(error.rejection),
             };
             plan.response(&result)
         });
     }
-    let pending = call.service.commit(&request.group_id, plan.take_commit());
+    let pending = call
+        .service
+        .offsets()
+        .commit(&request.group_id, plan.take_commit());
     call.deferred(async move { plan.response(&pending.await) })
 }
 
@@ -87,12 +95,12 @@ async fn fetch_group(
         partitions: partitions.clone(),
         requires_stable,
     };
-    let mut result = service.call_group(&plan.group, query).await;
+    let mut result = service.groups().call(&plan.group, query).await;
     if matches!(result, Err(Rejection::UnstableOffsetCommit)) {
         result = fetch_each(call, &mut plan, partitions).await;
     }
     if let Ok(offsets) = &mut result {
-        service.raise_initial_offsets(offsets).await;
+        service.offsets().raise_initial(offsets).await;
     }
     let stored = result.iter().flatten().map(|offset| &offset.partition);
     let stored = stored
@@ -119,14 +127,14 @@ async fn fetch_each(
     let partitions = match requested {
         Some(requested) => requested,
         None => {
-            let all = service.call_group(group, query(None, false)).await?;
+            let all = service.groups().call(group, query(None, false)).await?;
             all.iter().map(|committed| committed.partition).collect()
         }
     };
     let queries = partitions
         .iter()
         .map(|id| (group, query(Some(vec![*id]), true)));
-    let results = service.call_groups(queries).await;
+    let results = service.groups().call_each(queries).await;
     let mut stable = Vec::new();
     for (id, result) in partitions.into_iter().zip(results) {
         match result {
@@ -147,9 +155,12 @@ pub(super) async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetD
         let checked = service.catalog_of(TopicAccess::Read, names).await;
         let mut plan = checked.read(|catalog| OffsetDeletePlan::from_request(&request, catalog));
         call.reserve_read().await;
-        let group = service.call_group(&request.group_id, DescribeGroup).await?;
+        let group = service
+            .groups()
+            .call(&request.group_id, DescribeGroup)
+            .await?;
         let deletion = plan.action(&group)?;
-        Ok(plan.response(service.call_group(&request.group_id, deletion).await?))
+        Ok(plan.response(service.groups().call(&request.group_id, deletion).await?))
     };
     response
         .await

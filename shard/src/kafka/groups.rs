@@ -27,7 +27,7 @@ fn submit<O: GroupOperation + 'static, R: corelog_wire::Response>(
     operation: Result<O, Rejection>,
     to_response: impl FnOnce(Result<O::Response, Rejection>) -> R + 'static,
 ) -> Pending {
-    let sent = operation.map(|operation| call.service.call_group(group, operation));
+    let sent = operation.map(|operation| call.service.groups().call(group, operation));
     let result = async move { sent?.await };
     call.deferred(async move { to_response(result.await) })
 }
@@ -105,7 +105,7 @@ pub(super) async fn describe(
     let with_operations = request.include_authorized_operations;
     let mut response = DescribeGroupsResponse::default();
     for name in unique_by(&request.groups, Clone::clone) {
-        let result = call.service.describe_group(name).await;
+        let result = call.service.groups().describe(name).await;
         let operations = with_operations.then(|| call.service.group_operations(name));
         let group = groups::describe_result(name.clone(), call.version, result, operations);
         response.groups.push(call.reserve_for(group).await);
@@ -131,11 +131,15 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
         }
         ControlFlow::Continue(())
     };
-    if let Err(rejection) = service.list_groups("", visit).await {
+    if let Err(rejection) = service.groups().list("", visit).await {
         response.error_code = group_error_code(rejection);
     }
     if request.is_cluster_wide {
-        let configured = service.configured_groups().await.into_iter();
+        let configured = service
+            .group_settings()
+            .configured_groups()
+            .await
+            .into_iter();
         response.groups.extend(configured.map(|group| ListedGroup {
             group_id: group.as_str().into(),
             ..ListedGroup::default()
@@ -149,7 +153,8 @@ pub(super) async fn delete(call: &Call, request: DeleteGroupsRequest) -> DeleteG
     let names = collect_yielding(unique_by(&request.groups_names, Clone::clone).cloned()).await;
     let results = call
         .service
-        .delete_groups(names.iter().map(|name| name.as_str()))
+        .groups()
+        .delete_each(names.iter().map(|name| name.as_str()))
         .await;
     let entry = |(group_id, result)| DeletableGroupResult {
         group_id,

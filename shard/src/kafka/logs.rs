@@ -36,7 +36,7 @@ pub(super) async fn describe(
 ) -> DescribeLogDirsResponse {
     let settings = call.shard.settings();
     call.reserve_read().await;
-    let logs = match call.service.describe_logs().await {
+    let logs = match call.service.cluster().describe_logs().await {
         Ok(logs) => logs,
         Err(rejection) => {
             return DescribeLogDirsResponse {
@@ -78,7 +78,10 @@ pub(super) async fn alter_directories(
         if !is_data_dir {
             return Err(ErrorCode::LOG_DIR_NOT_FOUND);
         }
-        let id = service.partition(topic, index).map_err(error_code)?;
+        let id = service
+            .partitions()
+            .find(topic, index)
+            .map_err(error_code)?;
         service
             .serves(id)
             .then_some(())
@@ -114,17 +117,19 @@ pub(super) async fn describe_producers(
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for index in topic.partition_indexes {
-            let found = match call
-                .service
-                .partition_for(TopicAccess::Read, &topic.name, index)
-            {
-                Ok(id) if !seen.insert(id) => Err(duplicate_entry()),
-                Ok(id) => active_producers(call, id).await.map_err(Into::into),
-                Err(rejection @ Rejection::UnknownTopicOrPartition) => {
-                    check_topic_name(&topic.name).and(Err(rejection.into()))
-                }
-                Err(rejection) => Err(rejection.into()),
-            };
+            let found =
+                match call
+                    .service
+                    .partitions()
+                    .find_for(TopicAccess::Read, &topic.name, index)
+                {
+                    Ok(id) if !seen.insert(id) => Err(duplicate_entry()),
+                    Ok(id) => active_producers(call, id).await.map_err(Into::into),
+                    Err(rejection @ Rejection::UnknownTopicOrPartition) => {
+                        check_topic_name(&topic.name).and(Err(rejection.into()))
+                    }
+                    Err(rejection) => Err(rejection.into()),
+                };
             let found = match found {
                 Ok(found) if found.len() > remaining => Err(DetailedRejection::new(
                     Rejection::InvalidRequest,
@@ -151,8 +156,8 @@ async fn active_producers(
 ) -> Result<Vec<ProducerDescription>, Rejection> {
     call.reserve_read().await;
     let (active, open) = zip(
-        call.service.call(DescribeProducers(id)),
-        call.service.call(DescribeOpenTransactions(id)),
+        call.service.partitions().call(DescribeProducers(id)),
+        call.service.partitions().call(DescribeOpenTransactions(id)),
     )
     .await;
     let open = BTreeMap::from_iter(

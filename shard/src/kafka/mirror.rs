@@ -54,7 +54,7 @@ pub(super) async fn describe(
             }))
         })
     });
-    let mut positions = service.call_each(queries).await.into_iter();
+    let mut positions = service.partitions().call_each(queries).await.into_iter();
     for (topic, source) in response.topics.iter_mut().zip(sources) {
         for (partition, position) in topic.partitions.iter_mut().zip(&mut positions) {
             match position.and_then(|position| position.ok_or(Rejection::OffsetNotAvailable)) {
@@ -72,16 +72,18 @@ fn find(
     name: &str,
     is_placement_only: bool,
 ) -> Result<(DescribedMirrorTopic, Option<TopicId>), DetailedRejection> {
-    service.topic(name, |_| ())?;
-    service.require_mirrors()?;
-    service.topic_for(TopicAccess::DescribeConfigs, name, |topic| {
-        let described = if is_placement_only {
-            describe_placement(topic)
-        } else {
-            describe_topic(topic)
-        };
-        (described, topic.settings.mirror_source())
-    })
+    service.topics().read(name, |_| ())?;
+    service.cluster().require_mirrors()?;
+    service
+        .topics()
+        .read_for(TopicAccess::DescribeConfigs, name, |topic| {
+            let described = if is_placement_only {
+                describe_placement(topic)
+            } else {
+                describe_topic(topic)
+            };
+            (described, topic.settings.mirror_source())
+        })
 }
 
 fn describe_placement(topic: &Topic) -> DescribedMirrorTopic {
@@ -144,7 +146,9 @@ fn set_position(
 pub(super) async fn grow(call: &Call, request: GrowMirrorRequest) -> GrowMirrorResponse {
     let grown = async {
         let service = &call.service;
-        let topic = service.topic_for(TopicAccess::Alter, &request.topic, |topic| topic.id)?;
+        let topic = service
+            .topics()
+            .read_for(TopicAccess::Alter, &request.topic, |topic| topic.id)?;
         let invalid = || DetailedRejection::new(Rejection::InvalidRequest, "invalid slot map");
         let slots = match request.slot_map.len() {
             0 => None,
@@ -168,7 +172,7 @@ pub(super) async fn grow(call: &Call, request: GrowMirrorRequest) -> GrowMirrorR
             }),
             ..TopicChange::default()
         };
-        service.alter_topic(change).await
+        service.topics().alter(change).await
     };
     let (error_code, error_message) = error_code_and_message(&grown.await);
     GrowMirrorResponse {
@@ -182,7 +186,10 @@ pub(super) async fn append(call: &Call, request: AppendMirrorRequest) -> AppendM
     let timeout_ms = request.timeout_ms.max(1).unsigned_abs().into();
     let mut admitted = match call.throttle.rejection {
         Some(rejection) => Err(call.service.meter().count(rejection)),
-        None => call.service.produce(call.shard.now(), timeout_ms, false),
+        None => call
+            .service
+            .publisher()
+            .begin(call.shard.now(), timeout_ms, false),
     };
     let mut submitted = Vec::with_capacity(request.partitions.len());
     for append in request.partitions {

@@ -33,7 +33,10 @@ pub(super) async fn list_offsets(
     let searched = RefCell::new(BTreeSet::new());
     let operations = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|entry| {
-            let partition = call.service.partition(&topic.name, entry.partition_index)?;
+            let partition = call
+                .service
+                .partitions()
+                .find(&topic.name, entry.partition_index)?;
             let query = match OffsetSpec::from_request(entry)? {
                 OffsetSpec::Query(query) => query,
                 OffsetSpec::PendingUpload => OffsetQuery::LatestTiered,
@@ -55,7 +58,12 @@ pub(super) async fn list_offsets(
             })
         })
     });
-    let mut results = call.service.call_each(operations).await.into_iter();
+    let mut results = call
+        .service
+        .partitions()
+        .call_each(operations)
+        .await
+        .into_iter();
     let mut response = ListOffsetsResponse::default();
     for topic in request.topics {
         let entries = topic.partitions.iter().zip(&mut results);
@@ -89,11 +97,19 @@ pub(super) async fn offset_for_leader_epoch(
 ) -> OffsetForLeaderEpochResponse {
     let operations = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|entry| {
-            let partition = call.service.partition(&topic.topic, entry.partition)?;
+            let partition = call
+                .service
+                .partitions()
+                .find(&topic.topic, entry.partition)?;
             epoch_end_request(partition, entry)
         })
     });
-    let mut results = call.service.call_each(operations).await.into_iter();
+    let mut results = call
+        .service
+        .partitions()
+        .call_each(operations)
+        .await
+        .into_iter();
     let mut response = OffsetForLeaderEpochResponse::default();
     for topic in request.topics {
         let entries = topic.partitions.iter().zip(&mut results);
@@ -113,14 +129,15 @@ pub(super) async fn init_producer_id(
 ) -> InitProducerIdResponse {
     let (service, previous) = (&call.service, previous_producer(&request));
     let Some(id) = &request.transactional_id else {
-        let producer = async { service.init_producer(previous?).await };
+        let producer = async { service.publisher().init_producer(previous?).await };
         return init_producer_id_response(producer.await.map_err(|error| error.rejection));
     };
     let producer = async {
         service.require_transaction(TransactionAccess::Write, id)?;
         let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);
         service
-            .init_transactions(id, timeout_ms, previous?, false)
+            .transactions()
+            .init(id, timeout_ms, previous?, false)
             .await
     };
     let producer = producer.await;

@@ -41,10 +41,11 @@ async fn add_partitions(
 ) -> Result<(), DetailedRejection> {
     let change = call
         .service
-        .topic_for(TopicAccess::Alter, &requested.name, |topic| {
+        .topics()
+        .read_for(TopicAccess::Alter, &requested.name, |topic| {
             create_partitions_change(topic, requested, call.addressing, validate_only)
         })?;
-    call.service.alter_topic(change).await.map(drop)
+    call.service.topics().alter(change).await.map(drop)
 }
 
 /// DeleteRecords: responds once the deletions are durable.
@@ -54,7 +55,7 @@ pub(super) async fn delete_records(
 ) -> DeleteRecordsResponse {
     let operations = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|entry| {
-            let partition = call.service.partition_for(
+            let partition = call.service.partitions().find_for(
                 TopicAccess::Delete,
                 &topic.name,
                 entry.partition_index,
@@ -65,7 +66,12 @@ pub(super) async fn delete_records(
             ))
         })
     });
-    let mut results = call.service.call_each(operations).await.into_iter();
+    let mut results = call
+        .service
+        .partitions()
+        .call_each(operations)
+        .await
+        .into_iter();
     let mut response = DeleteRecordsResponse::default();
     for topic in request.topics {
         let entries = topic.partitions.iter().zip(&mut results);

@@ -16,8 +16,9 @@ pub(super) async fn open_upload(call: &Call, request: OpenUploadRequest) -> Open
             let detail = "size must not be negative, and sha256 must be 32 bytes long";
             return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
         };
-        let origin = call.service.http_origin(call.is_tls);
+        let origin = call.service.payloads().http_origin(call.is_tls);
         call.service
+            .payloads()
             .open_upload(&request.topic, size, sha256, &origin)
             .await
     };
@@ -52,10 +53,11 @@ pub(super) async fn locate_object(
     let located = async {
         let (reference, origin) = (
             parse_object(&request.object)?,
-            call.service.http_origin(call.is_tls),
+            call.service.payloads().http_origin(call.is_tls),
         );
         call.service
-            .locate_object(&request.topic, reference, &origin)
+            .payloads()
+            .locate(&request.topic, reference, &origin)
             .await
     };
     match located.await {

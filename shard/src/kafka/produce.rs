@@ -109,7 +109,8 @@ fn admit(call: &Call, plan: &mut ProducePlan, now: Now) -> Result<Produce, Rejec
     }
     let mut produce = call
         .service
-        .produce(now, plan.timeout_ms, plan.acks != -1)?;
+        .publisher()
+        .begin(now, plan.timeout_ms, plan.acks != -1)?;
     if let Some(transaction) = plan.transaction.take() {
         produce.set_transaction(transaction)?;
     }
@@ -200,7 +201,7 @@ fn log_moved_key(call: &Call, key: &TopicKey) {
 
 /// Returns the partition's leader node and leader epoch.
 pub(super) fn current_leader(call: &Call, topic: &TopicKey, index: i32) -> Option<(Node, i32)> {
-    let partition = call.service.partition(topic, index).ok()?;
+    let partition = call.service.partitions().find(topic, index).ok()?;
     call.service.catalog(|catalog| {
         let placement = catalog.placement();
         let metadata = placement.partition(partition)?;

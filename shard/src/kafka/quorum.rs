@@ -31,7 +31,7 @@ async fn respond(
     call: &Call,
     request: DescribeQuorumRequest,
 ) -> Result<DescribeQuorumResponse, DetailedRejection> {
-    call.service.describe_cluster(|_| ())?;
+    call.service.cluster().describe(|_| ())?;
     let mut response = DescribeQuorumResponse::default();
     for topic in request.topics {
         let partitions = topic.partitions.iter().map(|entry| QuorumPartition {
@@ -49,7 +49,7 @@ async fn respond(
         && let [partition] = topic.partitions.as_mut_slice()
         && partition.partition_index == 0
     {
-        let quorum = call.service.describe_quorum().await?;
+        let quorum = call.service.cluster().describe_quorum().await?;
         *partition = metadata_partition(&quorum);
         let voters = partition.current_voters.iter();
         response.nodes = call.service.catalog(|catalog| {

@@ -34,7 +34,7 @@ fn find_partition(
     topic: &str,
     index: i32,
 ) -> Result<PartitionId, (ErrorCode, String)> {
-    let found = call.service.partition(topic, index);
+    let found = call.service.partitions().find(topic, index);
     found.map_err(|rejection| to_kafka_error(rejection.into()))
 }
 
@@ -46,13 +46,18 @@ pub(super) async fn elect_leaders(
     let mut response = ElectLeadersResponse::default();
     let planned = ElectionKind::from_code(request.election_type).and_then(|kind| {
         call.service
+            .cluster()
             .plan_commands(|catalog, image| plan_elections(call, catalog, image, &request, kind))
     });
     if let Err(rejection) = planned {
         response.error_code = error_code(rejection);
     }
     for (topic, (indexes, commands)) in planned.unwrap_or_default() {
-        let outcomes = call.service.run_commands(commands, to_kafka_error).await;
+        let outcomes = call
+            .service
+            .cluster()
+            .run_commands(commands, to_kafka_error)
+            .await;
         let results =
             zip(indexes, outcomes).map(|(index, outcome)| election_result(index, outcome));
         response
@@ -107,7 +112,7 @@ pub(super) async fn reassign(
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let may_resize = request.allow_replication_factor_change;
-    let planned = call.service.plan_commands(|_, image| {
+    let planned = call.service.cluster().plan_commands(|_, image| {
         let topics = request.topics.iter().map(|topic| {
             let commands = topic.partitions.iter().map(|partition| {
                 let broker = |node: &i32| call.addressing.broker(*node);
@@ -139,7 +144,10 @@ pub(super) async fn reassign(
                 .map(|command| command.map(drop))
                 .collect()
         } else {
-            call.service.run_commands(commands, to_kafka_error).await
+            call.service
+                .cluster()
+                .run_commands(commands, to_kafka_error)
+                .await
         };
         let results =
             zip(indexes, outcomes).map(|(index, outcome)| reassignment_result(index, outcome));
@@ -183,7 +191,7 @@ pub(super) async fn list(
     };
     let visible = call
         .service
-        .catalog_of(TopicAccess::Describe, call.service.topic_ids());
+        .catalog_of(TopicAccess::Describe, call.service.topics().ids());
     response.topics = visible.await.read(|catalog| {
         let topics = catalog.administered_topics();
         topics

@@ -76,7 +76,7 @@ async fn respond(
 ) -> Result<ShareAcknowledgeResponse, DetailedRejection> {
     let (group, epoch) = (request.group_id.as_str(), request.share_session_epoch);
     call.service.require_group(GroupAccess::Read, group)?;
-    let lease_ms = call.service.lease_ms(group);
+    let lease_ms = call.service.group_settings().lease_ms(group);
     if request.use_receipts {
         return Ok(settle_receipts(call, request, lease_ms)
             .await
@@ -114,7 +114,8 @@ impl SettlementPlan {
             consume_budget().await;
             let mut take = || -> Result<(), DetailedRejection> {
                 call.service
-                    .partition_for(TopicAccess::Read, key.0, key.1)?;
+                    .partitions()
+                    .find_for(TopicAccess::Read, key.0, key.1)?;
                 let mut result = Ok(());
                 for (offsets, outcome) in acknowledged_ranges(batches, renewal_ms)? {
                     let mut missing = offsets.end - offsets.start;
@@ -176,13 +177,17 @@ async fn settle_receipts(
     let mut error_bytes_left = ERROR_COPIES_BYTES_MAX;
     for (key, batches) in requested_partitions(&request.topics) {
         consume_budget().await;
-        let source = service.partition_for(TopicAccess::Read, key.0, key.1);
+        let source = service
+            .partitions()
+            .find_for(TopicAccess::Read, key.0, key.1);
         acknowledged.add(key, source.err());
         let Ok(source) = source else { continue };
-        let log = service.retry_log(group, source);
+        let log = service.subscriptions().retry_log(group, source);
         let offsets = covered.entry(source).or_default();
         let converted = collect_yielding(batches.iter().map(|batch| {
-            let receipt = service.verify_receipt(group, &batch.receipt)?;
+            let receipt = service
+                .share_groups()
+                .verify_receipt(group, &batch.receipt)?;
             let settlement = if Some(receipt.log) == log && receipt.offset == WHOLE_LEASE {
                 receipt_settlement(batch, receipt.lease, lease_ms)
             } else {
@@ -235,7 +240,7 @@ async fn settle_all(
     operations: Vec<(PartitionId, Settle)>,
 ) -> Vec<Result<Settled, Rejection>> {
     let counts = Vec::from_iter(operations.iter().map(|(_, settle)| settle.0.len()));
-    let responses = call.service.call_shares(operations).await;
+    let responses = call.service.share_groups().call_each(operations).await;
     let results = responses
         .into_iter()
         .zip(counts)

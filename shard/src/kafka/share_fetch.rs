@@ -82,7 +82,10 @@ async fn respond(
         sessions,
         request,
         parameters: ShareFetchParameters {
-            lease: lease_request(request, call.service.lease_ms(&request.group_id))?,
+            lease: lease_request(
+                request,
+                call.service.group_settings().lease_ms(&request.group_id),
+            )?,
             worker: WorkerId::of_member(&request.member_id),
             wait_until: call.shard.now().monotonic.plus_ms(wait_ms),
             rotation,
@@ -190,7 +193,12 @@ impl Fetch<'_> {
             self.back_off().await;
         } else {
             let logs = Vec::from_iter(self.logs.keys().copied());
-            let available = self.call.service.share_probe(&logs, &self.parameters).await;
+            let available = self
+                .call
+                .service
+                .share_fetcher()
+                .probe(&logs, &self.parameters)
+                .await;
             self.add_results(available);
         }
         Ok(())
@@ -222,6 +230,7 @@ impl Fetch<'_> {
                 Some((topic, result)) if topic == source.topic => result,
                 _ => {
                     call.service
+                        .subscriptions()
                         .subscribe(
                             &self.request.group_id,
                             source.topic,
@@ -232,7 +241,7 @@ impl Fetch<'_> {
                         .inspect(|_| {
                             // The response must not report a longer lease than the one granted.
                             let lease = &mut self.parameters.lease;
-                            lease.lease_ms = call.service.limit_lease_ms(
+                            lease.lease_ms = call.service.group_settings().limit_lease_ms(
                                 &self.request.group_id,
                                 source.topic,
                                 lease.lease_ms,
@@ -264,7 +273,8 @@ impl Fetch<'_> {
             (leases, self.reservation) = self
                 .call
                 .service
-                .share_fetch(&logs, &self.parameters)
+                .share_fetcher()
+                .fetch(&logs, &self.parameters)
                 .await
                 .ok()
                 .unzip();
@@ -300,7 +310,8 @@ impl Fetch<'_> {
                     if probe {
                         leased.available = leased.available.max(1);
                     } else if use_receipts
-                        && let Some(sign) = self.call.service.receipt_signer(log.topic)
+                        && let Some(sign) =
+                            self.call.service.share_groups().receipt_signer(log.topic)
                     {
                         let receipt = sign(Receipt {
                             log,
@@ -322,7 +333,8 @@ impl Fetch<'_> {
 pub(super) fn led_partition(call: &Call, key: PartitionKey) -> Result<PartitionId, Rejection> {
     let id = call
         .service
-        .partition_for(TopicAccess::Read, key.0, key.1)?;
+        .partitions()
+        .find_for(TopicAccess::Read, key.0, key.1)?;
     let leader = call
         .service
         .catalog(|catalog| Some(catalog.placement().partition(id)?.leader));

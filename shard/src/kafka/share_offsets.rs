@@ -10,9 +10,9 @@ use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::GroupState;
 use corelog_engine::share::{DescribeShare, SubscriptionKind};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
-use corelog_net::http::offsets::check_within_log;
 use corelog_net::kafka::group_heartbeats::{coordinator_error, require_type};
 use corelog_net::kafka::{duplicate_entry, error_code_and_message, unique_by};
+use corelog_net::operations::groups::check_within_log;
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlterShareOffsetsTopic,
@@ -62,17 +62,24 @@ fn requested_topics(
     service: &Service,
     group: &DescribeShareOffsetsGroup,
 ) -> Result<Vec<DescribeShareOffsetsTopic>, Rejection> {
-    let logs = service.retry_logs(&group.group_id)?;
+    let logs = service.subscriptions().retry_logs(&group.group_id)?;
     let subscribed = logs
-        .chunk_by(|a, b| a.0.topic == b.0.topic)
+        .chunk_by(|a, b| a.source.topic == b.source.topic)
         .filter_map(|run| {
             Some(DescribeShareOffsetsTopic {
                 topic_name: service.catalog(|catalog| {
-                    Some(catalog.topic(run[0].0.topic).ok()?.name.as_str().into())
+                    Some(
+                        catalog
+                            .topic(run[0].source.topic)
+                            .ok()?
+                            .name
+                            .as_str()
+                            .into(),
+                    )
                 })?,
                 partitions: run
                     .iter()
-                    .map(|(source, _)| source.partition.get().cast_signed())
+                    .map(|log| log.source.partition.get().cast_signed())
                     .collect(),
             })
         });
@@ -81,10 +88,10 @@ fn requested_topics(
 
 /// The topics of which a group receives only the messages of shadow redrives.
 fn shadowed_topics(service: &Service, group: &str) -> BTreeSet<TopicId> {
-    let subscriptions = service.subscriptions(group).into_iter().flatten();
+    let subscriptions = service.subscriptions().list(group).into_iter().flatten();
     subscriptions
-        .filter(|(_, _, kind)| *kind == SubscriptionKind::Shadow)
-        .map(|(source, ..)| source)
+        .filter(|subscribed| subscribed.kind == SubscriptionKind::Shadow)
+        .map(|subscribed| subscribed.source)
         .collect()
 }
 
@@ -94,23 +101,25 @@ async fn describe_topic(
     topic: DescribeShareOffsetsTopic,
     shadowed: &BTreeSet<TopicId>,
 ) -> DescribedShareOffsetsTopic {
-    let lookups =
-        topic
-            .partitions
-            .iter()
-            .map(|index| match service.partition(&topic.topic_name, *index) {
-                Ok(source) => Ok(service.retry_log(group, source).map(|log| (source, log))),
-                // As in Kafka, an unknown partition has no offset and no error.
-                Err(Rejection::UnknownTopicOrPartition) => Ok(None),
-                Err(rejection) => Err(rejection),
-            });
+    let lookups = topic.partitions.iter().map(|index| {
+        match service.partitions().find(&topic.topic_name, *index) {
+            Ok(source) => Ok(service
+                .subscriptions()
+                .retry_log(group, source)
+                .map(|log| (source, log))),
+            // As in Kafka, an unknown partition has no offset and no error.
+            Err(Rejection::UnknownTopicOrPartition) => Ok(None),
+            Err(rejection) => Err(rejection),
+        }
+    });
     let lookups = collect_yielding(lookups).await;
     let logs: BTreeMap<PartitionId, PartitionId> =
         lookups.iter().flatten().flatten().copied().collect();
     let statuses = service
-        .call_shares(logs.values().map(|log| (*log, DescribeShare)))
+        .share_groups()
+        .call_each(logs.values().map(|log| (*log, DescribeShare)))
         .await;
-    let sources = service.describe_partitions(logs.keys()).await;
+    let sources = service.partitions().describe(logs.keys()).await;
     let is_shadow = logs.keys().any(|source| shadowed.contains(&source.topic));
     let mut states: BTreeMap<_, _> = logs.keys().zip(statuses.into_iter().zip(sources)).collect();
     let mut positions = Vec::new();
@@ -125,7 +134,7 @@ async fn describe_topic(
         }
         let offset = status.read_offset.max(source.log_start_offset);
         if offset < source.high_watermark {
-            let isolation = service.lag_isolation(group, partition);
+            let isolation = service.lag().isolation(group, partition);
             positions.push(ReadPosition {
                 partition,
                 offset,
@@ -134,6 +143,7 @@ async fn describe_topic(
         }
     }
     for (partition, next) in service
+        .lag()
         .next_messages(&positions, SEARCHED_BACKLOGS_MAX)
         .await
     {
@@ -150,7 +160,7 @@ async fn describe_topic(
                 partition_index,
                 ..Default::default()
             };
-            match lookup.map(|found| states.get(&found?.0)) {
+            match lookup.map(|found| found.and_then(|(source, _)| states.get(&source))) {
                 Ok(None) => {}
                 Ok(Some((Ok(status), source))) => {
                     entry.start_offset = status.start_offset.to_wire();
@@ -239,7 +249,7 @@ async fn alter_topic(
     topic: &AlterShareOffsetsTopic,
 ) -> Vec<Result<(), DetailedRejection>> {
     let lookups = topic.partitions.iter().map(|partition| {
-        service.partition_for(
+        service.partitions().find_for(
             TopicAccess::Read,
             &topic.topic_name,
             partition.partition_index,
@@ -247,6 +257,7 @@ async fn alter_topic(
     });
     let sources = collect_yielding(lookups).await;
     let logs = service
+        .partitions()
         .call_each(sources.iter().map(|source| source.map(DescribePartition)))
         .await;
     let checked =
@@ -271,9 +282,17 @@ async fn alter_topic(
         .next()
         .filter(|_| !offsets.is_empty())
     {
-        match service.subscribe_at(group, source.topic, &offsets).await {
+        match service
+            .subscriptions()
+            .subscribe_at(group, source.topic, &offsets)
+            .await
+        {
             Ok(topic) => {
-                let failed = service.reset_shares(topic, &offsets).await.into_iter();
+                let failed = service
+                    .share_groups()
+                    .reset(topic, &offsets)
+                    .await
+                    .into_iter();
                 errors.extend(failed.map(|(index, error)| (index, error.into())));
             }
             Err(error) => errors.extend(offsets.keys().map(|index| (*index, error.clone()))),
@@ -281,7 +300,13 @@ async fn alter_topic(
     }
     checked
         .into_iter()
-        .map(|result| errors.get(&result?.0).cloned().map_or(Ok(()), Err))
+        .map(|result| {
+            let (partition, _) = result?;
+            match errors.get(&partition) {
+                Some(error) => Err(error.clone()),
+                None => Ok(()),
+            }
+        })
         .collect()
 }
 
@@ -300,15 +325,17 @@ pub(super) async fn delete(
         let name = &topic.topic_name;
         consume_budget().await;
         let deletion = async {
-            let source = service.topic_for(TopicAccess::Read, name, |topic| topic.id)?;
-            if service.retry_topic(group, source).is_none() {
+            let source = service
+                .topics()
+                .read_for(TopicAccess::Read, name, |topic| topic.id)?;
+            if service.subscriptions().retry_topic(group, source).is_none() {
                 let detail = format!("the group has no offsets for topic {name}");
                 return Err(DetailedRejection::new(
                     Rejection::UnknownTopicOrPartition,
                     detail,
                 ));
             }
-            service.unsubscribe(group, source).await
+            service.subscriptions().unsubscribe(group, source).await
         };
         let (error_code, error_message) = error_code_and_message(&deletion.await);
         response.responses.push(DeletedShareOffsetsTopic {
@@ -328,7 +355,7 @@ async fn require_empty(
     group: &str,
 ) -> Result<(), DetailedRejection> {
     service.require_group(access, group)?;
-    let described = service.call_group(group, DescribeGroup).await?;
+    let described = service.groups().call(group, DescribeGroup).await?;
     if described.state != GroupState::Dead || access == GroupAccess::Delete {
         require_type(&described, GroupType::Share)?;
     }

@@ -70,7 +70,7 @@ impl OpenSession {
         }));
         let service = self.call.service.clone();
         (!operations.is_empty()).then_some(async move {
-            service.call_shares(operations).await;
+            service.share_groups().call_each(operations).await;
         })
     }
 }

@@ -45,7 +45,7 @@ pub(super) async fn describe_acls(
     call.reserve_read().await;
     let admitted = admit(call, own_tenant(call, TenantAccess::DescribeAcls), 1);
     let outcome = admitted.and_then(|()| match acls::describe_filter(request)? {
-        Some(filter) => call.service.acls(None, &filter),
+        Some(filter) => call.service.tenants().acls(None, &filter),
         None => Ok(Vec::new()),
     });
     acls::describe_response(&outcome)
@@ -66,7 +66,7 @@ pub(super) async fn create_acls(call: &Call, request: CreateAclsRequest) -> Crea
     let created = if valid.is_empty() {
         Ok(())
     } else {
-        call.service.create_acls(None, valid).await
+        call.service.tenants().create_acls(None, valid).await
     };
     let results = parsed.into_iter().map(|acl| {
         let (error_code, error_message) =
@@ -97,7 +97,7 @@ pub(super) async fn delete_acls(call: &Call, request: DeleteAclsRequest) -> Dele
     let deleted = if valid.is_empty() {
         Ok(Vec::new())
     } else {
-        call.service.delete_acls(None, valid).await
+        call.service.tenants().delete_acls(None, valid).await
     };
     let mut deleted = deleted.map(Vec::into_iter);
     let results = parsed.into_iter().map(|filter| {
@@ -119,7 +119,7 @@ pub(super) async fn describe_credentials(
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
     call.reserve_read().await;
-    scram_credentials::describe_response(&request, &call.service.users())
+    scram_credentials::describe_response(&request, &call.service.users().list())
 }
 
 /// AlterUserScramCredentials. An unknown user is created in the client's tenant.
@@ -137,7 +137,7 @@ pub(super) async fn alter_credentials(
     for (user, alteration) in users {
         consume_budget().await;
         let outcome = match admitted.clone().and_then(|()| alteration.patch(user)) {
-            Ok(patch) => call.service.upsert_user(user, patch).await,
+            Ok(patch) => call.service.users().upsert(user, patch).await,
             Err(error) => Err(error),
         };
         let (error_code, error_message) = error_code_and_message(&outcome);
@@ -157,7 +157,8 @@ pub(super) async fn describe_quotas(
 ) -> DescribeClientQuotasResponse {
     let entries = call
         .service
-        .tenants(|tenant| client_quotas::entry(&request, tenant));
+        .tenants()
+        .list(|tenant| client_quotas::entry(&request, tenant));
     let entries =
         entries.and_then(|entries| client_quotas::check_filter(&request).map(|()| entries));
     let (error_code, error_message) = error_code_and_message(&entries);
@@ -192,7 +193,8 @@ pub(super) async fn alter_quotas(
         let mut outcome = match checked.and_then(|()| client_quotas::alteration(entry)) {
             Ok((tenant, patch)) => {
                 call.service
-                    .alter_tenant(tenant, patch, request.validate_only)
+                    .tenants()
+                    .alter(tenant, patch, request.validate_only)
                     .await
             }
             Err(error) => Err(error),

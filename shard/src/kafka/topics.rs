@@ -33,7 +33,7 @@ async fn create_one(
     validate_only: bool,
 ) -> CreatableTopicResult {
     let request = topic_request(topic, call.addressing, validate_only);
-    match call.service.create_topic(request).await {
+    match call.service.topics().create(request).await {
         Ok(plan) => {
             let mut result = create_result(topic.name.clone(), &plan, validate_only);
             // The settings need their own permission (KIP-525).
@@ -78,7 +78,7 @@ async fn delete_one(call: &Call, name: Option<WireString>, id: Uuid) -> Deletabl
     });
     match found {
         Ok((topic, name)) => {
-            let outcome = call.service.delete_topic(topic, None).await;
+            let outcome = call.service.topics().delete(topic, None).await;
             let with_id = call.version >= DELETE_BY_ID_FROM;
             let id = if with_id { Uuid(*topic.bytes()) } else { id };
             delete_result(Some(name), id, outcome)

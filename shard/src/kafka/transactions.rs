@@ -40,7 +40,10 @@ pub(super) async fn add_partitions(
     let allowed = service.require_transaction(TransactionAccess::Write, id);
     let resolve = |name: &WireString, index: i32| -> Result<PartitionId, Rejection> {
         allowed?;
-        match service.partition_for(TopicAccess::Write, name, index) {
+        match service
+            .partitions()
+            .find_for(TopicAccess::Write, name, index)
+        {
             // An internal topic.
             Err(Rejection::InvalidTopic) => Err(Rejection::TopicAuthorizationFailed),
             resolved => resolved,
@@ -61,7 +64,10 @@ pub(super) async fn add_partitions(
         Ok(participants) => {
             let added = async {
                 let producer = producer(request.producer_id, request.producer_epoch)?;
-                service.add_participants(id, producer, participants).await
+                service
+                    .transactions()
+                    .add_participants(id, producer, participants)
+                    .await
             };
             result_code(call, ApiKey::AddPartitionsToTxn, &added.await)
         }
@@ -96,9 +102,14 @@ pub(super) async fn add_offsets(
     let (service, id) = (&call.service, &request.transactional_id);
     let added = async {
         service.require_transaction(TransactionAccess::Write, id)?;
-        let group = service.group_participant(&request.group_id)?;
+        let group = service
+            .transactions()
+            .group_participant(&request.group_id)?;
         let producer = producer(request.producer_id, request.producer_epoch)?;
-        service.add_participants(id, producer, vec![group]).await
+        service
+            .transactions()
+            .add_participants(id, producer, vec![group])
+            .await
     };
     AddOffsetsToTxnResponse {
         error_code: result_code(call, ApiKey::AddOffsetsToTxn, &added.await),
@@ -119,7 +130,8 @@ pub(super) async fn end(call: &Call, request: EndTxnRequest) -> EndTxnResponse {
         let producer = producer(request.producer_id, request.producer_epoch)?;
         let protocol = protocol(ApiKey::EndTxn, call.version);
         service
-            .end_transaction(id, producer, outcome, protocol)
+            .transactions()
+            .end(id, producer, outcome, protocol)
             .await
     };
     let ended = ended.await;
@@ -155,7 +167,8 @@ pub(super) async fn commit_offsets(
             Ok(Vec::new())
         } else {
             service
-                .commit_in_transaction(transaction, producer?, &request.group_id, commit)
+                .transactions()
+                .commit_offsets(transaction, producer?, &request.group_id, commit)
                 .await
         };
         Ok(plan.response(&results))
@@ -177,8 +190,8 @@ pub(super) async fn write_markers(
         let producer = producer(marker.producer_id, marker.producer_epoch).ok();
         let producer = producer.filter(|_| !marker.transaction_result);
         let producer = producer.ok_or(Rejection::InvalidRequest)?;
-        let partition = call.service.partition(name, index)?;
-        call.service.abort_transaction(partition, producer).await
+        let partition = call.service.partitions().find(name, index)?;
+        call.service.transactions().abort(partition, producer).await
     };
     let mut response = WriteTxnMarkersResponse::default();
     for marker in &request.markers {
@@ -216,7 +229,7 @@ pub(super) async fn describe(
     let mut response = DescribeTransactionsResponse::default();
     call.reserve_read().await;
     for id in unique_by(&request.transactional_ids, Clone::clone) {
-        let result = call.service.describe_transaction(id).await;
+        let result = call.service.transactions().describe(id).await;
         let participants = result.iter().flat_map(|found| &found.participants);
         let topics = participants.map(|participant| participant.partition.topic);
         let checked = call.service.catalog_of(TopicAccess::Describe, topics).await;
@@ -254,7 +267,7 @@ pub(super) async fn list(
         };
         call.reserve_read().await;
         let reserve = async |bytes: usize| call.reserve(2 * bytes).await;
-        let listed = call.service.list_transactions(filter, reserve).await;
+        let listed = call.service.transactions().list(filter, reserve).await;
         listed.map_err(|error| match error.rejection {
             // The only error that the Java client retries in this response.
             rejection if rejection.is_retriable() => Rejection::CoordinatorLoading,

@@ -29,50 +29,57 @@ const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A core that does not report its status within this time counts as not ready.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Service {
+/// The status and the administration of the cluster.
+#[derive(Clone, Copy)]
+pub struct Cluster<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl Cluster<'_> {
     /// Checks that all brokers support mirrors.
-    pub fn require_mirrors(&self) -> Result<(), DetailedRejection> {
+    pub fn require_mirrors(self) -> Result<(), DetailedRejection> {
         let level = corelog_engine::metadata::FeatureLevel::MIRRORS;
-        let supported = self.shard.image(|image| image.require_feature_level(level));
+        let supported = self
+            .service
+            .shard
+            .image(|image| image.require_feature_level(level));
         supported.map_err(|error| {
             DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
         })
     }
 
-    /// Whether the broker runs without a cluster, and therefore without a controller.
-    pub fn is_standalone(&self) -> bool {
-        self.shard.settings().peers.is_none()
-    }
-
     /// Reads the metadata of all tenants, which only operators and monitors may do.
-    pub fn describe_cluster<T>(&self, read: impl FnOnce(&Image) -> T) -> Result<T, Rejection> {
-        self.authorize(Action::DescribeCluster)?;
-        Ok(self.shard.image(read))
+    pub fn describe<T>(self, read: impl FnOnce(&Image) -> T) -> Result<T, Rejection> {
+        self.service.authorize(Action::DescribeCluster)?;
+        Ok(self.service.shard.image(read))
     }
 
     /// Reads the metadata to prepare the commands for [`Self::run_command`].
     pub fn plan_commands<T>(
-        &self,
+        self,
         plan: impl FnOnce(Catalog<'_>, &Image) -> T,
     ) -> Result<T, Rejection> {
-        self.catalog_for(Action::AlterCluster, |catalog| {
-            self.shard.image(|image| plan(catalog, image))
+        self.service.catalog_for(Action::AlterCluster, |catalog| {
+            self.service.shard.image(|image| plan(catalog, image))
         })
     }
 
     /// The replication progress of the metadata log. Times out if no controller has a quorum.
-    pub async fn describe_quorum(&self) -> Result<QuorumDescription, DetailedRejection> {
-        self.authorize(Action::DescribeCluster)?;
-        self.shard.call_support(ToSupport::DescribeQuorum).await
+    pub async fn describe_quorum(self) -> Result<QuorumDescription, DetailedRejection> {
+        self.service.authorize(Action::DescribeCluster)?;
+        self.service
+            .shard
+            .call_support(ToSupport::DescribeQuorum)
+            .await
     }
 
     /// The offsets and sizes of the visible local replicas that the routing policy reaches.
     pub async fn describe_logs(
-        &self,
+        self,
     ) -> Result<Vec<(PartitionId, PartitionDescription)>, Rejection> {
-        self.authorize(Action::DescribeReplicas)?;
+        self.service.authorize(Action::DescribeReplicas)?;
         let mut logs = Vec::new();
-        for inbox in self.shard.core_senders() {
+        for inbox in self.service.shard.core_senders() {
             let (sender, receiver) = reply();
             // A core that has exited has no logs to report.
             if inbox.send(ToCore::Report(sender)).await.is_ok()
@@ -82,7 +89,7 @@ impl Service {
             }
         }
         retain_yielding(&mut logs, |(id, _)| {
-            self.serves(*id) && self.permits_topic(TopicAccess::Describe, id.topic)
+            self.service.serves(*id) && self.service.permits_topic(TopicAccess::Describe, id.topic)
         })
         .await;
         Ok(logs)
@@ -91,8 +98,8 @@ impl Service {
     /// Collects the status of every core that responds within [`REPORT_TIMEOUT`].
     /// Readiness probes are not authenticated, so this needs no permission. Callers must not expose a
     /// partition without looking it up in the catalog.
-    pub async fn core_reports(&self) -> Vec<(CoreIndex, CoreReport)> {
-        let shard = &self.shard;
+    pub async fn core_reports(self) -> Vec<(CoreIndex, CoreReport)> {
+        let shard = &self.service.shard;
         let mut pending = Vec::new();
         for (index, inbox) in (0_u16..).zip(shard.core_senders()) {
             let (sender, receiver) = reply();
@@ -116,14 +123,15 @@ impl Service {
 
     /// Sends a command to the controller. Completes once the change is committed to the metadata.
     pub fn run_command(
-        &self,
+        self,
         command: AdminCommand,
     ) -> impl Future<Output = Result<(), DetailedRejection>> {
-        let started = self.authorize(Action::AlterCluster).map(|()| {
+        let started = self.service.authorize(Action::AlterCluster).map(|()| {
             let (operation, resource) = self.describe_command(&command);
             let message = |reply| ToSupport::AdminCommand(command, reply);
-            let sent = (!self.is_standalone()).then(|| self.shard.call_support(message));
-            (self.begin_audit(operation, resource), sent)
+            let sent =
+                (!self.service.is_standalone()).then(|| self.service.shard.call_support(message));
+            (self.service.begin_audit(operation, resource), sent)
         });
         async move {
             let (entry, sent) = started?;
@@ -140,9 +148,14 @@ impl Service {
     }
 
     /// The operation and the resource of a command, for the audit log.
-    fn describe_command(&self, command: &AdminCommand) -> (&'static str, String) {
-        let name =
-            |id: &PartitionId| format!("partition {}-{}", self.audit_name(id.topic), id.partition);
+    fn describe_command(self, command: &AdminCommand) -> (&'static str, String) {
+        let name = |id: &PartitionId| {
+            format!(
+                "partition {}-{}",
+                self.service.audit_name(id.topic),
+                id.partition
+            )
+        };
         let ids = |brokers: &[BrokerId]| Vec::from_iter(brokers.iter().map(|id| id.get()));
         match command {
             AdminCommand::MoveLeader { partition, to } => {
@@ -197,7 +210,7 @@ impl Service {
     /// Runs commands concurrently and returns their results in order. An item that is already an error
     /// keeps its position, and `to_error` converts the other errors to its type.
     pub async fn run_commands<E>(
-        &self,
+        self,
         commands: Vec<Result<AdminCommand, E>>,
         to_error: fn(DetailedRejection) -> E,
     ) -> Vec<Result<(), E>> {
@@ -210,14 +223,14 @@ impl Service {
 
     /// The end of the current failover window, if a broker has just disconnected
     /// ([`corelog_engine::failover`]).
-    pub fn failover_deadline(&self) -> Option<Monotonic> {
-        let now = self.shard.now().monotonic;
-        self.shard.failovers.borrow().deadline(now)
+    pub fn failover_deadline(self) -> Option<Monotonic> {
+        let now = self.service.shard.now().monotonic;
+        self.service.shard.failovers.borrow().deadline(now)
     }
 
     /// Waits until none of the partitions is failing over, or until `deadline`.
-    pub async fn wait_for_failover(&self, mut partitions: Vec<PartitionId>, deadline: Monotonic) {
-        let shard = &self.shard;
+    pub async fn wait_for_failover(self, mut partitions: Vec<PartitionId>, deadline: Monotonic) {
+        let shard = &self.service.shard;
         let is_pending = |id: &PartitionId| {
             let now = shard.now().monotonic;
             now < deadline

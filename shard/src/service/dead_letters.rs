@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_batch::batches;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{FeatureLevel, Topic};
+use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{FetchPartition, FetchRejection, GroupState, OffsetFetch, Sync};
@@ -20,12 +20,12 @@ use corelog_engine::share::{
     FindRedrivable, FindRedriven, Message, RedriveCandidate, Settled, Stall, SubscriptionKind,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
-use corelog_net::http::dead_letters::{
-    DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, PagePosition, Selection,
+use corelog_net::operations::dead_letters::{
+    DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, PagePosition,
+    RedriveRequest, Selection,
 };
-use corelog_net::http::redrives::{RedrivePreview, RedriveRequest, RedriveScope};
+use corelog_net::operations::groups::is_assigned;
 use corelog_runtime::{sleep, timeout};
-use corelog_wire::consumer_protocol::decode_assignment;
 
 use super::routing::RETRY_DELAY;
 use super::{Delivery, FetchParameters, Service};
@@ -37,7 +37,7 @@ const READ_BYTES: usize = 512 << 10;
 /// Maximum number of reads for one page.
 const PAGE_READS_MAX: usize = 64;
 
-/// A page ends once it retains this many bytes of batches, or has twice as many of JSON.
+/// A page ends once it retains this many bytes of batches, or has twice as many once it is encoded.
 const PAGE_BYTES: usize = 2 << 20;
 
 /// A dry run stops counting after this many milliseconds.
@@ -48,6 +48,25 @@ const PREVIEW_MESSAGES_MAX: usize = 16_384;
 
 /// How long a request waits for recent failures to reach the dead-letter topic.
 const OUTBOX_WAIT: Duration = Duration::from_secs(3);
+
+/// The result of a dry run of a redrive.
+#[derive(Debug, Default)]
+pub struct RedriveCounts {
+    /// The name of the dead-letter topic.
+    pub dead_letter_topic: String,
+    /// The start and end offset of each of its partitions.
+    pub ranges: Vec<(Offset, Offset)>,
+    /// The number of dead letters that match the filter.
+    pub matched: usize,
+    /// How many of them a redrive has already delivered.
+    pub already_redriven: usize,
+    /// How many of them a redrive would deliver now.
+    pub eligible: usize,
+    /// Whether the counts are incomplete, because the scope is large or a retry log is unavailable.
+    pub truncated: bool,
+    /// The dead letters that have not reached the dead-letter topic.
+    pub pending: u64,
+}
 
 /// A subscription, and the current offsets of its dead-letter topic.
 pub(super) struct Scope {
@@ -77,44 +96,58 @@ impl Scope {
     }
 }
 
-impl Service {
-    /// Returns a page of dead letters, and the memory reserved for it.
-    pub async fn list_dead_letters(
-        &self,
+/// The dead letters of groups.
+#[derive(Clone, Copy)]
+pub struct DeadLetters<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl DeadLetters<'_> {
+    /// Returns a page of dead letters, and the memory reserved for it. `encoded_bytes` estimates the size
+    /// of an entry in the response.
+    pub async fn list(
+        self,
         group: &str,
         query: &DeadLetterQuery,
+        encoded_bytes: fn(&DeadLetterEntry) -> usize,
     ) -> Result<(DeadLetterPage, Reservation), DetailedRejection> {
         let scope = self
-            .dead_letter_scope(group, &query.selection, query.start.is_none())
+            .scope(group, &query.selection, query.start.is_none())
             .await?;
         let start = query.start.unwrap_or_default();
         Ok(self
-            .read_page(&scope, &query.selection.filter, start, query.page_size)
+            .read_page(
+                &scope,
+                &query.selection.filter,
+                start,
+                query.page_size,
+                encoded_bytes,
+            )
             .await?)
     }
 
     /// Counts the dead letters that a redrive would select, and those that it would deliver.
     pub async fn preview_redrive(
-        &self,
+        self,
         group: &str,
         request: &RedriveRequest,
-    ) -> Result<RedrivePreview, DetailedRejection> {
+    ) -> Result<RedriveCounts, DetailedRejection> {
         let selection = &request.selection;
-        let scope = self.dead_letter_scope(group, selection, true).await?;
+        let scope = self.scope(group, selection, true).await?;
         let is_shadow_run =
             request.shadow_group.is_some() || scope.kind == SubscriptionKind::Consumer;
         let mut counted = BTreeSet::new();
-        let mut preview = RedrivePreview {
-            dry_run: true,
-            scope: RedriveScope::new(Some(scope.topic_name.clone()), &scope.ranges),
-            dead_letters_pending: scope.pending.unwrap_or(0),
-            ..RedrivePreview::default()
+        let mut preview = RedriveCounts {
+            dead_letter_topic: scope.topic_name.clone(),
+            ranges: scope.ranges.clone(),
+            pending: scope.pending.unwrap_or(0),
+            ..RedriveCounts::default()
         };
-        let deadline = self.shard.now().monotonic.plus_ms(PREVIEW_MS_MAX);
+        let deadline = self.service.shard.now().monotonic.plus_ms(PREVIEW_MS_MAX);
         let mut next = Some(PagePosition::default());
-        while let Some(start) = next.filter(|_| self.shard.now().monotonic < deadline) {
+        while let Some(start) = next.filter(|_| self.service.shard.now().monotonic < deadline) {
             let (page, _reservation) = self
-                .read_page(&scope, &selection.filter, start, usize::MAX)
+                .read_page(&scope, &selection.filter, start, usize::MAX, decoded_bytes)
                 .await?;
             let mut candidates: BTreeMap<PartitionId, Vec<RedriveCandidate>> = BTreeMap::new();
             for entry in &page.entries {
@@ -145,14 +178,14 @@ impl Service {
                 });
             }
             // During an upgrade, the retry logs cannot be asked, and the count is an upper bound.
-            let level = self.shard.image(|image| image.feature_level());
+            let level = self.service.shard.image(|image| image.feature_level());
             if is_shadow_run || level < FeatureLevel::KEY_ORDER {
                 preview.eligible += candidates.values().map(Vec::len).sum::<usize>();
             } else {
                 let lookups = candidates
                     .into_iter()
                     .map(|(log, messages)| (log, FindRedrivable(messages)));
-                for result in self.call_shares(lookups).await {
+                for result in self.service.share_groups().call_each(lookups).await {
                     preview.truncated |= result.is_err();
                     let results = result.into_iter().flatten();
                     preview.eligible += results.filter(|is_redrivable| *is_redrivable).count();
@@ -165,18 +198,23 @@ impl Service {
     }
 
     /// Authorizes reading the selected dead letters and freezes their scope.
-    pub(super) async fn dead_letter_scope(
-        &self,
+    pub(super) async fn scope(
+        self,
         group: &str,
         selection: &Selection,
         waits_for_outboxes: bool,
     ) -> Result<Scope, DetailedRejection> {
-        self.require_group(GroupAccess::Describe, group)?;
-        let source = self.topic_for(TopicAccess::Read, &selection.topic, |topic| topic.id)?;
+        self.service.require_group(GroupAccess::Describe, group)?;
+        let source =
+            self.service
+                .topics()
+                .read_for(TopicAccess::Read, &selection.topic, |topic| topic.id)?;
         if let Some(partition) = selection.filter.partition {
-            self.require_partition(&selection.topic, partition)?;
+            self.service
+                .partitions()
+                .require(&selection.topic, partition)?;
         }
-        let scope = self.shard.image(|image| {
+        let scope = self.service.shard.image(|image| {
             let retry_topic = image.retry_topic(group, source)?.id;
             let (subscription, policy) = (
                 image.subscription(retry_topic)?,
@@ -208,10 +246,19 @@ impl Service {
             timeout(OUTBOX_WAIT, self.until_outboxes_drain(&scope, &mut pending)).await;
             scope.pending = Some(pending.into_values().fold(0, u64::saturating_add));
         }
-        match self.topic_for(TopicAccess::Read, &scope.topic_name, |topic| topic.id) {
+        match self
+            .service
+            .topics()
+            .read_for(TopicAccess::Read, &scope.topic_name, |topic| topic.id)
+        {
             Ok(topic) => {
                 scope.topic = Some(topic);
-                for log in self.describe_partitions(&self.partition_ids(topic)).await {
+                for log in self
+                    .service
+                    .partitions()
+                    .describe(&self.service.topics().partition_ids(topic))
+                    .await
+                {
                     scope
                         .ranges
                         .push(log.map(|log| (log.log_start_offset, log.high_watermark))?);
@@ -227,11 +274,16 @@ impl Service {
 
     /// A nack completes before its dead letter is published, but a client expects to find it afterward.
     /// Keeps the number of unpublished dead letters of each retry log in `pending`.
-    async fn until_outboxes_drain(&self, scope: &Scope, pending: &mut BTreeMap<PartitionId, u64>) {
-        let (mut logs, mut has_dead_letters) = (self.partition_ids(scope.retry_topic), false);
+    async fn until_outboxes_drain(self, scope: &Scope, pending: &mut BTreeMap<PartitionId, u64>) {
+        let (mut logs, mut has_dead_letters) = (
+            self.service.topics().partition_ids(scope.retry_topic),
+            false,
+        );
         loop {
             let statuses = self
-                .call_shares(logs.iter().map(|log| (*log, DescribeShare)))
+                .service
+                .share_groups()
+                .call_each(logs.iter().map(|log| (*log, DescribeShare)))
                 .await;
             for (log, status) in logs.iter().zip(&statuses) {
                 if let Ok(status) = status {
@@ -254,38 +306,30 @@ impl Service {
             sleep(RETRY_DELAY).await;
         }
         if has_dead_letters
-            && self.shard.image(|image| {
+            && self.service.shard.image(|image| {
                 image
-                    .topic_named(&self.principal.tenant, &scope.topic_name)
+                    .topic_named(&self.service.principal.tenant, &scope.topic_name)
                     .is_none()
             })
         {
             // Another broker may have just created the topic.
-            _ = self.refresh_metadata().await;
+            _ = self.service.refresh_metadata().await;
         }
     }
 
-    pub(super) fn partition_ids(&self, topic: TopicId) -> Vec<PartitionId> {
-        self.shard.image(|image| {
-            image
-                .topic(topic)
-                .into_iter()
-                .flat_map(Topic::iter)
-                .map(|(id, _)| id)
-                .collect()
-        })
-    }
-
     async fn read_page(
-        &self,
+        self,
         scope: &Scope,
         filter: &DeadLetterFilter,
         start: PagePosition,
         size: usize,
+        encoded_bytes: fn(&DeadLetterEntry) -> usize,
     ) -> Result<(DeadLetterPage, Reservation), Rejection> {
         let (mut entries, mut next) = (Vec::new(), scope.seek(start));
-        let (mut retained_bytes, mut reservation) =
-            (0, Reservation::new(&self.shard.pools, Pool::Responses));
+        let (mut retained_bytes, mut reservation) = (
+            0,
+            Reservation::new(&self.service.shard.pools, Pool::Responses),
+        );
         for _ in 0..PAGE_READS_MAX {
             let has_capacity = entries.len() < size && retained_bytes < PAGE_BYTES;
             let Some((topic, (partition, offset))) = scope.topic.zip(next).filter(|_| has_capacity)
@@ -309,10 +353,12 @@ impl Service {
             };
             let secret = scope.secret;
             let (mut found, read_end, bytes) = self
+                .service
                 .meter
                 .offload(move || DeadLetter::read_fetched(&read, secret, 2 * READ_BYTES))
                 .await;
-            let unread = offset..scope.ranges[partition.get() as usize].1;
+            let (_, scope_end) = scope.ranges[partition.get() as usize];
+            let unread = offset..scope_end;
             found.retain(|dead_letter| {
                 unread.contains(&dead_letter.position) && dead_letter.matches(filter)
             });
@@ -331,16 +377,13 @@ impl Service {
                         stored_in: partition,
                         dead_letter,
                         is_redriven: None,
-                        payload_ref: None,
+                        payload_url: None,
                     }),
             );
             if entries.len() > first {
-                let json_bytes: usize = entries[first..]
-                    .iter()
-                    .map(DeadLetterEntry::json_bytes)
-                    .sum();
-                retained_bytes += bytes.max(json_bytes / 2);
-                reservation.charge(bytes + json_bytes);
+                let response_bytes: usize = entries[first..].iter().map(encoded_bytes).sum();
+                retained_bytes += bytes.max(response_bytes / 2);
+                reservation.charge(bytes + response_bytes);
             }
         }
         self.mark_redriven(scope.retry_topic, &mut entries).await;
@@ -355,7 +398,7 @@ impl Service {
         ))
     }
 
-    async fn mark_redriven(&self, topic: TopicId, entries: &mut [DeadLetterEntry]) {
+    async fn mark_redriven(self, topic: TopicId, entries: &mut [DeadLetterEntry]) {
         let mut logs: BTreeMap<PartitionId, Vec<&mut DeadLetterEntry>> = BTreeMap::new();
         for entry in entries {
             let partition = PartitionIndex(entry.dead_letter.partition);
@@ -374,7 +417,7 @@ impl Service {
                 ),
             )
         });
-        let results = self.call_shares(lookups).await;
+        let results = self.service.share_groups().call_each(lookups).await;
         for (entries, result) in logs.into_values().zip(results) {
             let redriven = result.ok().map(BTreeSet::from_iter);
             for entry in entries {
@@ -386,7 +429,7 @@ impl Service {
     }
 
     async fn read_batches(
-        &self,
+        self,
         partition: PartitionId,
         offset: Offset,
         bytes_max: usize,
@@ -402,14 +445,18 @@ impl Service {
             bytes_min: 1,
             bytes_max,
             records_max: None,
-            wait_until: self.shard.now().monotonic,
+            wait_until: self.service.shard.now().monotonic,
             client_zone: None,
             rotation: 0,
             isolation: Default::default(),
             delivery: Delivery::Decoded,
             reader: None,
         };
-        let mut result = self.fetch(&[Ok(requested)], &parameters).await;
+        let mut result = self
+            .service
+            .fetcher()
+            .fetch(&[Ok(requested)], &parameters)
+            .await;
         Ok((
             result.partitions.swap_remove(0)?.batches,
             result.reservation,
@@ -417,15 +464,17 @@ impl Service {
     }
 
     /// Durably queues a message of a consumer group for its dead-letter topic.
-    pub async fn dead_letter(
-        &self,
+    pub async fn create(
+        self,
         group: &str,
         request: DeadLetterRequest,
     ) -> Result<Settled, DetailedRejection> {
-        self.require_group(GroupAccess::Read, group)?;
+        self.service.require_group(GroupAccess::Read, group)?;
         let (name, offset) = (&request.topic, request.offset);
-        let contract =
-            self.topic_for(TopicAccess::Read, name, |topic| topic.settings.contract())?;
+        let contract = self
+            .service
+            .topics()
+            .read_for(TopicAccess::Read, name, |topic| topic.settings.contract())?;
         if contract.is_ordered() {
             return Err(invalid(format!(
                 "topic {name} has corelog.on_failure={}, so later messages must not overtake a failed one; \
@@ -433,14 +482,18 @@ impl Service {
                 contract.name()
             )));
         }
-        let source = self.require_partition(name, request.partition.get())?;
+        let source = self
+            .service
+            .partitions()
+            .require(name, request.partition.get())?;
         self.fenced_position(group, &request, source).await?;
         let (read, mut reservation) = self
             .read_batches(source, offset, 1)
             .await
             .map_err(|error| error.rejection)?;
-        let permit = self.shard.validation_permits.acquire().await;
+        let permit = self.service.shard.validation_permits.acquire().await;
         let batch = self
+            .service
             .meter
             .offload(move || extract_message(read, source, offset))
             .await;
@@ -453,11 +506,13 @@ impl Service {
         })?;
         // The message may be far larger than its compressed batch.
         if batch.len() > READ_BYTES && !reservation.try_grow(batch.len()) {
-            let counters = &self.shard.counters;
+            let counters = &self.service.shard.counters;
             counters.record_rejection(AdmissionRejection::ExceedsBudget);
             return Err(Rejection::Overloaded.into());
         }
         let topic = self
+            .service
+            .subscriptions()
             .subscribe(group, source.topic, SubscriptionKind::Consumer, None)
             .await?;
         // The member may have lost the partition while the message was read.
@@ -469,13 +524,15 @@ impl Service {
             committed,
         };
         Ok(self
-            .call_share(PartitionId { topic, ..source }, failure)
+            .service
+            .share_groups()
+            .call(PartitionId { topic, ..source }, failure)
             .await??)
     }
 
     /// The group's committed offset, provided that the caller may commit to the partition.
     async fn fenced_position(
-        &self,
+        self,
         group: &str,
         request: &DeadLetterRequest,
         source: PartitionId,
@@ -485,7 +542,7 @@ impl Service {
             partitions: Some(vec![source]),
             requires_stable: false,
         };
-        let committed = self.call_group(group, offsets).await?;
+        let committed = self.service.groups().call(group, offsets).await?;
         if let Some(fence) = request.fence.clone() {
             let sync = Sync {
                 fence,
@@ -493,18 +550,15 @@ impl Service {
                 protocol: None,
                 assignments: Vec::new(),
             };
-            let assignment = self.call_group(group, sync).await?.assignment;
-            let mut topics = decode_assignment(&assignment).into_iter().flatten();
-            if !topics.any(|(topic, partitions)| {
-                topic == request.topic && partitions.contains(&source.partition.get())
-            }) {
+            let assignment = self.service.groups().call(group, sync).await?.assignment;
+            if !is_assigned(&assignment, &request.topic, source.partition) {
                 return Err(invalid(format!(
                     "partition {}-{} is not assigned to this member",
                     request.topic, source.partition
                 )));
             }
         } else {
-            let description = self.call_group(group, DescribeGroup).await?;
+            let description = self.service.groups().call(group, DescribeGroup).await?;
             // The subscription of an unknown group would be neither listed nor limited by the `groups` quota.
             if description.state == GroupState::Dead {
                 let detail =
@@ -534,4 +588,11 @@ fn extract_message(read: Vec<Bytes>, source: PartitionId, offset: Offset) -> Opt
 
 fn invalid(detail: String) -> DetailedRejection {
     DetailedRejection::new(Rejection::InvalidRequest, detail)
+}
+
+/// The memory of an entry, other than the batch that it refers to.
+fn decoded_bytes(entry: &DeadLetterEntry) -> usize {
+    let failures = entry.dead_letter.message.history.failures.iter();
+    let history = failures.map(|failure| size_of_val(failure) + failure.error.len());
+    size_of_val(entry) + history.sum::<usize>()
 }

@@ -29,7 +29,7 @@ use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::{sleep, timeout};
 
 use super::Service;
-use super::access::ReadChecker;
+use super::request_rules::ReadChecker;
 use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS, Routing, is_retriable};
 use crate::mesh::Owner;
 use crate::reservation::{Pool, Reservation};
@@ -94,21 +94,35 @@ pub struct FetchResult {
     pub reservation: Reservation,
 }
 
-impl Service {
+/// The part of a fetch that one core serves.
+struct CoreRead {
+    owner: Owner,
+    partitions: Vec<FetchPartition>,
+    /// The position of each partition in the request.
+    indexes: Vec<usize>,
+}
+
+/// Reads of records by offset.
+#[derive(Clone, Copy)]
+pub struct Fetcher<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl Fetcher<'_> {
     /// Reads from partitions, waiting for data if there is none. An entry that is already an error
     /// keeps its position, and any error ends the wait. If the egress quota does not admit the fetch,
     /// every partition fails with [`Rejection::Throttled`].
     pub async fn fetch(
-        &self,
+        self,
         requested: &[Result<FetchPartition, Rejection>],
         parameters: &FetchParameters<'_>,
     ) -> FetchResult {
         let failed = |rejection| FetchResult {
             partitions: vec![Err(fetch_error(rejection)); requested.len()],
             bytes: 0,
-            reservation: Reservation::new(&self.shard.pools, Pool::Responses),
+            reservation: Reservation::new(&self.service.shard.pools, Pool::Responses),
         };
-        let now = self.shard.now().monotonic;
+        let now = self.service.shard.now().monotonic;
         let read = async |bytes_max: usize, may_wait| {
             let parameters = FetchParameters {
                 bytes_min: parameters.bytes_min.min(bytes_max.div_ceil(2)),
@@ -122,7 +136,8 @@ impl Service {
             (result, bytes)
         };
         let deadline = parameters.wait_until.max(now.plus_ms(THROTTLE_WAIT_MS_MIN));
-        self.meter
+        self.service
+            .meter
             .fetch(deadline, read)
             .await
             .unwrap_or_else(failed)
@@ -132,7 +147,7 @@ impl Service {
     /// make a consumer with a backlog read, and pay for, the same batches in every request. The size limit is
     /// first assumed, then derived from the records that were read, and finally `bytes_max`.
     async fn fetch_records(
-        &self,
+        self,
         requested: &[Result<FetchPartition, Rejection>],
         mut parameters: FetchParameters<'_>,
     ) -> Option<FetchResult> {
@@ -160,11 +175,11 @@ impl Service {
 
     /// Returns `None` if a wait for memory times out.
     async fn fetch_within_budget(
-        &self,
+        self,
         requested: &[Result<FetchPartition, Rejection>],
         parameters: &FetchParameters<'_>,
     ) -> Option<FetchResult> {
-        let shard = &self.shard;
+        let shard = &self.service.shard;
         let reserve = |bytes| shard.pools.reserve(Pool::Responses, bytes);
         // Wait for memory before reading, because afterwards the memory is already in use.
         drop(match parameters.delivery {
@@ -172,6 +187,7 @@ impl Service {
             Delivery::Decoded => timeout(RESERVE_TIMEOUT, reserve(1)).await?,
         });
         let retry_until = self
+            .service
             .retries()
             .then(|| shard.now().monotonic.plus_ms(RETRY_TIMEOUT_MS));
         let has_no_leader = |result: &Result<Fetched, FetchRejection>| {
@@ -204,55 +220,58 @@ impl Service {
     }
 
     async fn fetch_once(
-        &self,
+        self,
         requested: &[Result<FetchPartition, Rejection>],
         parameters: &FetchParameters<'_>,
     ) -> Vec<Result<Fetched, FetchRejection>> {
         let mut results = vec![Err(fetch_error(Rejection::NotLeader)); requested.len()];
         let mut wait_until = parameters.wait_until;
         // Ordered by first partition, so the rotation also decides which core may exceed the limit.
-        let mut cores: Vec<(Owner, Vec<FetchPartition>, Vec<usize>)> = Vec::new();
+        let mut cores: Vec<CoreRead> = Vec::new();
         let mut read_checker = ReadChecker::default();
         let first = parameters.rotation % requested.len().max(1);
         for index in (first..requested.len()).chain(0..first) {
             let routed = match requested[index] {
                 Ok(entry) => {
-                    let allowed = read_checker.check(self, entry.partition).await;
-                    allowed.and_then(|()| Ok((self.route(entry.partition)?, entry)))
+                    let allowed = read_checker.check(self.service, entry.partition).await;
+                    allowed.and_then(|()| Ok((self.service.route(entry.partition)?, entry)))
                 }
                 Err(rejection) => Err(rejection),
             };
             match routed {
                 Ok((owner, entry)) => {
-                    let known = cores.iter().position(|core| core.0 == owner);
+                    let known = cores.iter().position(|core| core.owner == owner);
                     let position = known.unwrap_or_else(|| {
-                        cores.push((owner, Vec::new(), Vec::new()));
+                        cores.push(CoreRead {
+                            owner,
+                            partitions: Vec::new(),
+                            indexes: Vec::new(),
+                        });
                         cores.len() - 1
                     });
-                    let (_, partitions, indexes) = &mut cores[position];
-                    partitions.push(entry);
-                    indexes.push(index);
+                    cores[position].partitions.push(entry);
+                    cores[position].indexes.push(index);
                 }
                 Err(rejection) => {
                     results[index] = Err(fetch_error(rejection));
-                    wait_until = self.shard.now().monotonic;
+                    wait_until = self.service.shard.now().monotonic;
                 }
             }
         }
         // One slow consumer must not fill the response pool.
-        let budget_share = self.shard.settings().resources.memory_bytes / 16;
+        let budget_share = self.service.shard.settings().resources.memory_bytes / 16;
         let bytes_max = parameters.bytes_max.min(budget_share);
         let bytes_min = parameters.bytes_min.min(budget_share / 2);
         // Cores apply byte limits independently, so each gets an equal share. A fetch that spans the
         // cluster may read more than it returns, or one busy partition would get a tiny share.
-        let read_limit = match self.routing {
+        let read_limit = match self.service.routing {
             Routing::Broker | Routing::VirtualNode(_) => bytes_max,
             Routing::Cluster | Routing::ClusterWithoutRetries => budget_share,
         };
         let core_count = cores.len();
-        let pending = cores.iter_mut().map(|(owner, partitions, _)| {
+        let pending = cores.iter_mut().map(|core| {
             let fetch = Fetch {
-                partitions: std::mem::take(partitions),
+                partitions: std::mem::take(&mut core.partitions),
                 bytes_min: bytes_min.div_ceil(core_count),
                 bytes_max: bytes_max.min(read_limit.div_ceil(core_count)),
                 wait_until,
@@ -260,20 +279,24 @@ impl Service {
                 isolation: parameters.isolation,
                 reader: parameters.reader,
             };
-            self.shard
-                .send_to_owner(*owner, Request::Fetch(fetch), &self.principal)
+            self.service.shard.send_to_owner(
+                core.owner,
+                Request::Fetch(fetch),
+                &self.service.principal,
+            )
         });
         let responses =
             collect_responses(pending.collect(), self.until_revoked(requested, wait_until)).await;
         let mut read_checker = ReadChecker::default();
         // Every core may return one oversized batch, so the limit is applied again to the total.
         let mut limit = ResponseLimit::new(bytes_max);
-        for (response, (_, _, indexes)) in responses.into_iter().zip(cores) {
+        for (response, CoreRead { indexes, .. }) in responses.into_iter().zip(cores) {
             match response {
                 Ok(Response::Fetched(fetched)) if fetched.len() == indexes.len() => {
                     for (mut part, index) in fetched.into_iter().zip(indexes) {
-                        if self.is_revocable()
-                            && let Err(rejection) = read_checker.check(self, part.partition).await
+                        if self.service.is_revocable()
+                            && let Err(rejection) =
+                                read_checker.check(self.service, part.partition).await
                         {
                             part.result = Err(fetch_error(rejection));
                         }
@@ -296,12 +319,13 @@ impl Service {
 
     /// Completes if the principal loses read access to a requested topic well before `wait_until`.
     async fn until_revoked(
-        &self,
+        self,
         requested: &[Result<FetchPartition, Rejection>],
         wait_until: Monotonic,
     ) {
-        while self.is_revocable()
-            && wait_until.ms_since(self.shard.now().monotonic) > REVOCATION_CHECK_INTERVAL_MS
+        while self.service.is_revocable()
+            && wait_until.ms_since(self.service.shard.now().monotonic)
+                > REVOCATION_CHECK_INTERVAL_MS
         {
             sleep(Duration::from_millis(REVOCATION_CHECK_INTERVAL_MS)).await;
             let mut previous = None;
@@ -312,7 +336,7 @@ impl Service {
             {
                 if previous.replace(topic) != Some(topic) {
                     consume_budget().await;
-                    if !self.permits_topic(TopicAccess::Read, topic) {
+                    if !self.service.permits_topic(TopicAccess::Read, topic) {
                         return;
                     }
                 }

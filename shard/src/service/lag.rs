@@ -16,6 +16,7 @@ use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
 
 use super::Service;
+use super::subscriptions::RetryLog;
 use crate::forwarding::Origin;
 use crate::mesh::{Owner, ToCore};
 use crate::reservation::Pool;
@@ -56,29 +57,55 @@ pub struct ReadPosition {
 pub type NextRecords = BTreeMap<PartitionId, NextRecord>;
 
 /// The state of a group's retry logs, by source partition.
-pub type ShareStatuses = BTreeMap<PartitionId, (SubscriptionKind, Result<ShareStatus, Rejection>)>;
+pub type ShareStatuses = BTreeMap<PartitionId, RetryLogStatus>;
 
-impl Service {
+/// The state of one retry log.
+pub struct RetryLogStatus {
+    /// The kind of its subscription.
+    pub kind: SubscriptionKind,
+    /// What its leader has reported.
+    pub status: Result<ShareStatus, Rejection>,
+}
+
+/// The inputs of a group's lag.
+#[derive(Clone, Copy)]
+pub struct Lag<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl Lag<'_> {
     /// Describes the retry logs of a group. Only an operator may name another tenant.
-    pub async fn share_statuses(&self, tenant: TenantId, group: &str) -> ShareStatuses {
+    pub async fn share_statuses(self, tenant: TenantId, group: &str) -> ShareStatuses {
         let logs = self
+            .service
             .shard
-            .image(|image| Some(self.retry_logs_in(&image.registry().tenant(tenant)?.name, group)))
+            .image(|image| {
+                Some(
+                    self.service
+                        .subscriptions()
+                        .retry_logs_in(&image.registry().tenant(tenant)?.name, group),
+                )
+            })
             .unwrap_or_default();
         let statuses = self
-            .call_shares(logs.iter().map(|(_, log, _)| (*log, DescribeShare)))
+            .service
+            .share_groups()
+            .call_each(logs.iter().map(|retry| (retry.log, DescribeShare)))
             .await;
         logs.into_iter()
             .zip(statuses)
-            .map(|((source, _, kind), status)| (source, (kind, status)))
+            .map(|(RetryLog { source, kind, .. }, status)| {
+                (source, RetryLogStatus { kind, status })
+            })
             .collect()
     }
 
     /// Records lags, and returns the records per second by which each shrinks. The first core keeps the
     /// history, so that all requests to this broker contribute to it.
-    pub async fn lag_rates(&self, lags: Vec<(LagSeries, u64)>) -> Option<Vec<Option<f64>>> {
+    pub async fn rates(self, lags: Vec<(LagSeries, u64)>) -> Option<Vec<Option<f64>>> {
         let (sender, rates) = reply();
-        self.shard
+        self.service
+            .shard
             .core_senders()
             .first()?
             .try_send(ToCore::ObserveLags(lags, sender))
@@ -88,8 +115,8 @@ impl Service {
 
     /// The records that count toward the lag of a group in the topic of `source`. The isolation level of a consumer group is
     /// known only to its members, so aborted records do not count for it.
-    pub fn lag_isolation(&self, group: &str, source: PartitionId) -> Isolation {
-        self.shard.image(|image| {
+    pub fn isolation(self, group: &str, source: PartitionId) -> Isolation {
+        self.service.shard.image(|image| {
             let retry_topic = image.retry_topic(group, source.topic).map(|topic| topic.id);
             let is_share = |id: &TopicId| {
                 let subscription = image.subscription(*id);
@@ -107,11 +134,11 @@ impl Service {
     /// All positions must belong to one tenant.
     ///
     /// The principal needs no read access, because the records stay in the broker.
-    pub async fn next_messages(&self, positions: &[ReadPosition], found_max: usize) -> NextRecords {
+    pub async fn next_messages(self, positions: &[ReadPosition], found_max: usize) -> NextRecords {
         let mut results = NextRecords::new();
         let search_all = async {
             // Leaders that keep results first answer from memory, unless all partitions would be read anyway.
-            let level = self.shard.image(|image| image.feature_level());
+            let level = self.service.shard.image(|image| image.feature_level());
             let unknown = if level >= FeatureLevel::KEY_ORDER && positions.len() > found_max {
                 self.search(positions, 0, &mut results).await
             } else {
@@ -135,7 +162,7 @@ impl Service {
     }
 
     /// Repeats the searches while any of them advances. A leader reads nothing while the tenant has no memory left.
-    async fn search_to_end(&self, positions: &[ReadPosition], results: &mut NextRecords) {
+    async fn search_to_end(self, positions: &[ReadPosition], results: &mut NextRecords) {
         let mut unfinished = self.search(positions, FIRST_READ_BYTES, results).await;
         while !unfinished.is_empty() {
             let bytes_max = LATER_READ_BYTES_MIN.max(SEARCH_BYTES_MAX / unfinished.len());
@@ -149,7 +176,7 @@ impl Service {
 
     /// Asks the leaders to read up to `bytes_max` at each position. Returns the positions at which to continue.
     async fn search(
-        &self,
+        self,
         positions: &[ReadPosition],
         bytes_max: usize,
         results: &mut NextRecords,
@@ -157,7 +184,7 @@ impl Service {
         let Some(first) = positions.first() else {
             return Vec::new();
         };
-        let (tenant, level) = self.shard.image(|image| {
+        let (tenant, level) = self.service.shard.image(|image| {
             let share = image.share_of_topic(first.partition.topic);
             (share.tenant, image.feature_level())
         });
@@ -166,7 +193,9 @@ impl Service {
             while !reads.as_slice().is_empty() {
                 let send = |(owner, fetch)| {
                     let request = Request::FindRecords(fetch);
-                    self.shard.send_from(Origin::Broker(tenant), owner, request)
+                    self.service
+                        .shard
+                        .send_from(Origin::Broker(tenant), owner, request)
                 };
                 let in_flight = Vec::from_iter(reads.by_ref().take(REQUESTS_MAX).map(send));
                 for pending in in_flight {
@@ -192,16 +221,14 @@ impl Service {
     }
 
     /// Groups the positions by the core that leads them.
-    async fn plan_reads(
-        &self,
-        positions: &[ReadPosition],
-        bytes_max: usize,
-    ) -> Vec<(Owner, Fetch)> {
+    async fn plan_reads(self, positions: &[ReadPosition], bytes_max: usize) -> Vec<(Owner, Fetch)> {
         let mut by_core = BTreeMap::<(Owner, Isolation), Vec<FetchPartition>>::new();
         for position in positions {
             consume_budget().await;
-            if self.permits_topic(TopicAccess::Describe, position.partition.topic)
-                && let Ok(owner) = self.route(position.partition)
+            if self
+                .service
+                .permits_topic(TopicAccess::Describe, position.partition.topic)
+                && let Ok(owner) = self.service.route(position.partition)
             {
                 let entries = by_core.entry((owner, position.isolation)).or_default();
                 entries.push(FetchPartition {
@@ -213,7 +240,7 @@ impl Service {
                 });
             }
         }
-        let (now, mut reads) = (self.shard.now().monotonic, Vec::new());
+        let (now, mut reads) = (self.service.shard.now().monotonic, Vec::new());
         for ((owner, isolation), entries) in by_core {
             for chunk in entries.chunks(REQUEST_PARTITIONS_MAX) {
                 reads.push((owner, search_read(chunk.to_vec(), isolation, now)));
@@ -224,19 +251,23 @@ impl Service {
 
     /// Scans the batches on this core, because a leader may not support searches below feature level 10.
     async fn search_by_fetching(
-        &self,
+        self,
         tenant: TenantId,
         owner: Owner,
         fetch: Fetch,
         results: &mut NextRecords,
     ) {
         let _reservation = self
+            .service
             .shard
             .pools
             .reserve(Pool::Responses, SEARCH_BYTES_MAX)
             .await;
         let request = Request::Fetch(fetch.clone());
-        let pending = self.shard.send_from(Origin::Broker(tenant), owner, request);
+        let pending = self
+            .service
+            .shard
+            .send_from(Origin::Broker(tenant), owner, request);
         let Ok(Response::Fetched(parts)) = pending.await else {
             return;
         };

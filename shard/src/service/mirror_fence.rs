@@ -17,6 +17,7 @@ use corelog_net::peer::forward::MirrorFence;
 use corelog_runtime::tenants::consume_budget;
 
 use super::Service;
+use super::catalog::topic_error;
 
 impl Service {
     /// The service whose requests fail unless each named topic has this `corelog.mirror.source`. An empty value is no condition.
@@ -24,15 +25,17 @@ impl Service {
     /// # Errors
     /// [`Rejection::MirrorConflict`] if a topic has another source or none, or the error of its lookup.
     pub async fn fenced(&self, sources: Vec<(&str, &str)>) -> Result<Self, DetailedRejection> {
-        if sources.iter().all(|source| source.1.is_empty()) {
+        if sources.iter().all(|(_, source)| source.is_empty()) {
             return Ok(self.clone());
         }
         self.refresh_metadata().await?;
         let mut topics = Vec::new();
-        for (name, source) in sources.into_iter().filter(|source| !source.1.is_empty()) {
+        for (name, source) in sources.into_iter().filter(|(_, source)| !source.is_empty()) {
             consume_budget().await;
-            let (id, actual) = self.topic_for(TopicAccess::Read, name, |topic| {
-                (topic.id, topic.settings.mirror_source())
+            let (id, actual) = self.catalog(|catalog| {
+                let topic = catalog.topic_for(TopicAccess::Read, name);
+                let topic = topic.map_err(|rejection| topic_error(name, rejection))?;
+                Ok::<_, DetailedRejection>((topic.id, topic.settings.mirror_source()))
             })?;
             let source = parse_hex(source)
                 .map(TopicId)
@@ -63,10 +66,10 @@ impl Service {
         };
         let holds = self.shard.image(|image| {
             let source = |topic: TopicId| image.topic(topic)?.settings.mirror_source();
-            fence
-                .0
+            let MirrorFence(topics) = &**fence;
+            topics
                 .iter()
-                .all(|expected| source(expected.0) == Some(expected.1))
+                .all(|(topic, expected)| source(*topic) == Some(*expected))
         });
         holds.then_some(()).ok_or(Rejection::MirrorConflict)
     }

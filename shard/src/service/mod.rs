@@ -4,6 +4,11 @@
 //! service authorizes the operation, admits it, routes its parts to the cores that own the data and
 //! merges their responses.
 //!
+//! [`Service`] itself is the part that all operations share: the principal, authorization, the audit log,
+//! admission and routing. Each subject, such as [`Topics`] or [`Groups`], is a type that borrows it, as in
+//! `service.groups().describe(name)`. Subjects call the shared part and each other. No type of the Kafka or
+//! HTTP protocol appears here.
+//!
 //! Invariants:
 //! 1. Adapters reach cores, the control plane and the metadata image only through this module.
 //!    `tests/src/architecture/rules.rs` enforces this.
@@ -16,58 +21,75 @@
 //!    such requests in the order of the calls. An `async fn` sends nothing until it is polled, and
 //!    neither does a request that lists hundreds of topics, because it yields while it is authorized.
 
+// The shared part.
 mod access;
+mod request_rules;
+mod catalog;
+mod audit;
+mod admission;
 mod routing;
+mod mirror_fence;
+mod metadata;
+
+// The subjects.
+mod topics;
+mod partitions;
 mod produce;
 mod fetch;
-mod payloads;
-mod transfers;
+mod groups;
+mod offsets;
+mod group_settings;
+mod subscriptions;
 mod share;
 mod share_fetch;
-mod quotas;
-mod groups;
-mod transactions;
-mod lag;
-mod tenants;
-mod subscriptions;
-mod users;
 mod dead_letters;
 mod redrives;
-mod topics;
+mod lag;
+mod transactions;
+mod payloads;
+mod transfers;
+mod tenants;
+mod users;
 mod cluster;
-mod store;
-mod mirror_fence;
+pub mod store;
+mod forwarded;
 
 use std::rc::Rc;
 
-use corelog_engine::admission::{RequestClass, admit};
-use corelog_engine::catalog::{TopicRef, resolve_partition};
-use corelog_engine::fairness::Share;
-use corelog_engine::ids::PartitionId;
-use corelog_engine::metadata::Topic;
-use corelog_engine::operation::{DescribePartition, PartitionOperation};
-use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{PartitionDescription, Request};
-use corelog_engine::tenant::{Principal, Tenant, TopicAccess};
-use corelog_net::http::payloads::Grant;
+use corelog_batch::payload::ObjectId;
+use corelog_engine::objects;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::Principal;
+use corelog_net::operations::payloads::Grant;
 use corelog_net::peer::forward::MirrorFence;
+use corelog_store::Store;
 
-use self::routing::fan_out;
-use crate::counters::AdmissionRejection;
 use crate::quotas::Meter;
 use crate::shard::Shard;
 
-pub use self::fetch::{Delivery, FetchParameters};
-pub use self::groups::Positions;
-pub use self::lag::{NextRecords, ReadPosition, ShareStatuses};
-pub use self::produce::{PendingPublish, Produce};
+pub use self::cluster::Cluster;
+pub use self::dead_letters::{DeadLetters, RedriveCounts};
+pub use self::fetch::{Delivery, FetchParameters, Fetcher};
+pub use self::group_settings::GroupSettings;
+pub use self::groups::Groups;
+pub use self::lag::{Lag, NextRecords, ReadPosition, ShareStatuses};
+pub use self::offsets::{Offsets, Positions};
+pub use self::partitions::Partitions;
+pub use self::payloads::Payloads;
+pub use self::produce::{PendingPublish, Produce, Publisher, WritableTopic};
+pub use self::redrives::Redrives;
 pub use self::routing::{IN_FLIGHT_REQUESTS_MAX, Routing};
-pub use self::share_fetch::{Leases, ShareFetchParameters};
-pub use self::subscriptions::Start;
-pub use self::transactions::TransactionFilter;
-pub use self::transfers::{Download, Upload};
+pub use self::share::ShareGroups;
+pub use self::share_fetch::{Leases, ShareFetchParameters, ShareFetcher};
+pub use self::store::ObjectStore;
+pub use self::subscriptions::{Start, Subscriptions};
+pub use self::tenants::Tenants;
+pub use self::topics::Topics;
+pub use self::transactions::{TransactionFilter, Transactions};
+pub use self::transfers::{Download, Transfers, Upload};
+pub use self::users::Users;
 
-/// Performs operations on behalf of one principal. Cloning does not allocate.
+/// Performs operations on behalf of one principal, through its subjects. Cloning does not allocate.
 #[derive(Clone)]
 pub struct Service {
     shard: Rc<Shard>,
@@ -93,6 +115,22 @@ impl Service {
         }
     }
 
+    /// The service for a request with a verified signed URL. It has no rights beyond the grant.
+    /// `None` if the tenant was deleted.
+    pub fn for_grant(shard: &Rc<Shard>, grant: Grant) -> Option<Self> {
+        let tenant =
+            shard.image(|image| Some(image.registry().tenant(grant.tenant)?.name.clone()))?;
+        let principal = Principal {
+            tenant,
+            tenant_id: grant.tenant,
+            ..Principal::anonymous()
+        };
+        Some(Self {
+            grant: Some(Rc::new(grant)),
+            ..Self::new(shard, principal, Routing::Cluster)
+        })
+    }
+
     /// The service for the same principal with another routing policy.
     pub fn with_routing(&self, routing: Routing) -> Self {
         Self {
@@ -101,151 +139,128 @@ impl Service {
         }
     }
 
-    /// Charges the running task's CPU time and reservations to the principal's tenant. Adapters call
-    /// this for each request, so that a changed weight applies to open connections.
-    pub fn assign_task(&self) {
-        let tenant = self.principal.tenant_id;
-        let share = self
-            .shard
-            .image(|image| image.registry().tenant(tenant).map(Tenant::share));
-        let is_unauthenticated = self.principal.version.is_none()
-            && self.grant.is_none()
-            && self.shard.settings().requires_authentication;
-        let share = share.filter(|_| !is_unauthenticated);
-        corelog_runtime::tenants::assign(share.unwrap_or(Share::UNAUTHENTICATED));
+    /// The identity of the client.
+    pub fn principal(&self) -> &Principal {
+        &self.principal
     }
 
-    /// Reads a topic's metadata. The error names the topic.
-    pub fn topic<T>(
-        &self,
-        name: &str,
-        read: impl FnOnce(&Topic) -> T,
-    ) -> Result<T, DetailedRejection> {
-        self.topic_for(TopicAccess::Describe, name, read)
+    /// The transfer that the request's signed URL permits.
+    pub fn grant(&self) -> Option<Grant> {
+        self.grant.as_deref().copied()
     }
 
-    /// Like [`Self::topic`], for an operation that needs `access`.
-    pub fn topic_for<T>(
-        &self,
-        access: TopicAccess,
-        name: &str,
-        read: impl FnOnce(&Topic) -> T,
-    ) -> Result<T, DetailedRejection> {
-        let found = self.catalog(|catalog| catalog.topic_for(access, name).map(read));
-        found.map_err(|rejection| topic_error(name, rejection))
+    pub(super) fn store(&self) -> Result<&Store, Rejection> {
+        self.shard
+            .settings()
+            .store
+            .as_ref()
+            .ok_or(Rejection::ObjectStoreNotConfigured)
     }
 
-    /// Like [`Self::topic`], but an operator also finds retry topics.
-    pub fn administered_topic<T>(
-        &self,
-        name: &str,
-        read: impl FnOnce(&Topic) -> T,
-    ) -> Result<T, DetailedRejection> {
-        let found = self.catalog(|catalog| catalog.administered_topic(name).map(read));
-        found.map_err(|rejection| topic_error(name, rejection))
-    }
-
-    /// Looks up a partition by topic and number.
-    pub fn partition<'t>(
-        &self,
-        topic: impl Into<TopicRef<'t>>,
-        index: impl TryInto<u32>,
-    ) -> Result<PartitionId, Rejection> {
-        self.partition_for(TopicAccess::Describe, topic, index)
-    }
-
-    /// Like [`Self::partition`], for an operation that needs `access`.
-    pub fn partition_for<'t>(
-        &self,
-        access: TopicAccess,
-        topic: impl Into<TopicRef<'t>>,
-        index: impl TryInto<u32>,
-    ) -> Result<PartitionId, Rejection> {
-        self.catalog(|catalog| resolve_partition(catalog.topic_for(access, topic)?, index))
-    }
-
-    /// Like [`Self::partition`], with an error that names the topic and the partition.
-    pub fn require_partition(
-        &self,
-        name: &str,
-        index: u32,
-    ) -> Result<PartitionId, DetailedRejection> {
-        self.topic(name, |topic| {
-            resolve_partition(topic, index).map_err(|rejection| {
-                let count = topic.partition_count();
-                let detail = format!(
-                    "topic {name} has no partition {index}; its partition count is {count}"
-                );
-                DetailedRejection::new(rejection, detail)
-            })
-        })?
-    }
-
-    /// Performs an operation on the leader of its partition.
-    pub fn call<O: PartitionOperation>(
-        &self,
-        operation: O,
-    ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
-        let (partition, request) = operation.into_request();
-        let deletion = match request {
-            Request::DeleteRecords(id, before) => Some((id, before)),
-            _ => None,
-        };
-        let sent = self.authorize_and_send(partition, request);
-        let entry = deletion.filter(|_| sent.is_ok()).map(|(id, before)| {
-            let (topic, index) = (self.audit_name(id.topic), id.partition);
-            let before = before.map_or("the high watermark".into(), |offset| {
-                format!("offset {offset}")
-            });
-            self.begin_audit(
-                "delete_records",
-                format_args!("partition {topic}-{index} before {before}"),
-            )
-        });
-        async move {
-            let response = sent?.await;
-            if let Some(entry) = entry {
-                entry.finish(response.as_ref().err().copied());
-            }
-            O::response(response?).ok_or(Rejection::NotLeader)
-        }
-    }
-
-    /// Performs operations concurrently and returns their results in order. An item that is already an
-    /// error keeps its position.
-    pub async fn call_each<O: PartitionOperation>(
-        &self,
-        operations: impl IntoIterator<Item = Result<O, Rejection>>,
-    ) -> Vec<Result<O::Response, Rejection>> {
-        fan_out(IN_FLIGHT_REQUESTS_MAX, operations, |operation| {
-            let sent = operation.map(|operation| self.call(operation));
-            async move { sent?.await }
-        })
-        .await
-    }
-
-    /// Returns the offsets and size of each partition, in order.
-    pub async fn describe_partitions(
-        &self,
-        partitions: impl IntoIterator<Item = &PartitionId>,
-    ) -> Vec<Result<PartitionDescription, Rejection>> {
-        let operations = partitions.into_iter().map(|id| Ok(DescribePartition(*id)));
-        self.call_each(operations).await
-    }
-
-    fn admit(&self, class: RequestClass) -> Result<(), Rejection> {
-        let counters = &self.shard.counters;
-        admit(self.shard.disk_level(), class)
-            .inspect_err(|_| counters.record_rejection(AdmissionRejection::DiskLevel))
+    pub(super) fn payload_path(&self, id: ObjectId) -> String {
+        objects::payload_path(self.principal.tenant_id, id)
     }
 }
 
-/// Adds the topic's name to the error of a lookup.
-fn topic_error(name: &str, rejection: Rejection) -> DetailedRejection {
-    // The precision bounds an invalid name, which could exceed the length limit of a Kafka string.
-    let detail = match rejection {
-        Rejection::UnknownTopicOrPartition => format!("topic {name:.249} does not exist"),
-        _ => format!("topic {name:.249}: {rejection}"),
-    };
-    DetailedRejection::new(rejection, detail)
+/// The subjects.
+impl Service {
+    /// Lookups and administration of topics.
+    pub fn topics(&self) -> Topics<'_> {
+        Topics { service: self }
+    }
+
+    /// Lookups of partitions, and operations on their leaders.
+    pub fn partitions(&self) -> Partitions<'_> {
+        Partitions { service: self }
+    }
+
+    /// Publishing.
+    pub fn publisher(&self) -> Publisher<'_> {
+        Publisher { service: self }
+    }
+
+    /// Reads of records by offset.
+    pub fn fetcher(&self) -> Fetcher<'_> {
+        Fetcher { service: self }
+    }
+
+    /// The membership, listing and deletion of groups.
+    pub fn groups(&self) -> Groups<'_> {
+        Groups { service: self }
+    }
+
+    /// The committed offsets of consumer groups.
+    pub fn offsets(&self) -> Offsets<'_> {
+        Offsets { service: self }
+    }
+
+    /// The settings of groups.
+    pub fn group_settings(&self) -> GroupSettings<'_> {
+        GroupSettings { service: self }
+    }
+
+    /// The subscriptions of groups to topics, and the ids of their retry logs.
+    pub fn subscriptions(&self) -> Subscriptions<'_> {
+        Subscriptions { service: self }
+    }
+
+    /// Settlements and other operations on retry logs.
+    pub fn share_groups(&self) -> ShareGroups<'_> {
+        ShareGroups { service: self }
+    }
+
+    /// Leases of messages.
+    pub fn share_fetcher(&self) -> ShareFetcher<'_> {
+        ShareFetcher { service: self }
+    }
+
+    /// The dead letters of groups.
+    pub fn dead_letters(&self) -> DeadLetters<'_> {
+        DeadLetters { service: self }
+    }
+
+    /// Redrives of dead letters.
+    pub fn redrives(&self) -> Redrives<'_> {
+        Redrives { service: self }
+    }
+
+    /// The inputs of a group's lag.
+    pub fn lag(&self) -> Lag<'_> {
+        Lag { service: self }
+    }
+
+    /// Transactions and their coordinators.
+    pub fn transactions(&self) -> Transactions<'_> {
+        Transactions { service: self }
+    }
+
+    /// Upload sessions and URLs of large payloads.
+    pub fn payloads(&self) -> Payloads<'_> {
+        Payloads { service: self }
+    }
+
+    /// Transfers of large payloads through the broker.
+    pub fn transfers(&self) -> Transfers<'_> {
+        Transfers { service: self }
+    }
+
+    /// Tenants, their quotas and their ACLs.
+    pub fn tenants(&self) -> Tenants<'_> {
+        Tenants { service: self }
+    }
+
+    /// Users and their credentials.
+    pub fn users(&self) -> Users<'_> {
+        Users { service: self }
+    }
+
+    /// The status and the administration of the cluster.
+    pub fn cluster(&self) -> Cluster<'_> {
+        Cluster { service: self }
+    }
+
+    /// The operator's listings, checks and restores of the object store.
+    pub fn object_store(&self) -> ObjectStore<'_> {
+        ObjectStore { service: self }
+    }
 }

@@ -5,20 +5,19 @@
 //! 2. An upload URL expires with its session, and accepts only the announced size and digest.
 //! 3. A tenant with a rate quota gets URLs of the broker, because a presigned URL cannot be metered.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corelog_batch::payload::{ObjectId, PAYLOAD_BYTES_MAX, PayloadRef};
+use corelog_batch::payload::{PAYLOAD_BYTES_MAX, PayloadRef};
 use corelog_engine::controller;
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::settings::Setting;
 use corelog_engine::objects::{self, FindObject, FinishUpload, OpenUpload, Session};
 use corelog_engine::quota::Rate;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::endpoint::Endpoint;
-use corelog_net::http::payloads::{
-    Direction, DownloadUrl, Grant, PayloadLink, UploadSession, payload_too_large,
-};
+use corelog_net::operations::payloads::{Direction, Grant, payload_too_large};
+use corelog_runtime::tenants::yield_if_due;
 use corelog_runtime::timeout;
 use corelog_store::Store;
 
@@ -30,6 +29,26 @@ use crate::randomness::random_id;
 /// Presigning may have to fetch credentials. After this time, the URL of the broker is used instead.
 const PRESIGN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// An open upload session.
+pub struct UploadUrl {
+    /// The value to publish once the upload has succeeded.
+    pub upload_id: String,
+    /// The absolute URL that accepts the payload.
+    pub url: String,
+    /// The headers that the upload must have.
+    pub headers: BTreeMap<String, String>,
+    /// The payload must be uploaded and published before this time, in Unix milliseconds.
+    pub expires_at_ms: u64,
+}
+
+/// A URL from which a payload can be downloaded without credentials.
+pub struct DownloadUrl {
+    /// The absolute URL.
+    pub url: String,
+    /// The download must start before this time, in Unix milliseconds.
+    pub expires_at_ms: u64,
+}
+
 /// The upload of a body whose digest the broker computes.
 pub struct StreamedUpload {
     /// Accepts the body.
@@ -38,12 +57,18 @@ pub struct StreamedUpload {
     session: Session,
 }
 
-impl Service {
+/// Upload sessions and URLs of large payloads.
+#[derive(Clone, Copy)]
+pub struct Payloads<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl<'a> Payloads<'a> {
     /// The scheme and the advertised address of this broker's HTTP listener. `is_tls` describes the
     /// connection of the client, which also works for HTTP because the listeners share their TLS settings.
-    pub fn http_origin(&self, is_tls: bool) -> String {
-        let address = self.shard.image(|image| {
-            let broker = image.broker(self.shard.settings().broker)?;
+    pub fn http_origin(self, is_tls: bool) -> String {
+        let address = self.service.shard.image(|image| {
+            let broker = image.broker(self.service.shard.settings().broker)?;
             broker
                 .addresses
                 .iter()
@@ -57,31 +82,14 @@ impl Service {
         )
     }
 
-    /// The `corelog.inline.max.bytes` of a topic that the principal may write to. Without a store, the
-    /// setting does not apply. A denial is not recorded.
-    pub fn inline_bytes_max(&self, topic: &str) -> Option<usize> {
-        self.catalog(|catalog| {
-            let topic = catalog
-                .unaudited()
-                .topic_for(TopicAccess::Write, topic)
-                .ok()?;
-            let bytes = usize::try_from(topic.settings.integer(Setting::InlineMaxBytes)).ok();
-            Some(
-                bytes
-                    .filter(|_| self.shard.settings().store.is_some())
-                    .unwrap_or(usize::MAX),
-            )
-        })
-    }
-
     /// Opens a session for a payload of `size` bytes. A URL of the broker starts with `origin`.
     pub async fn open_upload(
-        &self,
+        self,
         topic: &str,
         size: u64,
         sha256: [u8; 32],
         origin: &str,
-    ) -> Result<UploadSession, DetailedRejection> {
+    ) -> Result<UploadUrl, DetailedRejection> {
         let direction = Direction::Upload;
         let opened = self.open_session(topic, Some(size), Some(sha256)).await;
         let (
@@ -91,18 +99,19 @@ impl Service {
                 expires_at_ms,
             },
         ) = opened.inspect_err(|error| self.count_url(direction, error.rejection.label()))?;
-        let ttl = Duration::from_millis(expires_at_ms.saturating_sub(self.shard.now().wall.0));
+        let ttl =
+            Duration::from_millis(expires_at_ms.saturating_sub(self.service.shard.now().wall.0));
         let presigned = match self.presigning_store(Rate::UploadBytes) {
             Some(store) => timeout(
                 PRESIGN_TIMEOUT,
-                store.presign_put(&self.payload_path(reference.id), size, sha256, ttl),
+                store.presign_put(&self.service.payload_path(reference.id), size, sha256, ttl),
             )
             .await
             .flatten(),
             None => None,
         };
         let (url, headers) = presigned.unzip();
-        Ok(UploadSession {
+        Ok(UploadUrl {
             upload_id: reference.upload_id(),
             url: self.choose_url(url, direction, &reference, expires_at_ms, origin),
             headers: headers.into_iter().flatten().collect(),
@@ -112,11 +121,11 @@ impl Service {
 
     /// Opens a session for a body that this broker receives, whose `size` may be unknown.
     pub async fn start_streamed_upload(
-        &self,
+        self,
         topic: &str,
         size: Option<u64>,
     ) -> Result<StreamedUpload, DetailedRejection> {
-        let mut transfer = self.transfer(Direction::Upload);
+        let mut transfer = self.service.transfers().begin(Direction::Upload);
         let opened = self.open_session(topic, size, None).await;
         let (topic, session) = transfer.check(opened)?;
         let reference = &session.reference;
@@ -132,7 +141,7 @@ impl Service {
 
     /// Stores the body and returns the upload id with which it can be published.
     pub async fn finish_streamed_upload(
-        &self,
+        self,
         streamed: StreamedUpload,
     ) -> Result<String, DetailedRejection> {
         let StreamedUpload {
@@ -147,12 +156,15 @@ impl Service {
             ..session.reference
         };
         let (catalog, upload_id) = (
-            self.shard
+            self.service
+                .shard
                 .image(|image| objects::catalog_of(image, reference.id)),
             reference.upload_id(),
         );
         let catalog = catalog.ok_or(Rejection::CatalogUnavailable)?;
-        self.with_routing(Routing::Cluster)
+        self.service
+            .with_routing(Routing::Cluster)
+            .partitions()
             .call(FinishUpload {
                 catalog,
                 topic,
@@ -163,68 +175,54 @@ impl Service {
     }
 
     /// Returns a URL for a payload to which a message of `topic` refers.
-    pub async fn locate_object(
-        &self,
+    pub async fn locate(
+        self,
         topic: &str,
         reference: PayloadRef,
         origin: &str,
     ) -> Result<DownloadUrl, DetailedRejection> {
         let found = self.find_object(topic, reference.clone()).await;
         found.inspect_err(|error| self.count_url(Direction::Download, error.rejection.label()))?;
-        Ok(self.download_url(&reference, origin, &mut true).await)
+        Ok(self.download_urls().issue(&reference, origin).await)
     }
 
-    /// Adds download URLs to messages that the principal has read from its topics.
-    pub async fn link_payloads(
-        &self,
-        messages: impl IntoIterator<Item = (PayloadRef, &mut Option<Box<PayloadLink>>)>,
-        origin: impl Fn() -> String,
-    ) {
-        let mut may_presign = true;
-        for (reference, link) in messages {
-            let url = self
-                .download_url(&reference, &origin(), &mut may_presign)
-                .await
-                .url;
-            *link = Some(Box::new(PayloadLink::new(&reference, url)));
-            corelog_runtime::tenants::yield_if_due().await;
+    /// Starts to issue the URLs of one response, for messages that the principal has read from its topics.
+    pub fn download_urls(self) -> DownloadUrls<'a> {
+        DownloadUrls {
+            payloads: self,
+            may_presign: true,
         }
     }
 
-    pub(super) fn store(&self) -> Result<&Store, Rejection> {
-        self.shard
-            .settings()
-            .store
-            .as_ref()
-            .ok_or(Rejection::ObjectStoreNotConfigured)
-    }
-
-    pub(super) fn payload_path(&self, id: ObjectId) -> String {
-        objects::payload_path(self.principal.tenant_id, id)
-    }
-
     async fn open_session(
-        &self,
+        self,
         name: &str,
         size: Option<u64>,
         sha256: Option<[u8; 32]>,
     ) -> Result<(TopicId, Session), DetailedRejection> {
-        let (topic, ..) = self.publish_rules(name, self.shard.now().wall)?;
-        let encryption = self.store()?.encryption().to_owned();
+        let topic = self
+            .service
+            .publisher()
+            .topic(name, self.service.shard.now().wall)?
+            .id;
+        let encryption = self.service.store()?.encryption().to_owned();
         if size.is_some_and(|size| size > PAYLOAD_BYTES_MAX) {
             return Err(payload_too_large());
         }
         self.create_catalog().await?;
         // A streamed body is charged once it has arrived.
         match sha256 {
-            Some(_) => self.meter.charge_payload(size.unwrap_or(0))?,
-            None => self.meter.admit_payload(size.unwrap_or(0))?,
+            Some(_) => self.service.meter.charge_payload(size.unwrap_or(0))?,
+            None => self.service.meter.admit_payload(size.unwrap_or(0))?,
         }
         let (size, nonce) = (
             size.unwrap_or(PAYLOAD_BYTES_MAX),
             u128::from_be_bytes(random_id()) as u64,
         );
-        let catalog = self.shard.image(|image| objects::catalog_for(image, nonce));
+        let catalog = self
+            .service
+            .shard
+            .image(|image| objects::catalog_for(image, nonce));
         let catalog = catalog.ok_or(Rejection::CoordinatorUnavailable)?;
         let open = OpenUpload {
             catalog,
@@ -234,37 +232,51 @@ impl Service {
             encryption,
             nonce,
         };
-        Ok((topic, self.with_routing(Routing::Cluster).call(open).await?))
+        Ok((
+            topic,
+            self.service
+                .with_routing(Routing::Cluster)
+                .partitions()
+                .call(open)
+                .await?,
+        ))
     }
 
-    pub(super) async fn create_catalog(&self) -> Result<(), DetailedRejection> {
-        if self.shard.image(|image| image.objects_topic().is_some()) {
+    pub(super) async fn create_catalog(self) -> Result<(), DetailedRejection> {
+        if self
+            .service
+            .shard
+            .image(|image| image.objects_topic().is_some())
+        {
             return Ok(());
         }
-        self.propose(|image, defaults, _| {
-            controller::ensure_objects_topic(image, defaults, &mut random_id)
-        })
-        .await
+        self.service
+            .propose(|image, defaults, _| {
+                controller::ensure_objects_topic(image, defaults, &mut random_id)
+            })
+            .await
     }
 
-    async fn find_object(
-        &self,
-        name: &str,
-        reference: PayloadRef,
-    ) -> Result<(), DetailedRejection> {
-        let topic = self.topic_for(TopicAccess::Read, name, |topic| topic.id)?;
-        self.store()?;
+    async fn find_object(self, name: &str, reference: PayloadRef) -> Result<(), DetailedRejection> {
+        let topic = self
+            .service
+            .topics()
+            .read_for(TopicAccess::Read, name, |topic| topic.id)?;
+        self.service.store()?;
         let find_catalog = || {
-            self.shard
+            self.service
+                .shard
                 .image(|image| objects::catalog_of(image, reference.id))
         };
         if find_catalog().is_none() {
             // Another broker may have just created the catalog.
-            self.refresh_metadata().await?;
+            self.service.refresh_metadata().await?;
         }
         let catalog = find_catalog().ok_or(Rejection::UnknownUpload)?;
         Ok(self
+            .service
             .with_routing(Routing::Cluster)
+            .partitions()
             .call(FindObject {
                 catalog,
                 topic,
@@ -273,51 +285,17 @@ impl Service {
             .await?)
     }
 
-    /// Clears `may_presign` after a failure, so that a response waits for at most one timeout.
-    async fn download_url(
-        &self,
-        reference: &PayloadRef,
-        origin: &str,
-        may_presign: &mut bool,
-    ) -> DownloadUrl {
-        let ttl_ms = self.shard.settings().url_ttl_ms;
-        let (expires_at_ms, ttl) = (
-            self.shard.now().wall.0.saturating_add(ttl_ms),
-            Duration::from_millis(ttl_ms),
-        );
-        let presigned = match self
-            .presigning_store(Rate::DownloadBytes)
-            .filter(|_| *may_presign)
-        {
-            Some(store) => timeout(
-                PRESIGN_TIMEOUT,
-                store.presign_get(&self.payload_path(reference.id), ttl),
-            )
-            .await
-            .flatten(),
-            None => None,
-        };
-        *may_presign = presigned.is_some();
-        let url = self.choose_url(
-            presigned,
-            Direction::Download,
-            reference,
-            expires_at_ms,
-            origin,
-        );
-        DownloadUrl { url, expires_at_ms }
-    }
-
-    fn presigning_store(&self, rate: Rate) -> Option<&Store> {
-        self.shard
+    fn presigning_store(self, rate: Rate) -> Option<&'a Store> {
+        self.service
+            .shard
             .settings()
             .store
             .as_ref()
-            .filter(|_| !self.meter.is_limited(rate))
+            .filter(|_| !self.service.meter.is_limited(rate))
     }
 
     fn choose_url(
-        &self,
+        self,
         presigned: Option<String>,
         direction: Direction,
         reference: &PayloadRef,
@@ -338,19 +316,54 @@ impl Service {
             } = *reference;
             let grant = Grant {
                 direction,
-                tenant: self.principal.tenant_id,
+                tenant: self.service.principal.tenant_id,
                 id,
                 size,
                 sha256,
                 expires_at_ms,
             };
-            self.shard.settings().url_signer.url(origin, &grant)
+            self.service.shard.settings().url_signer.url(origin, &grant)
         })
     }
 
-    fn count_url(&self, direction: Direction, outcome: &'static str) {
-        self.shard
+    fn count_url(self, direction: Direction, outcome: &'static str) {
+        self.service
+            .shard
             .counters
             .increment(Counter::PayloadUrl(direction, outcome));
+    }
+}
+
+/// Issues the download URLs of one response.
+pub struct DownloadUrls<'a> {
+    payloads: Payloads<'a>,
+    /// Cleared after a failure, so that a response waits for at most one timeout.
+    may_presign: bool,
+}
+
+impl DownloadUrls<'_> {
+    /// Returns the URL of a payload. A URL of the broker starts with `origin`.
+    pub async fn issue(&mut self, reference: &PayloadRef, origin: &str) -> DownloadUrl {
+        yield_if_due().await;
+        let (payloads, shard) = (self.payloads, &self.payloads.service.shard);
+        let ttl_ms = shard.settings().url_ttl_ms;
+        let expires_at_ms = shard.now().wall.0.saturating_add(ttl_ms);
+        let mut presigned = None;
+        if self.may_presign
+            && let Some(store) = payloads.presigning_store(Rate::DownloadBytes)
+        {
+            let path = payloads.service.payload_path(reference.id);
+            let presign = store.presign_get(&path, Duration::from_millis(ttl_ms));
+            presigned = timeout(PRESIGN_TIMEOUT, presign).await.flatten();
+        }
+        self.may_presign = presigned.is_some();
+        let url = payloads.choose_url(
+            presigned,
+            Direction::Download,
+            reference,
+            expires_at_ms,
+            origin,
+        );
+        DownloadUrl { url, expires_at_ms }
     }
 }

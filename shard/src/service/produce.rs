@@ -17,11 +17,11 @@ use corelog_engine::batch_validation::{
     BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
 };
 use corelog_engine::catalog::{TopicRef, resolve_partition};
-use corelog_engine::ids::{PartitionId, PartitionIndex, Producer, TopicId};
+use corelog_engine::ids::{PartitionId, Producer, TopicId};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::log::VerifiedBatch;
+use corelog_engine::metadata::Setting;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
-use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
 use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
@@ -29,15 +29,12 @@ use corelog_engine::time::{Monotonic, Now, Wall};
 use corelog_engine::transaction::TransactionRef;
 use corelog_runtime::{tenants, yield_now};
 
-use super::routing::fan_out;
-use super::{Service, topic_error};
+use super::Service;
+use super::catalog::topic_error;
 use crate::counters::AdmissionRejection;
 use crate::mesh::ToSupport;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::PendingResponse;
-
-/// Maximum concurrent requests of a wait for leaders. They share the forwarding queues with publishes.
-const LEADER_PROBES_MAX: usize = 128;
 
 /// Bytes that batch validation decompresses before it yields.
 const VALIDATION_SLICE_BYTES: usize = 256 << 10;
@@ -69,6 +66,20 @@ pub struct Produce {
     has_expanded: bool,
     /// The error of the quota that has rejected a batch (invariant 3).
     quota_rejection: Option<Rejection>,
+}
+
+/// A topic that the principal may write to.
+pub struct WritableTopic {
+    /// The topic id.
+    pub id: TopicId,
+    /// The partition count.
+    pub partitions: u32,
+    /// The rules that its batches must satisfy.
+    pub rules: PublishRules,
+    /// How its keys map to partitions, if the broker checks that.
+    pub routing: Option<KeyRouting>,
+    /// Whether a cutover may move its keys.
+    pub keeps_key_order: bool,
 }
 
 /// The sizes that determine what the batches of one partition cost, in bytes.
@@ -269,7 +280,11 @@ impl Produce {
         let mut rewritten = None;
         let mut batches = loop {
             let progress;
-            (validator, progress) = self.service.validate(validator, cost.received).await;
+            (validator, progress) = self
+                .service
+                .publisher()
+                .validate(validator, cost.received)
+                .await;
             cost.decompressed = validator.decompressed_bytes();
             let mut progress = progress.inspect_err(|_| self.count_invalid_batch());
             let growth = match &progress {
@@ -344,21 +359,28 @@ impl Produce {
     }
 }
 
-impl Service {
+/// Publishing.
+#[derive(Clone, Copy)]
+pub struct Publisher<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl Publisher<'_> {
     /// Admits a produce request that was received at `now`. See [`Publish::ignores_min_insync`].
-    pub fn produce(
-        &self,
+    pub fn begin(
+        self,
         now: Now,
         timeout_ms: u64,
         ignores_min_insync: bool,
     ) -> Result<Produce, Rejection> {
-        self.admit(RequestClass::Publish)?;
+        self.service.admit(RequestClass::Publish)?;
         // Other requests may have reached the limit while this one was throttled or being received.
-        self.meter
+        self.service
+            .meter
             .admit_storage()
-            .map_err(|rejection| self.meter.count(rejection))?;
+            .map_err(|rejection| self.service.meter.count(rejection))?;
         Ok(Produce {
-            service: self.clone(),
+            service: self.service.clone(),
             received: now.wall,
             deadline: now.monotonic.plus_ms(timeout_ms),
             ignores_min_insync,
@@ -369,82 +391,72 @@ impl Service {
         })
     }
 
-    /// The id, partition count and rules at time `now` of a topic, for an adapter that builds batches.
+    /// What applies to a topic at time `now`, for an adapter that builds batches.
     ///
     /// # Errors
     /// If a produce request for the topic would not be authorized or admitted.
-    pub fn publish_rules(
-        &self,
-        name: &str,
-        now: Wall,
-    ) -> Result<(TopicId, u32, PublishRules), DetailedRejection> {
-        self.catalog(|catalog| {
+    pub fn topic(self, name: &str, now: Wall) -> Result<WritableTopic, DetailedRejection> {
+        self.service.catalog(|catalog| {
             let topic = catalog.topic_for(TopicAccess::Write, name);
             let topic = topic.map_err(|rejection| topic_error(name, rejection))?;
-            self.admit(RequestClass::Publish)?;
-            let rules = PublishRules::for_topic(&topic.settings, now);
-            Ok((topic.id, topic.partition_count(), rules))
+            self.service.admit(RequestClass::Publish)?;
+            Ok(WritableTopic {
+                id: topic.id,
+                partitions: topic.partition_count(),
+                rules: PublishRules::for_topic(&topic.settings, now),
+                routing: topic.key_routing(),
+                keeps_key_order: topic.keeps_key_order(),
+            })
         })
     }
 
-    /// The key routing of a topic for which [`Self::publish_rules`] has succeeded.
-    pub fn key_routing(&self, topic: TopicId) -> Option<KeyRouting> {
-        self.shard.image(|image| image.topic(topic)?.key_routing())
-    }
-
-    /// Whether a cutover may move the keys of such a topic.
-    pub fn keeps_key_order(&self, topic: TopicId) -> bool {
-        self.shard.image(|image| {
-            image
-                .topic(topic)
-                .is_some_and(|topic| topic.keeps_key_order())
+    /// The `corelog.inline.max.bytes` of a topic that the principal may write to. Without a store, the
+    /// setting does not apply. A denial is not recorded.
+    pub fn inline_bytes_max(self, topic: &str) -> Option<usize> {
+        self.service.catalog(|catalog| {
+            let topic = catalog
+                .unaudited()
+                .topic_for(TopicAccess::Write, topic)
+                .ok()?;
+            let bytes = usize::try_from(topic.settings.integer(Setting::InlineMaxBytes)).ok();
+            Some(
+                bytes
+                    .filter(|_| self.service.shard.settings().store.is_some())
+                    .unwrap_or(usize::MAX),
+            )
         })
-    }
-
-    /// Waits a limited time for the partitions to have leaders. A batch cannot be retried after a
-    /// leader change, because its outcome is unknown, so this precedes [`Produce::submit`].
-    pub async fn wait_for_leaders(
-        &self,
-        topic: TopicId,
-        partitions: impl Iterator<Item = PartitionIndex>,
-    ) {
-        if self.retries() && self.permits_topic(TopicAccess::Describe, topic) {
-            let describe =
-                |partition| self.call(DescribePartition(PartitionId { topic, partition }));
-            // A non-retriable error also comes from a leader.
-            fan_out(LEADER_PROBES_MAX, partitions, describe).await;
-        }
     }
 
     /// Allocates a producer id, or bumps the epoch of `previous`.
     pub async fn init_producer(
-        &self,
+        self,
         previous: Option<Producer>,
     ) -> Result<Producer, DetailedRejection> {
-        self.authorize(Action::InitProducer)?;
+        self.service.authorize(Action::InitProducer)?;
         if previous.is_none() {
-            self.meter.charge_producer_id().await?;
+            self.service.meter.charge_producer_id().await?;
         } else {
-            self.pace_metadata_change().await?;
+            self.service.pace_metadata_change().await?;
         }
-        let message = |reply| ToSupport::InitProducer(self.principal.tenant_id, previous, reply);
-        let producer = self.shard.call_support(message).await?;
+        let message =
+            |reply| ToSupport::InitProducer(self.service.principal.tenant_id, previous, reply);
+        let producer = self.service.shard.call_support(message).await?;
         // An unknown or exhausted producer receives a new id instead of a new epoch.
         if previous.is_some_and(|previous| previous.id != producer.id) {
-            self.meter.charge_producer_id().await?;
+            self.service.meter.charge_producer_id().await?;
         }
         Ok(producer)
     }
 
     /// Validates one or more whole batches of a publish of `received_bytes`.
     async fn validate(
-        &self,
+        self,
         mut validator: BatchValidator,
         received_bytes: usize,
     ) -> (BatchValidator, Result<Progress, PublishRejection>) {
         tenants::yield_if_due().await;
         let (start_bytes, mut permit) = (validator.decompressed_bytes(), None);
-        let permits = &self.shard.validation_permits;
+        let permits = &self.service.shard.validation_permits;
         loop {
             let earlier_bytes = validator.decompressed_bytes();
             let progress;
@@ -456,7 +468,7 @@ impl Service {
                     let progress = validator.step(OFFLOADED_SLICE_BYTES);
                     (validator, progress)
                 };
-                (validator, progress) = self.meter.offload(step).await;
+                (validator, progress) = self.service.meter.offload(step).await;
             } else {
                 progress = validator.step(VALIDATION_SLICE_BYTES);
             }

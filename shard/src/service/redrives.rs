@@ -8,33 +8,38 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use corelog_engine::controller;
 use corelog_engine::ids::TopicId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{Request, Response};
-use corelog_engine::share::{
-    DescribeShare, Redrive, RedriveId, RedriveState, ShareAction, ShareOperation, ShareStatus,
-    SubscriptionKind,
-};
+use corelog_engine::share::{DescribeShare, Redrive, RedriveId, RedriveState, SubscriptionKind};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
-use corelog_net::http::redrives::{RedriveDescription, RedriveRequest};
+use corelog_net::operations::dead_letters::{RedriveDescription, RedriveRequest};
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
 
 use super::Service;
-use super::routing::{IN_FLIGHT_REQUESTS_MAX, RETRY_TIMEOUT_MS, fan_out};
-use crate::forwarding::Origin;
+use super::routing::RETRY_TIMEOUT_MS;
+use super::subscriptions::Subscribed;
 use crate::randomness::random_id;
 
-impl Service {
+/// Redrives of dead letters.
+#[derive(Clone, Copy)]
+pub struct Redrives<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl Redrives<'_> {
     /// Freezes the scope of a redrive and starts it.
-    pub async fn create_redrive(
-        &self,
+    pub async fn create(
+        self,
         group: &str,
         request: RedriveRequest,
     ) -> Result<RedriveDescription, DetailedRejection> {
-        self.require_group(GroupAccess::Read, group)?;
+        self.service.require_group(GroupAccess::Read, group)?;
         let scope = self
-            .dead_letter_scope(group, &request.selection, true)
+            .service
+            .dead_letters()
+            .scope(group, &request.selection, true)
             .await?;
         let dead_letter_topic = scope.topic.ok_or_else(|| {
             let detail = format!(
@@ -50,7 +55,9 @@ impl Service {
             }
             Some(shadow) => {
                 self.check_shadow_group(shadow, scope.source)?;
-                self.subscribe(shadow, scope.source, SubscriptionKind::Shadow, None)
+                self.service
+                    .subscriptions()
+                    .subscribe(shadow, scope.source, SubscriptionKind::Shadow, None)
                     .await?
             }
             None if scope.kind == SubscriptionKind::Consumer => {
@@ -69,14 +76,17 @@ impl Service {
             filter: request.selection.filter,
             rate_per_s: request.rate_per_s,
             state: RedriveState::Running,
-            created_ms: self.shard.now().wall.0,
+            created_ms: self.service.shard.now().wall.0,
         };
         let description = RedriveDescription {
             redrive,
             topic: request.selection.topic,
             receiving_group: request.shadow_group.unwrap_or_else(|| group.to_owned()),
             dead_letter_topic: Some(scope.topic_name),
-            partitions: vec![Some(Default::default()); self.partition_ids(receiver).len()],
+            partitions: vec![
+                Some(Default::default());
+                self.service.topics().partition_ids(receiver).len()
+            ],
             pending: scope.pending,
         };
         let propose = async || {
@@ -84,22 +94,28 @@ impl Service {
                 .await
         };
         let resource = self.redrive_audit_name(group, &description);
-        self.audited(
-            "create_redrive",
-            resource,
-            self.with_redrive_capacity(receiver, propose),
-        )
-        .await?;
+        self.service
+            .audited(
+                "create_redrive",
+                resource,
+                self.with_redrive_capacity(receiver, propose),
+            )
+            .await?;
         Ok(description)
     }
 
     /// A shadow subscription never receives the source's messages, which a group in regular use would miss.
-    fn check_shadow_group(&self, group: &str, source: TopicId) -> Result<(), DetailedRejection> {
-        self.require_group(GroupAccess::Read, group)?;
-        let subscriptions = self.all_subscriptions(group);
-        let is_regular =
-            |subscription: &(_, _, SubscriptionKind)| subscription.2 != SubscriptionKind::Shadow;
-        if self.retry_topic(group, source).is_none() && subscriptions.iter().any(is_regular) {
+    fn check_shadow_group(self, group: &str, source: TopicId) -> Result<(), DetailedRejection> {
+        self.service.require_group(GroupAccess::Read, group)?;
+        let subscriptions = self.service.subscriptions().all(group);
+        let is_regular = |subscribed: &Subscribed| subscribed.kind != SubscriptionKind::Shadow;
+        if self
+            .service
+            .subscriptions()
+            .retry_topic(group, source)
+            .is_none()
+            && subscriptions.iter().any(is_regular)
+        {
             let detail =
                 format!("group {group} consumes other topics; choose an unused shadow_group");
             return Err(DetailedRejection::new(Rejection::WrongGroupType, detail));
@@ -108,46 +124,52 @@ impl Service {
     }
 
     /// The recent redrives of a group's dead letters that the principal may see, oldest first.
-    pub async fn list_redrives(&self, group: &str) -> Result<Vec<RedriveDescription>, Rejection> {
-        self.require_group(GroupAccess::Describe, group)?;
+    pub async fn list(self, group: &str) -> Result<Vec<RedriveDescription>, Rejection> {
+        self.service.require_group(GroupAccess::Describe, group)?;
         let mut found = Vec::new();
-        for (receiver, redrive) in self.redrives_of(group, None) {
+        for candidate in self.redrives_of(group, None) {
             consume_budget().await;
+            let redrive = &candidate.description;
             // A filter may contain a message key.
-            if self.permits(Action::Topic(TopicAccess::Read, &redrive.topic))
-                && self.permits(Action::Group(
+            if self
+                .service
+                .permits(Action::Topic(TopicAccess::Read, &redrive.topic))
+                && self.service.permits(Action::Group(
                     GroupAccess::Describe,
                     &redrive.receiving_group,
                 ))
             {
-                found.push((receiver, redrive));
+                found.push(candidate);
             }
         }
         self.add_progress(&mut found).await;
-        found.sort_by_key(|(_, description)| description.redrive.created_ms);
-        Ok(found
-            .into_iter()
-            .map(|(_, description)| description)
-            .collect())
+        found.sort_by_key(|found| found.description.redrive.created_ms);
+        Ok(found.into_iter().map(|found| found.description).collect())
     }
 
     /// Returns a redrive and its progress.
-    pub async fn describe_redrive(
-        &self,
+    pub async fn describe(
+        self,
         group: &str,
         id: RedriveId,
     ) -> Result<RedriveDescription, Rejection> {
-        Ok(self.find_redrive(GroupAccess::Describe, group, id).await?.1)
+        Ok(self
+            .find(GroupAccess::Describe, group, id)
+            .await?
+            .description)
     }
 
     /// Pauses, resumes or cancels a redrive. One that has completed stays unchanged.
-    pub async fn change_redrive(
-        &self,
+    pub async fn change(
+        self,
         group: &str,
         id: RedriveId,
         state: RedriveState,
     ) -> Result<RedriveDescription, DetailedRejection> {
-        let (receiver, mut description) = self.find_redrive(GroupAccess::Read, group, id).await?;
+        let Found {
+            receiver,
+            mut description,
+        } = self.find(GroupAccess::Read, group, id).await?;
         if description.state() != RedriveState::Completed {
             let operation = match state {
                 RedriveState::Running => "resume_redrive",
@@ -156,27 +178,29 @@ impl Service {
             };
             let propose = async || self.propose_redrive_state(receiver, id, state).await;
             let resource = self.redrive_audit_name(group, &description);
-            self.audited(
-                operation,
-                resource,
-                self.with_redrive_capacity(receiver, propose),
-            )
-            .await?;
+            self.service
+                .audited(
+                    operation,
+                    resource,
+                    self.with_redrive_capacity(receiver, propose),
+                )
+                .await?;
             description.redrive.state = state;
         }
         Ok(description)
     }
 
-    async fn find_redrive(
-        &self,
+    async fn find(
+        self,
         access: GroupAccess,
         group: &str,
         id: RedriveId,
     ) -> Result<Found, Rejection> {
-        self.require_group(access, group)?;
+        self.service.require_group(access, group)?;
         if self.redrives_of(group, Some(id)).is_empty() {
             // Another broker may have just created it.
-            self.refresh_metadata()
+            self.service
+                .refresh_metadata()
                 .await
                 .map_err(|error| error.rejection)?;
         }
@@ -184,23 +208,25 @@ impl Service {
             .redrives_of(group, Some(id))
             .pop()
             .ok_or(Rejection::UnknownRedrive)?;
-        self.authorize(Action::Topic(TopicAccess::Read, &found.1.topic))?;
-        self.require_group(access, &found.1.receiving_group)?;
+        self.service
+            .authorize(Action::Topic(TopicAccess::Read, &found.description.topic))?;
+        self.service
+            .require_group(access, &found.description.receiving_group)?;
         self.add_progress(std::slice::from_mut(&mut found)).await;
         Ok(found)
     }
 
-    fn redrives_of(&self, group: &str, id: Option<RedriveId>) -> Vec<Found> {
+    fn redrives_of(self, group: &str, id: Option<RedriveId>) -> Vec<Found> {
         self.select_redrives(|redrive, origin| {
             origin == Some(group) && id.is_none_or(|id| id == redrive.id)
         })
     }
 
     /// Selects redrives of the tenant by their definition and the group that produced the dead letters.
-    fn select_redrives(&self, matches: impl Fn(&Redrive, Option<&str>) -> bool) -> Vec<Found> {
-        self.shard.image(|image| {
+    fn select_redrives(self, matches: impl Fn(&Redrive, Option<&str>) -> bool) -> Vec<Found> {
+        self.service.shard.image(|image| {
             let name = |id| image.topic(id).map(|topic| topic.name.clone());
-            let topics = image.retry_topics_in(&self.principal.tenant);
+            let topics = image.retry_topics_in(&self.service.principal.tenant);
             let mut found = Vec::new();
             for (receiver, subscription) in
                 topics.filter_map(|topic| Some((topic.id, topic.subscription.as_ref()?)))
@@ -220,7 +246,10 @@ impl Service {
                             partitions: Vec::new(),
                             pending: None,
                         };
-                        found.push((receiver, description));
+                        found.push(Found {
+                            receiver,
+                            description,
+                        });
                     }
                 }
             }
@@ -228,13 +257,15 @@ impl Service {
         })
     }
 
-    async fn add_progress(&self, found: &mut [Found]) {
-        for redrives in found.chunk_by_mut(|a, b| a.0 == b.0) {
-            let logs = self.partition_ids(redrives[0].0);
+    async fn add_progress(self, found: &mut [Found]) {
+        for redrives in found.chunk_by_mut(|a, b| a.receiver == b.receiver) {
+            let logs = self.service.topics().partition_ids(redrives[0].receiver);
             let statuses = self
-                .call_shares(logs.into_iter().map(|log| (log, DescribeShare)))
+                .service
+                .share_groups()
+                .call_each(logs.into_iter().map(|log| (log, DescribeShare)))
                 .await;
-            for (_, description) in redrives {
+            for Found { description, .. } in redrives {
                 let progress = statuses.iter().map(|status| {
                     let mut started = status.as_ref().ok()?.redrives.iter();
                     Some(
@@ -252,7 +283,7 @@ impl Service {
     /// Proposes a change. While it exceeds the number of redrives or the tenant's rate, frees capacity
     /// by marking completed redrives, and proposes it again.
     async fn with_redrive_capacity(
-        &self,
+        self,
         receiver: TopicId,
         propose: impl AsyncFn() -> Result<(), DetailedRejection>,
     ) -> Result<(), DetailedRejection> {
@@ -266,10 +297,14 @@ impl Service {
             return result;
         }
         let mut candidates = self.select_redrives(|redrive, _| !redrive.state.is_final());
-        candidates.sort_by_key(|(id, description)| {
-            (*id != receiver, Reverse(description.redrive.rate_per_s))
+        candidates.sort_by_key(|found| {
+            (
+                found.receiver != receiver,
+                Reverse(found.description.redrive.rate_per_s),
+            )
         });
-        for (topic, RedriveDescription { redrive, .. }) in candidates {
+        for found in candidates {
+            let (topic, redrive) = (found.receiver, found.description.redrive);
             if timeout(
                 Duration::from_millis(RETRY_TIMEOUT_MS),
                 self.has_completed(topic, redrive.id),
@@ -288,42 +323,53 @@ impl Service {
         result
     }
 
-    async fn has_completed(&self, receiver: TopicId, id: RedriveId) -> bool {
-        let statuses = self.statuses_as_broker(receiver).await;
+    async fn has_completed(self, receiver: TopicId, id: RedriveId) -> bool {
+        let statuses = self
+            .service
+            .share_groups()
+            .statuses_as_broker(receiver)
+            .await;
         statuses.iter().all(|status| {
             let mut redrives = status.iter().flat_map(|status| &status.redrives);
             redrives.any(|progress| progress.id == id && progress.is_complete)
         })
     }
 
-    /// The status of each available retry log of a topic. Uses the broker's authority, because a
-    /// decision can depend on a subscription that the principal cannot see. The result must not reach
-    /// the client.
-    pub(super) async fn statuses_as_broker(&self, topic: TopicId) -> Vec<Option<ShareStatus>> {
-        fan_out(IN_FLIGHT_REQUESTS_MAX, self.partition_ids(topic), |log| {
-            let origin = Origin::Broker(self.principal.tenant_id);
-            let request = Request::Share(log, ShareAction::Describe);
-            let sent = self
-                .route(log)
-                .map(|owner| self.shard.send_from(origin, owner, request));
-            async move {
-                match sent.ok()?.await.ok()? {
-                    Response::Share(response) => DescribeShare::response(*response),
-                    _ => None,
-                }
-            }
-        })
-        .await
+    /// Adds a redrive to a subscription. The caller authorizes and audits the request.
+    async fn propose_redrive(
+        self,
+        retry_topic: TopicId,
+        redrive: Redrive,
+    ) -> Result<(), DetailedRejection> {
+        self.service
+            .propose(move |image, _, _| {
+                controller::add_redrive(image, retry_topic, redrive.clone())
+            })
+            .await
     }
 
-    fn redrive_audit_name(&self, group: &str, description: &RedriveDescription) -> String {
+    /// Changes the state of a redrive. The caller authorizes and audits the request.
+    async fn propose_redrive_state(
+        self,
+        retry_topic: TopicId,
+        id: RedriveId,
+        state: RedriveState,
+    ) -> Result<(), DetailedRejection> {
+        self.service
+            .propose(move |image, _, _| {
+                controller::set_redrive_state(image, retry_topic, id, state)
+            })
+            .await
+    }
+
+    fn redrive_audit_name(self, group: &str, description: &RedriveDescription) -> String {
         let RedriveDescription {
             redrive,
             topic,
             receiving_group,
             ..
         } = description;
-        let (id, tenant) = (redrive.id.0, &self.principal.tenant);
+        let (id, tenant) = (redrive.id.0, &self.service.principal.tenant);
         format!(
             "redrive {id:016x} of topic {tenant}/{topic} from group {group} to group {receiving_group}"
         )
@@ -331,4 +377,7 @@ impl Service {
 }
 
 /// A redrive, and the retry topic that receives its messages.
-type Found = (TopicId, RedriveDescription);
+struct Found {
+    receiver: TopicId,
+    description: RedriveDescription,
+}

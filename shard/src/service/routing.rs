@@ -4,9 +4,10 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use corelog_engine::ids::PartitionId;
+use corelog_engine::metadata::{Image, Topic};
 use corelog_engine::objects::ObjectAction;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{GroupAction, Request, RequestId, RequestResult, Response};
+use corelog_engine::request::{GroupAction, Request, RequestResult};
 use corelog_engine::share::ShareAction;
 use corelog_engine::time::Monotonic;
 use corelog_engine::transaction::TransactionAction;
@@ -14,8 +15,8 @@ use corelog_runtime::sleep;
 use corelog_runtime::tenants::{ENTRIES_PER_POLL, collect_yielding, consume_budget};
 use futures_lite::future::or;
 
-use super::access::topic_checks;
-use super::{Leases, Service};
+use super::Service;
+use super::request_rules::topic_checks;
 use crate::forwarding::Origin;
 use crate::mesh::Owner;
 use crate::shard::PendingResponse;
@@ -54,6 +55,34 @@ impl Service {
         self.route(partition).is_ok()
     }
 
+    /// Whether the broker runs without a cluster, and therefore without a controller.
+    pub fn is_standalone(&self) -> bool {
+        self.shard.settings().peers.is_none()
+    }
+
+    /// The partition of the offsets topic that stores a group. It depends only on the name, and
+    /// therefore reveals nothing.
+    pub fn coordinator(&self, group: &str) -> Result<PartitionId, Rejection> {
+        let coordinator = self.shard.image(|image| image.group_coordinator(group));
+        coordinator.ok_or(Rejection::CoordinatorUnavailable)
+    }
+
+    /// The partitions of an internal topic whose leaders the routing policy reaches.
+    pub(super) fn reachable_coordinators(
+        &self,
+        topic: fn(&Image) -> Option<&Topic>,
+    ) -> Vec<PartitionId> {
+        let is_local = matches!(self.routing, Routing::Broker | Routing::VirtualNode(_));
+        let broker = self.shard.settings().broker;
+        self.shard.image(|image| {
+            let partitions = topic(image).into_iter().flat_map(Topic::iter);
+            let reachable = partitions.filter(|(id, partition)| {
+                !is_local || partition.leader == broker && self.serves(*id)
+            });
+            reachable.map(|(id, _)| id).collect()
+        })
+    }
+
     /// The broker and core that serve a partition, according to the local metadata image.
     pub(super) fn route(&self, id: PartitionId) -> Result<Owner, Rejection> {
         let settings = self.shard.settings();
@@ -85,6 +114,14 @@ impl Service {
         self.routing == Routing::Cluster && !self.is_standalone()
     }
 
+    /// The service for the same principal that reaches every broker (invariant 2).
+    pub(super) fn across_cluster(&self) -> Self {
+        match self.routing {
+            Routing::ClusterWithoutRetries => self.clone(),
+            _ => self.with_routing(Routing::Cluster),
+        }
+    }
+
     /// Enqueues an authorized request once.
     pub(super) fn send(&self, partition: PartitionId, request: Request) -> PendingResponse {
         let origin = match &self.fence {
@@ -95,45 +132,6 @@ impl Service {
             Ok(owner) => self.shard.send_from(origin, owner, request),
             Err(rejection) => PendingResponse::rejected(rejection),
         }
-    }
-
-    /// Authorizes a request that another broker forwarded, and enqueues it on this core. Returns its
-    /// local id, unless it was denied, and its response.
-    ///
-    /// The sender has authorized the request, so a denial means that one of the two brokers has
-    /// older metadata. The error is therefore retriable, and the sender decides again.
-    pub fn serve_forwarded(
-        self,
-        request: Request,
-    ) -> (Option<RequestId>, impl Future<Output = RequestResult>) {
-        let retriable = |rejection: Rejection| {
-            if rejection.is_retriable() {
-                rejection
-            } else {
-                Rejection::CredentialsStale
-            }
-        };
-        let allowed = self.authorize_request(&request).map_err(retriable);
-        let allowed = allowed.and_then(|()| self.check_fence());
-        let sent = allowed.map(|()| self.shard.send_to_core(self.shard.core(), request));
-        (sent.as_ref().ok().map(PendingResponse::id), async move {
-            let response = sent?.await?;
-            if let Response::Fetched(partitions) = &response {
-                self.authorize_reads(partitions.iter().map(|fetched| fetched.partition))
-                    .map_err(retriable)?;
-            }
-            if let Response::ShareFetched(logs) = response {
-                let leases = Leases::new(&self, logs);
-                leases
-                    .logs()
-                    .iter()
-                    .map(|fetched| fetched.log)
-                    .try_for_each(self.lease_checker())
-                    .map_err(retriable)?;
-                return Ok(Response::ShareFetched(leases.deliver()));
-            }
-            Ok(response)
-        })
     }
 
     /// Authorizes a request and passes it to [`Self::send_with_retries`]. If it lists more topics than

@@ -14,90 +14,56 @@ use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
-    Holder, Outcome, RECEIPT_BYTES, Receipt, RecheckSources, ResetShare, Settle, Settled,
-    Settlement, ShareAction, ShareOperation, ShareResponse, SubscriptionKind,
+    DescribeShare, Holder, Outcome, RECEIPT_BYTES, Receipt, RecheckSources, ResetShare, Settle,
+    Settled, Settlement, ShareAction, ShareOperation, ShareResponse, ShareStatus,
 };
-use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_runtime::sleep;
 use corelog_runtime::tenants::consume_budget;
 
-use super::access::once_per_topic;
+use super::Service;
 use super::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
-use super::{Routing, Service};
 use crate::counters::AdmissionRejection;
+use crate::forwarding::Origin;
 
 /// How long a settlement waits for a subscription that another broker may have just created.
 const METADATA_DELAY: Duration = Duration::from_secs(1);
 
-impl Service {
-    /// The retry log of a source partition, if the group subscribes to its topic.
-    pub fn retry_log(&self, group: &str, source: PartitionId) -> Option<PartitionId> {
-        let topic = self.retry_topic(group, source.topic)?;
-        Some(PartitionId { topic, ..source })
-    }
+/// Settlements and other operations on retry logs.
+#[derive(Clone, Copy)]
+pub struct ShareGroups<'a> {
+    pub(super) service: &'a Service,
+}
 
-    /// Each source partition of a share group that the principal may describe, with its retry log.
-    pub fn retry_logs(&self, group: &str) -> Result<Vec<(PartitionId, PartitionId)>, Rejection> {
-        self.require_group(GroupAccess::Describe, group)?;
-        let logs = self
-            .retry_logs_in(&self.principal.tenant, group)
-            .into_iter();
-        let shared = logs.filter(|(.., kind)| *kind != SubscriptionKind::Consumer);
-        Ok(shared.map(|(source, log, _)| (source, log)).collect())
-    }
-
-    /// Like [`Self::retry_logs`], for all kinds of subscriptions. The caller authorizes the group.
-    pub(super) fn retry_logs_in(
-        &self,
-        tenant: &str,
-        group: &str,
-    ) -> Vec<(PartitionId, PartitionId, SubscriptionKind)> {
-        self.shard.image(|image| {
-            let topics = image.retry_topics_of(tenant, group);
-            topics
-                .filter_map(|topic| Some((topic, image.subscription(topic.id)?)))
-                .filter(|(_, subscription)| {
-                    self.permits_topic(TopicAccess::Describe, subscription.source)
-                })
-                .flat_map(|(topic, subscription)| {
-                    topic.iter().map(move |(log, _)| {
-                        (
-                            PartitionId {
-                                topic: subscription.source,
-                                ..log
-                            },
-                            log,
-                            subscription.kind,
-                        )
-                    })
-                })
-                .collect()
-        })
-    }
-
+impl ShareGroups<'_> {
     /// Performs an operation on the leader of a retry log.
-    pub fn call_share<O: ShareOperation>(
-        &self,
+    pub fn call<O: ShareOperation>(
+        self,
         log: PartitionId,
         operation: O,
     ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
         let action = operation.into_action();
-        let sent = self.authorize_share_action(log.topic, &action).map(|()| {
-            let entry = match &action {
-                ShareAction::Skip(_) => {
-                    Some(self.begin_audit("skip_message", self.audit_log_name(log)))
-                }
-                ShareAction::Reset(_) => {
-                    Some(self.begin_audit("reset_offsets", self.audit_log_name(log)))
-                }
-                _ => None,
-            };
-            (
-                entry,
-                self.across_cluster()
-                    .send_with_retries(log, Request::Share(log, action)),
-            )
-        });
+        let sent = self
+            .service
+            .authorize_share_action(log.topic, &action)
+            .map(|()| {
+                let entry = match &action {
+                    ShareAction::Skip(_) => Some(
+                        self.service
+                            .begin_audit("skip_message", self.audit_log_name(log)),
+                    ),
+                    ShareAction::Reset(_) => Some(
+                        self.service
+                            .begin_audit("reset_offsets", self.audit_log_name(log)),
+                    ),
+                    _ => None,
+                };
+                (
+                    entry,
+                    self.service
+                        .across_cluster()
+                        .send_with_retries(log, Request::Share(log, action)),
+                )
+            });
         async move {
             let (entry, pending) = sent?;
             let response = match pending.await {
@@ -116,12 +82,12 @@ impl Service {
     }
 
     /// Performs operations concurrently and returns their results in order.
-    pub async fn call_shares<O: ShareOperation>(
-        &self,
+    pub async fn call_each<O: ShareOperation>(
+        self,
         operations: impl IntoIterator<Item = (PartitionId, O)>,
     ) -> Vec<Result<O::Response, Rejection>> {
         fan_out(IN_FLIGHT_REQUESTS_MAX, operations, |(log, operation)| {
-            self.call_share(log, operation)
+            self.call(log, operation)
         })
         .await
     }
@@ -130,13 +96,13 @@ impl Service {
     ///
     /// An added partition asks its sources for their unfinished keys, so it is reset only after all older partitions. One that
     /// is not reset asks them again.
-    pub async fn reset_shares(
-        &self,
+    pub async fn reset(
+        self,
         topic: TopicId,
         offsets: &BTreeMap<PartitionIndex, Offset>,
     ) -> BTreeMap<PartitionIndex, Rejection> {
         let mut by_epoch: BTreeMap<u32, Vec<PartitionIndex>> = BTreeMap::new();
-        self.shard.image(|image| {
+        self.service.shard.image(|image| {
             let subscription = image.subscription(topic);
             let map = subscription.and_then(|subscription| image.slot_map(subscription.source));
             for &partition in offsets.keys() {
@@ -156,15 +122,16 @@ impl Service {
                     ResetShare(offsets[&partition]),
                 )
             }));
-            let results = partitions.into_iter().zip(self.call_shares(resets).await);
+            let results = partitions.into_iter().zip(self.call_each(resets).await);
             errors
                 .extend(results.filter_map(|(partition, result)| Some((partition, result.err()?))));
         }
         let dependents = self
+            .service
             .shard
             .image(|image| dependent_logs(image, topic, offsets));
         let rechecks = Vec::from_iter(dependents.into_iter().map(|log| (log, RecheckSources)));
-        let results = self.call_shares(rechecks).await;
+        let results = self.call_each(rechecks).await;
         if let Some(error) = results.into_iter().find_map(Result::err) {
             for &partition in offsets.keys() {
                 errors.entry(partition).or_insert(error);
@@ -175,12 +142,12 @@ impl Service {
 
     /// Settles deliveries, and returns one result for each settlement.
     pub fn settle(
-        &self,
+        self,
         log: PartitionId,
         settlements: Vec<Settlement>,
     ) -> impl Future<Output = Vec<Result<Settled, Rejection>>> + use<> {
         let count = settlements.len();
-        let sent = self.call_share(log, Settle(settlements));
+        let sent = self.call(log, Settle(settlements));
         async move {
             match sent.await {
                 Ok(results) if results.len() == count => results,
@@ -191,18 +158,19 @@ impl Service {
 
     /// Applies one outcome to the deliveries of signed receipts, and returns the results in order.
     pub async fn settle_receipts(
-        &self,
+        self,
         group: &str,
         receipts: &[Vec<u8>],
         outcome: &Outcome,
     ) -> Vec<Result<Settled, Rejection>> {
         let is_unknown = |bytes: &Vec<u8>| {
             bytes.first_chunk().is_some_and(|id| {
-                self.shard
+                self.service
+                    .shard
                     .image(|image| image.topic(TopicId(*id)).is_none())
             })
         };
-        if self.retries() && receipts.iter().any(is_unknown) {
+        if self.service.retries() && receipts.iter().any(is_unknown) {
             sleep(METADATA_DELAY).await;
         }
         let mut results = vec![Err(Rejection::InvalidReceipt); receipts.len()];
@@ -211,26 +179,29 @@ impl Service {
             consume_budget().await;
             pending.extend(
                 self.verify_receipt(group, bytes)
-                    .map(|receipt| (index, receipt)),
+                    .map(|receipt| ListedReceipt { index, receipt }),
             );
         }
-        pending.sort_unstable_by_key(|(index, receipt)| (receipt.log, receipt.offset, *index));
+        pending.sort_unstable_by_key(|listed| {
+            (listed.receipt.log, listed.receipt.offset, listed.index)
+        });
         // Consecutive receipts are settled as a range. A range fails as a whole, and is then split.
         for is_split in [false, true] {
-            let ranges = Vec::from_iter(pending.chunk_by(|(_, a), (_, b)| {
+            let ranges = Vec::from_iter(pending.chunk_by(|a, b| {
+                let (a, b) = (&a.receipt, &b.receipt);
                 !is_split
                     && (a.log, a.lease) == (b.log, b.lease)
                     && b.offset.get() - a.offset.get() == 1
             }));
-            let logs = ranges.chunk_by(|a, b| a[0].1.log == b[0].1.log);
+            let logs = ranges.chunk_by(|a, b| a[0].receipt.log == b[0].receipt.log);
             let settled = fan_out(IN_FLIGHT_REQUESTS_MAX, logs, |ranges| {
                 let settlements = ranges.iter().map(|range| Settlement {
-                    holder: Holder::Receipt(range[0].1.lease),
-                    first: range[0].1.offset,
+                    holder: Holder::Receipt(range[0].receipt.lease),
+                    first: range[0].receipt.offset,
                     count: range.len() as u32,
                     outcome: outcome.clone(),
                 });
-                self.settle(ranges[0][0].1.log, settlements.collect())
+                self.settle(ranges[0][0].receipt.log, settlements.collect())
             })
             .await;
             let mut stale = Vec::new();
@@ -242,8 +213,8 @@ impl Service {
                 if range.len() > 1 && is_partial {
                     stale.extend_from_slice(range);
                 }
-                for (index, _) in range {
-                    results[*index] = result;
+                for listed in range {
+                    results[listed.index] = result;
                 }
             }
             pending = stale;
@@ -253,111 +224,81 @@ impl Service {
 
     /// Returns the function that signs the receipts of a retry topic, unless the topic was deleted.
     pub fn receipt_signer(
-        &self,
+        self,
         retry_topic: TopicId,
     ) -> Option<impl Fn(Receipt) -> [u8; RECEIPT_BYTES] + use<>> {
         let secret = self
+            .service
             .shard
             .image(|image| Some(image.subscription(retry_topic)?.secret))?;
         Some(move |receipt: Receipt| receipt.sign(secret))
     }
 
     /// Decodes a receipt that was issued to `group` in the principal's tenant.
-    pub fn verify_receipt(&self, group: &str, bytes: &[u8]) -> Result<Receipt, Rejection> {
+    pub fn verify_receipt(self, group: &str, bytes: &[u8]) -> Result<Receipt, Rejection> {
         let secret = |id| {
-            self.shard.image(|image| {
+            self.service.shard.image(|image| {
                 let subscription = image.subscription(id)?;
-                let is_own =
-                    subscription.group == group && image.topic(id)?.tenant == self.principal.tenant;
+                let is_own = subscription.group == group
+                    && image.topic(id)?.tenant == self.service.principal.tenant;
                 is_own.then_some(subscription.secret)
             })
         };
         Receipt::verify(bytes, secret).ok_or_else(|| {
-            self.shard
+            self.service
+                .shard
                 .counters
                 .record_rejection(AdmissionRejection::InvalidReceipt);
             Rejection::InvalidReceipt
         })
     }
 
-    /// The service for the same principal that reaches every broker (invariant 2).
-    pub(super) fn across_cluster(&self) -> Self {
-        match self.routing {
-            Routing::ClusterWithoutRetries => self.clone(),
-            _ => self.with_routing(Routing::Cluster),
-        }
+    /// The status of each available retry log of a topic. Uses the broker's authority, because a
+    /// decision can depend on a subscription that the principal cannot see. The result must not reach
+    /// the client.
+    pub(super) async fn statuses_as_broker(self, topic: TopicId) -> Vec<Option<ShareStatus>> {
+        fan_out(
+            IN_FLIGHT_REQUESTS_MAX,
+            self.service.topics().partition_ids(topic),
+            |log| {
+                let origin = Origin::Broker(self.service.principal.tenant_id);
+                let request = Request::Share(log, ShareAction::Describe);
+                let sent = self
+                    .service
+                    .route(log)
+                    .map(|owner| self.service.shard.send_from(origin, owner, request));
+                async move {
+                    match sent.ok()?.await.ok()? {
+                        Response::Share(response) => DescribeShare::response(*response),
+                        _ => None,
+                    }
+                }
+            },
+        )
+        .await
     }
 
-    pub(super) fn authorize_share_action(
-        &self,
-        retry_topic: TopicId,
-        action: &ShareAction,
-    ) -> Result<(), Rejection> {
-        let (group, topic) = match action {
-            ShareAction::Describe
-            | ShareAction::FindRedriven(_)
-            | ShareAction::FindRedrivable(_) => (GroupAccess::Describe, TopicAccess::Describe),
-            // The response contains message keys.
-            ShareAction::ListPaused(..) => (GroupAccess::Describe, TopicAccess::Read),
-            ShareAction::Settle(_)
-            | ShareAction::EndSession(..)
-            | ShareAction::Skip(_)
-            | ShareAction::Reset(_)
-            | ShareAction::RecheckSources
-            | ShareAction::DeadLetter(_) => (GroupAccess::Read, TopicAccess::Read),
-            // Brokers send these actions without a principal.
-            ShareAction::FindHeld(_)
-            | ShareAction::Reserve(..)
-            | ShareAction::IsDrained(_)
-            | ShareAction::FindUnfinished(_) => {
-                return Err(Rejection::ClusterAuthorizationFailed(None));
-            }
-        };
-        self.authorize_subscription(retry_topic, group, topic)
-    }
-
-    /// Returns a check of the right to lease that decides once for consecutive logs of a topic. It must
-    /// not be used across an `.await`.
-    pub(super) fn lease_checker(&self) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
-        once_per_topic(|topic| {
-            self.authorize_subscription(topic, GroupAccess::Read, TopicAccess::Read)
-        })
-    }
-
-    fn authorize_subscription(
-        &self,
-        retry_topic: TopicId,
-        group: GroupAccess,
-        topic: TopicAccess,
-    ) -> Result<(), Rejection> {
-        self.shard.image(|image| {
-            let found = image
-                .subscription(retry_topic)
-                .zip(image.topic(retry_topic));
-            let (subscription, owner) = found.ok_or(Rejection::UnknownTopicOrPartition)?;
-            self.authorize(if owner.tenant == self.principal.tenant {
-                Action::Group(group, &subscription.group)
-            } else {
-                // For the metrics. The next check denies an operator all but `Describe`.
-                Action::DescribeCluster
-            })?;
-            self.authorize_topic(topic, subscription.source)
-        })
-    }
-
-    fn audit_log_name(&self, log: PartitionId) -> String {
-        self.shard
+    fn audit_log_name(self, log: PartitionId) -> String {
+        self.service
+            .shard
             .image(|image| match image.subscription(log.topic) {
                 Some(subscription) => format!(
                     "group {}/{} partition {}-{}",
-                    self.principal.tenant,
+                    self.service.principal.tenant,
                     subscription.group,
-                    self.audit_name(subscription.source),
+                    self.service.audit_name(subscription.source),
                     log.partition
                 ),
                 None => log.to_string(),
             })
     }
+}
+
+/// A verified receipt, and its position in the request.
+#[derive(Clone, Copy)]
+struct ListedReceipt {
+    index: usize,
+    receipt: Receipt,
 }
 
 /// The other retry logs of `topic` whose messages must follow those of the partitions in `reset`.

@@ -143,7 +143,7 @@ impl Leases {
             .filter(|fetched| fetched.result.is_ok())
         {
             if let Err(rejection) = check(fetched.log) {
-                self.service.return_messages(fetched);
+                self.service.share_fetcher().return_messages(fetched);
                 fetched.result = Err(rejection);
             }
         }
@@ -153,7 +153,7 @@ impl Leases {
 impl Drop for Leases {
     fn drop(&mut self) {
         for fetched in &self.logs {
-            self.service.return_messages(fetched);
+            self.service.share_fetcher().return_messages(fetched);
         }
     }
 }
@@ -205,20 +205,29 @@ impl Drop for PendingFetch {
     }
 }
 
-/// The logs of each core, in the order in which they are served.
-type Owners = Vec<(Owner, Vec<PartitionId>)>;
+/// The logs that one core leads, in the order in which they are served.
+struct CoreLogs {
+    owner: Owner,
+    logs: Vec<PartitionId>,
+}
 
-impl Service {
+/// Leases of messages.
+#[derive(Clone, Copy)]
+pub struct ShareFetcher<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl ShareFetcher<'_> {
     /// Leases messages, waiting if there are none. The reservation must be held until they are sent.
     ///
     /// # Errors
     /// [`Rejection::Throttled`] for the egress quota, or [`Rejection::Overloaded`] if memory is exhausted.
-    pub async fn share_fetch(
-        &self,
+    pub async fn fetch(
+        self,
         logs: &[PartitionId],
         parameters: &ShareFetchParameters,
     ) -> Result<(Leases, Reservation), Rejection> {
-        let (service, shard) = (self.across_cluster(), &self.shard);
+        let (service, shard) = (self.service.across_cluster(), &self.service.shard);
         let now = shard.now().monotonic;
         let (back, front) = logs.split_at(parameters.rotation % logs.len().max(1));
         let logs = [front, back].concat();
@@ -237,6 +246,7 @@ impl Service {
                 .min(shard.settings().resources.memory_bytes / 16);
             let wait_until = if may_wait { parameters.wait_until } else { now };
             let leases = service
+                .share_fetcher()
                 .wait_for_messages(&logs, Some(lease), parameters.worker, wait_until)
                 .await;
             let bytes = leases.bytes();
@@ -256,31 +266,33 @@ impl Service {
             }
         };
         let deadline = parameters.wait_until.max(now.plus_ms(THROTTLE_WAIT_MS_MIN));
-        self.meter.fetch(deadline, read).await?
+        self.service.meter.fetch(deadline, read).await?
     }
 
     /// Waits until messages are available, and reports their number without leasing them.
-    pub async fn share_probe(
-        &self,
+    pub async fn probe(
+        self,
         logs: &[PartitionId],
         parameters: &ShareFetchParameters,
     ) -> Vec<ShareFetched> {
-        self.across_cluster()
+        self.service
+            .across_cluster()
+            .share_fetcher()
             .wait_for_messages(logs, None, parameters.worker, parameters.wait_until)
             .await
             .deliver()
     }
 
     async fn wait_for_messages(
-        &self,
+        self,
         logs: &[PartitionId],
         lease: Option<LeaseRequest>,
         worker: Option<WorkerId>,
         wait_until: Monotonic,
     ) -> Leases {
-        let now = || self.shard.now().monotonic;
+        let now = || self.service.shard.now().monotonic;
         let started = now();
-        let level = self.shard.image(|image| image.feature_level());
+        let level = self.service.shard.image(|image| image.feature_level());
         let worker = worker.filter(|_| level >= FeatureLevel::KEY_ORDER);
         // The logs that failed, which are left out until `retry_at`.
         let (mut errors, mut retry_at) = (BTreeMap::new(), started);
@@ -292,10 +304,12 @@ impl Service {
                 retry_at = now().plus_ms(UNAVAILABLE_INTERVAL_MS);
             }
             let (owners, is_denied) = self.find_owners(logs, &mut errors);
-            let until = match (is_denied, errors.is_empty()) {
-                (true, _) => started,
-                (false, true) => wait_until,
-                (false, false) => retry_at,
+            let until = if is_denied {
+                started
+            } else if errors.is_empty() {
+                wait_until
+            } else {
+                retry_at
             };
             let (mut leases, was_available) = self.fetch_from(&owners, lease, worker, until).await;
             leases.authorize();
@@ -310,7 +324,7 @@ impl Service {
                 && waited_ms > ISOLATED_WAIT_MS_MAX
                 && leases.results().any(|leased| leased.is_isolated)
             {
-                return Leases::new(self, Vec::new());
+                return Leases::new(self.service, Vec::new());
             }
             let deadline = match errors.len() {
                 // Another worker leased the messages first.
@@ -326,7 +340,7 @@ impl Service {
                 || is_denied
                 || now() >= deadline
                 || !errors.values().all(is_transient)
-                || self.shard.is_stopping()
+                || self.service.shard.is_stopping()
             {
                 leases.logs.extend(
                     errors
@@ -345,20 +359,23 @@ impl Service {
 
     /// Routes the logs that have no error. Also returns whether one is unauthorized or deleted.
     fn find_owners(
-        &self,
+        self,
         logs: &[PartitionId],
         errors: &mut BTreeMap<PartitionId, Rejection>,
-    ) -> (Owners, bool) {
-        let (mut owners, mut is_denied) = (Owners::new(), false);
-        let mut check = self.lease_checker();
+    ) -> (Vec<CoreLogs>, bool) {
+        let (mut owners, mut is_denied) = (Vec::<CoreLogs>::new(), false);
+        let mut check = self.service.lease_checker();
         for &log in logs {
             let allowed = check(log);
             is_denied |= allowed.is_err();
-            match allowed.and_then(|()| self.route(log)) {
+            match allowed.and_then(|()| self.service.route(log)) {
                 Ok(_) if errors.contains_key(&log) => {}
-                Ok(owner) => match owners.iter_mut().find(|candidate| candidate.0 == owner) {
-                    Some((_, logs)) => logs.push(log),
-                    None => owners.push((owner, vec![log])),
+                Ok(owner) => match owners.iter_mut().find(|core| core.owner == owner) {
+                    Some(core) => core.logs.push(log),
+                    None => owners.push(CoreLogs {
+                        owner,
+                        logs: vec![log],
+                    }),
                 },
                 Err(rejection) => {
                     errors.insert(log, rejection);
@@ -370,18 +387,20 @@ impl Service {
 
     /// Makes one attempt to lease. Also returns whether a probe found messages.
     async fn fetch_from(
-        &self,
-        owners: &Owners,
+        self,
+        owners: &[CoreLogs],
         lease: Option<LeaseRequest>,
         worker: Option<WorkerId>,
         wait_until: Monotonic,
     ) -> (Leases, bool) {
         let direct = lease.filter(|_| owners.len() == 1);
-        let requests = owners
-            .iter()
-            .map(|(owner, logs)| (*owner, logs.clone(), direct));
+        let requests = owners.iter().map(|core| CoreFetch {
+            owner: core.owner,
+            logs: core.logs.clone(),
+            lease: direct,
+        });
         let mut responses = self.exchange(requests.collect(), worker, wait_until).await;
-        let mut merged = Leases::new(self, Vec::new());
+        let mut merged = Leases::new(self.service, Vec::new());
         let Some(lease) = lease.filter(|_| direct.is_none()) else {
             merged
                 .logs
@@ -393,13 +412,13 @@ impl Service {
             lease,
             owners
                 .iter()
-                .map(|owner| owner.0)
+                .map(|core| core.owner)
                 .zip(responses.iter().map(Leases::logs)),
         );
         let was_available = !requests.is_empty();
         let is_isolated = |leases: &Leases| leases.results().any(|leased| leased.is_isolated);
         for mut leases in self
-            .exchange(requests, worker, self.shard.now().monotonic)
+            .exchange(requests, worker, self.service.shard.now().monotonic)
             .await
         {
             errors.extend(leases.take_errors());
@@ -416,7 +435,7 @@ impl Service {
     /// Sends the requests concurrently and returns their results in order. A core that does not respond
     /// soon after another has an empty result.
     async fn exchange(
-        &self,
+        self,
         requests: Vec<CoreFetch>,
         worker: Option<WorkerId>,
         wait_until: Monotonic,
@@ -424,22 +443,28 @@ impl Service {
         let watched = Vec::from_iter(
             requests
                 .iter()
-                .filter_map(|(owner, logs, _)| Some((*owner, *logs.first()?))),
+                .filter_map(|fetch| Some((fetch.owner, *fetch.logs.first()?))),
         );
-        let mut fetches = Vec::from_iter(requests.into_iter().map(|(owner, logs, lease)| {
-            let request = Request::ShareFetch(ShareFetch {
-                logs: logs.clone(),
-                lease,
-                wait_until,
-                worker,
-            });
-            PendingFetch {
-                logs,
-                is_probe: lease.is_none(),
-                response: Some(self.shard.send_to_owner(owner, request, &self.principal)),
-                result: Leases::new(self, Vec::new()),
-            }
-        }));
+        let mut fetches = Vec::from_iter(requests.into_iter().map(
+            |CoreFetch { owner, logs, lease }| {
+                let request = Request::ShareFetch(ShareFetch {
+                    logs: logs.clone(),
+                    lease,
+                    wait_until,
+                    worker,
+                });
+                PendingFetch {
+                    logs,
+                    is_probe: lease.is_none(),
+                    response: Some(self.service.shard.send_to_owner(
+                        owner,
+                        request,
+                        &self.service.principal,
+                    )),
+                    result: Leases::new(self.service, Vec::new()),
+                }
+            },
+        ));
         let first = poll_fn(|context| {
             let is_ready = poll_all(&mut fetches, context).is_ready()
                 || fetches.iter().any(|fetch| !fetch.result.logs.is_empty());
@@ -469,34 +494,34 @@ impl Service {
             if is_interrupted && fetch.result.logs.is_empty() {
                 fetch.fail(Rejection::NotLeader);
             }
-            Leases::new(self, take(&mut fetch.result.logs))
+            Leases::new(self.service, take(&mut fetch.result.logs))
         });
         results.collect()
     }
 
     /// Completes when a log has another leader, access is revoked, or the responses are overdue. A
     /// stalled broker reports none of these itself.
-    async fn watch(&self, logs: &[(Owner, PartitionId)], wait_until: Monotonic) {
-        if self.is_standalone() && !self.is_revocable() {
+    async fn watch(self, logs: &[(Owner, PartitionId)], wait_until: Monotonic) {
+        if self.service.is_standalone() && !self.service.is_revocable() {
             return pending().await;
         }
         let deadline = wait_until
-            .max(self.shard.now().monotonic)
+            .max(self.service.shard.now().monotonic)
             .plus_ms(RETRY_TIMEOUT_MS);
         loop {
             sleep(WATCH_INTERVAL).await;
-            let mut check = self.lease_checker();
+            let mut check = self.service.lease_checker();
             let has_changed = |(owner, log): &(Owner, PartitionId)| {
-                check(*log).and(self.route(*log)) != Ok(*owner)
+                check(*log).and(self.service.route(*log)) != Ok(*owner)
             };
-            if self.shard.now().monotonic >= deadline || logs.iter().any(has_changed) {
+            if self.service.shard.now().monotonic >= deadline || logs.iter().any(has_changed) {
                 return;
             }
         }
     }
 
     /// Makes leased messages available again. This only undoes a fetch, so it needs no authorization.
-    fn return_messages(&self, fetched: &ShareFetched) {
+    fn return_messages(self, fetched: &ShareFetched) {
         let Some(leased) = fetched
             .result
             .as_ref()
@@ -511,14 +536,22 @@ impl Service {
             count: range.count,
             outcome: Outcome::Return,
         });
-        self.shard.counters.increment(Counter::LeaseReturned);
+        self.service
+            .shard
+            .counters
+            .increment(Counter::LeaseReturned);
         let request = Request::Share(fetched.log, ShareAction::Settle(settlements.collect()));
-        spawn_local(self.send_with_retries(fetched.log, request)).detach();
+        spawn_local(self.service.send_with_retries(fetched.log, request)).detach();
     }
 }
 
-/// A core, its logs, and its limits unless the request is a probe.
-type CoreFetch = (Owner, Vec<PartitionId>, Option<LeaseRequest>);
+/// The request to one core.
+struct CoreFetch {
+    owner: Owner,
+    logs: Vec<PartitionId>,
+    /// The limits, unless the request is a probe.
+    lease: Option<LeaseRequest>,
+}
 
 /// Divides the limits among the cores in order, according to their probe responses.
 fn divide_lease<'a>(
@@ -531,7 +564,11 @@ fn divide_lease<'a>(
         for ShareFetched { log, result } in probed {
             match result {
                 Ok(availability) if availability.is_isolated && total == 0 => {
-                    return vec![(owner, vec![*log], Some(lease))];
+                    return vec![CoreFetch {
+                        owner,
+                        logs: vec![*log],
+                        lease: Some(lease),
+                    }];
                 }
                 Ok(availability) if !availability.is_isolated => {
                     logs.push(*log);
@@ -553,17 +590,17 @@ fn divide_lease<'a>(
     let requests = parts.into_iter().map(|(owner, logs, count)| {
         let messages_max = share(lease.messages_max.into(), count) as u32;
         let bytes_max = share(lease.bytes_max as u64, count).max(1) as usize;
-        (
+        CoreFetch {
             owner,
             logs,
-            Some(LeaseRequest {
+            lease: Some(LeaseRequest {
                 messages_max,
                 bytes_max,
                 is_combined,
                 messages_extra: share(lease.messages_extra.into(), count) as u32,
                 ..lease
             }),
-        )
+        }
     });
     requests.collect()
 }

@@ -5,24 +5,30 @@
 
 use std::sync::Arc;
 
+use corelog_engine::ids::TenantId;
+use corelog_engine::quota::TenantUsage;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::limits::{ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX};
 use corelog_engine::tenant::{
-    Acl, AclFilter, Action, Author, Registry, RegistryChange, Role, Tenant, TenantAccess,
-    TenantPatch,
+    Acl, AclFilter, Action, Quota, RegistryChange, Tenant, TenantAccess, TenantPatch,
 };
 
 use super::Service;
-use crate::counters::AdmissionRejection;
-use crate::mesh::{RegistryRequest, RegistryResult, ToSupport};
+use crate::mesh::RegistryResult;
 
-impl Service {
+/// Tenants, their quotas and their ACLs.
+#[derive(Clone, Copy)]
+pub struct Tenants<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl Tenants<'_> {
     /// Reads the tenants that the principal can see, ordered by name.
-    pub fn tenants<T>(&self, read: impl FnMut(&Tenant) -> T) -> Result<Vec<T>, DetailedRejection> {
-        if !self.is_operator() {
-            return Ok(vec![self.tenant(None, read)?]);
+    pub fn list<T>(self, read: impl FnMut(&Tenant) -> T) -> Result<Vec<T>, DetailedRejection> {
+        if !self.service.is_operator() {
+            return Ok(vec![self.read(None, read)?]);
         }
-        Ok(self.registry(|registry| {
+        Ok(self.service.registry(|registry| {
             let mut tenants: Vec<&Tenant> = registry.tenants().collect();
             tenants.sort_unstable_by(|a, b| a.name.cmp(&b.name));
             tenants.into_iter().map(read).collect()
@@ -30,75 +36,100 @@ impl Service {
     }
 
     /// Reads a tenant's settings and quotas.
-    pub fn tenant<T>(
-        &self,
+    pub fn read<T>(
+        self,
         tenant: Option<&str>,
         read: impl FnOnce(&Tenant) -> T,
     ) -> Result<T, DetailedRejection> {
-        let name = self.authorize_tenant(TenantAccess::Describe, tenant)?;
-        self.registry(|registry| registry.require_tenant(&name).map(read))
+        let name = self
+            .service
+            .authorize_tenant(TenantAccess::Describe, tenant)?;
+        self.service
+            .registry(|registry| registry.require_tenant(&name).map(read))
+    }
+
+    /// A tenant's usage across the cluster. The caller authorizes the request.
+    pub fn usage(self, tenant: TenantId) -> TenantUsage {
+        let view = self.service.shard.quotas.view();
+        let quotas = Quota::ALL
+            .into_iter()
+            .filter(|quota| *quota != Quota::BurstMs);
+        let mut usage: TenantUsage = quotas
+            .map(|quota| (quota, view.cluster.get(tenant, quota)))
+            .collect();
+        // The view includes only partitions that have a leader.
+        usage.entry(Quota::Partitions).or_default().used = self.service.shard.image(|image| {
+            let tenant = image.registry().tenant(tenant);
+            tenant.map_or(0, |tenant| image.tenant_partition_count(&tenant.name))
+        });
+        usage
     }
 
     /// Creates a tenant.
-    pub async fn create_tenant(
-        &self,
-        name: &str,
-        settings: TenantPatch,
-    ) -> Result<(), DetailedRejection> {
-        self.authorize(Action::AlterTenants)?;
+    pub async fn create(self, name: &str, settings: TenantPatch) -> Result<(), DetailedRejection> {
+        self.service.authorize(Action::AlterTenants)?;
         let resource = describe_patch(name, &settings);
         let change = RegistryChange::CreateTenant {
             name: name.into(),
             settings,
         };
-        let committed = self.change_registry(false, move |_| Ok(change.clone()));
-        self.audited("create_tenant", resource, committed)
+        let committed = self
+            .service
+            .change_registry(false, move |_| Ok(change.clone()));
+        self.service
+            .audited("create_tenant", resource, committed)
             .await
             .map(drop)
     }
 
     /// Changes a tenant's settings or quotas.
-    pub async fn alter_tenant(
-        &self,
+    pub async fn alter(
+        self,
         name: &str,
         patch: TenantPatch,
         validate_only: bool,
     ) -> Result<(), DetailedRejection> {
-        self.authorize(Action::AlterTenants)?;
+        self.service.authorize(Action::AlterTenants)?;
         let (resource, name) = (describe_patch(name, &patch), name.to_owned());
-        let committed = self.change_registry(validate_only, move |registry| {
-            let (tenant, patch) = (registry.require_tenant(&name)?.id, patch.clone());
-            Ok(RegistryChange::AlterTenant { tenant, patch })
-        });
+        let committed = self
+            .service
+            .change_registry(validate_only, move |registry| {
+                let (tenant, patch) = (registry.require_tenant(&name)?.id, patch.clone());
+                Ok(RegistryChange::AlterTenant { tenant, patch })
+            });
         if validate_only {
             return committed.await.map(drop);
         }
-        self.audited("alter_tenant", resource, committed)
+        self.service
+            .audited("alter_tenant", resource, committed)
             .await
             .map(drop)
     }
 
     /// Deletes a tenant that has no topics, with its users and ACLs.
-    pub async fn delete_tenant(&self, name: &str) -> Result<(), DetailedRejection> {
-        self.authorize(Action::AlterTenants)?;
+    pub async fn delete(self, name: &str) -> Result<(), DetailedRejection> {
+        self.service.authorize(Action::AlterTenants)?;
         let (resource, name) = (format!("tenant {name:.128}"), name.to_owned());
-        let committed = self.change_registry(false, move |registry| {
+        let committed = self.service.change_registry(false, move |registry| {
             let tenant = registry.require_tenant(&name)?.id;
             Ok(RegistryChange::DeleteTenant { tenant })
         });
-        self.audited("delete_tenant", resource, committed)
+        self.service
+            .audited("delete_tenant", resource, committed)
             .await
             .map(drop)
     }
 
     /// The ACLs of a tenant that match `filter`.
     pub fn acls(
-        &self,
+        self,
         tenant: Option<&str>,
         filter: &AclFilter,
     ) -> Result<Vec<Acl>, DetailedRejection> {
-        let name = self.authorize_tenant(TenantAccess::DescribeAcls, tenant)?;
-        self.registry(|registry| {
+        let name = self
+            .service
+            .authorize_tenant(TenantAccess::DescribeAcls, tenant)?;
+        self.service.registry(|registry| {
             let acls = registry.require_tenant(&name)?.acls.iter();
             Ok(acls.filter(|acl| filter.matches(acl)).cloned().collect())
         })
@@ -106,18 +137,20 @@ impl Service {
 
     /// Creates all of the ACLs or none. Those that exist are ignored.
     pub async fn create_acls(
-        &self,
+        self,
         tenant: Option<&str>,
         acls: Vec<Acl>,
     ) -> Result<(), DetailedRejection> {
-        let name = self.authorize_tenant(TenantAccess::AlterAcls, tenant)?;
+        let name = self
+            .service
+            .authorize_tenant(TenantAccess::AlterAcls, tenant)?;
         check_count("ACLs", acls.len(), ACLS_PER_CHANGE_MAX)?;
         acls.iter().try_for_each(Acl::validate)?;
         let resources = acls
             .iter()
             .map(|acl| format!("tenant {name:.128}: {acl}"))
             .collect();
-        let committed = self.change_registry(false, move |registry| {
+        let committed = self.service.change_registry(false, move |registry| {
             let (tenant, acls) = (registry.require_tenant(&name)?.id, acls.clone());
             Ok(RegistryChange::CreateAcls { tenant, acls })
         });
@@ -128,11 +161,13 @@ impl Service {
 
     /// Deletes the ACLs that match any filter. Returns each under the first filter that it matches.
     pub async fn delete_acls(
-        &self,
+        self,
         tenant: Option<&str>,
         filters: Vec<AclFilter>,
     ) -> Result<Vec<Vec<Acl>>, DetailedRejection> {
-        let name = self.authorize_tenant(TenantAccess::AlterAcls, tenant)?;
+        let name = self
+            .service
+            .authorize_tenant(TenantAccess::AlterAcls, tenant)?;
         check_count("ACL filters", filters.len(), ACL_FILTERS_MAX)?;
         let resources = filters
             .iter()
@@ -140,7 +175,7 @@ impl Service {
             .collect();
         let filters = Arc::new(filters);
         let shared = Arc::clone(&filters);
-        let committed = self.change_registry(false, move |registry| {
+        let committed = self.service.change_registry(false, move |registry| {
             let tenant = registry.require_tenant(&name)?;
             let is_selected = |acl: &&Acl| shared.iter().any(|filter| filter.matches(acl));
             Ok(RegistryChange::DeleteAcls {
@@ -156,55 +191,14 @@ impl Service {
         Ok(filters.iter().map(take).collect())
     }
 
-    pub(super) fn registry<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {
-        self.shard.image(|image| read(image.registry()))
-    }
-
-    /// Authorizes access to a tenant and returns its name.
-    pub(super) fn authorize_tenant(
-        &self,
-        access: TenantAccess,
-        tenant: Option<&str>,
-    ) -> Result<String, Rejection> {
-        let name = tenant.unwrap_or(&self.principal.tenant);
-        self.authorize(Action::Tenant(access, name))?;
-        Ok(name.into())
-    }
-
-    /// Commits an authorized change. See [`RegistryRequest`].
-    pub(super) async fn change_registry(
-        &self,
-        validate_only: bool,
-        resolve: impl Fn(&Registry) -> RegistryResult + Send + Sync + 'static,
-    ) -> RegistryResult {
-        let role = self.role()?;
-        let request = RegistryRequest {
-            author: Author::of(&self.principal),
-            queue: (role != Role::Operator).then_some((self.principal.tenant_id, role)),
-            resolve: Arc::new(resolve),
-            validate_only,
-        };
-        let message = |reply| ToSupport::ChangeRegistry(request, reply);
-        let result = self.shard.call_support(message).await;
-        result.inspect_err(|error| {
-            self.shard.counters.record_rejection(match error.rejection {
-                Rejection::Overloaded | Rejection::MetadataLimitReached => {
-                    AdmissionRejection::RegistryLimit
-                }
-                Rejection::ClusterAuthorizationFailed(_) => AdmissionRejection::Unauthorized,
-                _ => return,
-            });
-        })
-    }
-
     /// Writes one audit entry per resource, because a single entry would be truncated.
     async fn audited_each(
-        &self,
+        self,
         operation: &'static str,
         resources: Vec<String>,
         change: impl Future<Output = RegistryResult>,
     ) -> RegistryResult {
-        let begin = |resource| self.begin_audit(operation, resource);
+        let begin = |resource| self.service.begin_audit(operation, resource);
         let entries: Vec<_> = resources.into_iter().map(begin).collect();
         let result = change.await;
         for entry in entries {

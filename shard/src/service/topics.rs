@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use corelog_engine::admission::RequestClass;
 use corelog_engine::controller::{TopicChange, TopicRequest};
-use corelog_engine::ids::{PartitionIndex, TopicId};
+use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{Image, Topic, TopicTag};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
 
+use super::catalog::topic_error;
 use super::{Routing, Service};
 use crate::mesh::{ToSupport, TopicResult};
 
@@ -21,52 +22,131 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same while a broker is down, because a partition may then have no leader until it returns.
 const DEGRADED_LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Service {
+/// Lookups and administration of topics.
+#[derive(Clone, Copy)]
+pub struct Topics<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl Topics<'_> {
+    /// Reads a topic's metadata. The error names the topic.
+    pub fn read<T>(
+        self,
+        name: &str,
+        read: impl FnOnce(&Topic) -> T,
+    ) -> Result<T, DetailedRejection> {
+        self.read_for(TopicAccess::Describe, name, read)
+    }
+
+    /// Like [`Self::read`], for an operation that needs `access`.
+    pub fn read_for<T>(
+        self,
+        access: TopicAccess,
+        name: &str,
+        read: impl FnOnce(&Topic) -> T,
+    ) -> Result<T, DetailedRejection> {
+        let found = self
+            .service
+            .catalog(|catalog| catalog.topic_for(access, name).map(read));
+        found.map_err(|rejection| topic_error(name, rejection))
+    }
+
+    /// Like [`Self::read`], but an operator also finds retry topics.
+    pub fn read_administered<T>(
+        self,
+        name: &str,
+        read: impl FnOnce(&Topic) -> T,
+    ) -> Result<T, DetailedRejection> {
+        let found = self
+            .service
+            .catalog(|catalog| catalog.administered_topic(name).map(read));
+        found.map_err(|rejection| topic_error(name, rejection))
+    }
+
+    /// The ids of the tenant's topics in name order, for a listing that looks them up while yielding.
+    /// An id grants no access.
+    pub fn ids(self) -> Vec<TopicId> {
+        self.service.shard.image(|image| {
+            image
+                .topics_of(&self.service.principal.tenant)
+                .map(|topic| topic.id)
+                .collect()
+        })
+    }
+
+    pub(super) fn partition_ids(self, topic: TopicId) -> Vec<PartitionId> {
+        self.service.shard.image(|image| {
+            image
+                .topic(topic)
+                .into_iter()
+                .flat_map(Topic::iter)
+                .map(|(id, _)| id)
+                .collect()
+        })
+    }
+
+    /// Whether the principal may see the topic's keys, and every broker can decode the query for them.
+    pub fn permits_hot_keys(self, topic: TopicId) -> bool {
+        let level = self.service.shard.image(|image| image.feature_level());
+        level >= corelog_engine::metadata::FeatureLevel::SCALE
+            && self.service.permits_topic(TopicAccess::Read, topic)
+    }
+
     /// Passes `visit` the topics after the name `after` that the principal may describe, in name
     /// order. Yields between topics, so concurrent changes may or may not be seen.
-    pub async fn visit_topics(
-        &self,
+    pub async fn visit(
+        self,
         after: &str,
         mut visit: impl FnMut(&Topic) -> ControlFlow<()>,
     ) -> Result<(), Rejection> {
         let mut after = after.to_owned();
         let mut step = |image: &Image| {
-            let Some(topic) = image.topic_after(&self.principal.tenant, &after) else {
+            let Some(topic) = image.topic_after(&self.service.principal.tenant, &after) else {
                 return ControlFlow::Break(());
             };
             after.clone_from(&topic.name);
-            if topic.is_hidden() || !self.permits(Action::Topic(TopicAccess::Describe, &topic.name))
+            if topic.is_hidden()
+                || !self
+                    .service
+                    .permits(Action::Topic(TopicAccess::Describe, &topic.name))
             {
                 return ControlFlow::Continue(());
             }
             visit(topic)
         };
-        while self.shard.image(&mut step).is_continue() {
+        while self.service.shard.image(&mut step).is_continue() {
             consume_budget().await;
         }
         // Without the lease, topics would have been omitted without an error.
-        self.check_control_lease(false)
+        self.service.check_control_lease(false)
     }
 
     /// Creates a topic in the principal's tenant. `request.tenant` is ignored.
-    pub async fn create_topic(&self, mut request: TopicRequest) -> TopicResult {
-        self.authorize(Action::Topic(TopicAccess::Create, &request.name))?;
-        request.tenant.clone_from(&self.principal.tenant);
-        request.tenant_id = Some(self.principal.tenant_id);
+    pub async fn create(self, mut request: TopicRequest) -> TopicResult {
+        self.service
+            .authorize(Action::Topic(TopicAccess::Create, &request.name))?;
+        request.tenant.clone_from(&self.service.principal.tenant);
+        request.tenant_id = Some(self.service.principal.tenant_id);
         let resource = format!("topic {}/{}", request.tenant, request.name);
         let validate_only = request.validate_only;
         let creation = async {
-            self.admit(RequestClass::Creation)?;
-            self.pace_metadata_change().await?;
+            self.service.admit(RequestClass::Creation)?;
+            self.service.pace_metadata_change().await?;
             let message = |reply| ToSupport::CreateTopic(request, reply);
-            self.shard.call_support(message).await.inspect_err(|error| {
-                self.meter.count(error.rejection);
-            })
+            self.service
+                .shard
+                .call_support(message)
+                .await
+                .inspect_err(|error| {
+                    self.service.meter.count(error.rejection);
+                })
         };
         let plan = if validate_only {
             creation.await?
         } else {
-            self.audited("create_topic", resource, creation).await?
+            self.service
+                .audited("create_topic", resource, creation)
+                .await?
         };
         if !validate_only {
             self.wait_until_writable(plan.topic, plan.partitions).await;
@@ -75,12 +155,13 @@ impl Service {
     }
 
     /// Alters the settings or the partition count of a topic.
-    pub async fn alter_topic(&self, change: TopicChange) -> TopicResult {
+    pub async fn alter(self, change: TopicChange) -> TopicResult {
         let adds_partitions = change.partitions.is_some() || !change.moved_slots.is_empty();
         let validate_only = change.validate_only;
-        let mut resource = format!("topic {}", self.audit_name(change.topic));
+        let mut resource = format!("topic {}", self.service.audit_name(change.topic));
         if adds_partitions {
-            self.authorize_topic(TopicAccess::Alter, change.topic)?;
+            self.service
+                .authorize_topic(TopicAccess::Alter, change.topic)?;
             resource += &match change.partitions {
                 Some(count) => format!(", partitions={count}"),
                 None => format!(", {} slot(s) moved", change.moved_slots.len()),
@@ -90,7 +171,8 @@ impl Service {
             || !change.settings.is_empty()
             || !change.list_edits.is_empty();
         if changes_settings || !adds_partitions {
-            self.authorize_topic(TopicAccess::AlterConfigs, change.topic)?;
+            self.service
+                .authorize_topic(TopicAccess::AlterConfigs, change.topic)?;
         }
         if change.replaces_settings {
             resource += ", all settings replaced";
@@ -108,18 +190,25 @@ impl Service {
         }
         let alteration = async {
             if adds_partitions {
-                self.admit(RequestClass::Creation)?;
+                self.service.admit(RequestClass::Creation)?;
             }
-            self.pace_metadata_change().await?;
+            self.service.pace_metadata_change().await?;
             let message = |reply| ToSupport::AlterTopic(change, reply);
-            self.shard.call_support(message).await.inspect_err(|error| {
-                self.meter.count(error.rejection);
-            })
+            self.service
+                .shard
+                .call_support(message)
+                .await
+                .inspect_err(|error| {
+                    self.service.meter.count(error.rejection);
+                })
         };
         if validate_only {
             return alteration.await;
         }
-        let plan = self.audited("alter_topic", resource, alteration).await?;
+        let plan = self
+            .service
+            .audited("alter_topic", resource, alteration)
+            .await?;
         if adds_partitions {
             self.wait_until_writable(plan.topic, plan.partitions).await;
         }
@@ -127,25 +216,30 @@ impl Service {
     }
 
     /// Deletes a topic, unless `expected` is set and differs from the topic's tag.
-    pub async fn delete_topic(
-        &self,
+    pub async fn delete(
+        self,
         topic: TopicId,
         expected: Option<TopicTag>,
     ) -> Result<(), DetailedRejection> {
-        self.authorize_topic(TopicAccess::Delete, topic)?;
-        self.pace_metadata_change().await?;
+        self.service.authorize_topic(TopicAccess::Delete, topic)?;
+        self.service.pace_metadata_change().await?;
         let message = |reply| ToSupport::DeleteTopic(topic, expected, reply);
-        let resource = format!("topic {}", self.audit_name(topic));
-        self.audited("delete_topic", resource, self.shard.call_support(message))
+        let resource = format!("topic {}", self.service.audit_name(topic));
+        self.service
+            .audited(
+                "delete_topic",
+                resource,
+                self.service.shard.call_support(message),
+            )
             .await
     }
 
     /// Waits for partition leaders, so that a publish right after the change succeeds.
-    async fn wait_until_writable(&self, topic: TopicId, partitions: u32) {
-        let service = self.with_routing(Routing::Cluster);
+    async fn wait_until_writable(self, topic: TopicId, partitions: u32) {
+        let service = self.service.with_routing(Routing::Cluster);
         let partitions = (0..partitions).map(PartitionIndex);
-        let elected = service.wait_for_leaders(topic, partitions);
-        let is_degraded = self.shard.image(|image| {
+        let elected = service.partitions().wait_for_leaders(topic, partitions);
+        let is_degraded = self.service.shard.image(|image| {
             let mut brokers = image.brokers();
             brokers.any(|(_, broker)| broker.fenced && !broker.is_decommissioned())
         });

@@ -9,23 +9,22 @@ use corelog_engine::admission::RequestClass;
 use corelog_engine::controller;
 use corelog_engine::group::Pattern;
 use corelog_engine::ids::{PartitionId, Producer, ProducerId};
-use corelog_engine::metadata::{FeatureLevel, Topic};
+use corelog_engine::metadata::Image;
 use corelog_engine::operation::PartitionResults;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::Commit;
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess, TransactionAccess};
 use corelog_engine::transaction::{
     self, AddParticipants, DescribeTransaction, EndTransaction, InitProducer, LISTED_MAX,
-    ListTransactions, Marker, Outcome, Participant, Protocol, ToCoordinator, TransactionAction,
-    TransactionDescription, TransactionOperation, TransactionRef, TransactionRequest,
-    TransactionState, TransactionalCommit, WriteMarker,
+    ListTransactions, Marker, Outcome, Participant, Protocol, ToCoordinator,
+    TransactionDescription, TransactionOperation, TransactionRef, TransactionState,
+    TransactionalCommit, WriteMarker,
 };
 use corelog_runtime::tenants::{consume_budget, retain_yielding};
 
 use super::{Routing, Service};
 use crate::mesh::ToSupport;
 use crate::randomness::random_id;
-use crate::shard::Shard;
 
 /// Maximum number of transactional ids that a listing returns.
 const LISTING_MAX: usize = 100_000;
@@ -75,27 +74,18 @@ impl TransactionFilter {
     }
 }
 
-impl Shard {
-    /// Whether every broker supports transactions. Clients learn this before they authenticate.
-    pub fn supports_transactions(&self) -> bool {
-        self.image(|image| image.feature_level() >= FeatureLevel::TRANSACTIONS)
-    }
+/// Transactions and their coordinators.
+#[derive(Clone, Copy)]
+pub struct Transactions<'a> {
+    pub(super) service: &'a Service,
 }
 
-impl Service {
-    /// Checks access to a transactional id, so that a denial takes precedence over other errors in a request.
-    pub fn require_transaction(
-        &self,
-        access: TransactionAccess,
-        id: &str,
-    ) -> Result<(), Rejection> {
-        self.authorize(Action::Transaction(access, id))
-    }
-
+impl Transactions<'_> {
     /// The partition of the transactions topic that stores an id of the principal's tenant, if the topic exists.
-    pub fn transaction_coordinator(&self, id: &str) -> Option<PartitionId> {
-        let tenant = self.principal.tenant_id;
-        self.shard
+    pub fn coordinator(self, id: &str) -> Option<PartitionId> {
+        let tenant = self.service.principal.tenant_id;
+        self.service
+            .shard
             .image(|image| transaction::coordinator_of(image, tenant, id))
     }
 
@@ -103,41 +93,41 @@ impl Service {
     ///
     /// # Errors
     /// [`Rejection::InvalidRequest`] for an empty or oversize id, or [`Rejection::UnsupportedVersion`] until all brokers are upgraded.
-    pub async fn require_transaction_coordinator(
-        &self,
+    pub async fn require_coordinator(
+        self,
         access: TransactionAccess,
         id: &str,
     ) -> Result<PartitionId, Rejection> {
-        self.require_transaction(access, id)?;
+        self.service.require_transaction(access, id)?;
         if !transaction::is_valid_id(id) {
             return Err(Rejection::InvalidRequest);
         }
-        if let Some(coordinator) = self.transaction_coordinator(id) {
+        if let Some(coordinator) = self.coordinator(id) {
             return Ok(coordinator);
         }
-        let created = self.propose(|image, defaults, _| {
+        let created = self.service.propose(|image, defaults, _| {
             controller::ensure_transactions_topic(image, defaults, &mut random_id)
         });
         match Box::pin(created).await {
             Err(error) if error.rejection == Rejection::UnsupportedVersion => Err(error.rejection),
             // The creation also fails if another request has just created the topic.
             _ => self
-                .transaction_coordinator(id)
+                .coordinator(id)
                 .ok_or(Rejection::CoordinatorUnavailable),
         }
     }
 
     /// Issues the next epoch of a transactional id, which fences its earlier producers and aborts their transaction.
     /// `current` is the identity of a producer that recovers from an error. See [`InitProducer::is_exclusive`].
-    pub async fn init_transactions(
-        &self,
+    pub async fn init(
+        self,
         id: &str,
         timeout_ms: u32,
         current: Option<Producer>,
         is_exclusive: bool,
     ) -> Result<Producer, Rejection> {
         let coordinator = self
-            .require_transaction_coordinator(TransactionAccess::Write, id)
+            .require_coordinator(TransactionAccess::Write, id)
             .await?;
         let init = InitProducer {
             timeout_ms,
@@ -145,27 +135,27 @@ impl Service {
             unused_id: self.unused_producer_id().await?,
             is_exclusive,
         };
-        self.call_transaction(coordinator, id, init).await
+        self.call(coordinator, id, init).await
     }
 
     /// The participant that stores the offsets of a group.
-    pub fn group_participant(&self, group: &str) -> Result<Participant, Rejection> {
-        self.require_group(GroupAccess::Read, group)?;
+    pub fn group_participant(self, group: &str) -> Result<Participant, Rejection> {
+        self.service.require_group(GroupAccess::Read, group)?;
         Ok(Participant {
-            partition: self.coordinator(group)?,
+            partition: self.service.coordinator(group)?,
             group: Some(group.to_owned()),
         })
     }
 
     /// Adds partitions and groups to the producer's transaction, and starts one if none is open. [`Protocol::V2`] does not need this.
     pub async fn add_participants(
-        &self,
+        self,
         id: &str,
         producer: Producer,
         participants: Vec<Participant>,
     ) -> Result<(), Rejection> {
         let coordinator = self
-            .require_transaction_coordinator(TransactionAccess::Write, id)
+            .require_coordinator(TransactionAccess::Write, id)
             .await?;
         // Each partition gets a marker, which cannot be rejected, even if the producer publishes nothing.
         let partitions = participants
@@ -173,26 +163,27 @@ impl Service {
             .filter(|participant| participant.group.is_none())
             .count();
         if partitions > 0 {
-            self.admit(RequestClass::Publish)?;
-            (self.meter.admit_storage()).map_err(|rejection| self.meter.count(rejection))?;
+            self.service.admit(RequestClass::Publish)?;
+            (self.service.meter.admit_storage())
+                .map_err(|rejection| self.service.meter.count(rejection))?;
         }
         let add = AddParticipants {
             producer,
             participants,
         };
-        self.call_transaction(coordinator, id, add).await
+        self.call(coordinator, id, add).await
     }
 
     /// Commits or aborts the producer's transaction, and returns the producer's identity for its next one.
-    pub async fn end_transaction(
-        &self,
+    pub async fn end(
+        self,
         id: &str,
         producer: Producer,
         outcome: Outcome,
         protocol: Protocol,
     ) -> Result<Producer, Rejection> {
         let coordinator = self
-            .require_transaction_coordinator(TransactionAccess::Write, id)
+            .require_coordinator(TransactionAccess::Write, id)
             .await?;
         let unused_id = if protocol == Protocol::V2 && transaction::needs_unused_id(producer) {
             Some(self.unused_producer_id().await?)
@@ -205,18 +196,18 @@ impl Service {
             protocol,
             unused_id,
         };
-        self.call_transaction(coordinator, id, end).await
+        self.call(coordinator, id, end).await
     }
 
     /// Commits offsets that take effect when the producer's transaction commits.
-    pub async fn commit_in_transaction(
-        &self,
+    pub async fn commit_offsets(
+        self,
         transaction: TransactionRef,
         producer: Producer,
         group: &str,
         commit: Commit,
     ) -> Result<PartitionResults, Rejection> {
-        self.require_transaction_coordinator(TransactionAccess::Write, &transaction.id)
+        self.require_coordinator(TransactionAccess::Write, &transaction.id)
             .await?;
         let commit = TransactionalCommit {
             transaction,
@@ -224,23 +215,22 @@ impl Service {
             commit,
             serial: None,
         };
-        self.call_group(group, commit).await
+        self.service.groups().call(group, commit).await
     }
 
     /// Describes a transactional id, with the participants that the principal may see.
-    pub async fn describe_transaction(
-        &self,
-        id: &str,
-    ) -> Result<TransactionDescription, Rejection> {
+    pub async fn describe(self, id: &str) -> Result<TransactionDescription, Rejection> {
         let coordinator = self
-            .require_transaction_coordinator(TransactionAccess::Describe, id)
+            .require_coordinator(TransactionAccess::Describe, id)
             .await?;
-        let mut description = self
-            .call_transaction(coordinator, id, DescribeTransaction)
-            .await?;
+        let mut description = self.call(coordinator, id, DescribeTransaction).await?;
         let is_visible = |participant: &Participant| match &participant.group {
-            Some(group) => self.permits(Action::Group(GroupAccess::Describe, group)),
-            None => self.permits_topic(TopicAccess::Describe, participant.partition.topic),
+            Some(group) => self
+                .service
+                .permits(Action::Group(GroupAccess::Describe, group)),
+            None => self
+                .service
+                .permits_topic(TopicAccess::Describe, participant.partition.topic),
         };
         retain_yielding(&mut description.participants, is_visible).await;
         Ok(description)
@@ -251,8 +241,8 @@ impl Service {
     ///
     /// # Errors
     /// If a coordinator is unavailable, or more than [`LISTING_MAX`] ids match.
-    pub async fn list_transactions(
-        &self,
+    pub async fn list(
+        self,
         filter: TransactionFilter,
         reserve: impl AsyncFn(usize),
     ) -> Result<Vec<TransactionDescription>, DetailedRejection> {
@@ -266,7 +256,7 @@ impl Service {
                 ControlFlow::Continue(())
             }
         };
-        self.visit_transactions(filter, None, visit).await?;
+        self.visit(filter, None, visit).await?;
         if listed.len() > LISTING_MAX {
             let detail = format!("more than {LISTING_MAX} transactional ids match; use a filter");
             return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
@@ -274,42 +264,36 @@ impl Service {
         Ok(listed)
     }
 
-    /// Like [`Self::list_transactions`], but passes the ids that follow `start` to `visit`. Each coordinator's ids
+    /// Like [`Self::list`], but passes the ids that follow `start` to `visit`. Each coordinator's ids
     /// arrive in order, and `Break` skips its others.
     ///
     /// # Errors
     /// If a coordinator is unavailable.
-    pub async fn visit_transactions(
-        &self,
+    pub async fn visit(
+        self,
         mut filter: TransactionFilter,
         start: Option<&str>,
         mut visit: impl AsyncFnMut(TransactionDescription) -> ControlFlow<()>,
     ) -> Result<(), DetailedRejection> {
-        let is_local = matches!(self.routing, Routing::Broker | Routing::VirtualNode(_));
-        let broker = self.shard.settings().broker;
-        let coordinators: Vec<PartitionId> = self.shard.image(|image| {
-            let partitions = image.transactions_topic().into_iter().flat_map(Topic::iter);
-            let reachable = partitions.filter(|(id, partition)| {
-                !is_local || partition.leader == broker && self.serves(*id)
-            });
-            reachable.map(|(id, _)| id).collect()
-        });
-        let now_ms = self.shard.now().wall.0;
+        let coordinators = self
+            .service
+            .reachable_coordinators(Image::transactions_topic);
+        let now_ms = self.service.shard.now().wall.0;
         'coordinators: for coordinator in coordinators {
             let mut after = start.map(str::to_owned);
             loop {
                 let page = self
-                    .call_transaction(coordinator, "", ListTransactions { after })
+                    .call(coordinator, "", ListTransactions { after })
                     .await?;
                 after = page
                     .get(LISTED_MAX - 1)
                     .map(|description| description.id.clone());
                 for description in page {
                     consume_budget().await;
-                    if self.permits(Action::Transaction(
+                    if self.service.permits(Action::Transaction(
                         TransactionAccess::Describe,
                         &description.id,
-                    )) && filter.matches(self, &description, now_ms).await
+                    )) && filter.matches(self.service, &description, now_ms).await
                         && visit(description).await.is_break()
                     {
                         continue 'coordinators;
@@ -323,29 +307,23 @@ impl Service {
         Ok(())
     }
 
-    /// Checks the right to call [`Self::abort_transaction`], so that a denial takes precedence over other errors.
-    pub fn require_abort_permission(&self) -> Result<(), Rejection> {
-        self.authorize(Action::AbortTransaction)
-    }
-
     /// Aborts the producer's open transaction in one partition, without its coordinator (KIP-664). It is the remedy for a
     /// hanging transaction. If the coordinator later commits that transaction, the other partitions keep their records.
-    pub async fn abort_transaction(
-        &self,
-        partition: PartitionId,
-        producer: Producer,
-    ) -> Result<(), Rejection> {
+    pub async fn abort(self, partition: PartitionId, producer: Producer) -> Result<(), Rejection> {
         let marker = Marker {
             producer,
             serial: None,
             outcome: Outcome::Abort,
         };
-        self.authorize_marker(partition, &marker)?;
-        if !self.shard.supports_transactions() {
+        self.service.authorize_marker(partition, &marker)?;
+        if !self.service.shard.supports_transactions() {
             return Err(Rejection::UnsupportedVersion);
         }
-        let (topic, index) = (self.audit_name(partition.topic), partition.partition);
-        let entry = self.begin_audit(
+        let (topic, index) = (
+            self.service.audit_name(partition.topic),
+            partition.partition,
+        );
+        let entry = self.service.begin_audit(
             "abort_transaction",
             format_args!(
                 "partition {topic}-{index}, producer {} in epoch {}",
@@ -353,93 +331,44 @@ impl Service {
             ),
         );
         // A retry after an unknown outcome could abort the producer's next transaction.
-        let service = match self.routing {
-            Routing::Cluster => self.with_routing(Routing::ClusterWithoutRetries),
-            _ => self.clone(),
+        let service = match self.service.routing {
+            Routing::Cluster => self.service.with_routing(Routing::ClusterWithoutRetries),
+            _ => self.service.clone(),
         };
-        let result = service.call(WriteMarker(partition, marker)).await;
+        let result = service
+            .partitions()
+            .call(WriteMarker(partition, marker))
+            .await;
         entry.finish(result.err());
         result
     }
 
-    async fn unused_producer_id(&self) -> Result<ProducerId, Rejection> {
-        self.meter.charge_producer_id().await?;
-        let message = |reply| ToSupport::InitProducer(self.principal.tenant_id, None, reply);
-        let producer = self.shard.call_support(message).await;
+    async fn unused_producer_id(self) -> Result<ProducerId, Rejection> {
+        self.service.meter.charge_producer_id().await?;
+        let message =
+            |reply| ToSupport::InitProducer(self.service.principal.tenant_id, None, reply);
+        let producer = self.service.shard.call_support(message).await;
         producer
             .map(|producer| producer.id)
             .map_err(|error| error.rejection)
     }
 
     /// Performs an operation on a coordinator, and reports partition errors as coordinator errors.
-    async fn call_transaction<O: TransactionOperation>(
-        &self,
+    async fn call<O: TransactionOperation>(
+        self,
         coordinator: PartitionId,
         id: &str,
         operation: O,
     ) -> Result<O::Response, Rejection> {
-        let sent = self.call(ToCoordinator {
+        let sent = self.service.partitions().call(ToCoordinator {
             coordinator,
-            tenant: self.principal.tenant_id,
+            tenant: self.service.principal.tenant_id,
             id: id.to_owned(),
             operation,
         });
         sent.await.map_err(|rejection| match rejection {
             Rejection::NotLeader | Rejection::UnknownTopicOrPartition => Rejection::NotCoordinator,
-            other => self.meter.count(other),
+            other => self.service.meter.count(other),
         })
-    }
-
-    pub(super) fn authorize_transaction_request(
-        &self,
-        request: &TransactionRequest,
-    ) -> Result<(), Rejection> {
-        let require = |access| self.require_transaction(access, &request.id);
-        match &request.action {
-            _ if request.tenant != self.principal.tenant_id => {
-                Err(Rejection::TransactionalIdAuthorizationFailed)
-            }
-            // Brokers send this without a principal.
-            TransactionAction::Verify(..) => Err(Rejection::ClusterAuthorizationFailed(None)),
-            // The response is filtered instead.
-            TransactionAction::List(_) => self.authorize(Action::DescribeBrokers),
-            TransactionAction::Describe => require(TransactionAccess::Describe),
-            TransactionAction::Init(_) | TransactionAction::End(_) => {
-                require(TransactionAccess::Write)
-            }
-            TransactionAction::Add(add) => {
-                require(TransactionAccess::Write)?;
-                add.participants
-                    .iter()
-                    .try_for_each(|participant| match &participant.group {
-                        // A partition is one of the request's `topic_checks`.
-                        None => Ok(()),
-                        Some(group) if self.group_participant(group)? == *participant => Ok(()),
-                        Some(_) => Err(Rejection::InvalidRequest),
-                    })
-            }
-        }
-    }
-
-    /// Permits only an administrator's abort. Coordinators send their markers without a principal.
-    pub(super) fn authorize_marker(
-        &self,
-        partition: PartitionId,
-        marker: &Marker,
-    ) -> Result<(), Rejection> {
-        self.require_abort_permission()?;
-        if marker.serial.is_some() || marker.outcome != Outcome::Abort {
-            return Err(Rejection::ClusterAuthorizationFailed(None));
-        }
-        self.authorize_topic(TopicAccess::Describe, partition.topic)?;
-        if self.shard.image(|image| {
-            image
-                .topic(partition.topic)
-                .is_some_and(|topic| topic.internal)
-        }) {
-            Err(Rejection::InvalidTopic)
-        } else {
-            Ok(())
-        }
     }
 }

@@ -15,15 +15,13 @@ use bytes::Bytes;
 use corelog_batch::payload::ObjectId;
 use corelog_engine::quota::Rate;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::tenant::Principal;
-use corelog_net::http::payloads::{Direction, Grant, PayloadHasher, payload_too_large};
+use corelog_net::operations::payloads::{Direction, Grant, PayloadHasher, payload_too_large};
 use corelog_runtime::timeout;
 use corelog_store::Error as StoreError;
 
-use super::{Routing, Service};
+use super::Service;
 use crate::counters::Counter;
 use crate::reservation::{Pool, Reservation};
-use crate::shard::Shard;
 
 /// The most memory that an upload uses.
 const UPLOAD_MEMORY_BYTES: u64 = 17 << 20;
@@ -174,13 +172,16 @@ impl Upload {
 
     fn check(&mut self, has_wrong_size: bool) -> Result<(), DetailedRejection> {
         let has_expired = self.transfer.service.shard.now().wall.0 >= self.expires_at_ms;
-        self.transfer
-            .check(match (has_wrong_size, self.has_exact_size) {
-                (true, true) => Err(wrong_size(self.bytes, self.size_max)),
-                (true, false) => Err(payload_too_large()),
-                _ if has_expired => Err(Rejection::UploadExpired.into()),
-                _ => Ok(()),
-            })
+        let result = if has_wrong_size && self.has_exact_size {
+            Err(wrong_size(self.bytes, self.size_max))
+        } else if has_wrong_size {
+            Err(payload_too_large())
+        } else if has_expired {
+            Err(Rejection::UploadExpired.into())
+        } else {
+            Ok(())
+        };
+        self.transfer.check(result)
     }
 }
 
@@ -249,35 +250,20 @@ impl Download {
     }
 }
 
-impl Service {
-    /// The service for a request with a verified signed URL. It has no rights beyond the grant.
-    /// `None` if the tenant was deleted.
-    pub fn for_grant(shard: &Rc<Shard>, grant: Grant) -> Option<Self> {
-        let tenant =
-            shard.image(|image| Some(image.registry().tenant(grant.tenant)?.name.clone()))?;
-        let principal = Principal {
-            tenant,
-            tenant_id: grant.tenant,
-            ..Principal::anonymous()
-        };
-        Some(Self {
-            grant: Some(Rc::new(grant)),
-            ..Self::new(shard, principal, Routing::Cluster)
-        })
-    }
+/// Transfers of large payloads through the broker.
+#[derive(Clone, Copy)]
+pub struct Transfers<'a> {
+    pub(super) service: &'a Service,
+}
 
-    /// The transfer that the request's signed URL permits.
-    pub fn grant(&self) -> Option<Grant> {
-        self.grant.as_deref().copied()
-    }
-
+impl Transfers<'_> {
     /// Starts the upload of a grant. `announced_size` is the length of the body, if it is known.
     pub async fn start_granted_upload(
-        &self,
+        self,
         grant: &Grant,
         announced_size: Option<u64>,
     ) -> Result<Upload, DetailedRejection> {
-        let mut transfer = self.transfer(Direction::Upload);
+        let mut transfer = self.begin(Direction::Upload);
         if let Some(size) = announced_size.filter(|size| *size != grant.size) {
             return transfer.check(Err(wrong_size(size, grant.size)));
         }
@@ -294,14 +280,14 @@ impl Service {
     /// Starts to read an object of the principal's tenant. The caller has a grant for it, or has read a
     /// message that refers to it.
     pub async fn download(
-        &self,
+        self,
         id: ObjectId,
         size: u64,
         sha256: [u8; 32],
     ) -> Result<Download, DetailedRejection> {
-        let mut transfer = self.transfer(Direction::Download);
-        transfer.path = self.payload_path(id);
-        let store = transfer.check(self.store())?;
+        let mut transfer = self.begin(Direction::Download);
+        transfer.path = self.service.payload_path(id);
+        let store = transfer.check(self.service.store())?;
         transfer.reserve(size.min(DOWNLOAD_MEMORY_BYTES)).await?;
         let object = store.download(&transfer.path, None).await;
         let object = transfer.check_store(object)?;
@@ -323,9 +309,9 @@ impl Service {
         })
     }
 
-    pub(super) fn transfer(&self, direction: Direction) -> Transfer {
+    pub(super) fn begin(self, direction: Direction) -> Transfer {
         Transfer {
-            service: self.clone(),
+            service: self.service.clone(),
             direction,
             path: String::new(),
             outcome: "aborted",

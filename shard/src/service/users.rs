@@ -17,29 +17,27 @@ enum PatchMode {
     DeleteAllCredentials,
 }
 
-impl Service {
-    /// The principal's current role. An anonymous client that is admitted is an operator.
-    pub fn role(&self) -> Result<Role, Rejection> {
-        self.authorize(Action::DescribeBrokers)?;
-        let role = self.registry(|registry| registry.role(&self.principal));
-        let anonymous = self.is_operator().then_some(Role::Operator);
-        role.or(anonymous)
-            .ok_or(Rejection::ClusterAuthorizationFailed(None))
-    }
+/// Users and their credentials.
+#[derive(Clone, Copy)]
+pub struct Users<'a> {
+    pub(super) service: &'a Service,
+}
 
+impl Users<'_> {
     /// The users that the principal can see, ordered by name.
-    pub fn users(&self) -> Result<Vec<UserDescription>, DetailedRejection> {
-        self.users_after("", usize::MAX)
+    pub fn list(self) -> Result<Vec<UserDescription>, DetailedRejection> {
+        self.list_after("", usize::MAX)
     }
 
-    /// Like [`Self::users`], for the first `count` users whose names follow `after`.
-    pub fn users_after(
-        &self,
+    /// Like [`Self::list`], for the first `count` users whose names follow `after`.
+    pub fn list_after(
+        self,
         after: &str,
         count: usize,
     ) -> Result<Vec<UserDescription>, DetailedRejection> {
-        self.authorize_tenant(TenantAccess::DescribeUsers, None)?;
-        Ok(self.registry(|registry| {
+        self.service
+            .authorize_tenant(TenantAccess::DescribeUsers, None)?;
+        Ok(self.service.registry(|registry| {
             let users: &mut dyn Iterator<Item = (&str, &User)> = match self.user_scope() {
                 Some(tenant) => &mut registry.users_of(tenant),
                 None => &mut registry.users(),
@@ -51,13 +49,14 @@ impl Service {
     }
 
     /// Describes a user. Every user may describe itself.
-    pub fn user(&self, name: &str) -> Result<UserDescription, DetailedRejection> {
-        self.authorize(if name == self.principal.name {
-            Action::DescribeBrokers
-        } else {
-            Action::Tenant(TenantAccess::DescribeUsers, &self.principal.tenant)
-        })?;
-        self.registry(|registry| {
+    pub fn describe(self, name: &str) -> Result<UserDescription, DetailedRejection> {
+        self.service
+            .authorize(if name == self.service.principal.name {
+                Action::DescribeBrokers
+            } else {
+                Action::Tenant(TenantAccess::DescribeUsers, &self.service.principal.tenant)
+            })?;
+        self.service.registry(|registry| {
             let user = registry.require_user(name, self.user_scope())?;
             Ok(registry.describe_user(name, user))
         })
@@ -65,7 +64,7 @@ impl Service {
 
     /// Hashes a new password for the named user, if the principal may set it.
     pub async fn hash_password(
-        &self,
+        self,
         name: &str,
         password: &str,
     ) -> Result<Vec<ScramCredential>, DetailedRejection> {
@@ -74,19 +73,21 @@ impl Service {
     }
 
     /// Creates a user in `tenant`, or in the principal's tenant.
-    pub async fn create_user(
-        &self,
+    pub async fn create(
+        self,
         name: &str,
         tenant: Option<&str>,
         role: Role,
         credentials: Vec<ScramCredential>,
     ) -> Result<(), DetailedRejection> {
-        let tenant = self.authorize_tenant(TenantAccess::AlterUsers, tenant)?;
+        let tenant = self
+            .service
+            .authorize_tenant(TenantAccess::AlterUsers, tenant)?;
         self.authorize_user_change(name, Some(role))?;
         let resource = format!("user {name:.128} tenant={tenant:.128}")
             + &format!(" role={role:?}").to_lowercase();
         let name = name.to_owned();
-        let committed = self.change_registry(false, move |registry| {
+        let committed = self.service.change_registry(false, move |registry| {
             Ok(RegistryChange::CreateUser {
                 name: name.clone(),
                 tenant: registry.require_tenant(&tenant)?.id,
@@ -94,25 +95,26 @@ impl Service {
                 credentials: credentials.clone(),
             })
         });
-        self.audited("create_user", resource, committed)
+        self.service
+            .audited("create_user", resource, committed)
             .await
             .map(drop)
     }
 
     /// Changes a user's role or credentials. Replacing or deleting a credential ends the user's sessions.
-    pub async fn alter_user(&self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
+    pub async fn alter(self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
         self.patch_user(name, patch, PatchMode::Plain).await
     }
 
-    /// Like [`Self::alter_user`], but creates an unknown user in the principal's tenant (KIP-554).
-    pub async fn upsert_user(&self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
+    /// Like [`Self::alter`], but creates an unknown user in the principal's tenant (KIP-554).
+    pub async fn upsert(self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
         self.patch_user(name, patch, PatchMode::CreateIfMissing)
             .await
     }
 
     /// Deletes all of a user's credentials, and sets its role in the same change if one is given.
     pub async fn delete_password(
-        &self,
+        self,
         name: &str,
         role: Option<Role>,
     ) -> Result<(), DetailedRejection> {
@@ -125,33 +127,37 @@ impl Service {
     }
 
     /// Deletes a user and its ACLs.
-    pub async fn delete_user(&self, name: &str) -> Result<(), DetailedRejection> {
+    pub async fn delete(self, name: &str) -> Result<(), DetailedRejection> {
         self.authorize_user_change(name, None)?;
         let resource = format!("user {name:.128}");
         let (name, scope) = (name.to_owned(), self.user_scope());
-        let committed = self.change_registry(false, move |registry| {
+        let committed = self.service.change_registry(false, move |registry| {
             Ok(RegistryChange::DeleteUser {
                 tenant: registry.require_user(&name, scope)?.tenant,
                 name: name.clone(),
             })
         });
-        self.audited("delete_user", resource, committed)
+        self.service
+            .audited("delete_user", resource, committed)
             .await
             .map(drop)
     }
 
     async fn patch_user(
-        &self,
+        self,
         name: &str,
         patch: UserPatch,
         mode: PatchMode,
     ) -> Result<(), DetailedRejection> {
         self.authorize_patch(name, patch.role)?;
         let resource = describe_patch(name, &patch, mode);
-        let (name, scope, own_tenant) =
-            (name.to_owned(), self.user_scope(), self.principal.tenant_id);
+        let (name, scope, own_tenant) = (
+            name.to_owned(),
+            self.user_scope(),
+            self.service.principal.tenant_id,
+        );
         let creates = mode == PatchMode::CreateIfMissing && patch.delete_credentials.is_empty();
-        let committed = self.change_registry(false, move |registry| {
+        let committed = self.service.change_registry(false, move |registry| {
             let (name, mut patch) = (name.clone(), patch.clone());
             match registry.require_user(&name, scope) {
                 Ok(user) => {
@@ -177,41 +183,46 @@ impl Service {
                 Err(error) => Err(error),
             }
         });
-        self.audited("alter_user", resource, committed)
+        self.service
+            .audited("alter_user", resource, committed)
             .await
             .map(drop)
     }
 
     /// Like [`Self::authorize_user_change`], but a user who has a password may change it.
-    fn authorize_patch(&self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
+    fn authorize_patch(self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
         let has_password = |user: &User| !user.credentials.is_empty();
-        if name == self.principal.name
+        if name == self.service.principal.name
             && role.is_none()
-            && self.registry(|registry| registry.user(name).is_some_and(has_password))
+            && self
+                .service
+                .registry(|registry| registry.user(name).is_some_and(has_password))
         {
-            return self.authorize(Action::DescribeBrokers);
+            return self.service.authorize(Action::DescribeBrokers);
         }
         self.authorize_user_change(name, role)
     }
 
     /// Only an operator may change a user who is or becomes an operator or a monitor.
-    fn authorize_user_change(&self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
-        self.authorize_tenant(TenantAccess::AlterUsers, None)?;
+    fn authorize_user_change(self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
+        self.service
+            .authorize_tenant(TenantAccess::AlterUsers, None)?;
         let current = self
+            .service
             .registry(|registry| Some(registry.require_user(name, self.user_scope()).ok()?.role));
         if [current, role]
             .into_iter()
             .flatten()
             .any(Role::is_cluster_wide)
         {
-            self.authorize(Action::AlterTenants)?;
+            self.service.authorize(Action::AlterTenants)?;
         }
         Ok(())
     }
 
     /// The tenant whose users the principal can see, or `None` for all tenants.
-    fn user_scope(&self) -> Option<TenantId> {
-        (!self.is_operator()).then_some(self.principal.tenant_id)
+    fn user_scope(self) -> Option<TenantId> {
+        (!self.service.is_operator()).then_some(self.service.principal.tenant_id)
     }
 }
 

@@ -72,6 +72,19 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         allowed: &[],
     },
     ApiRestriction {
+        subject: "types of a client protocol, which the adapters convert",
+        patterns: &[
+            "corelog_net::http",
+            "corelog_net::kafka",
+            "corelog_net::{",
+            "corelog_wire",
+            "corelog_api",
+            "hyper",
+        ],
+        scope: &["shard/src/service/"],
+        allowed: &[],
+    },
+    ApiRestriction {
         subject: "reactor internals",
         patterns: &["io_uring::", "async_task"],
         scope: &[],

@@ -136,9 +136,12 @@ impl Series {
         let positions = Vec::from_iter(self.cursors.iter().map(|cursor| ReadPosition {
             partition: cursor.partition,
             offset: cursor.offset,
-            isolation: service.lag_isolation(&self.group, cursor.partition),
+            isolation: service.lag().isolation(&self.group, cursor.partition),
         }));
-        let found = service.next_messages(&positions, AGE_LOOKUPS_MAX).await;
+        let found = service
+            .lag()
+            .next_messages(&positions, AGE_LOOKUPS_MAX)
+            .await;
         for Cursor {
             partition, unread, ..
         } in &self.cursors
@@ -186,16 +189,16 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
     let collect_all = async {
         let mut limit = SharedLimit::new(LAGS_MAX);
         let mut spare_cursors = SPARE_CURSORS_MAX;
-        let groups = service.coordinated_groups().await;
+        let groups = service.groups().coordinated().await;
         result.omitted_groups = groups.len();
         for (tenant, group) in select_groups(groups) {
             if !limit.fits(tenant, 1) {
                 continue;
             }
-            let Ok(mut positions) = service.positions_in(tenant, &group).await else {
+            let Ok(mut positions) = service.offsets().positions_in(tenant, &group).await else {
                 continue;
             };
-            let shares = service.share_statuses(tenant, &group).await;
+            let shares = service.lag().share_statuses(tenant, &group).await;
             for partition in shares.keys() {
                 positions.entry(*partition).or_default();
             }
@@ -248,7 +251,7 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
     timeout(COLLECT_TIMEOUT, look_up_ages).await;
     let records = collected.iter().map(|series| series.metrics.records);
     let observed = observed.into_iter().zip(records).collect();
-    let rates = service.lag_rates(observed).await.unwrap_or_default();
+    let rates = service.lag().rates(observed).await.unwrap_or_default();
     for (series, rate) in collected.iter_mut().zip(rates) {
         series.metrics.net_rate = rate;
     }
@@ -260,7 +263,7 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
 /// Selects the groups to query: round robin over the tenants, and by name within a tenant.
 fn select_groups(mut groups: Vec<(TenantId, String)>) -> Vec<(TenantId, String)> {
     groups.sort_unstable();
-    let by_tenant = groups.chunk_by(|a, b| a.0 == b.0);
+    let by_tenant = groups.chunk_by(|(left, _), (right, _)| left == right);
     let mut ranked = Vec::from_iter(by_tenant.flat_map(|groups| (0..GROUPS_MAX).zip(groups)));
     ranked.sort_unstable();
     ranked
@@ -278,7 +281,7 @@ async fn describe_remote_logs(service: &Service, positions: &Positions, logs: &m
             .filter(|id| !logs.contains_key(id))
             .copied(),
     );
-    let described = service.describe_partitions(&missing).await;
+    let described = service.partitions().describe(&missing).await;
     logs.extend(missing.into_iter().zip(described));
 }
 
@@ -294,7 +297,7 @@ fn topic_series(
         positions.keys().map(|id| logs[id]),
     ));
     let topics = lags
-        .chunk_by(|a, b| a.0.topic == b.0.topic)
+        .chunk_by(|(left, _), (right, _)| left.topic == right.topic)
         .filter_map(|lags| {
             let (mut series, mut statuses) = (Series::default(), Vec::new());
             let metrics = &mut series.metrics;
@@ -311,7 +314,7 @@ fn topic_series(
                 }));
                 let offset = |offset| (lag.partition, offset, lag.records(&stats));
                 series.offsets.extend(lag.committed.map(offset));
-                statuses.extend(shares.get(id).and_then(|share| share.1.as_ref().ok()));
+                statuses.extend(shares.get(id).and_then(|share| share.status.as_ref().ok()));
             }
             metrics.share = (statuses.len() == lags.len()).then(|| ShareMetrics::sum(&statuses));
             series.oldest_parked_ms = statuses
@@ -319,7 +322,8 @@ fn topic_series(
                 .filter_map(|status| status.oldest_timestamp_ms)
                 .min();
             series.cursors.sort_by_key(|cursor| Reverse(cursor.bytes));
-            Some((lags[0].0.topic, series))
+            let (first, _) = lags.first()?;
+            Some((first.topic, series))
         });
     topics.collect()
 }

@@ -33,7 +33,7 @@ impl HealthMetrics {
         let directory = shard.settings().data_dir.clone();
         let space = timeout(SPACE_TIMEOUT, blocking(move || space_blocking(&directory))).await;
         let view = shard.cluster_view();
-        service.describe_cluster(|image| {
+        service.cluster().describe(|image| {
             let brokers = || {
                 image
                     .brokers()

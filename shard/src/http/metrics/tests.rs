@@ -10,7 +10,7 @@ use corelog_engine::quota::QuotaView;
 use corelog_engine::request::PartitionDescription;
 use corelog_engine::tenant::Quota;
 use corelog_engine::time::Monotonic;
-use corelog_net::http::payloads::Direction;
+use corelog_net::operations::payloads::Direction;
 use corelog_runtime::directory::Space;
 
 use super::group_lags::{CommittedOffset, GroupMetrics};

@@ -15,12 +15,13 @@ use corelog_engine::objects::{
 use corelog_engine::rejection::Rejection;
 use corelog_engine::store::PATHS_MAX;
 use corelog_engine::tier::format::{Kind, Manifest, ObjectName, topic_prefix};
-use corelog_net::http::store::{CheckBody, FindingKind, StoreFinding, StoreProgress};
 use serde::{Deserialize, Serialize};
 
 use super::namespace::{Namespace, Needed, Window, count_for, finding, found};
+use super::steps::{CheckOptions, Finding, FindingKind, Progress};
 use super::{
-    READS_MAX, REQUESTS_MAX, Result, STEP_BYTES, Service, concurrently, decode_token, encode_token,
+    ObjectStore, READS_MAX, REQUESTS_MAX, Result, STEP_BYTES, Service, concurrently, decode_token,
+    encode_token,
 };
 use crate::service::Routing;
 
@@ -51,32 +52,32 @@ struct Check<'a> {
     service: &'a Service,
     topic: Option<TopicId>,
     is_deep: bool,
-    progress: StoreProgress,
+    progress: Progress,
 }
 
-impl Service {
+impl ObjectStore<'_> {
     /// Performs the next step of a check.
-    pub async fn check_store(&self, body: &CheckBody) -> Result<StoreProgress> {
-        self.require_operator()?;
-        let topic = body
+    pub async fn check(self, options: &CheckOptions, token: Option<&str>) -> Result<Progress> {
+        self.service.require_operator()?;
+        let topic = options
             .topic
             .as_deref()
-            .map(|name| self.topic(name, |topic| topic.id));
+            .map(|name| self.service.topics().read(name, |topic| topic.id));
         let mut check = Check {
             objects: self.own_namespace()?,
-            service: self,
+            service: self.service,
             topic: topic.transpose()?,
-            is_deep: body.deep,
-            progress: StoreProgress::default(),
+            is_deep: options.is_deep,
+            progress: Progress::default(),
         };
-        let cursor = match &body.page_token {
+        let cursor = match token {
             Some(token) => decode_token(token)?,
             None => {
-                self.refresh_metadata().await?;
-                let bytes = self.shard.image(|image| {
+                self.service.refresh_metadata().await?;
+                let bytes = self.service.shard.image(|image| {
                     check
                         .logs_from(image, TopicId::ZERO)
-                        .map(|log| log.1.bytes())
+                        .map(|(_, log)| log.bytes())
                         .sum()
                 });
                 check.progress.total_bytes = Some(bytes);
@@ -103,7 +104,7 @@ impl Service {
             }
             Cursor::OrphanedTopics(after) => check.orphaned_topics(after).await?,
         };
-        check.progress.next_page_token = next.as_ref().map(encode_token);
+        check.progress.next_token = next.as_ref().map(encode_token);
         Ok(check.progress)
     }
 }
@@ -126,11 +127,9 @@ impl Check<'_> {
             .filter_map(|(id, partition)| Some((id, *partition.remote.as_deref()?)))
     }
 
-    fn report(&mut self, topic: TopicId, finding: StoreFinding) {
+    fn report(&mut self, topic: TopicId, finding: Finding) {
         let topic = Some(self.service.audit_name(topic));
-        self.progress
-            .findings
-            .push(StoreFinding { topic, ..finding });
+        self.progress.findings.push(Finding { topic, ..finding });
     }
 
     fn is_old(&self, object: &corelog_store::ObjectInfo) -> bool {
@@ -140,9 +139,10 @@ impl Check<'_> {
     /// Checks one window of the first tiered partition at or after `from`.
     async fn segments(&mut self, from: PartitionId, offset: u64) -> Result<Cursor> {
         let shard = &self.service.shard;
-        let Some((id, log)) =
-            shard.image(|image| self.logs_from(image, from.topic).find(|log| log.0 >= from))
-        else {
+        let Some((id, log)) = shard.image(|image| {
+            self.logs_from(image, from.topic)
+                .find(|(id, _)| *id >= from)
+        }) else {
             return Ok(Cursor::Payloads(0, None));
         };
         if log.is_stale {
@@ -185,10 +185,13 @@ impl Check<'_> {
                 .is_some_and(|object| needed.size.is_none_or(|size| size == object.size));
             let is_read = self.is_deep && needed.name.kind == Kind::Part;
             async move {
-                let finding = match (is_read, is_listed) {
-                    (true, _) => objects.scan_part(id, needed, drop).await?.1,
-                    (false, true) => None,
-                    (false, false) => objects.check_size(&path, needed.size).await?.err(),
+                let finding = if is_read {
+                    let ((), finding) = objects.scan_part(id, needed, drop).await?;
+                    finding
+                } else if is_listed {
+                    None
+                } else {
+                    objects.check_size(&path, needed.size).await?.err()
                 };
                 Ok(finding.map(|finding| (needed.name, finding)))
             }
@@ -222,9 +225,7 @@ impl Check<'_> {
             .image(|image| image.remote_log(id))
             .unwrap_or_default();
         if current.version != log.version
-            && failed
-                .iter()
-                .any(|failure| failure.0.kind == Kind::Manifest)
+            && failed.iter().any(|(name, _)| name.kind == Kind::Manifest)
         {
             return Ok(Cursor::Segments(topic, id.partition.0, offset));
         }
@@ -233,9 +234,9 @@ impl Check<'_> {
                 .manifest
                 .is_some_and(|manifest| name.kind == Kind::Manifest || name.end > manifest.start.0)
         });
-        failed
-            .into_iter()
-            .for_each(|failure| self.report(id.topic, failure.1));
+        for (_, finding) in failed {
+            self.report(id.topic, finding);
+        }
         // A slow upload may have been committed meanwhile.
         let is_new = |name: ObjectName| log.end.0 < name.end && name.end <= current.end.0;
         for orphan in orphans
@@ -314,6 +315,7 @@ impl Check<'_> {
         Ok(self
             .service
             .with_routing(Routing::Cluster)
+            .partitions()
             .call(list)
             .await?)
     }
@@ -350,7 +352,7 @@ impl Check<'_> {
         })
     }
 
-    async fn payload(&self, catalog: u32, entry: &ObjectInfo) -> Result<Option<StoreFinding>> {
+    async fn payload(&self, catalog: u32, entry: &ObjectInfo) -> Result<Option<Finding>> {
         let path = self.objects.path(&payload_path(entry.tenant, entry.id));
         let mut checked = self.objects.check_size(&path, Some(entry.size)).await?;
         if self.is_deep && checked.is_ok() {

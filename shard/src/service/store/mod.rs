@@ -8,18 +8,22 @@
 mod check;
 mod namespace;
 mod restore;
+mod steps;
 
 use corelog_batch::payload::parse_hex;
 use corelog_engine::ids::TopicId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_net::http::Page;
-use corelog_net::http::store::{StoredTopic, StoredTopicList};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::namespace::Namespace;
 use super::Service;
+
+pub use self::steps::{
+    CheckOptions, Finding, FindingKind, Progress, RestoreOptions, StoredContents, StoredTopic,
+    TopicPage,
+};
 
 type Result<T, E = DetailedRejection> = std::result::Result<T, E>;
 
@@ -32,12 +36,18 @@ const STEP_BYTES: u64 = 128 << 20;
 /// The number of topics and partitions after which a page of topics ends.
 const PAGE_WEIGHT: usize = 128;
 
-impl Service {
-    /// Lists the topics of all clusters that share the store.
-    pub async fn list_stored_topics(&self, page: &Page) -> Result<StoredTopicList> {
-        self.require_operator()?;
-        let (own, mut list, mut weight) = (self.own_namespace()?, StoredTopicList::default(), 0);
-        let after = page.after.as_deref().unwrap_or_default();
+/// The operator's listings, checks and restores of the object store.
+#[derive(Clone, Copy)]
+pub struct ObjectStore<'a> {
+    pub(super) service: &'a Service,
+}
+
+impl<'a> ObjectStore<'a> {
+    /// Lists the topics of all clusters that share the store: up to `size` of them, after the token `after`.
+    pub async fn list_topics(self, after: &str, size: usize) -> Result<TopicPage> {
+        self.service.require_operator()?;
+        let (own, mut list, mut weight) = (self.own_namespace()?, TopicPage::default(), 0);
+
         let clusters = own.store.directories("").await.map_err(unavailable)?;
         for cluster in clusters.into_iter().filter(|cluster| {
             parse_hex::<16>(cluster).is_some() && format!("{cluster}0").as_str() > after
@@ -48,11 +58,11 @@ impl Service {
                 if token.as_str() <= after {
                     continue;
                 }
-                let mut topic = StoredTopic {
+                let topic = |contents| StoredTopic {
                     cluster_id: cluster.clone(),
                     is_own_cluster: cluster == own.cluster,
                     topic_id: id.to_string(),
-                    ..StoredTopic::default()
+                    contents,
                 };
                 match namespace.topic(id).await {
                     Ok(None) => {}
@@ -60,25 +70,23 @@ impl Service {
                         let logs = (0..).zip(stored.retained_logs());
                         let empty = logs.filter(|(_, log)| log.manifest.is_none());
                         weight += stored.logs.len();
-                        list.topics.push(StoredTopic {
+                        list.topics.push(topic(Ok(StoredContents {
                             empty_partitions: empty.map(|(index, _)| index).collect(),
                             bytes: stored.bytes(),
                             tenant: stored.state.description.tenant,
                             name: stored.state.description.name,
                             partitions: stored.state.description.partitions,
                             updated_at_ms: stored.updated_at_ms,
-                            ..topic
-                        });
+                        })));
                     }
                     Err(error) if error.rejection == Rejection::ObjectLost => {
-                        topic.error = Some(error.detail);
-                        list.topics.push(topic);
+                        list.topics.push(topic(Err(error.detail)));
                     }
                     Err(error) => return Err(error),
                 }
                 weight += 1;
-                if weight >= PAGE_WEIGHT || list.topics.len() >= page.size {
-                    list.next_page_token = Some(token);
+                if weight >= PAGE_WEIGHT || list.topics.len() >= size {
+                    list.next_token = Some(token);
                     return Ok(list);
                 }
             }
@@ -86,10 +94,10 @@ impl Service {
         Ok(list)
     }
 
-    fn own_namespace(&self) -> Result<Namespace<'_>> {
-        let store = self.store()?;
+    fn own_namespace(self) -> Result<Namespace<'a>> {
+        let store = self.service.store()?;
         Ok(Namespace {
-            service: self,
+            service: self.service,
             store: store.without_prefix(),
             cluster: store.prefix().into(),
         })

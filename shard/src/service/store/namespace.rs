@@ -13,10 +13,10 @@ use corelog_engine::tier::format::{
     Block, Extent, Kind, METADATA_BYTES_MAX, Manifest, ObjectName, SegmentIndex, TopicDescription,
     decode, deletion_marker, topic_prefix,
 };
-use corelog_net::http::store::{FindingKind, StoreFinding};
 use corelog_store::{Error, ObjectInfo, Store};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use super::steps::{Finding, FindingKind};
 use super::{REQUESTS_MAX, Result, Service, concurrently, parse_topic_id, unavailable};
 
 /// Maximum number of segments in a [`Window`].
@@ -25,7 +25,7 @@ const WINDOW_SEGMENTS_MAX: usize = 64;
 const PART_BYTES_MAX: u64 = 4 * BATCH_BYTES_MAX as u64;
 
 /// The outer error is a failure of the store, and the inner one a missing or corrupt object.
-pub(super) type Checked<T> = Result<Result<T, StoreFinding>>;
+pub(super) type Checked<T> = Result<Result<T, Finding>>;
 
 /// The objects of one cluster. Paths include the directory of the cluster.
 pub(super) struct Namespace<'a> {
@@ -43,7 +43,7 @@ pub(super) struct StoredLogs {
     pub logs: Vec<RemoteLog>,
     pub updated_at_ms: i64,
     /// Set if the state is missing or corrupt, so that the description may be outdated.
-    pub state_finding: Option<StoreFinding>,
+    pub state_finding: Option<Finding>,
 }
 
 /// The newest manifest of each partition.
@@ -103,13 +103,13 @@ pub(super) struct Window {
     /// Ordered by offset.
     pub needed: Vec<Needed>,
     /// The unreadable pages and indexes. The objects that they refer to are unknown.
-    pub damaged: Vec<(ObjectName, StoreFinding)>,
+    pub damaged: Vec<(ObjectName, Finding)>,
     /// The end of the range, unless it is the last.
     pub end: Option<u64>,
 }
 
-pub(super) fn finding(kind: FindingKind, path: &str, detail: impl Into<String>) -> StoreFinding {
-    StoreFinding {
+pub(super) fn finding(kind: FindingKind, path: &str, detail: impl Into<String>) -> Finding {
+    Finding {
         kind,
         path: path.into(),
         topic: None,
@@ -128,14 +128,14 @@ pub(super) fn found<T>(path: &str, result: Result<T, Error>) -> Checked<T> {
 }
 
 /// The error for an object without which a step cannot continue.
-pub(super) fn lost(finding: StoreFinding) -> DetailedRejection {
+pub(super) fn lost(finding: Finding) -> DetailedRejection {
     DetailedRejection::new(
         Rejection::ObjectLost,
         format!("failed to read {}: {}", finding.path, finding.detail),
     )
 }
 
-fn compare_size(path: &str, actual: u64, expected: Option<u64>) -> Result<(), StoreFinding> {
+fn compare_size(path: &str, actual: u64, expected: Option<u64>) -> Result<(), Finding> {
     match expected.filter(|expected| *expected != actual) {
         Some(size) => Err(finding(
             FindingKind::Corrupt,
@@ -412,7 +412,7 @@ impl Namespace<'_> {
         window.needed.retain(|object| object.name.base < end);
         window
             .damaged
-            .retain(|damage| (from..end).contains(&damage.0.base));
+            .retain(|(name, _)| (from..end).contains(&name.base));
         window.end = (from < end && end < manifest.log.end.0).then_some(end);
         Ok(window)
     }
@@ -423,7 +423,7 @@ impl Namespace<'_> {
         id: PartitionId,
         part: &Needed,
         scan: impl FnOnce(Vec<Bytes>) -> T + Send + 'static,
-    ) -> Result<(T, Option<StoreFinding>)> {
+    ) -> Result<(T, Option<Finding>)> {
         let (path, size, blocks) = (
             self.path(&part.name.path(id)),
             part.size,
@@ -447,7 +447,7 @@ impl Namespace<'_> {
 }
 
 impl Window {
-    fn add<T>(&mut self, name: ObjectName, read: Result<(T, u64), StoreFinding>) -> Option<T> {
+    fn add<T>(&mut self, name: ObjectName, read: Result<(T, u64), Finding>) -> Option<T> {
         let (value, size) = read
             .map_err(|finding| self.damaged.push((name, finding)))
             .ok()?;

@@ -25,17 +25,15 @@ use corelog_engine::objects::{AdoptObject, catalog_of, payload_path};
 use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tier::format::{Kind, Manifest, ObjectName, encode, topic_prefix};
-use corelog_net::http::store::{
-    FindingKind, RestoreBody, RestoredTopic, StoreFinding, StoreProgress,
-};
 use corelog_runtime::{sleep, timeout};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 
 use super::namespace::{Namespace, Needed, StoredLogs, Window, count_for, finding, found, lost};
+use super::steps::{Finding, FindingKind, Progress, RestoreOptions, RestoredTopic};
 use super::{
-    READS_MAX, REQUESTS_MAX, Result, STEP_BYTES, Service, concurrently, decode_token, encode_token,
-    invalid, invalid_token, parse_topic_id, unavailable,
+    ObjectStore, READS_MAX, REQUESTS_MAX, Result, STEP_BYTES, Service, concurrently, decode_token,
+    encode_token, invalid, invalid_token, parse_topic_id, unavailable,
 };
 use crate::randomness::random_id;
 use crate::service::Routing;
@@ -66,41 +64,48 @@ struct Cursor {
     leader_waits: u32,
 }
 
+/// A payload, and the first and the last offset in a window that refer to it.
+struct Payload {
+    reference: PayloadRef,
+    first: Offset,
+    last: Offset,
+}
+
 struct Restore<'a> {
     service: &'a Service,
-    body: &'a RestoreBody,
+    options: &'a RestoreOptions,
     source: Namespace<'a>,
     source_topic: TopicId,
     target: Namespace<'a>,
     tenant: TenantId,
 }
 
-impl Service {
+impl ObjectStore<'_> {
     /// Performs the next step of a restore.
-    pub async fn restore_topic(&self, body: &RestoreBody) -> Result<StoreProgress> {
-        self.require_operator()?;
-        let ids = parse_hex::<16>(&body.cluster_id).and(parse_topic_id(&body.topic_id));
+    pub async fn restore(self, options: &RestoreOptions, token: Option<&str>) -> Result<Progress> {
+        self.service.require_operator()?;
+        let ids = parse_hex::<16>(&options.cluster_id).and(parse_topic_id(&options.topic_id));
         let source_topic =
             ids.ok_or_else(|| invalid("cluster_id and topic_id must have 32 hexadecimal digits"))?;
         let target = self.own_namespace()?;
-        if body.page_token.is_none() {
-            self.refresh_metadata().await?;
+        if token.is_none() {
+            self.service.refresh_metadata().await?;
         }
         let restore = Restore {
-            service: self,
-            body,
-            source: target.of_cluster(&body.cluster_id),
+            service: self.service,
+            options,
+            source: target.of_cluster(&options.cluster_id),
             source_topic,
             target,
-            tenant: self.shard.image(|image| {
+            tenant: self.service.shard.image(|image| {
                 image
                     .registry()
-                    .require_tenant(&body.tenant)
+                    .require_tenant(&options.tenant)
                     .map(|tenant| tenant.id)
             })?,
         };
-        let mut progress = StoreProgress::default();
-        let mut cursor = match &body.page_token {
+        let mut progress = Progress::default();
+        let mut cursor = match token {
             Some(token) => decode_token(token)?,
             None => restore.prepare(&mut progress).await?,
         };
@@ -109,7 +114,7 @@ impl Service {
             return Err(invalid_token());
         }
         progress.topic_id = Some(id.to_string());
-        let mut exists = self.shard.image(|image| image.topic(id).is_some());
+        let mut exists = self.service.shard.image(|image| image.topic(id).is_some());
         if !exists && cursor.partition >= cursor.partitions {
             let original = restore.original().await?;
             // A running cluster may have added partitions.
@@ -121,25 +126,25 @@ impl Service {
         }
         if exists {
             let is_ready = restore.wait_for_leaders(id, &mut cursor).await?;
-            progress.next_page_token = (!is_ready).then(|| encode_token(&cursor));
+            progress.next_token = (!is_ready).then(|| encode_token(&cursor));
             return Ok(progress);
         }
-        if body.page_token.is_some() {
+        if token.is_some() {
             restore.copy_window(id, &mut cursor, &mut progress).await?;
         }
         cursor.has_findings |= !progress.findings.is_empty();
-        progress.next_page_token = Some(encode_token(&cursor));
+        progress.next_token = Some(encode_token(&cursor));
         Ok(progress)
     }
 }
 
 impl Restore<'_> {
     fn id_prefix(&self) -> [u8; 8] {
-        restored_id_prefix(self.source_topic, self.tenant, &self.body.name)
+        restored_id_prefix(self.source_topic, self.tenant, &self.options.name)
     }
 
     fn configs(&self) -> Vec<(String, Option<String>)> {
-        let settings = self.body.settings.iter();
+        let settings = self.options.settings.iter();
         settings
             .map(|(name, value)| (name.clone(), Some(value.clone())))
             .collect()
@@ -162,11 +167,11 @@ impl Restore<'_> {
         let request = RestoreRequest {
             id,
             topic: TopicRequest {
-                tenant: self.body.tenant.clone(),
+                tenant: self.options.tenant.clone(),
                 tenant_id: Some(self.tenant),
-                name: self.body.name.clone(),
+                name: self.options.name.clone(),
                 partitions: original.logs.len() as i32,
-                replication_factor: self.body.replication_factor.map_or(-1, i16::from),
+                replication_factor: self.options.replication_factor.map_or(-1, i16::from),
                 assignments: Vec::new(),
                 configs: self.configs(),
                 validate_only,
@@ -184,7 +189,7 @@ impl Restore<'_> {
         Ok(restored)
     }
 
-    async fn prepare(&self, progress: &mut StoreProgress) -> Result<Cursor> {
+    async fn prepare(&self, progress: &mut Progress) -> Result<Cursor> {
         let (mut original, id) = (self.original().await?, self.choose_id().await?);
         let partitions = original.state.description.partitions;
         progress.total_bytes = Some(original.bytes());
@@ -246,18 +251,18 @@ impl Restore<'_> {
         mut original: StoredLogs,
         cursor: &Cursor,
     ) -> Result<RestoredTopic> {
-        if cursor.has_findings && !self.body.accept_loss {
+        if cursor.has_findings && !self.options.accept_loss {
             let detail = "the topic was not created, because objects are missing or corrupt; repair them, or repeat the restore with --accept-loss";
             return Err(DetailedRejection::new(Rejection::ObjectLost, detail));
         }
         original.logs = self.target.manifests(id).await?.logs(cursor.partitions);
-        let RestoreBody {
+        let RestoreOptions {
             tenant,
             name,
             cluster_id,
             topic_id,
             ..
-        } = self.body;
+        } = self.options;
         let resource = format!("topic {tenant}/{name} from {cluster_id}/{topic_id}");
         self.service
             .audited("restore_topic", resource, self.propose(id, original, false))
@@ -271,7 +276,12 @@ impl Restore<'_> {
         let wait = |index| async move {
             let partition = PartitionIndex(index);
             let id = PartitionId { topic, partition };
-            while service.call(DescribePartition(id)).await.is_err() {
+            while service
+                .partitions()
+                .call(DescribePartition(id))
+                .await
+                .is_err()
+            {
                 sleep(LEADER_POLL_INTERVAL).await;
             }
             Ok(())
@@ -305,7 +315,7 @@ impl Restore<'_> {
         &self,
         topic: TopicId,
         cursor: &mut Cursor,
-        progress: &mut StoreProgress,
+        progress: &mut Progress,
     ) -> Result<()> {
         let partition = PartitionIndex(cursor.partition);
         let (from, to) = (
@@ -315,7 +325,7 @@ impl Restore<'_> {
             },
             PartitionId { topic, partition },
         );
-        let Some((mut manifest, staged)) = self.staged_manifest((from, to), cursor).await? else {
+        let Some((mut manifest, staged)) = self.staged_manifest(from, to, cursor).await? else {
             cursor.partition += 1;
             return Ok(());
         };
@@ -333,20 +343,27 @@ impl Restore<'_> {
             .find_references(from, &manifest, &mut window, cursor.references)
             .await?;
         if !references.is_empty() {
-            self.service.create_catalog().await?;
+            self.service.payloads().create_catalog().await?;
         }
         // A pin covers a range of offsets, so the first and the last reference to a payload suffice.
         let mut payloads = BTreeMap::new();
         for (offset, reference) in references {
             payloads
                 .entry(reference.id)
-                .or_insert((reference, [offset; 2]))
-                .1[1] = offset;
+                .or_insert(Payload {
+                    reference,
+                    first: offset,
+                    last: offset,
+                })
+                .last = offset;
         }
         let copy = |payload| self.copy_payload(manifest.topic.tenant_id, to, payload);
         let mut findings = concurrently(REQUESTS_MAX, payloads.values().map(copy)).await?;
         progress.objects = payloads.len() as u64;
-        progress.bytes = payloads.values().map(|payload| payload.0.size).sum();
+        progress.bytes = payloads
+            .values()
+            .map(|payload| payload.reference.size)
+            .sum();
         cursor.references = done;
         let copy = |object: &Needed| {
             self.copy(
@@ -357,7 +374,7 @@ impl Restore<'_> {
         };
         // A later attempt would keep the copy of a corrupt part, even if the original had been repaired.
         let is_copied = |object: &&Needed| {
-            self.body.accept_loss || window.damaged.iter().all(|(name, _)| *name != object.name)
+            self.options.accept_loss || window.damaged.iter().all(|(name, _)| *name != object.name)
         };
         findings.extend(
             concurrently(
@@ -376,7 +393,7 @@ impl Restore<'_> {
             window
                 .damaged
                 .into_iter()
-                .map(|damage| damage.1)
+                .map(|(_, finding)| finding)
                 .chain(findings.into_iter().flatten()),
         );
         progress.findings.sort_by(|a, b| a.path.cmp(&b.path));
@@ -388,8 +405,8 @@ impl Restore<'_> {
 
         // The copy must describe the new topic, so that it can be restored in turn.
         let description = &mut manifest.topic;
-        (description.tenant, description.tenant_id) = (self.body.tenant.clone(), self.tenant);
-        description.name.clone_from(&self.body.name);
+        (description.tenant, description.tenant_id) = (self.options.tenant.clone(), self.tenant);
+        description.name.clone_from(&self.options.name);
         // Without a revision, it is older than every description that this cluster writes.
         description.revision = None;
         // The overrides were validated with the last settings, and may conflict with those of an older manifest.
@@ -412,7 +429,8 @@ impl Restore<'_> {
     /// even if a running cluster replaces it.
     async fn staged_manifest(
         &self,
-        (from, to): (PartitionId, PartitionId),
+        from: PartitionId,
+        to: PartitionId,
         cursor: &mut Cursor,
     ) -> Result<Option<(Manifest, String)>> {
         let path = |name: ObjectName| {
@@ -445,12 +463,7 @@ impl Restore<'_> {
     }
 
     /// Copies an object, unless an earlier attempt has done so.
-    async fn copy(
-        &self,
-        from: String,
-        to: String,
-        size: Option<u64>,
-    ) -> Result<Option<StoreFinding>> {
+    async fn copy(&self, from: String, to: String, size: Option<u64>) -> Result<Option<Finding>> {
         if self.target.check_size(&to, size).await?.is_ok() {
             return Ok(None);
         }
@@ -458,7 +471,7 @@ impl Restore<'_> {
             return Ok(Some(finding));
         }
         let finding = self.target.check_size(&to, size).await?.err();
-        Ok(finding.map(|finding| StoreFinding {
+        Ok(finding.map(|finding| Finding {
             path: from,
             ..finding
         }))
@@ -494,7 +507,7 @@ impl Restore<'_> {
             let (earlier, (new, finding)) = (references.len(), scanned?);
             references.extend(new);
             let count = count_for(
-                references.iter().map(|reference| reference.1.size),
+                references.iter().map(|(_, reference)| reference.size),
                 PAYLOAD_STEP_BYTES,
             )
             .min(PAYLOADS_MAX);
@@ -510,18 +523,22 @@ impl Restore<'_> {
         drop(scans);
         if let Some((end, _)) = end {
             window.needed.retain(|object| object.name.base < end);
-            window.damaged.retain(|damage| damage.0.base < end);
+            window.damaged.retain(|(name, _)| name.base < end);
             window.end = Some(end);
         }
-        Ok((references, end.map_or(0, |end| end.1)))
+        Ok((references, end.map_or(0, |(_, done)| done)))
     }
 
     async fn copy_payload(
         &self,
         owner: TenantId,
         partition: PartitionId,
-        (reference, [first, last]): &(PayloadRef, [Offset; 2]),
-    ) -> Result<Option<StoreFinding>> {
+        Payload {
+            reference,
+            first,
+            last,
+        }: &Payload,
+    ) -> Result<Option<Finding>> {
         let (id, size) = (reference.id, Some(reference.size));
         let from = self.source.path(&payload_path(owner, id));
         if let Err(finding) = self.source.check_size(&from, size).await? {
@@ -539,6 +556,7 @@ impl Restore<'_> {
             let adopted = self
                 .service
                 .with_routing(Routing::Cluster)
+                .partitions()
                 .call(adopt)
                 .await;
             adopted.map_err(|rejection| match rejection {

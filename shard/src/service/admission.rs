@@ -1,9 +1,9 @@
-//! The quotas of the principal's tenant.
+//! Admits requests by the quotas of the principal's tenant and by the free disk space.
 
-use corelog_engine::ids::TenantId;
-use corelog_engine::quota::TenantUsage;
-use corelog_engine::rejection::DetailedRejection;
-use corelog_engine::tenant::{Action, Quota, Role};
+use corelog_engine::admission::{RequestClass, admit};
+use corelog_engine::fairness::Share;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::tenant::{Action, Role, Tenant};
 
 use super::Service;
 use crate::counters::AdmissionRejection;
@@ -16,6 +16,20 @@ impl Service {
         &self.meter
     }
 
+    /// Charges the running task's CPU time and reservations to the principal's tenant. Adapters call
+    /// this for each request, so that a changed weight applies to open connections.
+    pub fn assign_task(&self) {
+        let tenant = self.principal.tenant_id;
+        let share = self
+            .shard
+            .image(|image| image.registry().tenant(tenant).map(Tenant::share));
+        let is_unauthenticated = self.principal.version.is_none()
+            && self.grant.is_none()
+            && self.shard.settings().requires_authentication;
+        let share = share.filter(|_| !is_unauthenticated);
+        corelog_runtime::tenants::assign(share.unwrap_or(Share::UNAUTHENTICATED));
+    }
+
     /// Exempts the administrative requests of operators, who must be able to undo any quota.
     pub fn quota_kind(&self, kind: RequestKind) -> RequestKind {
         match kind {
@@ -24,6 +38,12 @@ impl Service {
             RequestKind::Publish if !self.permits(Action::InitProducer) => RequestKind::Other,
             kind => kind,
         }
+    }
+
+    pub(super) fn admit(&self, class: RequestClass) -> Result<(), Rejection> {
+        let counters = &self.shard.counters;
+        admit(self.shard.disk_level(), class)
+            .inspect_err(|_| counters.record_rejection(AdmissionRejection::DiskLevel))
     }
 
     /// Limits the rate at which a tenant appends to the metadata log, which all tenants share.
@@ -38,22 +58,5 @@ impl Service {
                 .counters
                 .record_rejection(AdmissionRejection::MetadataQueueFull);
         })
-    }
-
-    /// A tenant's usage across the cluster. The caller authorizes the request.
-    pub fn tenant_usage(&self, tenant: TenantId) -> TenantUsage {
-        let view = self.shard.quotas.view();
-        let quotas = Quota::ALL
-            .into_iter()
-            .filter(|quota| *quota != Quota::BurstMs);
-        let mut usage: TenantUsage = quotas
-            .map(|quota| (quota, view.cluster.get(tenant, quota)))
-            .collect();
-        // The view includes only partitions that have a leader.
-        usage.entry(Quota::Partitions).or_default().used = self.shard.image(|image| {
-            let tenant = image.registry().tenant(tenant);
-            tenant.map_or(0, |tenant| image.tenant_partition_count(&tenant.name))
-        });
-        usage
     }
 }

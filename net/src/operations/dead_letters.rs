@@ -1,0 +1,120 @@
+//! Dead letters and redrives.
+
+use corelog_engine::ids::{Offset, PartitionIndex};
+use corelog_engine::request::MemberFence;
+use corelog_engine::share::{DeadLetter, DeadLetterFilter, Redrive, RedriveProgress, RedriveState};
+
+/// The dead letters of a group that a request refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Selection {
+    /// The source topic.
+    pub topic: String,
+    /// The topic to read instead of the group's current dead-letter topic.
+    pub dead_letter_topic: Option<String>,
+    /// The filter.
+    pub filter: DeadLetterFilter,
+}
+
+/// A partition of the dead-letter topic and an offset in it.
+pub type PagePosition = (PartitionIndex, Offset);
+
+/// A validated request for a page of dead letters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeadLetterQuery {
+    /// The dead letters to list.
+    pub selection: Selection,
+    /// Where the page starts, unless it is the first.
+    pub start: Option<PagePosition>,
+    /// Maximum number of dead letters.
+    pub page_size: usize,
+}
+
+/// One page of dead letters.
+#[derive(Debug, Default)]
+pub struct DeadLetterPage {
+    /// The name of the dead-letter topic.
+    pub dead_letter_topic: String,
+    /// The dead letters, in the order of that topic's partitions and offsets.
+    pub entries: Vec<DeadLetterEntry>,
+    /// Where the next page starts.
+    pub next: Option<PagePosition>,
+    /// On the first page, the number of dead letters that have not reached that topic.
+    pub pending: Option<u64>,
+}
+
+/// An entry of a [`DeadLetterPage`].
+#[derive(Debug)]
+pub struct DeadLetterEntry {
+    /// The partition of the dead-letter topic.
+    pub stored_in: PartitionIndex,
+    /// The dead letter.
+    pub dead_letter: DeadLetter,
+    /// Whether it was redriven, or `None` if its retry log is unavailable.
+    pub is_redriven: Option<bool>,
+    /// The URL of a large payload.
+    pub payload_url: Option<String>,
+}
+
+/// A message that a consumer group gives up on.
+#[derive(Debug)]
+pub struct DeadLetterRequest {
+    /// The source topic.
+    pub topic: String,
+    /// The source partition.
+    pub partition: PartitionIndex,
+    /// The offset of the message.
+    pub offset: Offset,
+    /// The error text.
+    pub error: String,
+    /// The member, or `None` for a consumer that has not joined the group.
+    pub fence: Option<MemberFence>,
+}
+
+/// A request to redrive dead letters.
+#[derive(Debug)]
+pub struct RedriveRequest {
+    /// The dead letters to redrive.
+    pub selection: Selection,
+    /// Maximum number of messages per second.
+    pub rate_per_s: u32,
+    /// Whether to only count them.
+    pub dry_run: bool,
+    /// The group that receives them instead of the real one.
+    pub shadow_group: Option<String>,
+}
+
+/// A redrive with its names and its progress.
+#[derive(Debug)]
+pub struct RedriveDescription {
+    /// The definition.
+    pub redrive: Redrive,
+    /// The source topic.
+    pub topic: String,
+    /// The group that receives the messages.
+    pub receiving_group: String,
+    /// The dead-letter topic, unless it was deleted.
+    pub dead_letter_topic: Option<String>,
+    /// The progress of each source partition, or `None` if its retry log is unavailable.
+    pub partitions: Vec<Option<RedriveProgress>>,
+    /// For a new redrive, the number of dead letters that have not reached the dead-letter topic.
+    pub pending: Option<u64>,
+}
+
+impl RedriveDescription {
+    /// The effective state. The metadata records a completion only when its capacity is needed.
+    pub fn state(&self) -> RedriveState {
+        let is_complete = |partition: &Option<RedriveProgress>| {
+            partition
+                .as_ref()
+                .is_some_and(|progress| progress.is_complete)
+        };
+        if !self.redrive.state.is_final()
+            && !self.partitions.is_empty()
+            && self.partitions.iter().all(is_complete)
+        {
+            RedriveState::Completed
+        } else {
+            self.redrive.state
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Arguments and results of the broker's operations that neither the engine nor a protocol defines.
+//!
+//! The service layer uses them, and the Kafka and HTTP codecs convert to and from them.
+
+pub mod dead_letters;
+pub mod groups;
+pub mod payloads;

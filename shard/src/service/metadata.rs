@@ -1,0 +1,58 @@
+//! Changes to the metadata. Each returns after every core of this broker has applied it.
+
+use std::sync::Arc;
+
+use corelog_engine::controller::TopicDefaults;
+use corelog_engine::disk::DiskLevel;
+use corelog_engine::metadata::Image;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::tenant::{Author, Registry, Role};
+
+use super::Service;
+use crate::counters::AdmissionRejection;
+use crate::mesh::{PlanResult, RegistryRequest, RegistryResult, ToSupport};
+
+impl Service {
+    /// Waits until this broker's cores have every metadata change that any broker has acknowledged.
+    pub(super) async fn refresh_metadata(&self) -> Result<(), DetailedRejection> {
+        self.propose(|_, _, _| Ok(Vec::new())).await
+    }
+
+    pub(super) async fn propose(
+        &self,
+        plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
+    ) -> Result<(), DetailedRejection> {
+        self.pace_metadata_change().await?;
+        self.shard.commit(plan).await
+    }
+
+    pub(super) fn registry<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {
+        self.shard.image(|image| read(image.registry()))
+    }
+
+    /// Commits an authorized change. See [`RegistryRequest`].
+    pub(super) async fn change_registry(
+        &self,
+        validate_only: bool,
+        resolve: impl Fn(&Registry) -> RegistryResult + Send + Sync + 'static,
+    ) -> RegistryResult {
+        let role = self.role()?;
+        let request = RegistryRequest {
+            author: Author::of(&self.principal),
+            queue: (role != Role::Operator).then_some((self.principal.tenant_id, role)),
+            resolve: Arc::new(resolve),
+            validate_only,
+        };
+        let message = |reply| ToSupport::ChangeRegistry(request, reply);
+        let result = self.shard.call_support(message).await;
+        result.inspect_err(|error| {
+            self.shard.counters.record_rejection(match error.rejection {
+                Rejection::Overloaded | Rejection::MetadataLimitReached => {
+                    AdmissionRejection::RegistryLimit
+                }
+                Rejection::ClusterAuthorizationFailed(_) => AdmissionRejection::Unauthorized,
+                _ => return,
+            });
+        })
+    }
+}
