@@ -16,6 +16,7 @@ pub mod counters;
 pub mod audit;
 pub mod log_limiter;
 pub mod stop_signal;
+mod write_pace;
 mod semaphore;
 mod memory_pool;
 mod password_hashing;

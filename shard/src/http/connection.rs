@@ -10,7 +10,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use corelog_engine::time::Monotonic;
 use corelog_net::auth::LOGIN_BYTES_MAX;
 use corelog_net::http::limits::HEAD_BYTES_MAX;
 use corelog_runtime::clock::monotonic;
@@ -29,15 +28,13 @@ use crate::authentication::Session;
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::{CloseReason, Counter};
 use crate::shard::Shard;
+use crate::write_pace::WritePace;
 
 /// A connection without a request for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Time allowed for the request head, measured from its first byte.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How far a client may fall behind [`RATE_BYTES_MIN`] while it reads a response, in milliseconds.
-const WRITE_DELAY_MS_MAX: u64 = 30_000;
 
 /// How long input is drained after the last response, so that a client that is still sending
 /// receives the response instead of a TCP reset.
@@ -77,7 +74,7 @@ pub async fn serve(
         inner: output.clone(),
         phase: Rc::clone(&phase),
         timer: None,
-        pace: WritePace::default(),
+        pace: WritePace::new(RATE_BYTES_MIN),
     };
     let head_bytes_max = if shard.settings().requires_authentication {
         LOGIN_BYTES_MAX
@@ -184,23 +181,6 @@ struct PhaseTimer {
     expiry: Pin<Box<dyn Future<Output = ()>>>,
 }
 
-/// How fast the client reads the current response. The socket's write timeout alone would let a
-/// client that reads a few bytes at a time hold the response's memory forever.
-#[derive(Default)]
-struct WritePace {
-    bytes: u64,
-    /// When a write first had to wait for the client.
-    blocked_at: Option<Monotonic>,
-}
-
-impl WritePace {
-    fn is_too_slow(&self) -> bool {
-        let allowed_ms = WRITE_DELAY_MS_MAX + self.bytes * 1_000 / RATE_BYTES_MIN;
-        self.blocked_at
-            .is_some_and(|blocked_at| monotonic().ms_since(blocked_at) > allowed_ms)
-    }
-}
-
 /// A stream whose reads fail with `TimedOut` when the idle or request head timeout expires. So do its
 /// writes if the client reads too slowly.
 struct TimedStream {
@@ -217,12 +197,14 @@ impl TimedStream {
         self.timer = None;
         let is_too_slow = match &written {
             Poll::Ready(Ok(bytes)) => {
-                self.pace.bytes += *bytes as u64;
-                self.pace.is_too_slow()
+                self.pace.add_bytes(*bytes);
+                self.pace
+                    .deadline()
+                    .is_some_and(|deadline| monotonic() > deadline)
             }
             Poll::Ready(Err(error)) => error.kind() == io::ErrorKind::TimedOut,
             Poll::Pending => {
-                self.pace.blocked_at.get_or_insert_with(monotonic);
+                self.pace.start_waiting(monotonic());
                 false
             }
         };
@@ -288,7 +270,7 @@ impl Write for TimedStream {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         // hyper flushes once it has written all that it holds.
-        this.pace = WritePace::default();
+        this.pace.reset();
         Pin::new(&mut this.inner).poll_flush(context)
     }
 
