@@ -210,6 +210,16 @@ impl Reservation {
         fits.then(|| Self::charged(pools, pool, bytes))
     }
 
+    /// Grows to `bytes` if the pool has capacity for them now. Returns whether the reservation holds that many.
+    pub fn try_grow_in_pool(&mut self, bytes: usize) -> bool {
+        let more = bytes.saturating_sub(self.bytes);
+        let fits = more == 0 || self.pool().fits(self.ticket.tenant, more);
+        if fits {
+            self.charge(more);
+        }
+        fits
+    }
+
     /// Adds `bytes` if the core's budget as a whole has capacity for them now. With several tenants,
     /// the tenant's part of the pool is also sufficient.
     pub fn try_grow(&mut self, bytes: usize) -> bool {

@@ -26,6 +26,9 @@ use crate::shard::Shard;
 /// eight in progress. The limits on what is stored bound each of them.
 const READ_DIVISOR: usize = 8 * DESCRIPTION_DIVISOR;
 
+/// The most of those reads that one request has in progress.
+const CONCURRENT_READS_MAX: usize = 4;
+
 /// The context of one Kafka request.
 #[derive(Clone)]
 pub(super) struct Call {
@@ -226,9 +229,22 @@ impl Call {
         self.reserve_read_of(usize::MAX).await;
     }
 
+    /// Like [`Self::reserve_read`], for `count` reads. Returns how many may be in progress at once: one, and more if their
+    /// memory is available without waiting.
+    pub async fn reserve_reads(&self, count: usize) -> usize {
+        self.reserve_read().await;
+        let memory = &self.response_memory;
+        let try_reserve = |reads: &usize| {
+            let bytes = memory.bytes() + reads * self.assumed_read_bytes();
+            memory.try_grow_to(&self.shard, bytes, self.covered_bytes)
+        };
+        let further = (2..=count.min(CONCURRENT_READS_MAX)).take_while(try_reserve);
+        1 + further.count()
+    }
+
     /// Like [`Self::reserve_read`], for a result of at most `bytes_max`.
     pub async fn reserve_read_of(&self, bytes_max: usize) {
-        let assumed = self.shard.settings().resources.memory_bytes / READ_DIVISOR;
+        let assumed = self.assumed_read_bytes();
         self.reserve_total(self.response_memory.bytes() + assumed.min(bytes_max))
             .await;
     }
@@ -237,6 +253,10 @@ impl Call {
     pub async fn reserve_for<T: Value>(&self, part: T) -> T {
         self.reserve(2 * (size_of::<T>() + part.heap_bytes())).await;
         part
+    }
+
+    fn assumed_read_bytes(&self) -> usize {
+        self.shard.settings().resources.memory_bytes / READ_DIVISOR
     }
 
     async fn reserve_total(&self, bytes: usize) {

@@ -11,7 +11,7 @@ use corelog_net::kafka::group_heartbeats::{
     share_response,
 };
 use corelog_net::kafka::unique_by;
-use corelog_runtime::tenants::consume_budget;
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
     DescribedConsumerGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
@@ -128,13 +128,17 @@ async fn describe(
     expected: GroupType,
     with_operations: bool,
 ) -> Vec<DescribedConsumerGroup> {
-    call.reserve_read().await;
+    let names = collect_yielding(unique_by(names, Clone::clone)).await;
+    let concurrency = call.reserve_reads(names.len()).await;
     let mut groups = Vec::new();
-    for name in unique_by(names, Clone::clone) {
-        let result = call.service.groups().call(name, DescribeGroup).await;
-        let operations = with_operations.then(|| call.service.group_operations(name));
-        let group = described_group(name.clone(), expected, result, operations);
-        groups.push(call.reserve_for(group).await);
+    for names in names.chunks(concurrency) {
+        let operations = names.iter().map(|name| (name.as_str(), DescribeGroup));
+        let results = call.service.groups().call_each(operations).await;
+        for (&name, result) in names.iter().zip(results) {
+            let operations = with_operations.then(|| call.service.group_operations(name));
+            let group = described_group(name.clone(), expected, result, operations);
+            groups.push(call.reserve_for(group).await);
+        }
     }
     groups
 }

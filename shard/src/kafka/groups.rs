@@ -96,19 +96,26 @@ pub(super) fn leave(call: Call, request: LeaveGroupRequest) -> Pending {
     })
 }
 
-/// DescribeGroups. Queries the groups sequentially, so that each has its memory before the next is read.
+/// DescribeGroups. Queries a few groups at a time, so that each has its memory before the next ones are read.
 pub(super) async fn describe(
     call: &Call,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
-    call.reserve_read().await;
+    let names = collect_yielding(unique_by(&request.groups, Clone::clone)).await;
+    let concurrency = call.reserve_reads(names.len()).await;
     let with_operations = request.include_authorized_operations;
     let mut response = DescribeGroupsResponse::default();
-    for name in unique_by(&request.groups, Clone::clone) {
-        let result = call.service.groups().describe(name).await;
-        let operations = with_operations.then(|| call.service.group_operations(name));
-        let group = groups::describe_result(name.clone(), call.version, result, operations);
-        response.groups.push(call.reserve_for(group).await);
+    for names in names.chunks(concurrency) {
+        let results = call
+            .service
+            .groups()
+            .describe_each(names.iter().map(|name| name.as_str()))
+            .await;
+        for (&name, result) in names.iter().zip(results) {
+            let operations = with_operations.then(|| call.service.group_operations(name));
+            let group = groups::describe_result(name.clone(), call.version, result, operations);
+            response.groups.push(call.reserve_for(group).await);
+        }
     }
     response
 }

@@ -46,6 +46,20 @@ impl ResponseMemory {
         }
     }
 
+    /// Like [`Self::grow_to`], but returns `false` instead of waiting.
+    pub fn try_grow_to(&self, shard: &Shard, bytes: usize, covered_bytes: usize) -> bool {
+        let uncovered = bytes.saturating_sub(covered_bytes);
+        if uncovered <= UNRESERVED_BYTES_MAX {
+            return true;
+        }
+        let held = self.reservation.take();
+        let mut reservation =
+            held.unwrap_or_else(|| Reservation::new(&shard.pools, Pool::Descriptions));
+        let has_grown = reservation.try_grow_in_pool(uncovered);
+        self.reservation.set(Some(reservation));
+        has_grown
+    }
+
     /// Replaces the estimate with the size of the encoded response. The result must be held until the
     /// response is sent, however slowly the client reads.
     pub fn finish(&self, shard: &Rc<Shard>, encoded_bytes: usize) -> Option<Reservation> {

@@ -74,9 +74,12 @@ impl Groups<'_> {
     }
 
     /// Like [`Self::describe`], for several groups concurrently. The results are in order.
-    pub async fn describe_each(self, groups: &[&str]) -> Vec<Result<GroupDescription, Rejection>> {
-        let operations = groups.iter().map(|group| (*group, DescribeGroup));
-        let results = groups.iter().zip(self.call_each(operations).await);
+    pub async fn describe_each(
+        self,
+        groups: impl Iterator<Item = &str> + Clone,
+    ) -> Vec<Result<GroupDescription, Rejection>> {
+        let operations = groups.clone().map(|group| (group, DescribeGroup));
+        let results = groups.zip(self.call_each(operations).await);
         results
             .map(|(group, result)| Ok(self.include_expired(group, result?)))
             .collect()
