@@ -150,6 +150,8 @@ impl ConnectionLimit {
             .set(Some(pending.insert(source, Rc::clone(&slot.eviction))));
         let capacity = PENDING_MAX.min(self.regular_max - self.regular.get() + self.reserve_max);
         pending.shrink_to(capacity);
+        drop(pending);
+        self.check_invariants();
         slot
     }
 
@@ -164,6 +166,24 @@ impl ConnectionLimit {
             pending: Cell::new(None),
             eviction: Rc::default(),
         }
+    }
+
+    /// Asserts invariant 1 and the bound on pending connections in debug builds.
+    fn check_invariants(&self) {
+        debug_assert!(
+            self.regular.get() <= self.regular_max,
+            "invariant 1: too many regular slots are taken"
+        );
+        debug_assert!(
+            self.reserve
+                .iter()
+                .all(|reserve| reserve.borrow().count <= self.reserve_max),
+            "invariant 1: too many reserve slots are taken"
+        );
+        debug_assert!(
+            self.pending.borrow().count <= PENDING_MAX.min(self.regular_max + self.reserve_max),
+            "invariant 2: too many connections are pending"
+        );
     }
 }
 
@@ -196,12 +216,15 @@ impl ConnectionSlot {
         if limit.regular.get() < limit.regular_max {
             limit.regular.set(limit.regular.get() + 1);
             self.is_regular.set(true);
+            limit.check_invariants();
             return true;
         }
         let mut reserve = limit.reserve[self.protocol].borrow_mut();
         let key = reserve.insert(self.owner.get(), Rc::clone(&self.eviction));
         self.reserved.set(Some(key));
         reserve.shrink_to(limit.reserve_max);
+        drop(reserve);
+        limit.check_invariants();
         is_admin
     }
 

@@ -211,6 +211,7 @@ impl DiskQueue {
         if is_report_due {
             self.last_report = Some((share, now));
         }
+        self.check_invariants();
         is_report_due
     }
 
@@ -240,6 +241,7 @@ impl DiskQueue {
         }
         let started = self.start_ready().or_else(|| self.start_background())?;
         self.in_flight += 1;
+        self.check_invariants();
         Some(started)
     }
 
@@ -315,6 +317,7 @@ impl DiskQueue {
         if let Some(work) = rest {
             self.ready.push_front(work.share.tenant, work);
         }
+        self.check_invariants();
     }
 
     /// Returns the numbers of in-flight and queued operations.
@@ -331,6 +334,37 @@ impl DiskQueue {
     /// Each tenant with the bytes charged to it and its number of queued foreground operations.
     pub fn usage(&self) -> Vec<(TenantId, u64, usize)> {
         self.ready.usage().collect()
+    }
+
+    /// Asserts the invariants of the module in debug builds.
+    fn check_invariants(&self) {
+        debug_assert!(
+            self.in_flight <= IN_FLIGHT_MAX,
+            "invariant 1: too many operations in flight"
+        );
+        debug_assert!(
+            self.foreground_in_flight + self.background.started + self.removals.started
+                <= self.in_flight,
+            "invariant 1: a started operation is not counted"
+        );
+        debug_assert!(
+            self.in_flight > 0 || self.in_flight_bytes == 0,
+            "invariant 5: an idle disk occupies the window"
+        );
+        debug_assert!(
+            self.background.started <= BACKGROUND_IN_FLIGHT_MAX
+                && self.removals.started <= REMOVALS_IN_FLIGHT_MAX,
+            "invariant 2: too much background work in flight"
+        );
+        debug_assert!(
+            self.foreground_remaining <= self.foreground_in_flight,
+            "invariant 3: a large read waits for a write that is not in flight"
+        );
+        debug_assert_eq!(
+            self.large_reads.started + self.large_reads.waiting.len(),
+            self.later_reads.len(),
+            "invariant 5: each tenant with large reads must have exactly one scheduled"
+        );
     }
 }
 

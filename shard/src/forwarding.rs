@@ -99,21 +99,23 @@ impl LeaderConnection {
         id: RequestId,
         frame: Bytes,
     ) -> Option<LocalReplyReceiver<RequestResult>> {
-        let mut limit = self.pending_limit.borrow_mut();
-        (limit.fits(tenant, 1) && self.enqueue(tenant, frame)).then(|| {
-            limit.add(tenant, 1);
-            let (reply, receiver) = local_reply();
-            self.pending
-                .borrow_mut()
-                .insert(id, PendingRequest { tenant, reply });
-            receiver
-        })
+        if !self.pending_limit.borrow().fits(tenant, 1) || !self.enqueue(tenant, frame) {
+            return None;
+        }
+        self.pending_limit.borrow_mut().add(tenant, 1);
+        let (reply, receiver) = local_reply();
+        self.pending
+            .borrow_mut()
+            .insert(id, PendingRequest { tenant, reply });
+        self.check_invariants();
+        Some(receiver)
     }
 
     fn complete(&self, id: RequestId, result: RequestResult) {
         let pending = self.pending.borrow_mut().remove(&id);
         if let Some(PendingRequest { tenant, reply }) = pending {
             self.pending_limit.borrow_mut().release(tenant, 1);
+            self.check_invariants();
             // The caller may have been canceled.
             drop(reply.send(result));
         }
@@ -123,6 +125,18 @@ impl LeaderConnection {
         for (_, PendingRequest { reply, .. }) in self.pending.borrow_mut().drain() {
             drop(reply.send(Err(rejection)));
         }
+    }
+
+    /// Asserts invariant 2 in debug builds.
+    fn check_invariants(&self) {
+        debug_assert!(
+            self.pending.borrow().len() <= self.pending_limit.borrow().capped_total(),
+            "invariant 2: a pending request is not counted"
+        );
+        debug_assert!(
+            self.frames.len() <= self.frame_limit.borrow().capped_total(),
+            "invariant 2: a queued frame is not counted"
+        );
     }
 }
 

@@ -135,6 +135,7 @@ impl SendQueue {
         self.count.add(tenant, 1);
         self.bytes.add(tenant, bytes);
         self.messages.push_back(tenant, (share, message));
+        self.check_invariants();
         if let Some(sender) = self.sender.take() {
             sender.wake();
         }
@@ -147,7 +148,22 @@ impl SendQueue {
         self.messages.charge(share, bytes as u64);
         self.count.release(share.tenant, 1);
         self.bytes.release(share.tenant, bytes);
+        self.check_invariants();
         Some(message)
+    }
+
+    /// Asserts invariant 2 in debug builds.
+    fn check_invariants(&self) {
+        debug_assert_eq!(
+            self.messages.len(),
+            self.count.capped_total(),
+            "invariant 2: a message is not counted"
+        );
+        debug_assert!(
+            self.messages.len() <= QUEUED_MESSAGES_MAX * 5 / 4
+                && self.bytes.capped_total() <= QUEUED_BYTES_MAX * 5 / 4,
+            "invariant 2: the send queue exceeds its shared limits"
+        );
     }
 }
 

@@ -83,6 +83,11 @@ impl MemoryPool {
         self.limit
     }
 
+    /// The bytes in use, counting at most the limit for each tenant.
+    pub fn capped_bytes(&self) -> usize {
+        self.usage.capped_total()
+    }
+
     /// Issues the ticket of a new reservation.
     pub fn ticket(&mut self, tenant: TenantId) -> Ticket {
         self.last_ticket += 1;
@@ -137,6 +142,7 @@ impl MemoryPool {
                     // This may have been the tenant's last request that could complete.
                     None => self.wake(),
                 }
+                self.check_invariants(tenant);
                 return Poll::Pending;
             }
             if !fits {
@@ -147,6 +153,7 @@ impl MemoryPool {
         if self.dequeue(ticket).is_some() {
             self.wake();
         }
+        self.check_invariants(tenant);
         Poll::Ready(())
     }
 
@@ -160,6 +167,7 @@ impl MemoryPool {
         self.dequeue(ticket);
         self.overdrafts.retain(|holder| *holder != ticket);
         self.wake();
+        self.check_invariants(ticket.tenant);
     }
 
     /// Takes back `bytes` of a reservation that is not waiting, or ends one that holds them.
@@ -195,6 +203,33 @@ impl MemoryPool {
             {
                 waiter.waker.wake_by_ref();
             }
+        }
+    }
+
+    /// Asserts invariant 2 for the tenant whose state has changed, in debug builds.
+    fn check_invariants(&self, tenant: TenantId) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        assert!(
+            self.overdrafts.len() <= OVERDRAFTS_MAX,
+            "invariant 2: too many overdrafts"
+        );
+        let mut holders = self
+            .overdrafts
+            .iter()
+            .filter(|holder| holder.tenant == tenant);
+        let holder = holders.next();
+        assert!(
+            holders.next().is_none(),
+            "invariant 2: a tenant has several overdrafts"
+        );
+        if let Some(queue) = self.queues.get(&tenant) {
+            assert!(!queue.waiters.is_empty(), "an empty queue was kept");
+            assert!(
+                holder.is_none_or(|holder| !queue.waiters.contains_key(&holder.number)),
+                "invariant 2: the holder of an overdraft waits"
+            );
         }
     }
 }

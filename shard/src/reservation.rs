@@ -139,13 +139,16 @@ impl Pools {
         let mut state = self.context.state.borrow_mut();
         let mut bytes = change(self.reserved_bytes.get());
         self.reserved_bytes.set(bytes);
-        let charged_max = self.budget_bytes / 8 * 5;
+        let charged_max = self.charged_bytes_max();
         if bytes > charged_max && state.image().has_several_tenants() {
             bytes = charged_max;
         }
         match self.charged_bytes.replace(bytes) {
             previous if previous < bytes => state.charge(bytes - previous),
             previous => state.budget().release(previous - bytes),
+        }
+        if cfg!(debug_assertions) {
+            self.check_invariants(state.image().has_several_tenants());
         }
     }
 
@@ -166,6 +169,33 @@ impl Pools {
 
     fn get(&self, pool: Pool) -> RefMut<'_, MemoryPool> {
         self.pools[pool as usize].borrow_mut()
+    }
+
+    /// Asserts that the total covers what the pools have granted, and invariant 4.
+    fn check_invariants(&self, has_several_tenants: bool) {
+        let (reserved, charged) = (self.reserved_bytes.get(), self.charged_bytes.get());
+        let granted: usize = self
+            .pools
+            .iter()
+            .map(|pool| pool.borrow().capped_bytes())
+            .sum();
+        assert!(
+            granted <= reserved,
+            "invariant 1: the pools hold {granted} bytes, but only {reserved} are reserved"
+        );
+        assert!(
+            charged <= reserved,
+            "invariant 1: released bytes are still charged"
+        );
+        assert!(
+            !has_several_tenants || charged <= self.charged_bytes_max(),
+            "invariant 4: reservations take {charged} bytes of the engine's budget"
+        );
+    }
+
+    /// See invariant 4.
+    const fn charged_bytes_max(&self) -> usize {
+        self.budget_bytes / 8 * 5
     }
 }
 

@@ -13,6 +13,7 @@ use corelog_runtime::tenants;
 /// Limits the number of tasks that run an operation concurrently.
 #[derive(Debug)]
 pub struct Semaphore {
+    permits: usize,
     available: Cell<usize>,
     waiters: RefCell<FairQueue<(Share, LocalReply<Permit>)>>,
 }
@@ -25,6 +26,7 @@ impl Semaphore {
     /// Creates a semaphore with the given number of permits.
     pub fn new(permits: usize) -> Rc<Self> {
         Rc::new(Self {
+            permits,
             available: Cell::new(permits),
             waiters: RefCell::default(),
         })
@@ -46,9 +48,24 @@ impl Semaphore {
         self.waiters
             .borrow_mut()
             .push_back(share.tenant, (share, reply));
+        self.check_invariants();
         // The fallback is unreachable: `self` keeps the semaphore alive, and it replies to every
         // waiter.
         permit.await.unwrap_or(Permit(None))
+    }
+
+    /// Asserts in debug builds that no permit was created, and that none is withheld from a waiter.
+    fn check_invariants(&self) {
+        let available = self.available.get();
+        debug_assert!(
+            available <= self.permits,
+            "{available} of {} permits are available",
+            self.permits
+        );
+        debug_assert!(
+            available == 0 || self.waiters.borrow().is_empty(),
+            "a task waits although a permit is available"
+        );
     }
 }
 
@@ -60,7 +77,8 @@ impl Drop for Permit {
         loop {
             let next = semaphore.waiters.borrow_mut().pop();
             let Some((share, next)) = next else {
-                return semaphore.available.set(semaphore.available.get() + 1);
+                semaphore.available.set(semaphore.available.get() + 1);
+                return semaphore.check_invariants();
             };
             semaphore.waiters.borrow_mut().charge(share, 1);
             match next.send(Permit(Some(Rc::clone(&semaphore)))) {

@@ -98,10 +98,15 @@ impl ResponseQueue {
     /// Adds the next request.
     pub fn push(&self, request: InFlightRequest) {
         let mut state = self.state.borrow_mut();
+        debug_assert!(
+            state.requests == 0 || !state.ends_with_barrier,
+            "invariant 2: a request follows a barrier"
+        );
         state.requests += 1;
         state.ends_with_barrier = request.is_barrier;
         state.bytes += request.bytes;
         state.queue.push_back(request);
+        self.check_invariants(&state);
         if let Some(writer) = state.writer.take() {
             writer.wake();
         }
@@ -150,8 +155,23 @@ impl ResponseQueue {
         let mut state = self.state.borrow_mut();
         state.requests -= 1;
         state.bytes -= bytes;
+        self.check_invariants(&state);
         if let Some(reader) = state.reader.take() {
             reader.wake();
         }
+    }
+
+    /// Asserts invariant 1 in debug builds.
+    fn check_invariants(&self, state: &QueueState) {
+        debug_assert!(
+            state.queue.len() <= state.requests && state.requests <= REQUESTS_MAX,
+            "invariant 1: {} requests are in flight",
+            state.requests
+        );
+        debug_assert!(
+            state.requests == 1 || state.bytes <= self.bytes_max,
+            "invariant 1: {} bytes are in flight",
+            state.bytes
+        );
     }
 }

@@ -45,6 +45,20 @@ impl Intake {
             closer: None,
         }
     }
+
+    /// Asserts invariant 3 in debug builds, and that a task will handle the waiting publishes.
+    fn check_invariants(&self) {
+        debug_assert!(
+            self.events.len() < PUBLISHES_MAX && self.bytes < BYTES_MAX,
+            "invariant 3: {} publishes of {} bytes wait",
+            self.events.len(),
+            self.bytes
+        );
+        debug_assert!(
+            self.events.is_empty() || self.closer.is_some(),
+            "publishes wait although no task closes their window"
+        );
+    }
 }
 
 impl Shard {
@@ -74,6 +88,7 @@ impl Shard {
             intake.closer = Some(spawn_local(Rc::clone(self).close_window(width_us, share)));
         }
         intake.window.record(now);
+        intake.check_invariants();
     }
 
     async fn close_window(self: Rc<Self>, width_us: u64, share: Share) {
