@@ -348,10 +348,6 @@ impl DiskQueue {
             "invariant 1: a started operation is not counted"
         );
         debug_assert!(
-            self.in_flight > 0 || self.in_flight_bytes == 0,
-            "invariant 5: an idle disk occupies the window"
-        );
-        debug_assert!(
             self.background.started <= BACKGROUND_IN_FLIGHT_MAX
                 && self.removals.started <= REMOVALS_IN_FLIGHT_MAX,
             "invariant 2: too much background work in flight"

@@ -45,6 +45,8 @@ pub fn check_within_log(offset: Offset, log_end_offset: Offset) -> Result<(), Re
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
     use super::*;
 
     #[test]

@@ -189,9 +189,12 @@ fn apply(root: &Path, core: CoreIndex, replay: &Replay) -> io::Result<()> {
 
 fn write_segment(path: &Path, writes: &[(Position, Bytes)]) -> io::Result<()> {
     let segment = OpenOptions::new().write(true).open(path)?;
-    for run in writes.chunk_by(|a, b| a.0.get() + a.1.len() as u64 == b.0.get()) {
-        let parts = Vec::from_iter(run.iter().map(|write| &write.1[..]));
-        segment.write_all_at(&parts.concat(), run[0].0.get())?;
+    let runs = writes
+        .chunk_by(|(position, bytes), (next, _)| position.get() + bytes.len() as u64 == next.get());
+    for run in runs {
+        let (start, _) = &run[0];
+        let parts = Vec::from_iter(run.iter().map(|(_, bytes)| &bytes[..]));
+        segment.write_all_at(&parts.concat(), start.get())?;
     }
     segment.sync_data()
 }

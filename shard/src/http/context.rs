@@ -105,7 +105,8 @@ impl RequestContext {
 
     /// The announced size of the body, until the body is read.
     pub(super) fn content_length(&self) -> Option<u64> {
-        self.body.as_ref()?.1.content_length
+        let (_, limits) = self.body.as_ref()?;
+        limits.content_length
     }
 
     /// Reads a JSON body, checks its limits, and reserves the memory for its entries.

@@ -206,10 +206,12 @@ async fn read_request(
         Reservation::new(&shard.pools, Pool::for_request(bytes))
     };
     let is_oversized = shard.exceeds_budget(bytes);
-    let frame = match (is_oversized, api) {
-        (false, _) => reader.read_frame(bytes, &mut reservation).await?,
-        (true, Some(ApiKey::Produce)) => read_without_records(reader, bytes).await?,
-        (true, _) => return Err(Disconnect::TooLarge(bytes)),
+    let frame = if !is_oversized {
+        reader.read_frame(bytes, &mut reservation).await?
+    } else if api == Some(ApiKey::Produce) {
+        read_without_records(reader, bytes).await?
+    } else {
+        return Err(Disconnect::TooLarge(bytes));
     };
     let started = start_request(connection, queue, frame, is_oversized, throttle).await?;
     queue.push(InFlightRequest {

@@ -97,7 +97,14 @@ async fn respond(
 #[derive(Default)]
 pub(super) struct SettlementPlan {
     results: Acknowledged,
-    deliveries: Vec<(PartitionKey, Unacknowledged, Outcome)>,
+    deliveries: Vec<PlannedSettlement>,
+}
+
+/// A delivery that a request acknowledges.
+struct PlannedSettlement {
+    key: PartitionKey,
+    delivery: Unacknowledged,
+    outcome: Outcome,
 }
 
 impl SettlementPlan {
@@ -110,18 +117,22 @@ impl SettlementPlan {
         renewal_ms: Option<u32>,
     ) -> Self {
         let mut plan = Self::default();
-        for (key, batches) in requested_partitions(topics) {
+        for (key @ (topic, index), batches) in requested_partitions(topics) {
             consume_budget().await;
             let mut take = || -> Result<(), DetailedRejection> {
                 call.service
                     .partitions()
-                    .find_for(TopicAccess::Read, key.0, key.1)?;
+                    .find_for(TopicAccess::Read, topic, index)?;
                 let mut result = Ok(());
                 for (offsets, outcome) in acknowledged_ranges(batches, renewal_ms)? {
                     let mut missing = offsets.end - offsets.start;
                     for delivery in session.take(key, offsets) {
                         missing -= u64::from(delivery.count());
-                        plan.deliveries.push((key, delivery, outcome.clone()));
+                        plan.deliveries.push(PlannedSettlement {
+                            key,
+                            delivery,
+                            outcome: outcome.clone(),
+                        });
                     }
                     if missing > 0 {
                         result = Err(Rejection::StaleReceipt);
@@ -144,16 +155,21 @@ impl SettlementPlan {
     pub async fn settle(mut self, call: &Call, session: &mut ShareSession) -> Acknowledged {
         let operations = self
             .deliveries
-            .chunk_by(|a, b| a.1.log == b.1.log)
+            .chunk_by(|a, b| a.delivery.log == b.delivery.log)
             .map(|run| {
                 let settlements = run
                     .iter()
-                    .map(|(_, delivery, outcome)| delivery.settlement(outcome.clone()));
-                (run[0].1.log, Settle(settlements.collect()))
+                    .map(|planned| planned.delivery.settlement(planned.outcome.clone()));
+                (run[0].delivery.log, Settle(settlements.collect()))
             });
         let results = settle_all(call, operations.collect()).await;
         let now = call.shard.now().monotonic;
-        for ((key, delivery, outcome), result) in self.deliveries.into_iter().zip(results) {
+        for (planned, result) in self.deliveries.into_iter().zip(results) {
+            let PlannedSettlement {
+                key,
+                delivery,
+                outcome,
+            } = planned;
             let renewed_ms = match outcome {
                 Outcome::Extend(lease_ms) => Some(lease_ms),
                 _ => None,
@@ -175,11 +191,11 @@ async fn settle_receipts(
         (Acknowledged::default(), Vec::new(), Vec::new());
     let mut covered: BTreeMap<PartitionId, u64> = BTreeMap::new();
     let mut error_bytes_left = ERROR_COPIES_BYTES_MAX;
-    for (key, batches) in requested_partitions(&request.topics) {
+    for (key @ (topic, index), batches) in requested_partitions(&request.topics) {
         consume_budget().await;
         let source = service
             .partitions()
-            .find_for(TopicAccess::Read, key.0, key.1);
+            .find_for(TopicAccess::Read, topic, index);
         acknowledged.add(key, source.err());
         let Ok(source) = source else { continue };
         let log = service.subscriptions().retry_log(group, source);

@@ -215,12 +215,13 @@ impl Fetch<'_> {
         }
         let mut previous = None;
         for &key in partitions {
+            let (topic_id, index) = key;
             consume_budget().await;
             let source = match led_partition(call, key) {
                 Ok(source) => source,
                 Err(rejection) => {
                     let leader = (rejection == Rejection::NotLeader)
-                        .then(|| current_leader(call, &TopicKey::Id(key.0), key.1));
+                        .then(|| current_leader(call, &TopicKey::Id(topic_id), index));
                     self.response
                         .add_error(key, rejection.into(), leader.flatten());
                     continue;
@@ -330,11 +331,14 @@ impl Fetch<'_> {
 }
 
 /// Looks up a source partition that the client may read and that this node leads.
-pub(super) fn led_partition(call: &Call, key: PartitionKey) -> Result<PartitionId, Rejection> {
+pub(super) fn led_partition(
+    call: &Call,
+    (topic, index): PartitionKey,
+) -> Result<PartitionId, Rejection> {
     let id = call
         .service
         .partitions()
-        .find_for(TopicAccess::Read, key.0, key.1)?;
+        .find_for(TopicAccess::Read, topic, index)?;
     let leader = call
         .service
         .catalog(|catalog| Some(catalog.placement().partition(id)?.leader));

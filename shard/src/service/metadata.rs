@@ -23,7 +23,7 @@ impl Service {
         plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
     ) -> Result<(), DetailedRejection> {
         self.pace_metadata_change().await?;
-        self.shard.commit(plan).await
+        self.shard.commit_metadata(plan).await
     }
 
     pub(super) fn registry<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {

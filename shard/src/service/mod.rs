@@ -13,7 +13,7 @@
 //! 1. Adapters reach cores, the control plane and the metadata image only through this module.
 //!    `tests/src/architecture/rules.rs` enforces this.
 //! 2. Every operation is authorized on the core that received it, before any part of it is sent.
-//!    Holding a [`PartitionId`] grants no access. It is authorized again by a broker to which it is
+//!    Holding a `PartitionId` grants no access. It is authorized again by a broker to which it is
 //!    forwarded, before a retry, and after a wait for records or for a rebalance.
 //! 3. Fan-out is bounded. A fetch sends one request per core, the batches of a produce request count
 //!    against the memory budget, and other operations use [`routing::fan_out`].
@@ -149,7 +149,7 @@ impl Service {
         self.grant.as_deref().copied()
     }
 
-    pub(super) fn store(&self) -> Result<&Store, Rejection> {
+    fn store(&self) -> Result<&Store, Rejection> {
         self.shard
             .settings()
             .store
@@ -157,7 +157,7 @@ impl Service {
             .ok_or(Rejection::ObjectStoreNotConfigured)
     }
 
-    pub(super) fn payload_path(&self, id: ObjectId) -> String {
+    fn payload_path(&self, id: ObjectId) -> String {
         objects::payload_path(self.principal.tenant_id, id)
     }
 }

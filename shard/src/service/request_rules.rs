@@ -1,4 +1,4 @@
-//! Maps each request to a core to the actions that its principal must be permitted.
+//! The permissions that each request to a core needs.
 
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::objects::ObjectAction;

@@ -86,7 +86,7 @@ impl Shard {
     }
 
     /// Commits the records that `plan` derives from the latest image, and waits until all cores have applied them.
-    pub(crate) async fn commit(
+    pub(crate) async fn commit_metadata(
         &self,
         plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
     ) -> Result<(), DetailedRejection> {
@@ -98,7 +98,7 @@ impl Shard {
     pub(super) fn create_dead_letter_topic(self: &Rc<Self>, retry_topic: TopicId) {
         let shard = Rc::clone(self);
         spawn_local(async move {
-            let creation = shard.commit(move |image, defaults, _| {
+            let creation = shard.commit_metadata(move |image, defaults, _| {
                 controller::create_dead_letter_topic(image, retry_topic, defaults, &mut random_id)
             });
             if let Err(error) = creation.await

@@ -16,9 +16,11 @@ use super::{PROPOSAL_TIMEOUT, Support, SupportOptions, decide_with_retry, to_rej
 use crate::data_directory::{self, DeletionScan};
 use crate::mesh::ToCore;
 
-/// Initial and maximum delay between checks of whether the cores have released a deleted topic.
-const DELETION_BACKOFF: (Duration, Duration) =
-    (Duration::from_millis(100), Duration::from_secs(10));
+/// Initial delay between checks of whether the cores have released a deleted topic.
+const DELETION_BACKOFF_MIN: Duration = Duration::from_millis(100);
+
+/// The longest such delay.
+const DELETION_BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// A request to delete a topic: the tag that the topic must have, and the response channel.
 pub(super) type DeleteRequest = (Option<TopicTag>, Reply<Result<(), DetailedRejection>>);
@@ -93,10 +95,10 @@ impl Support {
         let (operation, action): (fn(&std::path::Path, _) -> _, _) = match step {
             Step::Propose(request) => return self.propose_deletion(topic, request).await,
             Step::AwaitRelease => {
-                let (mut delay, delay_max) = DELETION_BACKOFF;
+                let mut delay = DELETION_BACKOFF_MIN;
                 while !self.is_topic_released(topic).await {
                     tokio::time::sleep(delay).await;
-                    delay = (delay * 2).min(delay_max);
+                    delay = (delay * 2).min(DELETION_BACKOFF_MAX);
                 }
                 return StepOutcome::Finished;
             }
@@ -164,7 +166,7 @@ impl Support {
                     return tracing::warn!(%error, "failed to delete former replicas; retrying at the next start");
                 }
             }
-            tokio::time::sleep(DELETION_BACKOFF.1).await;
+            tokio::time::sleep(DELETION_BACKOFF_MAX).await;
         }
     }
 }

@@ -57,6 +57,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "send_to_owner",
             "core_senders",
             "call_support",
+            "commit_metadata",
             "forwarder",
             "ToCore",
             "GroupAction",

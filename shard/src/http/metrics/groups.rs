@@ -53,8 +53,8 @@ impl ShareMetrics {
                 .fold(0, u64::saturating_add)
         };
         Self {
-            states: STATES.map(|field| sum(field.1)),
-            events: EVENTS.map(|field| sum(field.1)),
+            states: STATES.map(|(_, value)| sum(value)),
+            events: EVENTS.map(|(_, value)| sum(value)),
             paused_keys: sum(|status| status.paused_keys),
             held_keys: sum(|status| status.held_keys),
         }

@@ -53,14 +53,28 @@ const RATE_COUNTERS: [(Quota, &str, &str); 7] = [
 #[derive(Debug)]
 pub(super) struct TenantMetrics {
     pub view: Arc<QuotaView>,
-    pub tenants: BTreeMap<TenantId, (String, Quotas)>,
+    pub tenants: BTreeMap<TenantId, TenantLimits>,
+}
+
+/// The name and the quotas of a tenant.
+#[derive(Debug)]
+pub(super) struct TenantLimits {
+    pub name: String,
+    pub quotas: Quotas,
 }
 
 impl TenantMetrics {
     pub fn new(view: Arc<QuotaView>, registry: &Registry) -> Self {
         let tenants = registry.tenants();
-        let tenants =
-            tenants.map(|tenant| (tenant.id, (tenant.name.clone(), tenant.quotas.clone())));
+        let tenants = tenants.map(|tenant| {
+            (
+                tenant.id,
+                TenantLimits {
+                    name: tenant.name.clone(),
+                    quotas: tenant.quotas.clone(),
+                },
+            )
+        });
         Self {
             view,
             tenants: tenants.collect(),
@@ -70,20 +84,23 @@ impl TenantMetrics {
     pub fn encode(&self, out: &mut Exposition<'_>) -> fmt::Result {
         let QuotaView { broker, totals, .. } = &*self.view;
         for (quota, name, help) in RATE_COUNTERS {
-            let entries = totals.iter().filter(|entry| entry.1 == quota);
+            let entries = totals.iter().filter(|(_, counted, _)| *counted == quota);
             let samples = entries.filter_map(|(id, _, usage)| {
                 Some((
-                    vec![("tenant", self.tenants.get(&id)?.0.clone())],
+                    vec![("tenant", self.tenants.get(&id)?.name.clone())],
                     usage.used,
                 ))
             });
             out.counters(name, help, samples)?;
         }
-        let limits = self.tenants.values().flat_map(|(name, quotas)| {
-            quotas
-                .iter()
-                .map(|(quota, limit)| (labels(name, *quota), *limit))
-        });
+        let limits = self
+            .tenants
+            .values()
+            .flat_map(|TenantLimits { name, quotas }| {
+                quotas
+                    .iter()
+                    .map(|(quota, limit)| (labels(name, *quota), *limit))
+            });
         out.gauges(
             "corelog_tenant_quota_limit",
             "The tenant's limit for the whole cluster",
@@ -117,7 +134,7 @@ impl TenantMetrics {
     fn entries(&self, table: &UsageTable) -> impl Iterator<Item = (Labels, Usage)> {
         let entries = table.iter();
         entries.filter_map(|(id, quota, usage)| {
-            Some((labels(&self.tenants.get(&id)?.0, quota), usage))
+            Some((labels(&self.tenants.get(&id)?.name, quota), usage))
         })
     }
 }

@@ -15,6 +15,7 @@ use corelog_runtime::directory::Space;
 
 use super::group_lags::{CommittedOffset, GroupMetrics};
 use super::logs::{PartitionMetrics, TopicTotals};
+use super::tenants::TenantLimits;
 use super::*;
 use crate::counters::{AdmissionRejection, CloseReason, Counter, CounterValues, PastEndOutcome};
 use crate::mesh::ReplicaActivity;
@@ -119,7 +120,14 @@ fn snapshot() -> Snapshot {
     Snapshot {
         tenants: TenantMetrics {
             view: usage.into(),
-            tenants: [(TenantId(1), ("shop".into(), [(Quota::Groups, 5)].into()))].into(),
+            tenants: [(
+                TenantId(1),
+                TenantLimits {
+                    name: "shop".into(),
+                    quotas: [(Quota::Groups, 5)].into(),
+                },
+            )]
+            .into(),
         },
         tls_files: ["client", "peer"].map(|listener| {
             (
