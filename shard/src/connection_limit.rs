@@ -21,12 +21,19 @@ use std::rc::Rc;
 use corelog_control::pending::source_of;
 use corelog_engine::ids::TenantId;
 
-use crate::mesh::Protocol;
-use crate::quotas::ConnectionPermit;
 use crate::stop_signal::{StopSignal, StopWait};
 
 /// Bounds the memory of a core's pending connections.
 const PENDING_MAX: usize = 1024;
+
+/// The protocol of a client connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// The Kafka wire protocol.
+    Kafka,
+    /// HTTP/1.1.
+    Http,
+}
 
 /// A source and a protocol.
 type Source = (IpAddr, usize);
@@ -108,8 +115,6 @@ pub struct ConnectionLimit {
 
 /// The slot of one connection, freed on drop.
 pub struct ConnectionSlot {
-    /// Counts an HTTP connection against the quota of its tenant.
-    pub tenant: Cell<Option<ConnectionPermit>>,
     limit: Rc<ConnectionLimit>,
     protocol: usize,
     is_regular: Cell<bool>,
@@ -145,6 +150,8 @@ impl ConnectionLimit {
             .set(Some(pending.insert(source, Rc::clone(&slot.eviction))));
         let capacity = PENDING_MAX.min(self.regular_max - self.regular.get() + self.reserve_max);
         pending.shrink_to(capacity);
+        drop(pending);
+        self.check_invariants();
         slot
     }
 
@@ -155,10 +162,28 @@ impl ConnectionLimit {
             is_regular: Cell::new(false),
             owner: Cell::new(None),
             reserved: Cell::new(None),
-            tenant: Cell::new(None),
+
             pending: Cell::new(None),
             eviction: Rc::default(),
         }
+    }
+
+    /// Asserts invariant 1 and the bound on pending connections in debug builds.
+    fn check_invariants(&self) {
+        debug_assert!(
+            self.regular.get() <= self.regular_max,
+            "invariant 1: too many regular slots are taken"
+        );
+        debug_assert!(
+            self.reserve
+                .iter()
+                .all(|reserve| reserve.borrow().count <= self.reserve_max),
+            "invariant 1: too many reserve slots are taken"
+        );
+        debug_assert!(
+            self.pending.borrow().count <= PENDING_MAX.min(self.regular_max + self.reserve_max),
+            "invariant 2: too many connections are pending"
+        );
     }
 }
 
@@ -191,12 +216,15 @@ impl ConnectionSlot {
         if limit.regular.get() < limit.regular_max {
             limit.regular.set(limit.regular.get() + 1);
             self.is_regular.set(true);
+            limit.check_invariants();
             return true;
         }
         let mut reserve = limit.reserve[self.protocol].borrow_mut();
         let key = reserve.insert(self.owner.get(), Rc::clone(&self.eviction));
         self.reserved.set(Some(key));
         reserve.shrink_to(limit.reserve_max);
+        drop(reserve);
+        limit.check_invariants();
         is_admin
     }
 

@@ -75,6 +75,15 @@ pub struct Chunk {
     window_bytes: usize,
 }
 
+/// The numbers of operations in a [`DiskQueue`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueueDepths {
+    /// Operations that have started.
+    pub in_flight: usize,
+    /// Operations that wait for their turn.
+    pub waiting: usize,
+}
+
 /// The scheduling class of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoClass {
@@ -202,6 +211,7 @@ impl DiskQueue {
         if is_report_due {
             self.last_report = Some((share, now));
         }
+        self.check_invariants();
         is_report_due
     }
 
@@ -231,6 +241,7 @@ impl DiskQueue {
         }
         let started = self.start_ready().or_else(|| self.start_background())?;
         self.in_flight += 1;
+        self.check_invariants();
         Some(started)
     }
 
@@ -306,19 +317,50 @@ impl DiskQueue {
         if let Some(work) = rest {
             self.ready.push_front(work.share.tenant, work);
         }
+        self.check_invariants();
     }
 
     /// Returns the numbers of in-flight and queued operations.
-    pub fn depths(&self) -> (usize, usize) {
+    pub fn depths(&self) -> QueueDepths {
         let queues = [&self.large_reads, &self.removals, &self.background];
         let waiting: usize = queues.iter().map(|queue| queue.waiting.len()).sum();
         let later: usize = self.later_reads.values().map(VecDeque::len).sum();
-        (self.in_flight, self.ready.len() + waiting + later)
+        QueueDepths {
+            in_flight: self.in_flight,
+            waiting: self.ready.len() + waiting + later,
+        }
     }
 
     /// Each tenant with the bytes charged to it and its number of queued foreground operations.
     pub fn usage(&self) -> Vec<(TenantId, u64, usize)> {
         self.ready.usage().collect()
+    }
+
+    /// Asserts the invariants of the module in debug builds.
+    fn check_invariants(&self) {
+        debug_assert!(
+            self.in_flight <= IN_FLIGHT_MAX,
+            "invariant 1: too many operations in flight"
+        );
+        debug_assert!(
+            self.foreground_in_flight + self.background.started + self.removals.started
+                <= self.in_flight,
+            "invariant 1: a started operation is not counted"
+        );
+        debug_assert!(
+            self.background.started <= BACKGROUND_IN_FLIGHT_MAX
+                && self.removals.started <= REMOVALS_IN_FLIGHT_MAX,
+            "invariant 2: too much background work in flight"
+        );
+        debug_assert!(
+            self.foreground_remaining <= self.foreground_in_flight,
+            "invariant 3: a large read waits for a write that is not in flight"
+        );
+        debug_assert_eq!(
+            self.large_reads.started + self.large_reads.waiting.len(),
+            self.later_reads.len(),
+            "invariant 5: each tenant with large reads must have exactly one scheduled"
+        );
     }
 }
 

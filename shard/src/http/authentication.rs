@@ -5,7 +5,8 @@ use std::rc::Rc;
 use corelog_net::auth::Credentials;
 use corelog_net::auth::http::{check_host, check_origin, parse_authorization};
 use corelog_net::http::Problem;
-use corelog_net::http::payloads::{Direction, SIGNED_PATH_PREFIX, invalid_url};
+use corelog_net::http::payloads::{SIGNED_PATH_PREFIX, invalid_url};
+use corelog_net::operations::payloads::Direction;
 use hyper::body::Incoming;
 use hyper::header::{
     AUTHORIZATION, CONNECTION, HOST, HeaderName, HeaderValue, ORIGIN, WWW_AUTHENTICATE,
@@ -13,7 +14,7 @@ use hyper::header::{
 use hyper::{Method, Request, Response, StatusCode};
 
 use super::body::ResponseBody;
-use super::console::ROUTE_LABEL;
+use super::console::{ConsoleFiles, ROUTE_LABEL};
 use super::dispatch::reject_unrouted;
 use crate::authentication::Session;
 use crate::counters::{AdmissionRejection, Counter};
@@ -30,6 +31,7 @@ const BEARER_CHALLENGE: HeaderValue = HeaderValue::from_static("Bearer realm=\"c
 /// console are served to anyone.
 pub(super) async fn authenticated(
     shard: &Shard,
+    console: &ConsoleFiles,
     session: &Rc<Session>,
     request: Request<Incoming>,
     serve: impl AsyncFnOnce(Service, Request<Incoming>) -> Response<ResponseBody>,
@@ -37,7 +39,7 @@ pub(super) async fn authenticated(
     let settings = shard.settings();
     // A Basic challenge makes a browser open its own dialog, also for a script that has a login form.
     let is_script = request.headers().contains_key(REQUESTED_WITH);
-    let file = settings.console.respond(&request);
+    let file = console.respond(&request);
     let mut response = match file {
         Some(file) => {
             let status_class = (file.status().as_u16() / 100) as u8;

@@ -105,7 +105,8 @@ impl RequestContext {
 
     /// The announced size of the body, until the body is read.
     pub(super) fn content_length(&self) -> Option<u64> {
-        self.body.as_ref()?.1.content_length
+        let (_, limits) = self.body.as_ref()?;
+        limits.content_length
     }
 
     /// Reads a JSON body, checks its limits, and reserves the memory for its entries.
@@ -177,7 +178,7 @@ impl RequestContext {
         let bytes = bytes.min(self.shard.pools.limit(self.expansion_pool));
         let held = self.expansion_reservation.take();
         let mut reservation =
-            held.unwrap_or_else(|| Reservation::new(&self.shard, self.expansion_pool));
+            held.unwrap_or_else(|| Reservation::new(&self.shard.pools, self.expansion_pool));
         let grown = grow(&mut reservation, bytes).await;
         self.expansion_reservation.set(Some(reservation));
         grown
@@ -230,7 +231,7 @@ impl RequestContext {
         let mut reservation = records
             .or_else(|| self.expansion_reservation.take())
             .or_else(|| self.body_reservation.take())
-            .unwrap_or_else(|| Reservation::new(&self.shard, self.expansion_pool));
+            .unwrap_or_else(|| Reservation::new(&self.shard.pools, self.expansion_pool));
         reservation.resize(bytes);
         Some(reservation)
     }

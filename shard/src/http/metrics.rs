@@ -74,25 +74,28 @@ struct Snapshot {
 /// Collects and encodes the metrics of all cores.
 pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResponse, Problem> {
     // The first call rejects other principals than operators and monitors before the cores do any work.
-    let recoveries = service.describe_cluster(|image| image.recoveries().len() as u64);
+    let recoveries = service
+        .cluster()
+        .describe(|image| image.recoveries().len() as u64);
     let recoveries = recoveries.map_err(|rejection| match rejection {
         Rejection::ClusterAuthorizationFailed(_) => Problem::rejected(rejection)
             .with_detail("reading the metrics requires the role monitor or operator"),
         _ => Problem::rejected(rejection),
     })?;
-    let cores = service.core_reports().await;
+    let cores = service.cluster().core_reports().await;
     let health = HealthMetrics::collect(shard, service).await?;
-    let (logs, partition_sums) = service.describe_cluster(|image| {
+    let (logs, partition_sums) = service.cluster().describe(|image| {
         (
             collect_log_metrics(image, &cores),
             PartitionCounts::compute(image, &health.view),
         )
     })?;
-    let scheduling =
-        service.describe_cluster(|image| SchedulingMetrics::collect(image.registry(), &cores))?;
+    let scheduling = service
+        .cluster()
+        .describe(|image| SchedulingMetrics::collect(image.registry(), &cores))?;
     let group_lags = group_lags(service, &cores).await;
     let settings = shard.settings();
-    let tls = shard.tls.state();
+    let tls = shard.tls().state();
     let snapshot = Snapshot {
         cores_expected: settings.cores,
         scheduling,
@@ -101,7 +104,8 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
         partition_sums,
         health,
         tenants: service
-            .describe_cluster(|image| TenantMetrics::new(shard.quotas.view(), image.registry()))?,
+            .cluster()
+            .describe(|image| TenantMetrics::new(shard.quotas.view(), image.registry()))?,
         resident_bytes: blocking(resident_bytes).await,
         tls_files: [
             ("client", tls.client.status.clone()),
@@ -247,12 +251,12 @@ impl Snapshot {
         out.gauges(
             "corelog_logs_opened",
             "Open logs on the core",
-            self.by_core(|core| core.opened.0 as u64),
+            self.by_core(|core| core.open_logs as u64),
         )?;
         out.gauges(
             "corelog_logs",
             "Logs that the core owns",
-            self.by_core(|core| core.opened.1 as u64),
+            self.by_core(|core| core.logs as u64),
         )
     }
 
@@ -260,12 +264,12 @@ impl Snapshot {
         out.gauges(
             "corelog_memory_budget_used_bytes",
             "Memory used by in-flight requests and the tail cache",
-            self.by_core(|core| core.budget_bytes.0 as u64),
+            self.by_core(|core| core.budget_used_bytes as u64),
         )?;
         out.gauges(
             "corelog_memory_budget_limit_bytes",
             "Memory limit for in-flight requests and the tail cache",
-            self.by_core(|core| core.budget_bytes.1 as u64),
+            self.by_core(|core| core.budget_bytes as u64),
         )?;
         out.gauges(
             "corelog_tail_cache_bytes",
@@ -291,8 +295,8 @@ impl Snapshot {
                 (labels, count as u64)
             };
             [
-                sample("kafka", core.connections.0),
-                sample("http", core.connections.1),
+                sample("kafka", core.kafka_connections),
+                sample("http", core.http_connections),
             ]
         });
         out.gauges("corelog_connections", "Open connections", connections)?;
@@ -302,8 +306,8 @@ impl Snapshot {
                 (labels, count as u64)
             };
             [
-                sample("in_flight", core.disk_operations.0),
-                sample("waiting", core.disk_operations.1),
+                sample("in_flight", core.disk_operations.in_flight),
+                sample("waiting", core.disk_operations.waiting),
             ]
         });
         out.gauges(

@@ -199,17 +199,19 @@ async fn read_request(
     let mut reservation = if is_admin && bytes <= ADMIN_REQUEST_BYTES {
         let unqueued = async {
             queue.drained().await;
-            Reservation::new(shard, Pool::Unqueued)
+            Reservation::new(&shard.pools, Pool::Unqueued)
         };
-        futures_lite::future::or(unqueued, shard.reserve(Pool::Requests, bytes)).await
+        futures_lite::future::or(unqueued, shard.pools.reserve(Pool::Requests, bytes)).await
     } else {
-        Reservation::new(shard, Pool::for_request(bytes))
+        Reservation::new(&shard.pools, Pool::for_request(bytes))
     };
     let is_oversized = shard.exceeds_budget(bytes);
-    let frame = match (is_oversized, api) {
-        (false, _) => reader.read_frame(bytes, &mut reservation).await?,
-        (true, Some(ApiKey::Produce)) => read_without_records(reader, bytes).await?,
-        (true, _) => return Err(Disconnect::TooLarge(bytes)),
+    let frame = if !is_oversized {
+        reader.read_frame(bytes, &mut reservation).await?
+    } else if api == Some(ApiKey::Produce) {
+        read_without_records(reader, bytes).await?
+    } else {
+        return Err(Disconnect::TooLarge(bytes));
     };
     let started = start_request(connection, queue, frame, is_oversized, throttle).await?;
     queue.push(InFlightRequest {

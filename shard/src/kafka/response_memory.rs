@@ -40,10 +40,24 @@ impl ResponseMemory {
         if uncovered > UNRESERVED_BYTES_MAX {
             let held = self.reservation.take();
             let mut reservation =
-                held.unwrap_or_else(|| Reservation::new(shard, Pool::Descriptions));
+                held.unwrap_or_else(|| Reservation::new(&shard.pools, Pool::Descriptions));
             reservation.grow_to(uncovered).await;
             self.reservation.set(Some(reservation));
         }
+    }
+
+    /// Like [`Self::grow_to`], but returns `false` instead of waiting.
+    pub fn try_grow_to(&self, shard: &Shard, bytes: usize, covered_bytes: usize) -> bool {
+        let uncovered = bytes.saturating_sub(covered_bytes);
+        if uncovered <= UNRESERVED_BYTES_MAX {
+            return true;
+        }
+        let held = self.reservation.take();
+        let mut reservation =
+            held.unwrap_or_else(|| Reservation::new(&shard.pools, Pool::Descriptions));
+        let has_grown = reservation.try_grow_in_pool(uncovered);
+        self.reservation.set(Some(reservation));
+        has_grown
     }
 
     /// Replaces the estimate with the size of the encoded response. The result must be held until the
@@ -52,6 +66,6 @@ impl ResponseMemory {
         self.bytes.set(0);
         let _estimate = self.reservation.take()?;
         (encoded_bytes > UNRESERVED_BYTES_MAX)
-            .then(|| Reservation::charged(shard, Pool::Descriptions, encoded_bytes))
+            .then(|| Reservation::charged(&shard.pools, Pool::Descriptions, encoded_bytes))
     }
 }

@@ -57,6 +57,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "send_to_owner",
             "core_senders",
             "call_support",
+            "commit_metadata",
             "forwarder",
             "ToCore",
             "GroupAction",
@@ -69,6 +70,19 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "topics_of",
         ],
         scope: &["shard/src/kafka/", "shard/src/http/", "net/src/kafka/"],
+        allowed: &[],
+    },
+    ApiRestriction {
+        subject: "types of a client protocol, which the adapters convert",
+        patterns: &[
+            "corelog_net::http",
+            "corelog_net::kafka",
+            "corelog_net::{",
+            "corelog_wire",
+            "corelog_api",
+            "hyper",
+        ],
+        scope: &["shard/src/service/"],
         allowed: &[],
     },
     ApiRestriction {

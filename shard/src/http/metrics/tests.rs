@@ -10,11 +10,12 @@ use corelog_engine::quota::QuotaView;
 use corelog_engine::request::PartitionDescription;
 use corelog_engine::tenant::Quota;
 use corelog_engine::time::Monotonic;
-use corelog_net::http::payloads::Direction;
+use corelog_net::operations::payloads::Direction;
 use corelog_runtime::directory::Space;
 
 use super::group_lags::{CommittedOffset, GroupMetrics};
 use super::logs::{PartitionMetrics, TopicTotals};
+use super::tenants::TenantLimits;
 use super::*;
 use crate::counters::{AdmissionRejection, CloseReason, Counter, CounterValues, PastEndOutcome};
 use crate::mesh::ReplicaActivity;
@@ -36,7 +37,8 @@ fn snapshot() -> Snapshot {
     };
     let mut report = CoreReport {
         is_ready: true,
-        opened: (3, 4),
+        open_logs: 3,
+        logs: 4,
         counters: Default::default(),
         shard_counters: CounterValues::from([
             (Counter::KafkaConnectionError(CloseReason::Body), 4),
@@ -64,22 +66,30 @@ fn snapshot() -> Snapshot {
             (Counter::CommitPastEnd(PastEndOutcome::Stored), 2),
         ]),
         io_backend: crate::IoBackend::Epoll,
-        budget_bytes: (10, 20),
+        budget_used_bytes: 10,
+        budget_bytes: 20,
         tail_cache_bytes: 5,
         hot_keys: Vec::new(),
-        load: (0, 0),
-        producer_state_bytes: (0, 0),
+        load: 0,
+        leader_load: 0,
+        producer_state_bytes: 0,
+        producer_state_bytes_max: 0,
         preallocated_bytes: 0,
         connections_max: 9,
-        connections: (1, 2),
+        kafka_connections: 1,
+        http_connections: 2,
         partitions: HashMap::new(),
         activity: HashMap::from([(partition, activity)]),
         share_stalls: Vec::new(),
         share_memory_bytes: 0,
-        open_transactions: (2, 7_500),
+        open_transactions: 2,
+        oldest_transaction_ms: 7_500,
         tenant_cpu: Vec::new(),
         tenant_disk: Vec::new(),
-        disk_operations: (128, 6),
+        disk_operations: crate::disk_queue::QueueDepths {
+            in_flight: 128,
+            waiting: 6,
+        },
         disk_level: DiskLevel::Low,
     };
     let counters = &mut report.counters;
@@ -110,7 +120,14 @@ fn snapshot() -> Snapshot {
     Snapshot {
         tenants: TenantMetrics {
             view: usage.into(),
-            tenants: [(TenantId(1), ("shop".into(), [(Quota::Groups, 5)].into()))].into(),
+            tenants: [(
+                TenantId(1),
+                TenantLimits {
+                    name: "shop".into(),
+                    quotas: [(Quota::Groups, 5)].into(),
+                },
+            )]
+            .into(),
         },
         tls_files: ["client", "peer"].map(|listener| {
             (
