@@ -7,7 +7,6 @@ mod command;
 mod console;
 mod failure;
 mod logging;
-mod mirror;
 mod notify;
 mod output;
 mod profile;

@@ -10,14 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{env, fs};
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use corelog_bench::http::HttpAccess;
+use corelog_client::admin::{AdminSettings, Login, load_tls};
 use corelog_client::core::{Credentials, Mechanism};
 use corelog_client::transport::{CertificateFiles, ClientSettings, Tls, TlsSettings};
 use serde::{Deserialize, Serialize};
-use ureq::http::HeaderValue;
-use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
 use crate::failure::Failure;
 use crate::secret::{PrivateFile, Secret};
@@ -106,11 +104,16 @@ impl Profile {
 
     /// Reads a profile file. Relative paths in it are relative to its directory.
     pub fn read(path: &Path) -> Result<Self, Failure> {
+        Self::read_with(path, |cause| {
+            format!("{cause}; check --profile and CORELOG_PROFILE")
+        })
+    }
+
+    /// Like [`Self::read`]. If the file is unreadable, `explain` adds where its name came from.
+    pub fn read_with(path: &Path, explain: impl FnOnce(&str) -> String) -> Result<Self, Failure> {
         let name = path.display();
         let text = fs::read_to_string(path).map_err(|error| {
-            Failure::usage(format!(
-                "failed to read profile {name}: {error}; check --profile and CORELOG_PROFILE"
-            ))
+            Failure::usage(explain(&format!("failed to read profile {name}: {error}")))
         })?;
         let mut profile: Self = toml::from_str(&text).map_err(|error| {
             // The full error quotes the line, which may hold a password.
@@ -228,9 +231,7 @@ impl Profile {
         if is_local || !self.has_login() || self.uses_tls() || self.tls == Some(false) {
             return Ok(());
         }
-        Err(Failure::usage(format!(
-            "credentials would be sent to {address} unencrypted; pass --tls or --ca-file, or --tls=false to allow it"
-        )))
+        Err(unencrypted_credentials(address))
     }
 
     /// The default settings of a Kafka client, with TLS and credentials.
@@ -240,17 +241,16 @@ impl Profile {
                 Some(Credentials::new(self.sasl_mechanism()?, user, password))
             }
             (.., Some(path)) => Some(Credentials::token_provider(move || {
-                let token = Secret::from_file(&path)
-                    .map_err(|failure| std::io::Error::other(failure.message));
-                std::future::ready(token.map(|Secret(token)| token))
+                std::future::ready(read_token(&path))
             })),
             _ => self
                 .token
                 .as_ref()
                 .map(|Secret(token)| Credentials::token(token)),
         };
+        let tls = self.tls_settings().as_ref().map(Tls::new).transpose();
         Ok(ClientSettings {
-            tls: self.uses_tls().then(|| self.kafka_tls()).transpose()?,
+            tls: tls.map_err(|error| Failure::usage(error.to_string()))?,
             credentials,
             allow_plaintext_credentials: self.tls == Some(false),
             ..ClientSettings::default()
@@ -275,85 +275,56 @@ impl Profile {
         })
     }
 
-    fn kafka_tls(&self) -> Result<Tls, Failure> {
+    fn tls_settings(&self) -> Option<TlsSettings> {
         let files = self.certificate_file.clone().zip(self.key_file.clone());
-        let settings = TlsSettings {
+        self.uses_tls().then(|| TlsSettings {
             ca_file: self.ca_file.clone(),
             certificate: files.map(|(chain_file, key_file)| CertificateFiles {
                 chain_file,
                 key_file,
             }),
+        })
+    }
+
+    /// The default settings of an admin client, with TLS and credentials.
+    pub fn admin_settings(&self) -> Result<AdminSettings, Failure> {
+        let login = match (self.user.clone(), self.password.clone()) {
+            (Some(user), Some(Secret(password))) => Login::Password { user, password },
+            _ => match (self.token_file.clone(), self.token.clone()) {
+                (Some(path), _) => Login::Token(Arc::new(move || read_token(&path))),
+                (None, Some(Secret(token))) => Login::Token(Arc::new(move || Ok(token.clone()))),
+                (None, None) => Login::Anonymous,
+            },
         };
-        Tls::new(&settings).map_err(|error| Failure::usage(error.to_string()))
+        let tls = self.tls_settings().as_ref().map(load_tls).transpose();
+        Ok(AdminSettings {
+            tls: tls.map_err(|error| Failure::usage(error.to_string()))?,
+            login,
+            allow_plaintext_credentials: self.tls == Some(false),
+            ..AdminSettings::default()
+        })
     }
 
     /// The TLS settings and current credentials for an HTTP request.
     pub fn http_access(&self) -> Result<HttpAccess, Failure> {
-        let token = self
-            .token_file
-            .as_deref()
-            .map(Secret::from_file)
-            .transpose()?;
-        let header = match (&self.user, &self.password) {
-            (Some(user), Some(Secret(password))) => Some(format!(
-                "Basic {}",
-                BASE64_STANDARD.encode(format!("{user}:{password}"))
-            )),
-            _ => token
-                .or(self.token.clone())
-                .map(|Secret(token)| format!("Bearer {}", token.trim())),
-        };
-        let mut authorization = header.map(HeaderValue::try_from).transpose().map_err(|_| {
-            Failure::usage("the token contains a line break or a control character")
-        })?;
-        if let Some(value) = &mut authorization {
-            value.set_sensitive(true);
-        }
-        let tls = self.uses_tls().then(|| self.http_tls()).transpose()?;
+        let AdminSettings { tls, login, .. } = self.admin_settings()?;
+        let authorization = login.authorization()?;
         Ok(HttpAccess { tls, authorization })
-    }
-
-    fn http_tls(&self) -> Result<TlsConfig, Failure> {
-        // Validates the files. ureq panics on a key that does not match its certificate.
-        self.kafka_tls()?;
-        let roots = match &self.ca_file {
-            Some(path) => read_certificates(path)?,
-            None => {
-                let system = rustls_native_certs::load_native_certs().certs;
-                system
-                    .iter()
-                    .map(|der| Certificate::from_der(der).to_owned())
-                    .collect()
-            }
-        };
-        #[allow(deprecated, reason = "the Kafka client uses the same provider")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let mut config = TlsConfig::builder()
-            .unversioned_rustls_crypto_provider(provider)
-            .root_certs(RootCerts::new_with_certs(&roots));
-        if let (Some(chain), Some(path)) = (&self.certificate_file, &self.key_file) {
-            let pem = fs::read(path).map_err(|error| Failure::io(path.display(), &error))?;
-            let key = PrivateKey::from_pem(&pem).map_err(|_| {
-                Failure::usage(format!("{} contains no private key", path.display()))
-            })?;
-            config = config.client_cert(Some(ClientCert::new_with_certs(
-                &read_certificates(chain)?,
-                key,
-            )));
-        }
-        Ok(config.build())
     }
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Failure> {
-    let pem = fs::read(path).map_err(|error| Failure::io(path.display(), &error))?;
-    let certificates = parse_pem(&pem)
-        .map_while(Result::ok)
-        .filter_map(|item| match item {
-            PemItem::Certificate(certificate) => Some(certificate),
-            _ => None,
-        });
-    Ok(certificates.collect())
+fn read_token(path: &Path) -> std::io::Result<String> {
+    match Secret::from_file(path) {
+        Ok(Secret(token)) => Ok(token),
+        Err(failure) => Err(std::io::Error::other(failure.message)),
+    }
+}
+
+/// The error for a login to another machine without TLS.
+pub fn unencrypted_credentials(address: &str) -> Failure {
+    Failure::usage(format!(
+        "credentials would be sent to {address} unencrypted; pass --tls or --ca-file, or --tls=false to allow it"
+    ))
 }
 
 /// The remedy for a connection error, if TLS caused it.

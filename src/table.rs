@@ -129,31 +129,26 @@ impl Table {
     }
 }
 
-/// Creates a cell from a JSON time in Unix milliseconds.
-pub fn time_cell(time_ms: &Value) -> Cell {
-    optional_cell(time_ms.as_u64().map(|time_ms| format_time(time_ms / 1_000)))
+/// Creates a cell from a time in Unix milliseconds.
+pub fn time_cell(time_ms: u64) -> Cell {
+    cell(format_time(time_ms / 1_000))
 }
 
 /// Creates a cell from up to 80 characters of the last line of an error text.
-pub fn error_cell(error: &Value) -> Cell {
-    optional_cell(
-        plain_text(error)
-            .lines()
-            .last()
-            .map(|line| format!("{line:.80}")),
-    )
+pub fn error_cell(error: &str) -> Cell {
+    optional_cell(error.lines().last().map(|line| format!("{line:.80}")))
 }
 
-/// Formats a field that the HTTP API returns as text, or as `{field}_base64` if it is not UTF-8.
-pub fn bytes_text(object: &Value, field: &str) -> String {
-    match object[format!("{field}_base64")].as_str() {
+/// Formats bytes that the HTTP API returns as text, or as base64 if they are not UTF-8.
+pub fn bytes_text(text: Option<&str>, base64: Option<&str>) -> String {
+    match base64 {
         Some(encoded) => format!("{encoded} (base64)"),
-        None => plain_text(&object[field]),
+        None => text.unwrap_or_default().to_owned(),
     }
 }
 
 /// Formats a JSON value without quotes. Null is empty.
-pub fn plain_text(value: &Value) -> String {
+fn plain_text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),

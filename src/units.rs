@@ -4,10 +4,12 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use corelog_tuning::plan::quantity::parse_number;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
+use serde::de::DeserializeOwned;
 
 /// The unit of an integer flag or setting. A plain number is in this unit, and a value such as `7d`
 /// or `1GiB` is converted to it.
@@ -94,6 +96,15 @@ pub fn parse_setting(text: &str) -> Result<(String, String), String> {
         None | Some(("", _)) => Err("expected NAME=VALUE".to_owned()),
         Some((name, value)) => Ok((name.to_owned(), normalize_setting(name, value)?)),
     }
+}
+
+/// Parses an enum of the HTTP API. The help lists its `names`.
+pub fn one_of<T>(names: &'static [&'static str]) -> impl TypedValueParser<Value = T>
+where
+    T: DeserializeOwned + Clone + Send + Sync + 'static,
+{
+    PossibleValuesParser::new(names.iter().copied())
+        .try_map(|name| serde_json::from_value::<T>(name.into()))
 }
 
 /// Parses a duration such as `50ms`, `1h30m` or `7d`. A day is 24 hours.

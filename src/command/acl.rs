@@ -1,17 +1,23 @@
 //! `acl create|list|delete`.
 
 use std::convert::Infallible;
+use std::ops::Deref;
 
 use clap::{Args, Subcommand, ValueEnum};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use corelog_api::Open;
+use corelog_api::acls::{
+    self, Acl, AclFilter, AclOperation, CreateAclsRequest, DeleteAclsRequest, NewAcl,
+    PatternFilterName, PatternType, Permission, ResourceType,
+};
+use corelog_api::users::{self, Role};
+use corelog_client::admin::AdminClient;
+use serde::Serialize;
+use serde_json::json;
 
-use super::http_client::{ConnectionArguments, HttpBrokers};
-use super::tenant::tenant_path;
-use super::user::{identity, user_path};
+use super::http_client::ConnectionArguments;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::table::Table;
+use crate::table::{Table, cell};
 
 /// Subcommands of `acl`.
 #[derive(Debug, Subcommand)]
@@ -63,8 +69,7 @@ pub struct AclArguments {
     connection: ConnectionArguments,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, ValueEnum)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, ValueEnum)]
 enum Operation {
     All,
     Read,
@@ -83,53 +88,102 @@ enum Operation {
     ClusterAction,
 }
 
-#[derive(Deserialize)]
-struct AclList {
-    acls: Vec<Value>,
+impl From<Operation> for AclOperation {
+    fn from(operation: Operation) -> Self {
+        match operation {
+            Operation::All => Self::All,
+            Operation::Read => Self::Read,
+            Operation::Write => Self::Write,
+            Operation::Create => Self::Create,
+            Operation::Delete => Self::Delete,
+            Operation::Alter => Self::Alter,
+            Operation::Describe => Self::Describe,
+            Operation::DescribeConfigs => Self::DescribeConfigs,
+            Operation::AlterConfigs => Self::AlterConfigs,
+            Operation::IdempotentWrite => Self::IdempotentWrite,
+            Operation::ClusterAction => Self::ClusterAction,
+        }
+    }
+}
+
+/// A resource that a flag names.
+struct Resource<'a> {
+    kind: ResourceType,
+    name: &'a str,
 }
 
 impl AclArguments {
-    /// The types and names of the resources.
-    fn resources(&self) -> Vec<(&str, &str)> {
+    fn resources(&self) -> Vec<Resource<'_>> {
         let named = [
-            ("topic", &self.topic),
-            ("group", &self.group),
-            ("transactional_id", &self.transactional_id),
+            (ResourceType::Topic, &self.topic),
+            (ResourceType::Group, &self.group),
+            (ResourceType::TransactionalId, &self.transactional_id),
         ];
+        let cluster = Resource {
+            kind: ResourceType::Cluster,
+            name: "kafka-cluster",
+        };
         named
             .into_iter()
-            .flat_map(|(kind, names)| names.iter().map(move |name| (kind, name.as_str())))
-            .chain(self.cluster.then_some(("cluster", "kafka-cluster")))
+            .flat_map(|(kind, names)| names.iter().map(move |name| Resource { kind, name }))
+            .chain(self.cluster.then_some(cluster))
             .collect()
     }
 
-    /// Each combination of user, resource and operation, without the unspecified fields.
-    fn combinations(
-        &self,
-        default_permission: Option<&str>,
-        default_host: Option<&str>,
-    ) -> Vec<Map<String, Value>> {
-        let mut combinations = Vec::new();
-        for user in each_or_none(&self.user) {
-            for resource in each_or_none(&self.resources()) {
-                for operation in each_or_none(&self.operation) {
-                    let (resource_type, resource) = resource.copied().unzip();
-                    let acl = json!({
-                        "user": user,
-                        "resource_type": resource_type,
-                        "resource": resource,
-                        "pattern_type": self.prefixed.then_some("prefixed").or(resource.map(|_| "literal")),
-                        "operation": operation,
-                        "host": self.host.as_deref().or(default_host),
-                        "permission": self.deny.then_some("deny").or(default_permission),
-                    });
-                    let mut fields = acl.as_object().cloned().unwrap_or_default();
-                    fields.retain(|_, value| !value.is_null());
-                    combinations.push(fields);
-                }
+    fn permission(&self) -> Permission {
+        if self.deny {
+            Permission::Deny
+        } else {
+            Permission::Allow
+        }
+    }
+
+    /// An ACL for each combination of user, resource and operation.
+    fn new_acls(&self) -> Vec<NewAcl> {
+        let pattern_type = if self.prefixed {
+            PatternType::Prefixed
+        } else {
+            PatternType::Literal
+        };
+        let mut acls = Vec::new();
+        for user in &self.user {
+            for resource in self.resources() {
+                acls.extend(self.operation.iter().map(|&operation| NewAcl {
+                    user: user.clone(),
+                    resource_type: resource.kind,
+                    pattern_type: Some(pattern_type),
+                    resource: resource.name.to_owned(),
+                    host: self.host.clone(),
+                    operation: operation.into(),
+                    permission: Some(self.permission()),
+                }));
             }
         }
-        combinations
+        acls
+    }
+
+    /// A filter for each combination of user, resource and operation, without the unspecified fields.
+    fn filters(&self, permission: Option<Permission>) -> Vec<AclFilter> {
+        let mut filters = Vec::new();
+        for user in each_or_none(&self.user) {
+            for resource in each_or_none(&self.resources()) {
+                let pattern_type = if self.prefixed {
+                    Some(PatternFilterName::Prefixed)
+                } else {
+                    resource.map(|_| PatternFilterName::Literal)
+                };
+                filters.extend(each_or_none(&self.operation).map(|operation| AclFilter {
+                    user: user.cloned(),
+                    resource_type: resource.map(|resource| resource.kind),
+                    pattern_type,
+                    resource: resource.map(|resource| resource.name.to_owned()),
+                    host: self.host.clone(),
+                    operation: operation.copied().map(Into::into),
+                    permission,
+                }));
+            }
+        }
+        filters
     }
 
     /// Rejects names such as `logs-*`. Brokers accept them, as Kafka does, but they match no topic.
@@ -149,15 +203,15 @@ impl AclArguments {
     }
 
     /// Warns about users to which the new ACLs do not apply. An ACL may be created before its user.
-    fn warn_about_users(&self, brokers: &HttpBrokers, tenant: &str, output: &Output) {
+    fn warn_about_users(&self, brokers: &AdminClient, tenant: &str, output: &Output) {
         for name in self.user.iter().filter(|name| *name != "*") {
-            let reason = match brokers.get::<Value>(&user_path(name)) {
-                Err(failure) => failure.message,
-                Ok(user) if user["tenant"] != tenant => {
+            let reason = match brokers.call(&users::describe(name)) {
+                Err(error) => Failure::from(error).message,
+                Ok(user) if user.tenant != tenant => {
                     format!("user {name} is not in tenant {tenant}")
                 }
-                Ok(user) if user["role"] != "user" => {
-                    let role = user["role"].as_str().unwrap_or_default();
+                Ok(user) if user.role != Role::User => {
+                    let role = user.role;
                     format!("ACLs do not apply to {name}, which has the role {role}")
                 }
                 Ok(_) => continue,
@@ -166,15 +220,14 @@ impl AclArguments {
         }
     }
 
-    fn tenant(&self, brokers: &HttpBrokers) -> Result<String, Failure> {
+    fn tenant(&self, brokers: &AdminClient) -> Result<String, Failure> {
         if let Some(tenant) = &self.tenant {
             return Ok(tenant.clone());
         }
-        let own = identity(brokers)?;
+        let own = brokers.call(&users::whoami())?;
         match self.user.first() {
-            Some(user) if own.role == "operator" && user != "*" => {
-                let user: Value = brokers.get(&user_path(user))?;
-                Ok(user["tenant"].as_str().unwrap_or_default().to_owned())
+            Some(user) if own.role == Role::Operator && user != "*" => {
+                Ok(brokers.call(&users::describe(user))?.tenant)
             }
             _ => Ok(own.tenant),
         }
@@ -213,51 +266,95 @@ pub fn run(command: &AclCommand, output: &Output) -> Result<(), Failure> {
     }
     let brokers = arguments.connection.discover()?;
     let tenant = arguments.tenant(&brokers)?;
-    let path = tenant_path(&tenant) + "/acls";
-    let mut acls: Vec<Value> = match command {
+    match command {
         Create(_) => {
-            let acls = arguments.combinations(Some("allow"), Some("*"));
-            brokers.post(&path, &json!({ "acls": acls }))?;
+            let request = CreateAclsRequest {
+                acls: arguments.new_acls(),
+            };
+            brokers.call(&acls::create(&tenant, &request))?;
             arguments.warn_about_users(&brokers, &tenant, output);
-            acls.into_iter().map(Value::Object).collect()
+            let created = request.acls.into_iter().map(|acl| Box::new(Acl::from(acl)));
+            print(&Vec::from_iter(created), &tenant, output)
         }
         List(_) => {
-            let filters = arguments.combinations(None, None);
-            let AclList { mut acls } = brokers.get(&path)?;
-            acls.retain(|acl| {
-                filters
-                    .iter()
-                    .any(|filter| filter.iter().all(|(field, value)| acl[field] == *value))
-            });
+            let filters = arguments.filters(arguments.deny.then_some(Permission::Deny));
+            let mut acls = brokers.list(acls::list(&tenant))?;
+            acls.retain(|acl| filters.iter().any(|filter| is_selected(acl, filter)));
             if acls.is_empty() && !output.is_json() {
                 output.note(&format!("no matching ACLs in tenant {tenant}"));
             }
-            acls
+            print(&acls, &tenant, output)
         }
         Delete(_) => {
             // Deleting a denial can grant access, so it must be explicit.
-            let body = json!({ "filters": arguments.combinations(Some("allow"), None) });
-            let AclList { acls } = brokers.post_json(&format!("{path}:delete"), &body)?;
-            if acls.is_empty() {
+            let filters = arguments.filters(Some(arguments.permission()));
+            let deleted = brokers.list(acls::delete(&tenant, &DeleteAclsRequest { filters }))?;
+            if deleted.is_empty() {
                 return Err(Failure::new(format!(
                     "no ACL matches; see `corelog acl list --tenant {tenant}`"
                 )));
             }
-            acls
+            print(&deleted, &tenant, output)
         }
-    };
-    for acl in acls.iter_mut().filter_map(Value::as_object_mut) {
-        acl.insert("tenant".into(), json!(tenant));
     }
-    let columns = [
-        "tenant",
-        "user",
-        "permission",
-        "operation",
-        "resource_type",
-        "resource",
-        "pattern_type",
-        "host",
-    ];
-    output.list(&acls, |acls| Table::of_fields(columns, acls))
+}
+
+/// Whether an ACL has the value of each field that one of [`AclArguments::filters`] sets.
+fn is_selected(acl: &Acl, filter: &AclFilter) -> bool {
+    fn has<T: PartialEq>(value: &Open<T>, wanted: Option<T>) -> bool {
+        wanted.is_none_or(|wanted| *value == wanted)
+    }
+    let has_text =
+        |text: &str, wanted: &Option<String>| wanted.as_ref().is_none_or(|wanted| text == wanted);
+    let pattern_type = match filter.pattern_type {
+        Some(PatternFilterName::Literal) => Some(PatternType::Literal),
+        Some(PatternFilterName::Prefixed) => Some(PatternType::Prefixed),
+        _ => None,
+    };
+    has_text(&acl.user, &filter.user)
+        && has_text(&acl.resource, &filter.resource)
+        && has_text(&acl.host, &filter.host)
+        && has(&acl.resource_type, filter.resource_type)
+        && has(&acl.pattern_type, pattern_type)
+        && has(&acl.operation, filter.operation)
+        && has(&acl.permission, filter.permission)
+}
+
+fn print(
+    acls: &[impl Deref<Target = Acl> + Serialize],
+    tenant: &str,
+    output: &Output,
+) -> Result<(), Failure> {
+    let with_tenant = acls.iter().map(|acl| {
+        let mut object = json!(acl);
+        object["tenant"] = tenant.into();
+        object
+    });
+    output.list(&Vec::from_iter(with_tenant), |_| {
+        let rows = acls.iter().map(|acl| {
+            [
+                cell(tenant),
+                cell(&acl.user),
+                cell(&acl.permission),
+                cell(&acl.operation),
+                cell(&acl.resource_type),
+                cell(&acl.resource),
+                cell(&acl.pattern_type),
+                cell(&acl.host),
+            ]
+        });
+        Table::new(
+            [
+                "TENANT",
+                "USER",
+                "PERMISSION",
+                "OPERATION",
+                "RESOURCE TYPE",
+                "RESOURCE",
+                "PATTERN TYPE",
+                "HOST",
+            ],
+            rows,
+        )
+    })
 }

@@ -19,6 +19,9 @@ use crate::units::{counted, parse_duration};
 const CODE_INCOMPLETE: u8 = 3;
 const DEFAULT_METRICS_PORT: u16 = 9464;
 
+/// The default of `--topic`.
+pub const DEFAULT_TOPIC: &str = "corelog-canary";
+
 /// Arguments of `corelog canary`.
 #[derive(Args, Debug)]
 pub struct CanaryArguments {
@@ -37,7 +40,7 @@ pub struct CanaryArguments {
     #[arg(long, value_name = "IP:PORT")]
     metrics_listen: Option<SocketAddr>,
     /// Topic of this canary, which is created if it is missing.
-    #[arg(short, long, default_value = "corelog-canary")]
+    #[arg(short, long, default_value = DEFAULT_TOPIC)]
     topic: String,
     /// Consumer group of this canary. It must have no other members.
     #[arg(short, long, default_value = "corelog-canary")]

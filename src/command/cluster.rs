@@ -8,11 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use corelog_shard::data_directory::recovery::RecoveryRecord;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use corelog_api::cluster::{self, BrokerState, Cluster, ClusterChange};
+use corelog_client::admin::AdminClient;
+use serde_json::json;
 
-use super::http_client::{ConnectionArguments, HttpBrokers};
+use super::http_client::ConnectionArguments;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::table::{Severity, Table, cell, optional_cell};
@@ -158,37 +158,6 @@ pub struct UnsafeRecoverArguments {
     connection: ConnectionArguments,
 }
 
-/// The body of `GET /v1/cluster`.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Status {
-    cluster: String,
-    pub controller_id: Option<u32>,
-    feature_level: u32,
-    pub brokers: Vec<Broker>,
-    #[serde(default)]
-    recoveries: Vec<RecoveryRecord>,
-    partitions: usize,
-    leaderless: usize,
-    under_replicated: usize,
-    #[serde(default)]
-    misplaced_replicas: usize,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Broker {
-    id: u32,
-    zone: String,
-    pool: Option<String>,
-    state: String,
-    kafka: Option<String>,
-    external_kafka: Option<String>,
-    http: Option<String>,
-    cores: u16,
-    replicas: u32,
-    leader_count: u32,
-    feature_level_max: u32,
-}
-
 /// Runs the command.
 pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
     match command {
@@ -205,45 +174,75 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
         ClusterCommand::Health(connection) => health::check(connection, output),
         ClusterCommand::Wait(connection) => wait::wait(connection, output),
         ClusterCommand::MoveLeader(arguments) => {
-            let change = json!({ "change": "move_leader", "topic": arguments.topic, "partition": arguments.partition, "to": arguments.to });
+            let change = ClusterChange::MoveLeader {
+                topic: arguments.topic.clone(),
+                partition: arguments.partition,
+                to: arguments.to,
+            };
             submit_change(&arguments.connection, change, output)
         }
         ClusterCommand::MoveReplica(arguments) => {
-            let change = json!({
-                "change": "move_replica", "topic": arguments.topic, "partition": arguments.partition, "from": arguments.from, "to": arguments.to,
-            });
+            let change = ClusterChange::MoveReplica {
+                topic: arguments.topic.clone(),
+                partition: arguments.partition,
+                from: arguments.from,
+                to: arguments.to,
+            };
             submit_change(&arguments.connection, change, output)
         }
         ClusterCommand::AddReplica(arguments) => {
-            let change = json!({ "change": "add_replica", "topic": arguments.topic, "partition": arguments.partition, "to": arguments.to });
+            let change = ClusterChange::AddReplica {
+                topic: arguments.topic.clone(),
+                partition: arguments.partition,
+                to: arguments.to,
+            };
             submit_change(&arguments.connection, change, output)
         }
         ClusterCommand::Reassign(ReassignArguments { replicas, target }) => {
-            let change = json!({ "change": "reassign", "topic": target.topic, "partition": target.partition, "replicas": replicas });
+            let change = ClusterChange::Reassign {
+                topic: target.topic.clone(),
+                partition: target.partition,
+                replicas: replicas.clone(),
+            };
             submit_change(&target.connection, change, output)
         }
         ClusterCommand::CancelMoves(arguments) => {
-            let change = json!({ "change": "cancel_moves", "topic": arguments.topic, "partition": arguments.partition });
+            let change = ClusterChange::CancelMoves {
+                topic: arguments.topic.clone(),
+                partition: arguments.partition,
+            };
             submit_change(&arguments.connection, change, output)
         }
         ClusterCommand::Cordon(arguments) => {
-            let change = json!({ "change": "cordon", "broker": arguments.broker });
+            let change = ClusterChange::Cordon {
+                broker: arguments.broker,
+            };
             submit_change(&arguments.connection, change, output)
         }
         ClusterCommand::Uncordon(arguments) => {
-            let change = json!({ "change": "uncordon", "broker": arguments.broker });
+            let change = ClusterChange::Uncordon {
+                broker: arguments.broker,
+            };
             submit_change(&arguments.connection, change, output)
         }
         ClusterCommand::SetPool { target, pool } => {
-            let change = json!({ "change": "set_pool", "broker": target.broker, "pool": pool });
+            let change = ClusterChange::SetPool {
+                broker: target.broker,
+                pool: Some(pool.clone()),
+            };
             submit_change(&target.connection, change, output)
         }
         ClusterCommand::UnsetPool(target) => {
-            let change = json!({ "change": "set_pool", "broker": target.broker, "pool": null });
+            let change = ClusterChange::SetPool {
+                broker: target.broker,
+                pool: None,
+            };
             submit_change(&target.connection, change, output)
         }
         ClusterCommand::Decommission(arguments) => {
-            let change = json!({ "change": "decommission", "broker": arguments.broker });
+            let change = ClusterChange::Decommission {
+                broker: arguments.broker,
+            };
             submit_change(&arguments.connection, change, output)?;
             if arguments.wait {
                 wait_until_empty(arguments, output)
@@ -253,31 +252,30 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
         }
         ClusterCommand::Recover(arguments) => recovery::run(arguments, output),
         ClusterCommand::UnsafeRecover(arguments) => {
-            let change = json!({
-                "change": "unsafe_recover", "topic": arguments.topic, "partition": arguments.partition,
-                "survivors": arguments.survivors, "accept_loss_from": arguments.accept_loss_from,
-            });
+            let change = ClusterChange::UnsafeRecover {
+                topic: arguments.topic.clone(),
+                partition: arguments.partition,
+                survivors: arguments.survivors.clone(),
+                accept_loss_from: arguments.accept_loss_from,
+            };
             submit_change(&arguments.connection, change, output)
         }
     }
 }
 
-fn status(brokers: &HttpBrokers) -> Result<Status, Failure> {
-    brokers.get_best("/v1/cluster", |status: &Status| {
-        u8::from(status.controller_id.is_none())
-    })
+fn status(brokers: &AdminClient) -> Result<Cluster, Failure> {
+    let rank = |status: &Cluster| u8::from(status.controller_id.is_none());
+    Ok(brokers.call_best(&cluster::describe(), rank)?)
 }
 
 /// Submits a change to the controller and prints a confirmation.
 fn submit_change(
     connection: &ConnectionArguments,
-    change: Value,
+    change: ClusterChange,
     output: &Output,
 ) -> Result<(), Failure> {
-    connection
-        .discover()?
-        .post("/v1/cluster/changes", &change)?;
-    output.result(&change, |_| {
+    connection.discover()?.call(&cluster::change(&change))?;
+    output.result(&json!(change), |_| {
         String::from("change accepted; follow its progress with `corelog cluster status`")
     })
 }
@@ -306,15 +304,15 @@ fn wait_until_empty(arguments: &DecommissionArguments, output: &Output) -> Resul
     }
 }
 
-fn format_status(status: &Status) -> String {
+fn format_status(status: &Cluster) -> String {
     let controller = match status.controller_id {
         Some(controller) => format!("broker {controller} is the controller"),
         None => String::from(NO_CONTROLLER),
     };
     let brokers = status.brokers.iter().map(|broker| {
-        let severity = match broker.state.as_str() {
-            "up" => Severity::Good,
-            "down" | "unreachable" => Severity::Bad,
+        let severity = match broker.state.known() {
+            Some(BrokerState::Up) => Severity::Good,
+            Some(BrokerState::Down | BrokerState::Unreachable) => Severity::Bad,
             _ => Severity::Warning,
         };
         [
@@ -339,7 +337,8 @@ fn format_status(status: &Status) -> String {
     let brokers = audit.fold(brokers.to_string(), |text, record| {
         format!("{text}\n\n{record}")
     });
-    let misplaced = match status.misplaced_replicas {
+    let counts = status.partitions;
+    let misplaced = match counts.misplaced_replicas {
         0 => String::new(),
         count => format!("\nreplicas outside their tenant's pool: {count}"),
     };
@@ -347,8 +346,8 @@ fn format_status(status: &Status) -> String {
         "cluster {} (feature level {}): {controller}\n\n{brokers}\n\n{} (including internal topics), {} leaderless, {} under-replicated{misplaced}",
         status.cluster,
         status.feature_level,
-        counted(status.partitions, "partition"),
-        status.leaderless,
-        status.under_replicated
+        counted(counts.partitions, "partition"),
+        counts.leaderless,
+        counts.under_replicated
     )
 }

@@ -7,19 +7,25 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use corelog_api::dead_letters::{
+    self, DeadLetter, DeadLetterQuery, Redrive, RedrivePreview, RedriveRequest, RedriveState,
+    Selection,
+};
+use corelog_api::share::ErrorClass;
+use corelog_api::{Operation, Verbatim};
+use corelog_client::admin::AdminClient;
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::Consumer;
-use serde_json::{Value, json};
 
 use super::consume::parse_start;
-use super::group::{SubscriptionArguments, group_path};
-use super::http_client::{ConnectionArguments, HttpBrokers, encode_path_segment};
+use super::group::SubscriptionArguments;
+use super::http_client::ConnectionArguments;
 use super::spool::Spool;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::{runtime, stop_on_signal};
-use crate::table::{Table, bytes_text, cell, error_cell, plain_text, time_cell};
-use crate::units::counted;
+use crate::table::{Table, bytes_text, cell, error_cell, optional_cell, time_cell};
+use crate::units::{counted, one_of};
 
 /// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -61,14 +67,14 @@ struct Filter {
     #[arg(long, conflicts_with = "key")]
     key_base64: Option<String>,
     /// Only this class of the last error.
-    #[arg(long, value_parser = ["transient", "permanent", "lease_expired"])]
-    error_class: Option<String>,
+    #[arg(long, value_parser = one_of::<ErrorClass>(&["transient", "permanent", "lease_expired"]))]
+    error_class: Option<ErrorClass>,
     /// Only failures from this time on: an age such as 1h, or a time such as 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    since: Option<i64>,
+    since: Option<u64>,
     /// Only failures before this time.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    until: Option<i64>,
+    until: Option<u64>,
     /// Only this source partition.
     #[arg(short, long)]
     partition: Option<u32>,
@@ -87,25 +93,28 @@ struct Filter {
 }
 
 impl Filter {
-    fn to_json(&self, topic: &str) -> Value {
-        json!({
-            "topic": topic,
-            "dead_letter_topic": self.dead_letter_topic,
-            "message_key": self.key,
-            "message_key_base64": self.key_base64,
-            "error_class": self.error_class,
-            "from_ms": self.since,
-            "to_ms": self.until,
-            "partition": self.partition,
-            "from_offset": self.offset.or(self.from_offset),
-            "to_offset": self.offset.map(|offset| offset.saturating_add(1)).or(self.to_offset),
-        })
+    fn selection(&self, topic: &str) -> Selection {
+        Selection {
+            topic: topic.to_owned(),
+            dead_letter_topic: self.dead_letter_topic.clone(),
+            message_key: self.key.clone(),
+            message_key_base64: self.key_base64.clone(),
+            error_class: self.error_class,
+            from_ms: self.since,
+            to_ms: self.until,
+            partition: self.partition,
+            from_offset: self.offset.or(self.from_offset),
+            to_offset: self
+                .offset
+                .map(|offset| offset.saturating_add(1))
+                .or(self.to_offset),
+        }
     }
 }
 
-fn parse_time(text: &str) -> Result<i64, &'static str> {
+fn parse_time(text: &str) -> Result<u64, &'static str> {
     match parse_start(text) {
-        Ok(StartAt::Time(time_ms)) => Ok(time_ms.max(0)),
+        Ok(StartAt::Time(time_ms)) => Ok(u64::try_from(time_ms).unwrap_or(0)),
         _ => Err("expected an age such as 1h, or a time such as 2026-01-31T12:00:00Z"),
     }
 }
@@ -188,26 +197,34 @@ pub fn run(command: &DlqCommand, output: &Output) -> Result<(), Failure> {
         DlqCommand::Show(arguments) => show(arguments, output),
         DlqCommand::Redrive(arguments) => redrive(arguments, output),
         DlqCommand::Status(arguments) => status(arguments, output),
-        DlqCommand::Pause(arguments) => control(arguments, ":pause", output),
-        DlqCommand::Resume(arguments) => control(arguments, ":resume", output),
-        DlqCommand::Cancel(arguments) => control(arguments, ":cancel", output),
+        DlqCommand::Pause(arguments) => control(arguments, dead_letters::pause_redrive, output),
+        DlqCommand::Resume(arguments) => control(arguments, dead_letters::resume_redrive, output),
+        DlqCommand::Cancel(arguments) => control(arguments, dead_letters::cancel_redrive, output),
     }
 }
 
-fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Value>, Failure> {
+fn dead_letters(
+    arguments: &ListArguments,
+    output: &Output,
+) -> Result<Vec<Verbatim<DeadLetter>>, Failure> {
     let SubscriptionArguments {
         group,
         topic,
         connection,
     } = &arguments.subscription;
-    let (path, query, limit) = (
-        group_path(group, "/dead-letters"),
-        arguments.filter.to_json(topic),
-        arguments.max_records,
-    );
-    let brokers = connection.discover()?;
-    let note = |page: &Value| note_pending(page, output);
-    let mut entries = brokers.inspect_pages(&path, query, "dead_letters", limit, note)?;
+    let query = DeadLetterQuery::from(arguments.filter.selection(topic));
+    let (limit, mut entries) = (arguments.max_records, Vec::new());
+    for page in connection
+        .discover()?
+        .pages(dead_letters::list(group, &query))
+    {
+        let page = page?;
+        note_pending(page.dead_letters_pending.unwrap_or(0), output);
+        entries.extend(page.verbatim_items());
+        if entries.len() > limit {
+            break;
+        }
+    }
     if entries.len() > limit {
         entries.truncate(limit);
         output.note(&format!(
@@ -219,8 +236,7 @@ fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Value>
 }
 
 /// Warns if the group has dead letters that their topic does not accept, since they cannot be selected.
-fn note_pending(response: &Value, output: &Output) {
-    let pending = response["dead_letters_pending"].as_u64().unwrap_or(0);
+fn note_pending(pending: u64, output: &Output) {
     if pending > 0 {
         output.note(&format!(
             "{} not included, because the dead-letter topic is unavailable or behind; check that it exists, and the quotas `partitions` and `stored_bytes`",
@@ -229,17 +245,17 @@ fn note_pending(response: &Value, output: &Output) {
     }
 }
 
-fn dead_letter_table(entries: &[Value]) -> Table {
+fn dead_letter_table(entries: &[Verbatim<DeadLetter>]) -> Table {
     let rows = entries.iter().map(|entry| {
         [
-            cell(&entry["partition"]),
-            cell(&entry["offset"]),
-            cell(bytes_text(entry, "message_key")),
-            cell(&entry["attempts"]),
-            time_cell(&entry["failed_ms"]),
-            cell(plain_text(&entry["redriven"])),
-            cell(plain_text(&entry["error_class"])),
-            error_cell(&entry["error"]),
+            cell(entry.message.partition),
+            cell(entry.message.offset),
+            cell(key_text(entry)),
+            cell(entry.attempts),
+            time_cell(entry.failed_ms),
+            optional_cell(entry.redriven),
+            cell(&entry.error_class),
+            error_cell(&entry.error),
         ]
     });
     Table::new(
@@ -284,16 +300,16 @@ fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
     }
     entries
         .iter()
-        .try_for_each(|entry| output.result(entry, format_dead_letter))
+        .try_for_each(|entry| output.result(entry, |entry| format_dead_letter(entry)))
 }
 
 /// Reads the value of a dead letter from its record in the dead-letter topic.
 fn download_payload(
     arguments: &ListArguments,
-    entry: &Value,
+    entry: &DeadLetter,
     output: &Output,
 ) -> Result<Spool, Failure> {
-    if entry["content_omitted"] == true {
+    if entry.content_omitted {
         return Err(Failure::new(
             "the dead letter has no copy of the payload; read it from the source topic",
         ));
@@ -306,19 +322,19 @@ fn download_payload(
     let topic = match &arguments.filter.dead_letter_topic {
         Some(former) => former.clone(),
         None => {
-            let query = format!(
-                "/dead-letters?page_size=1&topic={}",
-                encode_path_segment(topic)
-            );
-            let page: Value = connection.discover()?.get(&group_path(group, &query))?;
-            plain_text(&page["dead_letter_topic"])
+            let query = DeadLetterQuery {
+                topic: topic.clone(),
+                page_size: Some(1),
+                ..DeadLetterQuery::default()
+            };
+            let page = connection
+                .discover()?
+                .call(&dead_letters::list(group, &query))?;
+            page.dead_letter_topic
         }
     };
-    let number = |field: &str| entry[field].as_i64().unwrap_or_default();
-    let (partition, offset) = (
-        number("dead_letter_partition") as i32,
-        number("dead_letter_offset"),
-    );
+    let partition = entry.dead_letter_partition.cast_signed();
+    let offset = entry.dead_letter_offset.cast_signed();
     runtime()?.block_on(async {
         let settings = ConsumerSettings { load_payloads: false, ..ConsumerSettings::default() };
         let mut consumer = Consumer::new(connection.connect().await?, settings);
@@ -334,50 +350,51 @@ fn download_payload(
     })
 }
 
-fn format_dead_letter(entry: &Value) -> String {
-    let items = |field: &str| entry[field].as_array().into_iter().flatten();
-    let value = match &entry["payload_ref"] {
-        Value::Null => bytes_text(entry, "payload"),
-        stored => format!(
+fn key_text(entry: &DeadLetter) -> String {
+    let message = &entry.message;
+    bytes_text(
+        message.message_key.as_deref(),
+        message.message_key_base64.as_deref(),
+    )
+}
+
+fn format_dead_letter(entry: &DeadLetter) -> String {
+    let message = &entry.message;
+    let value = match &message.payload_ref {
+        None => bytes_text(
+            message.payload.as_deref(),
+            message.payload_base64.as_deref(),
+        ),
+        Some(stored) => format!(
             "{} in the object store, SHA-256 {}; save it with --payload-file",
-            counted(&stored["size"], "byte"),
-            plain_text(&stored["sha256"])
+            counted(stored.size, "byte"),
+            stored.sha256
         ),
     };
-    let mut fields = vec![
-        ("id", plain_text(&entry["message_id"])),
-        ("key", bytes_text(entry, "message_key")),
-        ("value", value),
-        ("redriven", plain_text(&entry["redriven"])),
-    ];
-    fields.extend(items("headers").map(|header| {
-        (
-            "header",
-            format!(
-                "{}={}",
-                bytes_text(header, "name"),
-                bytes_text(header, "value")
-            ),
-        )
-    }));
     let mut text = format!(
         "{}/{} offset {}\n",
-        plain_text(&entry["topic"]),
-        entry["partition"],
-        entry["offset"]
+        message.topic, message.partition, message.offset
     );
     // Producers choose these values, which must not control the terminal.
-    text.extend(
-        fields
-            .iter()
-            .map(|(name, value)| format!("  {name:10}{}\n", value.replace(char::is_control, " "))),
-    );
-    let history = items("history").map(|failure| {
+    let mut add_field = |name: &str, value: &str| {
+        text += &format!("  {name:10}{}\n", value.replace(char::is_control, " "));
+    };
+    let redriven = entry.redriven.map(|redriven| redriven.to_string());
+    add_field("id", message.message_id.as_deref().unwrap_or_default());
+    add_field("key", &key_text(entry));
+    add_field("value", &value);
+    add_field("redriven", &redriven.unwrap_or_default());
+    for header in &message.headers {
+        let name = bytes_text(header.name.as_deref(), header.name_base64.as_deref());
+        let value = bytes_text(header.value.as_deref(), header.value_base64.as_deref());
+        add_field("header", &format!("{name}={value}"));
+    }
+    let history = entry.history.iter().map(|failure| {
         [
-            cell(&failure["attempt"]),
-            time_cell(&failure["failed_ms"]),
-            cell(plain_text(&failure["error_class"])),
-            cell(plain_text(&failure["error"])),
+            cell(failure.attempt),
+            time_cell(failure.failed_ms),
+            cell(&failure.error_class),
+            cell(&failure.error),
         ]
     });
     format!(
@@ -392,93 +409,88 @@ fn redrive(arguments: &RedriveArguments, output: &Output) -> Result<(), Failure>
         topic,
         connection,
     } = &arguments.subscription;
-    let mut body = arguments.filter.to_json(topic);
-    body["dry_run"] = json!(arguments.dry_run);
-    body["shadow_group"] = json!(arguments.shadow_group);
-    body["rate_per_s"] = json!(arguments.rate);
+    let request = RedriveRequest {
+        shadow_group: arguments.shadow_group.clone(),
+        rate_per_s: Some(arguments.rate),
+        ..arguments.filter.selection(topic).into()
+    };
     let brokers = connection.discover()?;
-    let response: Value = brokers.post_json(&group_path(group, "/redrives"), &body)?;
-    note_pending(&response, output);
     if arguments.dry_run {
-        return output.result(&response, |counts| {
-            let bound = if counts["truncated"] == true {
-                "at least "
-            } else {
-                ""
-            };
-            let mut text = format!(
-                "dry run: {bound}{} matched, {} already redriven",
-                counted(&counts["matched"], "dead letter"),
-                counts["already_redriven"]
-            );
-            if let Some(eligible) = counts["eligible"].as_u64() {
-                text += &format!(", {eligible} would be delivered");
-            }
-            text
-        });
+        let preview = brokers.call(&dead_letters::preview_redrive(group, request).verbatim())?;
+        note_pending(preview.dead_letters_pending, output);
+        return output.result(&preview, |preview| format_preview(preview));
     }
-    let id = plain_text(&response["id"]);
+    let redrive = brokers.call(&dead_letters::start_redrive(group, request).verbatim())?;
+    note_pending(redrive.dead_letters_pending.unwrap_or(0), output);
+    let id = &redrive.id;
     if arguments.wait {
-        return wait(&brokers, group, &id, output);
+        return wait(&brokers, group, id, output);
     }
-    output.result(&response, |_| {
+    output.result(&redrive, |_| {
         format!("started redrive {id}; follow it with `corelog dlq status {group} {id} --wait`")
     })
+}
+
+fn format_preview(preview: &RedrivePreview) -> String {
+    let bound = if preview.truncated { "at least " } else { "" };
+    let mut text = format!(
+        "dry run: {bound}{} matched, {} already redriven",
+        counted(preview.matched, "dead letter"),
+        preview.already_redriven
+    );
+    if let Some(eligible) = preview.eligible {
+        text += &format!(", {eligible} would be delivered");
+    }
+    text
 }
 
 fn status(arguments: &StatusArguments, output: &Output) -> Result<(), Failure> {
     let (brokers, group) = (arguments.connection.discover()?, &arguments.group);
     let redrives = match &arguments.id {
         Some(id) if arguments.wait => return wait(&brokers, group, id, output),
-        Some(id) => vec![brokers.get(&redrive_path(group, id))?],
-        None => brokers.pages(
-            &group_path(group, "/redrives"),
-            Value::Null,
-            "redrives",
-            usize::MAX,
-        )?,
+        Some(id) => vec![brokers.call(&dead_letters::describe_redrive(group, id).verbatim())?],
+        None => brokers.list(dead_letters::list_redrives(group))?,
     };
     output.list(&redrives, redrive_table)
 }
 
-fn control(arguments: &ControlArguments, action: &str, output: &Output) -> Result<(), Failure> {
-    let path = redrive_path(&arguments.group, &arguments.id) + action;
-    output.list(
-        &[arguments
-            .connection
-            .discover()?
-            .post_json(&path, &json!({}))?],
-        redrive_table,
-    )
+fn control(
+    arguments: &ControlArguments,
+    action: fn(&str, &str) -> Operation<Redrive>,
+    output: &Output,
+) -> Result<(), Failure> {
+    let operation = action(&arguments.group, &arguments.id).verbatim();
+    let redrive = arguments.connection.discover()?.call(&operation)?;
+    output.list(&[redrive], redrive_table)
 }
 
 /// Waits until a redrive completes, and fails if it is canceled.
-fn wait(brokers: &HttpBrokers, group: &str, id: &str, output: &Output) -> Result<(), Failure> {
+fn wait(brokers: &AdminClient, group: &str, id: &str, output: &Output) -> Result<(), Failure> {
     let (stop, bar) = (stop_on_signal()?, output.progress(None, Unit::Steps));
-    let (mut progress, mut changed_at) = (Value::Null, None);
+    let (mut progress, mut changed_at) = (None, None);
     while !stop.is_requested() {
-        let redrive: Value = brokers.get(&redrive_path(group, id))?;
-        let state = plain_text(&redrive["state"]);
-        bar.set_position(redrive["progress"]["redriven"].as_u64().unwrap_or(0));
+        let redrive = brokers.call(&dead_letters::describe_redrive(group, id).verbatim())?;
+        let state = redrive.state.clone();
+        bar.set_position(redrive.progress.redriven);
         bar.set_message(format!("redrive {id} is {state}"));
-        if state == "canceled" {
+        if state == RedriveState::Canceled {
             return Err(Failure::new(format!(
                 "redrive {id} was canceled; start another one for the remaining dead letters"
             )));
         }
-        if state == "completed" {
+        if state == RedriveState::Completed {
             bar.finish_and_clear();
             return output.list(&[redrive], redrive_table);
         }
-        if progress != redrive["progress"] {
-            (progress, changed_at) = (redrive["progress"].clone(), Some(Instant::now()));
+        if progress.as_ref() != Some(&redrive.progress) {
+            (progress, changed_at) = (Some(redrive.progress.clone()), Some(Instant::now()));
         }
-        if state == "running"
+        if state == RedriveState::Running
             && changed_at
                 .take_if(|instant| instant.elapsed() > STALL_NOTICE_DELAY)
                 .is_some()
         {
-            let receiver = redrive["shadow_group"].as_str().unwrap_or(group);
+            let receiver = redrive.shadow_group.as_deref().unwrap_or(group);
             bar.suspend(|| output.note(&format!(
                 "redrive {id} is not advancing; it continues when workers of group {receiver} process the queued messages"
             )));
@@ -490,29 +502,22 @@ fn wait(brokers: &HttpBrokers, group: &str, id: &str, output: &Output) -> Result
     )))
 }
 
-fn redrive_path(group: &str, id: &str) -> String {
-    group_path(group, "/redrives/") + &encode_path_segment(id)
-}
-
-fn redrive_table(redrives: &[Value]) -> Table {
+fn redrive_table(redrives: &[Verbatim<Redrive>]) -> Table {
     let rows = redrives.iter().map(|redrive| {
-        let (field, progress) = (
-            |name: &str| cell(plain_text(&redrive[name])),
-            &redrive["progress"],
-        );
+        let progress = &redrive.progress;
         [
-            field("id"),
-            field("topic"),
-            field("state"),
+            cell(&redrive.id),
+            cell(&redrive.topic),
+            cell(&redrive.state),
             cell(format!(
                 "{}/{}",
-                progress["partitions_completed"], progress["partitions"]
+                progress.partitions_completed, progress.partitions
             )),
-            cell(&progress["redriven"]),
-            cell(&progress["ignored"]),
-            cell(&progress["deferred"]),
-            cell(&progress["expired"]),
-            field("shadow_group"),
+            cell(progress.redriven),
+            cell(progress.ignored),
+            cell(progress.deferred),
+            cell(progress.expired),
+            optional_cell(redrive.shadow_group.as_ref()),
         ]
     });
     Table::new(

@@ -4,14 +4,14 @@ mod delivery;
 mod describe;
 
 use clap::{Args, Subcommand};
+use corelog_api::groups::{self, ResetRequest, ResetTarget};
 use corelog_client::core::StartAt;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 pub use self::delivery::SubscriptionArguments;
 use super::Bootstrap;
 use super::consume::parse_start;
-use super::http_client::{HttpAddress, encode_path_segment};
+use super::http_client::HttpAddress;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
@@ -89,21 +89,6 @@ struct DeletedGroup<'a> {
     status: &'static str,
 }
 
-/// The response body of `offsets:reset`.
-#[derive(Debug, Serialize, Deserialize)]
-struct ResetResponse {
-    topic: String,
-    dry_run: bool,
-    offsets: Vec<ResetPosition>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct ResetPosition {
-    partition: u32,
-    previous_offset: Option<u64>,
-    offset: u64,
-}
-
 #[derive(Serialize)]
 struct GroupListing {
     group: String,
@@ -126,11 +111,6 @@ pub fn run(command: &GroupCommand, output: &Output) -> Result<(), Failure> {
         GroupCommand::Skip(arguments) => delivery::skip(arguments, output),
         GroupCommand::Settings(arguments) => delivery::settings(arguments, output),
     }
-}
-
-/// The HTTP path of a group, followed by `suffix`.
-pub fn group_path(group: &str, suffix: &str) -> String {
-    format!("/v1/groups/{}{suffix}", encode_path_segment(group))
 }
 
 async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
@@ -158,14 +138,15 @@ async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure>
 }
 
 async fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {
-    let to = reset_target(arguments.to)?;
-    let mut body = json!({ "topic": arguments.topic, "to": to, "dry_run": arguments.dry_run });
-    if let (Some(partitions), Some(body)) = (&arguments.partitions, body.as_object_mut()) {
-        body.insert("partitions".into(), json!(partitions));
-    }
+    let request = ResetRequest {
+        topic: arguments.topic.clone(),
+        to: reset_target(arguments.to)?,
+        isolation: None,
+        partitions: arguments.partitions.clone(),
+        dry_run: arguments.dry_run,
+    };
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    let path = group_path(&arguments.group, "/offsets:reset");
-    let reset: ResetResponse = brokers.post_json(&path, &body)?;
+    let reset = brokers.call(&groups::reset(&arguments.group, &request))?;
     output.result(&reset, |reset| {
         let rows = reset.offsets.iter().map(|position| {
             [
@@ -185,22 +166,22 @@ async fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failur
 }
 
 /// Converts a position to the `to` field of the HTTP request.
-fn reset_target(to: StartAt) -> Result<Value, Failure> {
+fn reset_target(to: StartAt) -> Result<ResetTarget, Failure> {
     let non_negative = |number: i64| {
         u64::try_from(number)
             .map_err(|_| Failure::usage("--to must not be earlier than 1970-01-01"))
     };
     Ok(match to {
-        StartAt::Earliest => json!("earliest"),
-        StartAt::Latest => json!("latest"),
-        StartAt::Offset(offset) => json!({ "offset": non_negative(offset)? }),
-        StartAt::Time(time_ms) => json!({ "time_ms": non_negative(time_ms)? }),
+        StartAt::Earliest => ResetTarget::Earliest,
+        StartAt::Latest => ResetTarget::Latest,
+        StartAt::Offset(offset) => ResetTarget::Offset(non_negative(offset)?),
+        StartAt::Time(time_ms) => ResetTarget::TimeMs(non_negative(time_ms)?),
     })
 }
 
 async fn delete(arguments: &GroupArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    brokers.delete(&group_path(&arguments.group, ""))?;
+    brokers.call(&groups::delete(&arguments.group))?;
     let deleted = DeletedGroup {
         group: &arguments.group,
         status: "deleted",
@@ -214,6 +195,8 @@ async fn delete(arguments: &GroupArguments, output: &Output) -> Result<(), Failu
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -225,7 +208,7 @@ mod tests {
             ("1970-01-02", json!({ "time_ms": 86_400_000 })),
         ] {
             let to = parse_start(text).unwrap();
-            assert_eq!(reset_target(to).unwrap(), target, "{text}");
+            assert_eq!(json!(reset_target(to).unwrap()), target, "{text}");
         }
         let before_epoch = parse_start("1969-12-31").unwrap();
         assert_eq!(reset_target(before_epoch).unwrap_err().code, 2);

@@ -1,28 +1,19 @@
-//! The command line's client for the broker HTTP API.
+//! Finds the HTTP addresses of the brokers for the admin client, and adds command-line remedies to its errors.
 
 use std::io;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use clap::Args;
+use corelog_api::problem::Problem;
+use corelog_client::admin::{AdminClient, AdminError, BrokerFailure, FailureCause};
 use corelog_client::tokio::Client;
 use corelog_client::transport::ClientSettings;
 use corelog_client::wire::{DescribeConfigsRequest, DescribeConfigsResource};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
-use ureq::Body;
-use ureq::http::{Response, StatusCode, header};
 
 use super::Bootstrap;
 use crate::failure::Failure;
-use crate::profile::{Profile, tls_remedy};
+use crate::profile::{Profile, tls_remedy, unencrypted_credentials};
 use crate::signals::runtime;
-use crate::table::plain_text;
 
-/// Request timeout. Must exceed the time that a broker waits for the rest of the cluster.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for looking up a broker's HTTP address, in milliseconds.
 const DISCOVERY_TIMEOUT_MS: u64 = 1_000;
 /// The same timeout if a TLS handshake or a login is needed.
@@ -31,17 +22,6 @@ const SECURE_DISCOVERY_TIMEOUT_MS: u64 = 5_000;
 const HTTP_ADDRESS_SETTING: &str = "corelog.http";
 /// The resource type of a broker in DescribeConfigs.
 const RESOURCE_BROKER: i8 = 4;
-/// Maximum total wait for a request that exceeds a quota.
-const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a request is retried during a leadership change.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-/// Timeout for a request that a broker serves from memory.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Allows for a dead letter of the largest size in which every byte is escaped.
-const RESPONSE_BYTES_MAX: u64 = 256 << 20;
-/// Delay between retries.
-const RETRY_BACKOFF: Duration = Duration::from_millis(250);
-
 /// The `--http` flag.
 #[derive(Args, Clone, Debug)]
 pub struct HttpAddress {
@@ -62,7 +42,7 @@ pub struct ConnectionArguments {
 
 impl ConnectionArguments {
     /// Like [`HttpAddress::discover`], but blocking.
-    pub fn discover(&self) -> Result<HttpBrokers, Failure> {
+    pub fn discover(&self) -> Result<AdminClient, Failure> {
         runtime()?.block_on(self.address.discover(&self.bootstrap))
     }
 
@@ -77,13 +57,6 @@ impl ConnectionArguments {
     }
 }
 
-/// The HTTP addresses of a cluster, and the credentials for them.
-#[derive(Clone, Debug)]
-pub struct HttpBrokers {
-    addresses: Vec<String>,
-    profile: Profile,
-}
-
 impl HttpAddress {
     fn profile(&self, bootstrap: &Bootstrap) -> Result<Profile, Failure> {
         let mut profile = bootstrap.profile()?.clone();
@@ -91,14 +64,14 @@ impl HttpAddress {
         Ok(profile)
     }
 
-    /// Returns the configured addresses, or discovers them over the Kafka protocol.
-    pub async fn discover(&self, bootstrap: &Bootstrap) -> Result<HttpBrokers, Failure> {
+    /// Returns a client for the configured addresses, or for those that it discovers over the Kafka protocol.
+    pub async fn discover(&self, bootstrap: &Bootstrap) -> Result<AdminClient, Failure> {
         let profile = self.profile(bootstrap)?;
         let addresses = match &profile.http {
             Some(configured) => super::parse_addresses("--http", configured, 8080)?,
             None => fetch_http_addresses(bootstrap).await?,
         };
-        Ok(HttpBrokers { addresses, profile })
+        Ok(AdminClient::new(addresses, profile.admin_settings()?))
     }
 }
 
@@ -158,303 +131,88 @@ async fn fetch_http_address(
     Some(setting.value?.to_string())
 }
 
-/// An error response body (RFC 9457).
-#[derive(Debug, Deserialize)]
-struct Problem {
-    #[serde(rename = "type")]
-    kind: String,
-    title: String,
-    detail: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum BodyOrProblem<T> {
-    Body(T),
-    Problem(Problem),
-}
-
-impl Problem {
-    /// Formats the error with a command-line remedy, if one is known.
-    fn into_message(self) -> String {
-        let message = self.detail.unwrap_or(self.title);
-        let remedy = match self.kind.as_str() {
-            "unknown_topic_or_partition" => {
-                return "no such topic or partition; `corelog topic list` shows the topics and their \
-                 partition counts (partitions are numbered from 0)"
-                    .to_owned();
+impl From<AdminError> for Failure {
+    fn from(error: AdminError) -> Self {
+        let (problem, remedy) = match error {
+            AdminError::Rejected(problem) => return Self::new(explain_problem(&problem)),
+            AdminError::LoginRequired(problem) => (
+                problem,
+                "pass credentials with --profile or CORELOG_PROFILE".into(),
+            ),
+            AdminError::PasswordRejected { user, problem } => {
+                (problem, format!("check the password of user {user}"))
             }
-            "group_id_not_found" => "`corelog group list` shows the existing groups",
-            "not_paused" => "`corelog group paused` shows the paused keys",
-            "non_empty_group" => "stop its consumers first, and let their leases expire",
-            "unknown_tenant" => "`corelog tenant list` shows the existing tenants",
-            "unknown_user" => "`corelog user list` shows the existing users",
-            _ if message.contains("requires TLS") => "pass --profile, --ca-file or --tls",
-            _ => return message,
+            AdminError::TokenRejected(problem) => (
+                problem,
+                "check that the token is valid and names an existing user".into(),
+            ),
+            AdminError::Forbidden(problem) => {
+                (problem, "`corelog whoami` shows your user and role".into())
+            }
+            AdminError::Throttled {
+                problem,
+                retry_after,
+            } => (
+                problem,
+                format!("retry in {retry_after:?}; `corelog quota describe` shows the limits"),
+            ),
+            AdminError::Unavailable { failures, uses_tls } => {
+                return no_usable_broker(&failures, uses_tls);
+            }
+            AdminError::TlsRequired { address } => return unencrypted_credentials(&address),
+            AdminError::NoToken(error) => return Self::usage(error.to_string()),
+            error => return Self::new(error.to_string()),
         };
-        format!("{message}; {remedy}")
+        Self::new(format!("{}; {remedy}", explain_problem(&problem)))
     }
 }
 
-impl HttpBrokers {
-    /// Sends a `GET` and decodes the JSON response.
-    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        decode_response(self.send_with_retry("GET", path, None)?)
-    }
-
-    /// Fetches all pages of a collection, such as `users`.
-    pub fn list(&self, collection: &str) -> Result<Vec<Value>, Failure> {
-        self.pages(
-            &format!("/v1/{collection}"),
-            Value::Null,
-            collection,
-            usize::MAX,
-        )
-    }
-
-    /// Collects the array `field` of each page, until there are more than `limit` items. The non-null
-    /// fields of `query` are the query parameters.
-    pub fn pages(
-        &self,
-        path: &str,
-        query: Value,
-        field: &str,
-        limit: usize,
-    ) -> Result<Vec<Value>, Failure> {
-        self.inspect_pages(path, query, field, limit, |_| {})
-    }
-
-    /// Like [`Self::pages`], and passes each page to `inspect`.
-    pub fn inspect_pages(
-        &self,
-        path: &str,
-        mut query: Value,
-        field: &str,
-        limit: usize,
-        inspect: impl Fn(&Value),
-    ) -> Result<Vec<Value>, Failure> {
-        let mut items = Vec::new();
-        loop {
-            let mut target = path.to_owned();
-            for (name, value) in query
-                .as_object()
-                .into_iter()
-                .flatten()
-                .filter(|(_, value)| !value.is_null())
-            {
-                let separator = if target == path { '?' } else { '&' };
-                target += &format!(
-                    "{separator}{name}={}",
-                    encode_path_segment(&plain_text(value))
-                );
-            }
-            let page: Value = self.get(&target)?;
-            inspect(&page);
-            items.extend(page[field].as_array().into_iter().flatten().cloned());
-            match page["next_page_token"].as_str() {
-                Some(token) if items.len() <= limit => query["page_token"] = token.into(),
-                _ => return Ok(items),
-            }
+/// Formats an error with a command-line remedy, if one is known.
+fn explain_problem(problem: &Problem) -> String {
+    let message = problem.message();
+    let remedy = match &*problem.kind {
+        "unknown_topic_or_partition" => {
+            return "no such topic or partition; `corelog topic list` shows the topics and their \
+                    partition counts (partitions are numbered from 0)"
+                .to_owned();
         }
-    }
-
-    /// Sends a `GET` to one broker and returns the body as text.
-    pub fn get_text(&self, address: &str, path: &str) -> Result<String, Failure> {
-        let broker = Self {
-            addresses: vec![address.to_owned()],
-            profile: self.profile.clone(),
-        };
-        let text = broker
-            .send_with_retry("GET", path, None)?
-            .body_mut()
-            .read_to_string();
-        text.map_err(|error| Failure::new(format!("failed to read the broker's response: {error}")))
-    }
-
-    /// Sends a `GET` to each broker in turn and returns the response with the lowest `rank`, stopping at rank 0.
-    /// Brokers disagree during an outage. A body of type `T` is also accepted with status 503.
-    pub fn get_best<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        rank: impl Fn(&T) -> u8,
-    ) -> Result<T, Failure> {
-        let (mut responses, mut errors) = (Vec::new(), Vec::new());
-        for address in &self.addresses {
-            let response = self.send(address, "GET", path, None, STATUS_TIMEOUT)?;
-            match response.and_then(|mut response| response.body_mut().read_json()) {
-                Ok(BodyOrProblem::Body(body)) if rank(&body) == 0 => return Ok(body),
-                Ok(BodyOrProblem::Body(body)) => responses.push(body),
-                Ok(BodyOrProblem::Problem(problem)) => {
-                    errors.push((address, io::Error::other(problem.into_message())));
-                }
-                Err(error) => errors.push((address, error.into_io())),
-            }
-        }
-        responses
-            .into_iter()
-            .min_by_key(rank)
-            .ok_or_else(|| self.no_usable_broker(&errors))
-    }
-
-    /// Sends a `POST` and decodes the JSON response.
-    pub fn post_json<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T, Failure> {
-        decode_response(self.send_with_retry("POST", path, Some(body))?)
-    }
-
-    /// Sends a `POST` and ignores the response body.
-    pub fn post(&self, path: &str, body: &Value) -> Result<(), Failure> {
-        self.send_with_retry("POST", path, Some(body)).map(drop)
-    }
-
-    /// Sends a `PATCH` and decodes the JSON response.
-    pub fn patch_json<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T, Failure> {
-        decode_response(self.send_with_retry("PATCH", path, Some(body))?)
-    }
-
-    /// Sends a `PATCH` and ignores the response body.
-    pub fn patch(&self, path: &str, body: &Value) -> Result<(), Failure> {
-        self.send_with_retry("PATCH", path, Some(body)).map(drop)
-    }
-
-    /// Sends a `DELETE`.
-    pub fn delete(&self, path: &str) -> Result<(), Failure> {
-        self.send_with_retry("DELETE", path, None).map(drop)
-    }
-
-    /// Tries the brokers in order, and retries while the cluster is unavailable, as during failover.
-    fn send_with_retry(
-        &self,
-        method: &str,
-        path: &str,
-        body: Option<&Value>,
-    ) -> Result<Response<Body>, Failure> {
-        let deadline = Instant::now() + RETRY_TIMEOUT;
-        'retry: loop {
-            let mut errors = Vec::new();
-            for address in &self.addresses {
-                let mut response = match self.send(address, method, path, body, REQUEST_TIMEOUT)? {
-                    Ok(response) if response.status().is_success() => return Ok(response),
-                    Ok(response) => response,
-                    Err(error) => {
-                        errors.push((address, error.into_io()));
-                        continue;
-                    }
-                };
-                let problem = read_problem(address, &mut response)?;
-                if problem.kind == "not_ready" {
-                    errors.push((address, io::Error::other(problem.into_message())));
-                } else if response.status() == StatusCode::SERVICE_UNAVAILABLE
-                    && Instant::now() < deadline
-                {
-                    thread::sleep(RETRY_BACKOFF);
-                    continue 'retry;
-                } else {
-                    return Err(Failure::new(problem.into_message()));
-                }
-            }
-            return Err(self.no_usable_broker(&errors));
-        }
-    }
-
-    /// Sends a request to one broker, and repeats it after `Retry-After` while it is throttled. The
-    /// inner error concerns only this broker, and the outer error all of them.
-    fn send(
-        &self,
-        address: &str,
-        method: &str,
-        path: &str,
-        body: Option<&Value>,
-        timeout: Duration,
-    ) -> Result<Result<Response<Body>, ureq::Error>, Failure> {
-        self.profile.check_destination(address)?;
-        let mut waited = Duration::ZERO;
-        loop {
-            let mut response = match self
-                .profile
-                .http_access()?
-                .send(address, method, path, body, timeout)
-            {
-                Ok(response) => response,
-                Err(error) => return Ok(Err(error)),
-            };
-            let remedy = match (response.status(), &self.profile.user) {
-                (StatusCode::UNAUTHORIZED, Some(user)) => {
-                    format!("check the password of user {user}")
-                }
-                (StatusCode::UNAUTHORIZED, None) if self.profile.has_login() => {
-                    "check that the token is valid and names an existing user".into()
-                }
-                (StatusCode::UNAUTHORIZED, None) => {
-                    "pass credentials with --profile or CORELOG_PROFILE".into()
-                }
-                (StatusCode::FORBIDDEN, _) => "`corelog whoami` shows your user and role".into(),
-                (StatusCode::TOO_MANY_REQUESTS, _) => {
-                    let seconds = response.headers().get(header::RETRY_AFTER);
-                    let seconds = seconds.and_then(|value| value.to_str().ok()?.parse().ok());
-                    let delay = Duration::from_secs(seconds.unwrap_or(1)).max(RETRY_BACKOFF);
-                    waited = waited.saturating_add(delay);
-                    if waited <= THROTTLE_TIMEOUT {
-                        // The connection counts toward the tenant's quota.
-                        drop(response);
-                        thread::sleep(delay);
-                        continue;
-                    }
-                    format!("retry in {delay:?}; `corelog quota describe` shows the limits")
-                }
-                _ => return Ok(Ok(response)),
-            };
-            let message = read_problem(address, &mut response)?.into_message();
-            return Err(Failure::new(format!("{message}; {remedy}")));
-        }
-    }
-
-    fn no_usable_broker(&self, errors: &[(&String, io::Error)]) -> Failure {
-        let remedy = errors.iter().find_map(|(_, error)| tls_remedy(error));
-        let is_refused = errors
-            .iter()
-            .all(|(_, error)| error.kind() == io::ErrorKind::ConnectionRefused);
-        let tls_hint = if is_refused || remedy.is_some() {
-            ""
-        } else if self.profile.uses_tls() {
-            ", or pass --tls=false if the port does not use TLS"
-        } else {
-            ", or pass --profile or --tls if the port requires TLS"
-        };
-        let remedy = remedy.unwrap_or(
-            "specify one with --http HOST:PORT, using the HTTP port (8080 by default) rather than the Kafka port",
-        );
-        let errors: Vec<_> = errors
-            .iter()
-            .map(|(address, error)| format!("{address}: {error}"))
-            .collect();
-        Failure::new(format!(
-            "no broker is available over HTTP ({}); {remedy}{tls_hint}",
-            errors.join(", ")
-        ))
-    }
+        "group_id_not_found" => "`corelog group list` shows the existing groups",
+        "not_paused" => "`corelog group paused` shows the paused keys",
+        "non_empty_group" => "stop its consumers first, and let their leases expire",
+        "unknown_tenant" => "`corelog tenant list` shows the existing tenants",
+        "unknown_user" => "`corelog user list` shows the existing users",
+        _ if message.contains("requires TLS") => "pass --profile, --ca-file or --tls",
+        _ => return message.to_owned(),
+    };
+    format!("{message}; {remedy}")
 }
 
-fn read_problem(address: &str, response: &mut Response<Body>) -> Result<Problem, Failure> {
-    let text = response.body_mut().read_to_string().unwrap_or_default();
-    serde_json::from_str(&text).map_err(|_| {
-        let line = text.split(char::is_control).next().unwrap_or_default();
-        Failure::new(format!(
-            "{address} returned {}: {line:.200}",
-            response.status()
-        ))
-    })
-}
-
-fn decode_response<T: DeserializeOwned>(mut response: Response<Body>) -> Result<T, Failure> {
-    let body = response
-        .body_mut()
-        .with_config()
-        .limit(RESPONSE_BYTES_MAX)
-        .read_json();
-    body.map_err(|error| Failure::new(format!("failed to read the broker's response: {error}")))
-}
-
-/// Percent-encodes a name for use as a URL path segment.
-pub fn encode_path_segment(name: &str) -> String {
-    utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
+fn no_usable_broker(failures: &[BrokerFailure], uses_tls: bool) -> Failure {
+    let remedy = failures.iter().find_map(|failure| match &failure.cause {
+        FailureCause::Io(error) => tls_remedy(error),
+        FailureCause::Problem(_) => None,
+    });
+    let is_refused = failures.iter().all(|failure| {
+        matches!(&failure.cause, FailureCause::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+    });
+    let tls_hint = if is_refused || remedy.is_some() {
+        ""
+    } else if uses_tls {
+        ", or pass --tls=false if the port does not use TLS"
+    } else {
+        ", or pass --profile or --tls if the port requires TLS"
+    };
+    let remedy = remedy.unwrap_or(
+        "specify one with --http HOST:PORT, using the HTTP port (8080 by default) rather than the Kafka port",
+    );
+    let causes = failures.iter().map(|failure| match &failure.cause {
+        FailureCause::Io(_) => failure.to_string(),
+        FailureCause::Problem(problem) => {
+            format!("{}: {}", failure.address, explain_problem(problem))
+        }
+    });
+    Failure::new(format!(
+        "no broker is available over HTTP ({}); {remedy}{tls_hint}",
+        Vec::from_iter(causes).join(", ")
+    ))
 }

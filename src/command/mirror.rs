@@ -1,27 +1,24 @@
 //! `mirror run|status|switchover|promote|failback`.
 
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use corelog_client::tokio::Client;
-use corelog_client::transport::ClientError;
+use corelog_mirror::promotion::{self, FailbackState, Promotion};
+use corelog_mirror::{Cluster, Mirror, MirrorError, SameCluster, Scope, Selection, status};
 use serde_json::json;
 
-use super::{Bootstrap, explain_connect_error};
+use super::{Bootstrap, canary};
 use crate::failure::Failure;
-use crate::mirror::promotion::{self, Promotion};
-use crate::mirror::{Cluster, Mirror, Scope, Selection, status};
 use crate::output::Output;
 use crate::profile::Profile;
 use crate::signals::{runtime, stop_on_signal};
 use crate::table::{Table, cell, optional_cell};
 use crate::units::parse_duration;
 
-/// The default topic of `corelog canary`. Each cluster has its own, so no prefix selects it.
-const CANARY_TOPIC: &str = "corelog-canary";
+/// The remedy if a cluster does not accept connections.
+const UNREACHABLE_REMEDY: &str = "check the address, or if the primary's region is lost, run `corelog mirror promote` on its mirror";
 
 /// Subcommands of `mirror`.
 #[derive(Debug, Subcommand)]
@@ -148,37 +145,16 @@ pub struct FailbackArguments {
 async fn connect(flag: &str, cluster: &str) -> Result<Cluster, Failure> {
     let is_profile = cluster.ends_with(".toml") || Path::new(cluster).is_file();
     let profile = if is_profile {
-        std::fs::File::open(cluster).map_err(|error| {
-            Failure::usage(format!("{flag}: failed to read profile {cluster}: {error}"))
-        })?;
-        Profile::read(Path::new(cluster))?.load_secrets()?
+        Profile::read_with(Path::new(cluster), |cause| format!("{flag}: {cause}"))?
+            .load_secrets()?
     } else {
         Profile {
             bootstrap: Some(cluster.into()),
             ..Profile::default()
         }
     };
-    let bootstrap = Bootstrap {
-        bootstrap: None,
-        flags: Profile::default(),
-        resolved: Box::new(profile).into(),
-    };
-    let client = async {
-        let profile = bootstrap.profile()?;
-        let connected =
-            Client::connect(&bootstrap.addresses()?, bootstrap.client_settings()?).await;
-        connected.map_err(|error| match &error {
-            ClientError::Connect { address, error }
-                if !matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) =>
-            {
-                Failure::new(format!(
-                    "failed to connect to {address}: {error}; check the address, or if the primary's region is lost, run `corelog mirror promote` on its mirror"
-                ))
-            }
-            _ => explain_connect_error(profile, &error),
-        })
-    };
-    let client = client.await.map_err(|mut failure| {
+    let bootstrap = Bootstrap::from_profile(profile, UNREACHABLE_REMEDY);
+    let client = bootstrap.connect().await.map_err(|mut failure| {
         failure.message = format!("{flag}: {}", failure.message);
         failure
     })?;
@@ -188,8 +164,13 @@ async fn connect(flag: &str, cluster: &str) -> Result<Cluster, Failure> {
 impl Target {
     fn selection(&self) -> Selection {
         let mut excluded = self.exclude.clone();
-        if !self.topics.iter().any(|topic| topic == CANARY_TOPIC) {
-            excluded.push(CANARY_TOPIC.into());
+        // Each cluster has its own canary, so no prefix selects its topic.
+        if !self
+            .topics
+            .iter()
+            .any(|topic| topic == canary::DEFAULT_TOPIC)
+        {
+            excluded.push(canary::DEFAULT_TOPIC.into());
         }
         Selection {
             included: self.topics.clone(),
@@ -211,7 +192,9 @@ impl Link {
         };
         let source = connect("--source", &self.source).await?;
         let target = connect("--target", &self.target.target).await?;
-        Mirror::new(source, target, scope, *output)
+        let output = *output;
+        Mirror::new(source, target, scope, move |text| output.note(text))
+            .map_err(|SameCluster| Failure::usage("--source and --target are the same cluster"))
     }
 }
 
@@ -366,7 +349,7 @@ async fn promote(arguments: &PromoteArguments, output: &Output) -> Result<(), Fa
         print_offsets(&promotions, "may_be_missing_from", output)?;
         output.note("these topics accept publishes; when the former primary returns, stop its clients and run `corelog mirror failback`");
     }
-    promoted
+    Ok(promoted?)
 }
 
 async fn failback(arguments: &FailbackArguments, output: &Output) -> Result<(), Failure> {
@@ -402,21 +385,27 @@ async fn failback(arguments: &FailbackArguments, output: &Output) -> Result<(), 
     })?;
     let problems = [
         (
-            "diverged",
+            FailbackState::Diverged,
             "the diverged topics have records that the source lacks, so they stay frozen; save the records with `corelog consume`, then repeat the failback with --delete-diverged",
         ),
         (
-            "unpromoted",
+            FailbackState::Unpromoted,
             "no topic of --source has replaced the unpromoted topics, so they are unchanged and may accept publishes; check that --source is the promoted cluster, then mirror them and switch over, or exclude them",
         ),
     ];
     let problems = problems
         .iter()
         .filter(|(state, _)| topics.iter().any(|topic| topic.state == *state));
-    let problems = Vec::from_iter(problems.map(|problem| problem.1));
+    let problems = Vec::from_iter(problems.map(|(_, explanation)| *explanation));
     if !problems.is_empty() {
         return Err(Failure::new(problems.join("\n")));
     }
     output.note("start `corelog mirror run` with the same --source and --target");
     Ok(())
+}
+
+impl From<MirrorError> for Failure {
+    fn from(error: MirrorError) -> Self {
+        Self::new(error.to_string())
+    }
 }

@@ -53,9 +53,22 @@ pub struct Bootstrap {
     flags: Profile,
     #[arg(skip)]
     resolved: OnceCell<Box<Profile>>,
+    /// Replaces the client's remedy for a broker that does not accept connections.
+    #[arg(skip)]
+    unreachable_remedy: Option<&'static str>,
 }
 
 impl Bootstrap {
+    /// Uses `profile` as it is, without flags or environment variables.
+    fn from_profile(profile: Profile, unreachable_remedy: &'static str) -> Self {
+        Self {
+            bootstrap: None,
+            flags: Profile::default(),
+            resolved: Box::new(profile).into(),
+            unreachable_remedy: Some(unreachable_remedy),
+        }
+    }
+
     /// The effective profile, which is loaded on first use.
     fn profile(&self) -> Result<&Profile, Failure> {
         if let Some(profile) = self.resolved.get() {
@@ -83,7 +96,7 @@ impl Bootstrap {
     pub async fn connect_with(&self, settings: ClientSettings) -> Result<Client, Failure> {
         let profile = self.profile()?;
         let connected = Client::connect(&self.addresses()?, settings).await;
-        connected.map_err(|error| explain_connect_error(profile, &error))
+        connected.map_err(|error| explain_connect_error(profile, &error, self.unreachable_remedy))
     }
 
     /// The validated addresses, separated by commas.
@@ -99,7 +112,11 @@ impl Bootstrap {
 }
 
 /// Adds the likely remedy. A Kafka broker reports missing TLS or credentials only by disconnecting.
-fn explain_connect_error(profile: &Profile, error: &ClientError) -> Failure {
+fn explain_connect_error(
+    profile: &Profile,
+    error: &ClientError,
+    unreachable_remedy: Option<&str>,
+) -> Failure {
     let (address, cause, remedy) = match error {
         ClientError::Tls { address, error } | ClientError::Disconnected { address, error } => {
             (address, error.to_string(), tls_remedy(error))
@@ -111,6 +128,9 @@ fn explain_connect_error(profile: &Profile, error: &ClientError) -> Failure {
             ) =>
         {
             (address, error.to_string(), None)
+        }
+        ClientError::Connect { address, error } if unreachable_remedy.is_some() => {
+            (address, error.to_string(), unreachable_remedy)
         }
         ClientError::Protocol { address, error } => (address, error.to_string(), None),
         _ => return Failure::new(error.to_string()),

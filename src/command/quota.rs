@@ -1,13 +1,16 @@
 //! `quota set|unset|describe`.
 
+use std::collections::BTreeMap;
+
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
+use corelog_api::tenants::{self, QuotaChanges, TenantDescription};
 use corelog_tuning::plan::quantity::parse_count;
 use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use super::http_client::ConnectionArguments;
-use super::tenant::{DescribeArguments, tenant_path};
+use super::tenant::DescribeArguments;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Severity, Table, cell, optional_cell};
@@ -88,9 +91,9 @@ struct Limits {
 }
 
 impl Limits {
-    /// Every quota, with `null` for those without a value.
-    fn by_name(&self) -> Map<String, Value> {
-        json!(self).as_object().cloned().unwrap_or_default()
+    /// Every quota, with `None` for those without a value.
+    fn by_name(&self) -> BTreeMap<String, Option<u64>> {
+        serde_json::from_value(json!(self)).unwrap_or_default()
     }
 }
 
@@ -130,13 +133,14 @@ fn parse_name(text: &str) -> Result<String, String> {
 pub fn run(command: &QuotaCommand, output: &Output) -> Result<(), Failure> {
     let (tenant, connection, changes) = match command {
         QuotaCommand::Describe(arguments) => {
-            let tenant = arguments.fetch()?;
-            let result = json!({ "tenant": tenant["name"], "quotas": tenant["quotas"], "usage": tenant["usage"] });
-            return output.result(&result, |result| usage_table(result).to_string());
+            let described = arguments.fetch()?;
+            let (tenant, usage) = (&described.tenant, described.verbatim_usage());
+            let result = json!({ "tenant": tenant.name, "quotas": tenant.quotas, "usage": usage });
+            return output.result(&result, |_| usage_table(&described).to_string());
         }
         QuotaCommand::Set(arguments) => {
             let mut changes = arguments.limits.by_name();
-            changes.retain(|_, limit| !limit.is_null());
+            changes.retain(|_, limit| limit.is_some());
             (&arguments.tenant, &arguments.connection, changes)
         }
         QuotaCommand::Unset(arguments) => {
@@ -145,54 +149,53 @@ pub fn run(command: &QuotaCommand, output: &Output) -> Result<(), Failure> {
             (&arguments.tenant, &arguments.connection, changes)
         }
     };
-    let path = tenant_path(tenant) + "/quotas";
-    let quotas: Map<String, Value> = connection.discover()?.patch_json(&path, &changes.into())?;
+    let operation = tenants::change_quotas(tenant, &QuotaChanges(changes));
+    let quotas = connection.discover()?.call(&operation)?;
     output.result(&json!({ "tenant": tenant, "quotas": quotas }), |_| {
         if quotas.is_empty() {
             return format!("tenant {tenant} has no quotas");
         }
-        let row =
-            |(name, limit): (&String, &Value)| [cell(name), optional_cell(with_unit(name, limit))];
-        Table::new(["QUOTA", "LIMIT"], quotas.iter().map(row)).to_string()
+        let rows = quotas
+            .iter()
+            .map(|(name, limit)| [cell(name), cell(with_unit(name, *limit))]);
+        Table::new(["QUOTA", "LIMIT"], rows).to_string()
     })
 }
 
-fn with_unit(quota: &str, value: &Value) -> Option<String> {
-    let number = value.as_u64()?;
+fn with_unit(quota: &str, number: u64) -> String {
     let per_time = if quota.ends_with("_per_s") { "/s" } else { "" };
-    Some(match quota {
+    match quota {
         "burst_ms" => format!("{number} ms"),
         "request_cpu_percent" => format!("{number}%"),
         _ if quota.contains("bytes") => format!("{}{per_time}", ByteSize(number).display().si()),
         _ => format!("{number}{per_time}"),
-    })
+    }
 }
 
 /// Compares the `usage` of a tenant with its `quotas`.
-pub fn usage_table(tenant: &Value) -> Table {
-    let rows = Limits::default()
-        .by_name()
-        .into_iter()
-        .filter_map(|(name, _)| {
-            let (limit, usage) = (&tenant["quotas"][&name], &tenant["usage"][&name]);
-            let percent = usage["used"].as_u64().zip(limit.as_u64());
-            let percent =
-                percent.and_then(|(used, limit)| used.saturating_mul(100).checked_div(limit));
-            let severity = match percent {
-                Some(90..) => Severity::Warning,
-                _ => Severity::Plain,
-            };
-            (!limit.is_null() || !usage.is_null()).then(|| {
-                [
-                    cell(&name),
-                    optional_cell(with_unit(&name, limit)),
-                    optional_cell(with_unit(&name, &usage["used"])),
-                    optional_cell(percent).with_severity(severity),
-                    optional_cell(usage["throttled_ms"].as_u64()),
-                    optional_cell(usage["rejections"].as_u64()),
-                ]
-            })
-        });
+pub fn usage_table(described: &TenantDescription) -> Table {
+    let rows = Limits::default().by_name().into_keys().filter_map(|name| {
+        let limit = described.tenant.quotas.get(&name).copied();
+        let usage = described.usage.get(&name);
+        let used = usage.map(|usage| usage.used);
+        let percent = used
+            .zip(limit)
+            .and_then(|(used, limit)| used.saturating_mul(100).checked_div(limit));
+        let severity = match percent {
+            Some(90..) => Severity::Warning,
+            _ => Severity::Plain,
+        };
+        (limit.is_some() || usage.is_some()).then(|| {
+            [
+                cell(&name),
+                optional_cell(limit.map(|limit| with_unit(&name, limit))),
+                optional_cell(used.map(|used| with_unit(&name, used))),
+                optional_cell(percent).with_severity(severity),
+                optional_cell(usage.map(|usage| usage.throttled_ms)),
+                optional_cell(usage.map(|usage| usage.rejections)),
+            ]
+        })
+    });
     Table::new(
         [
             "QUOTA",

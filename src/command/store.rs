@@ -1,15 +1,18 @@
 //! `store check|list|restore`.
 
-use std::collections::BTreeMap;
-
 use clap::{Args, Subcommand};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use corelog_api::store::{
+    self, FindingKind, RestoredTopic, StoreCheckRequest, StoreFinding, StoreProgress,
+    StoreRestoreRequest, StoredTopic,
+};
+use corelog_api::{Operation, Verbatim};
+use corelog_client::admin::AdminClient;
+use serde::Serialize;
 
-use super::http_client::{ConnectionArguments, HttpBrokers};
+use super::http_client::ConnectionArguments;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::table::{Table, cell, comma_separated, plain_text, time_cell};
+use crate::table::{Table, cell, comma_separated, time_cell};
 use crate::units::{counted, format_time, parse_setting};
 
 /// Subcommands of `store`.
@@ -60,41 +63,20 @@ pub struct RestoreArguments {
     connection: ConnectionArguments,
 }
 
-/// The response to one step.
-#[derive(Deserialize)]
-struct Step {
-    objects: u64,
-    bytes: u64,
-    total_bytes: Option<u64>,
-    findings: Vec<Value>,
-    restored: Option<RestoredTopic>,
-    next_page_token: Option<String>,
-}
-
-/// The settings of a restored topic, and their effect on its records.
-#[derive(Deserialize, PartialEq, Serialize)]
-struct RestoredTopic {
-    settings: BTreeMap<String, String>,
-    trimmed_partitions: Vec<u32>,
-    first_expiry_ms: Option<u64>,
-}
-
-impl RestoredTopic {
-    fn report(&self, output: &Output) {
-        let settings = self.settings.iter();
-        let settings = Vec::from_iter(settings.map(|(name, value)| format!("{name}={value}")));
-        output.note(&format!("settings: {}", settings.join(" ")));
-        if !self.trimmed_partitions.is_empty() {
-            output.note(&format!(
-                "retention deletes the oldest records of these partitions immediately: {}",
-                comma_separated(&self.trimmed_partitions)
-            ));
-        } else if let Some(time_ms) = self.first_expiry_ms {
-            output.note(&format!(
-                "retention starts to delete the restored records at {}; set retention.ms=-1 to keep them",
-                format_time(time_ms / 1_000)
-            ));
-        }
+fn report_restored(topic: &RestoredTopic, output: &Output) {
+    let settings = topic.settings.iter();
+    let settings = Vec::from_iter(settings.map(|(name, value)| format!("{name}={value}")));
+    output.note(&format!("settings: {}", settings.join(" ")));
+    if !topic.trimmed_partitions.is_empty() {
+        output.note(&format!(
+            "retention deletes the oldest records of these partitions immediately: {}",
+            comma_separated(&topic.trimmed_partitions)
+        ));
+    } else if let Some(time_ms) = topic.first_expiry_ms {
+        output.note(&format!(
+            "retention starts to delete the restored records at {}; set retention.ms=-1 to keep them",
+            format_time(time_ms / 1_000)
+        ));
     }
 }
 
@@ -117,22 +99,19 @@ pub fn run(command: &StoreCommand, output: &Output) -> Result<(), Failure> {
         StoreCommand::Restore(arguments) => restore(arguments, output),
         StoreCommand::List(connection) => {
             output.list(&stored_topics(&connection.discover()?, output)?, |topics| {
-                let row = |topic: &Value| {
-                    let own = if topic["is_own_cluster"] == true {
-                        " (this)"
-                    } else {
-                        ""
-                    };
+                let row = |topic: &Verbatim<StoredTopic>| {
+                    let updated_at_ms = u64::try_from(topic.updated_at_ms);
+                    let own = if topic.is_own_cluster { " (this)" } else { "" };
                     [
                         cell(qualified_name(topic)),
-                        cell(&topic["partitions"]),
-                        cell(size_text(topic["bytes"].as_u64().unwrap_or(0))),
-                        time_cell(&topic["updated_at_ms"]),
-                        cell(plain_text(&topic["topic_id"])),
-                        cell(plain_text(&topic["cluster_id"]) + own),
+                        cell(topic.partitions),
+                        cell(size_text(topic.bytes)),
+                        updated_at_ms.map_or(cell(""), time_cell),
+                        cell(&topic.topic_id),
+                        cell(format!("{}{own}", topic.cluster_id)),
                     ]
                 };
-                let readable = topics.iter().filter(|topic| topic["error"].is_null());
+                let readable = topics.iter().filter(|topic| topic.error.is_none());
                 Table::new(
                     ["TOPIC", "PARTITIONS", "SIZE", "UPDATED", "ID", "CLUSTER"],
                     readable.map(row),
@@ -143,13 +122,14 @@ pub fn run(command: &StoreCommand, output: &Output) -> Result<(), Failure> {
 }
 
 fn check(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
-    let body = json!({ "topic": arguments.topic, "deep": arguments.deep });
-    let summary = run_steps(
-        &arguments.connection.discover()?,
-        "/v1/store:check",
-        body,
-        output,
-    )?;
+    let step = |page_token| {
+        store::check(&StoreCheckRequest {
+            topic: arguments.topic.clone(),
+            deep: arguments.deep,
+            page_token,
+        })
+    };
+    let summary = run_steps(&arguments.connection.discover()?, step, output)?;
     output.result(&summary, |summary| {
         let (objects, size, orphans) = (
             counted(summary.objects, "object"),
@@ -173,37 +153,32 @@ fn check(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
 fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.connection.discover()?;
     let source = find_source(stored_topics(&brokers, output)?, arguments)?;
-    let tenant = plain_text(&source["tenant"]);
-    let name = arguments
-        .name
-        .clone()
-        .unwrap_or_else(|| plain_text(&source["name"]));
-    let (tenant, name) = name.split_once('/').unwrap_or((&tenant, &name));
-    let updated_at_ms = source["updated_at_ms"].as_u64().unwrap_or(0);
+    let name = arguments.name.as_ref().unwrap_or(&source.name);
+    let (tenant, name) = name.split_once('/').unwrap_or((&source.tenant, name));
+    let updated_at_ms = u64::try_from(source.updated_at_ms).unwrap_or(0);
     output.note(&format!(
         "the topic last changed in the store at {}; later records and settings are not restored",
         format_time(updated_at_ms / 1_000)
     ));
-    let empty = plain_text(&source["empty_partitions"]);
+    let empty = comma_separated(&source.empty_partitions);
     if !empty.is_empty() {
         output.note(&format!(
             "these partitions have no records in the store and start empty: {empty}"
         ));
     }
-    let settings = arguments
-        .configs
-        .iter()
-        .map(|(name, value)| (name.clone(), json!(value)));
-    let body = json!({
-        "cluster_id": source["cluster_id"],
-        "topic_id": source["topic_id"],
-        "tenant": tenant,
-        "name": name,
-        "replication_factor": arguments.replication_factor,
-        "settings": Map::from_iter(settings),
-        "accept_loss": arguments.accept_loss,
-    });
-    let summary = run_steps(&brokers, "/v1/store:restore", body, output)?;
+    let step = |page_token| {
+        store::restore(&StoreRestoreRequest {
+            cluster_id: source.cluster_id.clone(),
+            topic_id: source.topic_id.clone(),
+            tenant: tenant.to_owned(),
+            name: name.to_owned(),
+            replication_factor: arguments.replication_factor,
+            settings: arguments.configs.iter().cloned().collect(),
+            accept_loss: arguments.accept_loss,
+            page_token,
+        })
+    };
+    let summary = run_steps(&brokers, step, output)?;
     output.result(&summary, |summary| {
         format!(
             "restored topic {tenant}/{name} from {} ({})",
@@ -213,24 +188,29 @@ fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure>
     })
 }
 
-fn stored_topics(brokers: &HttpBrokers, output: &Output) -> Result<Vec<Value>, Failure> {
-    let topics = brokers.pages("/v1/store/topics", Value::Null, "topics", usize::MAX)?;
-    let errors = topics.iter().filter_map(|topic| topic["error"].as_str());
+fn stored_topics(
+    brokers: &AdminClient,
+    output: &Output,
+) -> Result<Vec<Verbatim<StoredTopic>>, Failure> {
+    let topics = brokers.list(store::list_topics())?;
+    let errors = topics.iter().filter_map(|topic| topic.error.as_ref());
     errors.for_each(|error| output.note(&format!("a topic cannot be restored: {error}")));
     Ok(topics)
 }
 
-fn find_source(mut topics: Vec<Value>, arguments: &RestoreArguments) -> Result<Value, Failure> {
+fn find_source(
+    mut topics: Vec<Verbatim<StoredTopic>>,
+    arguments: &RestoreArguments,
+) -> Result<Verbatim<StoredTopic>, Failure> {
     let wanted = arguments.topic.as_str();
     topics.retain(|topic| {
         let is_in_cluster = match &arguments.cluster {
-            Some(cluster) => topic["cluster_id"] == *cluster,
-            None => topic["is_own_cluster"] == false,
+            Some(cluster) => topic.cluster_id == *cluster,
+            None => !topic.is_own_cluster,
         };
-        let is_named = topic["name"] == wanted
-            || topic["topic_id"] == wanted
-            || qualified_name(topic) == wanted;
-        is_in_cluster && is_named && topic["error"].is_null()
+        let is_named =
+            topic.name == wanted || topic.topic_id == wanted || qualified_name(topic) == wanted;
+        is_in_cluster && is_named && topic.error.is_none()
     });
     match topics.len() {
         0 => Err(Failure::new(format!(
@@ -248,16 +228,16 @@ fn find_source(mut topics: Vec<Value>, arguments: &RestoreArguments) -> Result<V
     }
 }
 
-/// Repeats a request until the broker has no further step, and prints the findings as they arrive.
+/// Repeats a request with each page token until the broker has no further step, and prints the findings as they arrive.
 fn run_steps(
-    brokers: &HttpBrokers,
-    path: &str,
-    mut body: Value,
+    brokers: &AdminClient,
+    request: impl Fn(Option<String>) -> Operation<StoreProgress>,
     output: &Output,
 ) -> Result<Summary, Failure> {
     let (bar, mut summary) = (output.progress(Some(0), Unit::Bytes), Summary::default());
+    let mut page_token = None;
     loop {
-        let step: Step = brokers.post_json(path, &body)?;
+        let step = brokers.call(&request(page_token).verbatim())?;
         summary.objects += step.objects;
         summary.bytes += step.bytes;
         // The total does not include large payloads.
@@ -268,39 +248,42 @@ fn run_steps(
                 .max(summary.bytes),
         );
         bar.set_position(summary.bytes);
-        if let Some(restored) = step.restored
-            && summary.restored.as_ref() != Some(&restored)
+        if let Some(restored) = &step.restored
+            && summary.restored.as_ref() != Some(restored)
         {
-            bar.suspend(|| restored.report(output));
-            summary.restored = Some(restored);
+            bar.suspend(|| report_restored(restored, output));
+            summary.restored = Some(restored.clone());
         }
-        for finding in &step.findings {
-            let [kind, path, detail] =
-                ["kind", "path", "detail"].map(|field| plain_text(&finding[field]));
-            *match kind.as_str() {
-                "orphan" => &mut summary.orphans,
-                "missing" => &mut summary.missing,
-                _ => &mut summary.corrupt,
-            } += 1;
-            let topic = finding["topic"]
-                .as_str()
-                .map(|topic| format!(" of topic {topic}"))
-                .unwrap_or_default();
-            bar.suspend(|| output.result(finding, |_| format!("{kind}: {path}{topic}: {detail}")))?;
+        for finding in step.verbatim_items() {
+            match finding.kind.known() {
+                Some(FindingKind::Orphan) => summary.orphans += 1,
+                Some(FindingKind::Missing) => summary.missing += 1,
+                Some(FindingKind::Corrupt) | None => summary.corrupt += 1,
+            }
+            bar.suspend(|| output.result(&finding, |finding| format_finding(finding)))?;
         }
-        match step.next_page_token {
-            Some(token) => body["page_token"] = token.into(),
-            None => return Ok(summary),
+        page_token = step.next_page_token.clone();
+        if page_token.is_none() {
+            return Ok(summary);
         }
     }
 }
 
-fn qualified_name(topic: &Value) -> String {
-    format!(
-        "{}/{}",
-        plain_text(&topic["tenant"]),
-        plain_text(&topic["name"])
-    )
+fn format_finding(finding: &StoreFinding) -> String {
+    let StoreFinding {
+        kind,
+        path,
+        topic,
+        detail,
+    } = finding;
+    match topic {
+        Some(topic) => format!("{kind}: {path} of topic {topic}: {detail}"),
+        None => format!("{kind}: {path}: {detail}"),
+    }
+}
+
+fn qualified_name(topic: &StoredTopic) -> String {
+    format!("{}/{}", topic.tenant, topic.name)
 }
 
 fn size_text(bytes: u64) -> String {

@@ -1,13 +1,18 @@
 //! `tenant create|list|describe|alter|delete`.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use corelog_api::tenants::{
+    self, ChangeTenantRequest, CreateTenantRequest, Priority, Tenant, TenantDescription,
+};
+use corelog_api::{Field, Verbatim, users};
+use serde_json::json;
 
-use super::http_client::{ConnectionArguments, encode_path_segment};
+use super::http_client::ConnectionArguments;
 use super::quota::usage_table;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::table::Table;
+use crate::table::{Table, cell, optional_cell};
+use crate::units::one_of;
 
 /// Subcommands of `tenant`.
 #[derive(Debug, Subcommand)]
@@ -33,8 +38,8 @@ pub struct ChangeArguments {
     #[arg(long)]
     weight: Option<u32>,
     /// A tenant with low priority loses its burst allowance under disk pressure.
-    #[arg(long, value_parser = ["low", "normal"])]
-    priority: Option<String>,
+    #[arg(long, value_parser = one_of::<Priority>(&["low", "normal"]))]
+    priority: Option<Priority>,
     /// Place the tenant's replicas on the brokers of this pool.
     #[arg(long)]
     pool: Option<String>,
@@ -46,19 +51,18 @@ pub struct ChangeArguments {
 }
 
 impl ChangeArguments {
-    /// The settings that were specified, or `Null` if there are none.
-    fn settings(&self) -> Value {
-        let mut body = Value::Null;
-        if let Some(weight) = self.weight {
-            body["weight"] = json!(weight);
+    fn to_change(&self) -> ChangeTenantRequest<'_> {
+        let pool = match &self.pool {
+            Some(pool) => pool.as_str().into(),
+            None if self.no_pool => Field::Null,
+            None => Field::Absent,
+        };
+        ChangeTenantRequest {
+            weight: self.weight,
+            priority: self.priority,
+            pool,
+            ..ChangeTenantRequest::default()
         }
-        if let Some(priority) = &self.priority {
-            body["priority"] = json!(priority);
-        }
-        if self.pool.is_some() || self.no_pool {
-            body["pool"] = json!(self.pool);
-        }
-        body
     }
 }
 
@@ -82,55 +86,61 @@ pub struct DescribeArguments {
 
 impl DescribeArguments {
     /// Fetches the tenant with its quotas and usage.
-    pub fn fetch(&self) -> Result<Value, Failure> {
+    pub fn fetch(&self) -> Result<Verbatim<TenantDescription>, Failure> {
         let brokers = self.connection.discover()?;
-        match &self.tenant {
-            Some(tenant) => brokers.get(&tenant_path(tenant)),
-            None => brokers.get(&tenant_path(&super::user::identity(&brokers)?.tenant)),
-        }
+        let tenant = match &self.tenant {
+            Some(tenant) => tenant.clone(),
+            None => brokers.call(&users::whoami())?.tenant,
+        };
+        Ok(brokers.call(&tenants::describe(&tenant).verbatim())?)
     }
-}
-
-/// The path of a tenant in the HTTP API.
-pub fn tenant_path(tenant: &str) -> String {
-    format!("/v1/tenants/{}", encode_path_segment(tenant))
 }
 
 /// Runs the command.
 pub fn run(command: &TenantCommand, output: &Output) -> Result<(), Failure> {
     let (tenant, status) = match command {
         TenantCommand::List(connection) => {
-            return output.list(&connection.discover()?.list("tenants")?, table);
+            let tenants = connection.discover()?.list(tenants::list())?;
+            return output.list(&tenants, |tenants| {
+                table(tenants.iter().map(|tenant| &**tenant))
+            });
         }
         TenantCommand::Describe(arguments) => {
-            return output.result(&arguments.fetch()?, |tenant| {
+            return output.result(&arguments.fetch()?, |described| {
                 format!(
                     "{}\n\n{}",
-                    table(std::slice::from_ref(tenant)),
-                    usage_table(tenant)
+                    table([&described.tenant]),
+                    usage_table(described)
                 )
             });
         }
         TenantCommand::Create(arguments) => {
             let NameArguments { tenant, connection } = &arguments.name;
-            let mut body = arguments.settings();
-            body["name"] = json!(tenant);
-            connection.discover()?.post("/v1/tenants", &body)?;
+            let request = CreateTenantRequest {
+                name: tenant.clone(),
+                weight: arguments.weight,
+                priority: arguments.priority,
+                pool: arguments.pool.clone(),
+                ..CreateTenantRequest::default()
+            };
+            connection.discover()?.call(&tenants::create(&request))?;
             (tenant, "created")
         }
         TenantCommand::Alter(arguments) => {
             let NameArguments { tenant, connection } = &arguments.name;
-            let body = arguments.settings();
-            if body.is_null() {
+            let request = arguments.to_change();
+            if request == ChangeTenantRequest::default() {
                 return Err(Failure::usage(
                     "pass --weight, --priority, --pool or --no-pool; use `corelog quota set` for quotas",
                 ));
             }
-            connection.discover()?.patch(&tenant_path(tenant), &body)?;
+            connection
+                .discover()?
+                .call(&tenants::change(tenant, &request))?;
             (tenant, "altered")
         }
         TenantCommand::Delete(NameArguments { tenant, connection }) => {
-            connection.discover()?.delete(&tenant_path(tenant))?;
+            connection.discover()?.call(&tenants::delete(tenant))?;
             (tenant, "deleted")
         }
     };
@@ -139,6 +149,14 @@ pub fn run(command: &TenantCommand, output: &Output) -> Result<(), Failure> {
     })
 }
 
-fn table(tenants: &[Value]) -> Table {
-    Table::of_fields(["name", "weight", "priority", "pool"], tenants)
+fn table<'a>(tenants: impl IntoIterator<Item = &'a Tenant>) -> Table {
+    let rows = tenants.into_iter().map(|tenant| {
+        [
+            cell(&tenant.name),
+            cell(tenant.weight),
+            cell(&tenant.priority),
+            optional_cell(tenant.pool.as_ref()),
+        ]
+    });
+    Table::new(["NAME", "WEIGHT", "PRIORITY", "POOL"], rows)
 }

@@ -2,13 +2,16 @@
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
+use corelog_api::topics::{
+    self, Compaction, Cutover, HotKey, PartitionerConflict, RemoteLog, ReplicaRole, ReplicaState,
+};
+use corelog_api::{Open, Verbatim};
 use corelog_client::core::Isolation;
 use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
 use corelog_client::wire::ErrorCode;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::Serialize;
 
-use super::http_client::{HttpAddress, encode_path_segment};
+use super::http_client::HttpAddress;
 use super::topic_changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records};
 use super::{Bootstrap, consume, publish};
 use crate::failure::Failure;
@@ -117,7 +120,7 @@ struct TopicDescription {
     id: String,
     partitions: Vec<PartitionDescription>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    cutovers: Vec<CutoverDescription>,
+    cutovers: Vec<Cutover>,
     /// `None` unless the topic checks keys with the hashes of Kafka clients.
     placement: Option<PlacementDescription>,
     settings: Vec<SettingDescription>,
@@ -138,106 +141,42 @@ struct PartitionDescription {
     /// The size of the leader's local log, from the HTTP API.
     local_bytes: Option<u64>,
     /// `None` unless the topic is tiered.
-    remote: Option<RemoteDescription>,
+    remote: Option<RemoteLog>,
     /// `None` unless the topic is or was compacted.
-    compaction: Option<CompactionDescription>,
+    compaction: Option<Compaction>,
     /// Replica details from the HTTP API.
     replica_states: Vec<ReplicaDescription>,
     /// As in the HTTP API. `None` if they are unknown, or without Read on the topic.
-    hot_keys: Option<Vec<Value>>,
-}
-
-/// The remote tier of a partition.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct RemoteDescription {
-    local_start_offset: u64,
-    end_offset: u64,
-    bytes: u64,
-    pending_bytes: u64,
-}
-
-/// The progress of a partition's compaction.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct CompactionDescription {
-    clean_offset: u64,
-    horizon_offset: u64,
-    dirty_bytes: u64,
+    hot_keys: Option<Vec<Verbatim<HotKey<'static>>>>,
 }
 
 /// One replica of a partition.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize)]
 struct ReplicaDescription {
     broker: u32,
     zone: String,
     core: u16,
-    role: String,
+    role: Open<ReplicaRole>,
     match_offset: Option<u64>,
 }
 
-/// The fields of `GET /v1/topics/TOPIC` that supplement the Kafka protocol.
-#[derive(Default, Deserialize)]
-pub(super) struct HttpTopic {
-    id: String,
-    partition_states: Vec<HttpPartition>,
-    slots: Option<HttpSlots>,
-    placement: Option<PlacementDescription>,
-}
-
-impl HttpTopic {
-    /// Whether the topic has records and does not check their keys against a partitioner.
-    pub fn has_unchecked_records(&self) -> bool {
-        let mut partitions = self.partition_states.iter();
-        self.placement.is_none()
-            && partitions.any(|partition| partition.high_watermark > partition.log_start_offset)
-    }
-
-    /// Whether the next keys choose among several partitioners.
-    pub fn is_partitioner_undecided(&self) -> bool {
-        let placement = self.placement.as_ref();
-        placement.is_some_and(|placement| placement.partitioners.len() > 1)
+impl From<&ReplicaState> for ReplicaDescription {
+    fn from(replica: &ReplicaState) -> Self {
+        Self {
+            broker: replica.broker,
+            zone: replica.zone.clone(),
+            core: replica.core,
+            role: replica.role.clone(),
+            match_offset: replica.match_offset,
+        }
     }
 }
 
 /// The partitioners that agree with every stored key.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize)]
 struct PlacementDescription {
     partitioners: Vec<String>,
-    conflict: Option<ConflictDescription>,
-}
-
-/// The latest publish that was rejected for its partitioner.
-#[derive(Clone, Serialize, Deserialize)]
-struct ConflictDescription {
-    partitioner: String,
-    rejected_at_ms: u64,
-    detail: String,
-}
-
-#[derive(Deserialize)]
-struct HttpSlots {
-    cutovers: Vec<CutoverDescription>,
-}
-
-/// An added partition, and one partition from which it took slots.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-struct CutoverDescription {
-    epoch: u32,
-    partition: u32,
-    source: u32,
-    offset: Option<u64>,
-}
-
-#[derive(Deserialize)]
-struct HttpPartition {
-    partition: i32,
-    log_start_offset: Option<i64>,
-    high_watermark: Option<i64>,
-    last_stable_offset: Option<i64>,
-    log_bytes: Option<u64>,
-    remote: Option<RemoteDescription>,
-    compaction: Option<CompactionDescription>,
-    replicas: Vec<ReplicaDescription>,
-    hot_keys: Option<Vec<Value>>,
+    conflict: Option<PartitionerConflict>,
 }
 
 #[derive(Serialize)]
@@ -348,22 +287,27 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
     };
     // The HTTP address may be unreachable or belong to another cluster. In both cases the details
     // are omitted.
-    let http_topic = arguments.address.discover(&arguments.name.bootstrap).await;
-    let http_topic = http_topic.and_then(|brokers| {
-        brokers.get::<HttpTopic>(&format!("/v1/topics/{}", encode_path_segment(name)))
-    });
-    let http_topic = http_topic.unwrap_or_default();
-    let is_same_topic = http_topic.id == topic.id.to_string();
+    let brokers = arguments.address.discover(&arguments.name.bootstrap).await;
+    let details = brokers
+        .ok()
+        .and_then(|brokers| brokers.call(&topics::describe(name).verbatim()).ok())
+        .filter(|details| details.topic.id == topic.id.to_string());
+    let states = details
+        .as_ref()
+        .map(Verbatim::verbatim_items)
+        .unwrap_or_default();
     let partitions = topic.partitions.iter().map(|(partition, metadata)| {
         let kafka_offsets = offsets.iter().find(|entry| entry.partition == *partition);
-        let mut states = http_topic.partition_states.iter().filter(|_| is_same_topic);
-        let state = states.find(|entry| entry.partition == *partition);
+        let state = states
+            .iter()
+            .find(|state| state.partition.cast_signed() == *partition);
+        let log = state.and_then(|state| state.log.as_ref());
         let stable = stable_offsets
             .iter()
             .find(|offset| offset.partition == *partition);
         let stable = stable
             .zip(kafka_offsets)
-            .map(|(a, b)| a.latest.min(b.latest));
+            .map(|(stable, offsets)| stable.latest.min(offsets.latest));
         PartitionDescription {
             partition: *partition,
             // Without a controller, Metadata still names a leader that is down.
@@ -374,28 +318,37 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             replicas: metadata.replicas.clone(),
             in_sync_replicas: metadata.in_sync_replicas.clone(),
             earliest: kafka_offsets
-                .map_or(state.and_then(|entry| entry.log_start_offset), |entry| {
-                    Some(entry.earliest)
-                }),
-            latest: kafka_offsets.map_or(state.and_then(|entry| entry.high_watermark), |entry| {
-                Some(entry.latest)
-            }),
-            last_stable: stable.or(state.and_then(|entry| entry.last_stable_offset)),
-            local_bytes: state.and_then(|entry| entry.log_bytes),
-            remote: state.and_then(|entry| entry.remote),
-            compaction: state.and_then(|entry| entry.compaction),
-            replica_states: state.map_or_else(Vec::new, |entry| entry.replicas.clone()),
-            hot_keys: state.and_then(|entry| entry.hot_keys.clone()),
+                .map(|offsets| offsets.earliest)
+                .or(log.map(|log| log.log_start_offset.cast_signed())),
+            latest: kafka_offsets
+                .map(|offsets| offsets.latest)
+                .or(log.map(|log| log.high_watermark.cast_signed())),
+            last_stable: stable
+                .or(log.and_then(|log| log.last_stable_offset.map(u64::cast_signed))),
+            local_bytes: log.map(|log| log.log_bytes),
+            remote: log.and_then(|log| log.remote),
+            compaction: log.and_then(|log| log.compaction),
+            replica_states: state
+                .iter()
+                .flat_map(|state| state.replicas.iter())
+                .map(ReplicaDescription::from)
+                .collect(),
+            hot_keys: state.and_then(Verbatim::verbatim_hot_keys),
         }
     });
+    let slots = details.as_ref().and_then(|details| details.slots.as_ref());
+    let placement = details
+        .as_ref()
+        .and_then(|details| details.placement.clone());
     let description = TopicDescription {
         topic: name.clone(),
         id: topic.id.to_string(),
         partitions: partitions.collect(),
-        cutovers: (http_topic.slots.iter().filter(|_| is_same_topic))
-            .flat_map(|slots| slots.cutovers.clone())
-            .collect(),
-        placement: http_topic.placement.clone().filter(|_| is_same_topic),
+        cutovers: slots.map_or_else(Vec::new, |slots| slots.cutovers.clone()),
+        placement: placement.map(|placement| PlacementDescription {
+            partitioners: placement.partitioners,
+            conflict: placement.conflict,
+        }),
         settings: settings
             .into_iter()
             .map(|(name, value)| SettingDescription { name, value })
@@ -577,14 +530,17 @@ fn format_description(description: &TopicDescription) -> String {
 fn hot_key_table(description: &TopicDescription) -> Option<Table> {
     let rows = description.partitions.iter().flat_map(|entry| {
         entry.hot_keys.iter().flatten().map(|key| {
-            let number = |field: &str| key[field].as_u64().unwrap_or(0);
+            let text = bytes_text(
+                key.message_key.as_deref(),
+                key.message_key_base64.as_deref(),
+            );
             [
                 cell(entry.partition),
-                cell(bytes_text(key, "message_key")).with_severity(Severity::Warning),
-                cell(number("key_bytes")),
-                cell(number("records_per_s")),
-                cell(ByteSize(number("bytes_per_s"))),
-                cell(format!("{}%", number("percent"))),
+                cell(text).with_severity(Severity::Warning),
+                cell(key.key_bytes),
+                cell(key.records_per_s),
+                cell(ByteSize(key.bytes_per_s)),
+                cell(format!("{}%", key.percent)),
             ]
         })
     });

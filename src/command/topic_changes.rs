@@ -1,11 +1,12 @@
 //! `topic alter|delete-records`.
 
-use clap::Args;
-use serde::Serialize;
-use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 
-use super::http_client::{HttpAddress, encode_path_segment};
-use super::topic::HttpTopic;
+use clap::Args;
+use corelog_api::topics::{self, ChangeTopicRequest, TopicDescription};
+use serde::Serialize;
+
+use super::http_client::HttpAddress;
 use super::{Bootstrap, check_partition};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -80,7 +81,7 @@ struct AlteredTopic<'a> {
     partitions: Option<i32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     moved_slots: Vec<u32>,
-    settings: Map<String, Value>,
+    settings: BTreeMap<String, Option<String>>,
 }
 
 #[derive(Serialize)]
@@ -93,10 +94,7 @@ struct PartitionStart {
 pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
     let (topic, dry_run) = (&arguments.topic, arguments.dry_run);
     let settings = changed_settings(&arguments.configs, &arguments.delete_configs)?;
-    let mut body = json!({ "settings": settings, "validate_only": dry_run });
-    if let (Some(count), Some(body)) = (arguments.partitions, body.as_object_mut()) {
-        body.insert("partitions".into(), json!(count));
-    }
+
     let mut moved_slots = arguments.move_slots.clone();
     if !arguments.move_keys.is_empty() {
         let mut client = arguments.bootstrap.connect().await?;
@@ -108,21 +106,25 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
             })?);
         }
     }
-    if let (false, Some(body)) = (moved_slots.is_empty(), body.as_object_mut()) {
-        body.insert("move_slots".into(), json!(moved_slots));
-    }
+    let request = ChangeTopicRequest {
+        settings,
+        partitions: arguments.partitions.map(i32::unsigned_abs),
+        move_slots: moved_slots,
+        validate_only: dry_run,
+    };
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    let path = format!("/v1/topics/{}", encode_path_segment(topic));
+
     // Only a warning depends on the description, so a principal that may not read it can still alter the topic.
-    let describe = || brokers.get::<HttpTopic>(&path).unwrap_or_default();
-    let had_unchecked_records = !settings.is_empty() && describe().has_unchecked_records();
-    let changed: Value = brokers.patch_json(&path, &body)?;
-    if had_unchecked_records && describe().is_partitioner_undecided() {
+    let describe = || brokers.call(&topics::describe(topic));
+    let had_unchecked_records =
+        !request.settings.is_empty() && describe().is_ok_and(has_unchecked_records);
+    let changed = brokers.call(&topics::change(topic, &request))?;
+    if had_unchecked_records && describe().is_ok_and(is_partitioner_undecided) {
         output.note(&format!(
             "the existing records of {topic} were not checked, so the next keys choose its partitioner; name that of its producers \
              with `corelog topic alter {topic} --config corelog.partitioner=murmur2|crc32|fnv1a` (docs/partitions.md)"
         ));
-    } else if arguments.partitions.is_some() && describe().is_partitioner_undecided() {
+    } else if arguments.partitions.is_some() && describe().is_ok_and(is_partitioner_undecided) {
         output.note(&format!(
             "the keys of {topic} fit several partitioners, so the next keys choose one; if different clients publish to it, name that of \
              its Kafka producers with `corelog topic alter {topic} --config corelog.partitioner=murmur2|crc32|fnv1a` (docs/partitions.md)"
@@ -137,8 +139,8 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
         topic,
         status,
         partitions: arguments.partitions,
-        moved_slots,
-        settings,
+        moved_slots: request.move_slots,
+        settings: request.settings,
     };
     output.result(&altered, |altered| {
         let mut text = format!("topic {topic}: {status}");
@@ -148,28 +150,44 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
                 .map(|count| format!("\n  partitions = {count}")),
         );
         for slot in &altered.moved_slots {
-            text += &match changed["partitions"].as_u64() {
-                Some(count @ 1..) => {
+            text += &match changed.partitions {
+                count @ 1.. => {
                     format!("\n  slot {slot} moves to the new partition {}", count - 1)
                 }
                 _ => format!("\n  slot {slot} moves to a new partition"),
             };
         }
         for (name, value) in &altered.settings {
-            text += &format!("\n  {name} = {}", value.as_str().unwrap_or("(default)"));
+            text += &format!("\n  {name} = {}", value.as_deref().unwrap_or("(default)"));
         }
         text
     })
 }
 
-/// Maps setting names to their new values. Null resets a setting to its default.
+/// Whether the topic has records and does not check their keys against a partitioner.
+fn has_unchecked_records(topic: TopicDescription<'_>) -> bool {
+    let mut logs = topic
+        .partition_states
+        .iter()
+        .filter_map(|partition| partition.log.as_ref());
+    topic.placement.is_none() && logs.any(|log| log.high_watermark > log.log_start_offset)
+}
+
+/// Whether the next keys choose among several partitioners.
+fn is_partitioner_undecided(topic: TopicDescription<'_>) -> bool {
+    topic
+        .placement
+        .is_some_and(|placement| placement.partitioners.len() > 1)
+}
+
+/// Maps setting names to their new values. `None` resets a setting to its default.
 pub fn changed_settings(
     set: &[(String, String)],
     reset: &[String],
-) -> Result<Map<String, Value>, Failure> {
-    let set = set.iter().map(|(name, value)| (name, json!(value)));
-    let mut settings = Map::new();
-    for (name, value) in set.chain(reset.iter().map(|name| (name, Value::Null))) {
+) -> Result<BTreeMap<String, Option<String>>, Failure> {
+    let set = set.iter().map(|(name, value)| (name, Some(value.clone())));
+    let mut settings = BTreeMap::new();
+    for (name, value) in set.chain(reset.iter().map(|name| (name, None))) {
         if settings.insert(name.clone(), value).is_some() {
             return Err(Failure::usage(format!(
                 "setting {name} is specified more than once"

@@ -9,7 +9,7 @@ use super::Bootstrap;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
-use crate::table::{Table, cell, plain_text, time_cell};
+use crate::table::{Table, cell, time_cell};
 
 /// Subcommands of `transaction`.
 #[derive(Debug, Subcommand)]
@@ -135,7 +135,7 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
     let described = client.describe_transaction(&arguments.id).await?;
     let partitions = described.partitions.iter();
     let partitions = Vec::from_iter(
-        partitions.map(|partition| json!({ "topic": partition.0, "partition": partition.1 })),
+        partitions.map(|(topic, partition)| json!({ "topic": topic, "partition": partition })),
     );
     let row = json!({
         "transactional_id": described.id,
@@ -146,8 +146,10 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
         "started_ms": described.started_ms,
         "partitions": partitions,
     });
-    output.result(&row, |row| {
-        let field = |name: &str| cell(plain_text(&row[name]));
+    output.result(&row, |_| {
+        let started_ms = described
+            .started_ms
+            .and_then(|time_ms| u64::try_from(time_ms).ok());
         let header = [
             "TRANSACTIONAL ID",
             "STATE",
@@ -157,12 +159,12 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             "STARTED",
         ];
         let cells = [
-            field("transactional_id"),
-            field("state"),
-            field("producer_id"),
-            field("producer_epoch"),
-            field("timeout_ms"),
-            time_cell(&row["started_ms"]),
+            cell(&described.id),
+            cell(&described.state),
+            cell(described.producer_id),
+            cell(described.producer_epoch),
+            cell(described.timeout_ms),
+            started_ms.map_or(cell(""), time_cell),
         ];
         let mut text = Table::new(header, [cells]).to_string();
         if !partitions.is_empty() {

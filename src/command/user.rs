@@ -3,15 +3,16 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use corelog_api::users::{self, ChangeUserRequest, CreateUserRequest, Role, User};
+use corelog_api::{Field, Verbatim, tenants};
+use serde_json::json;
 
-use super::http_client::{ConnectionArguments, HttpBrokers, encode_path_segment};
-use super::tenant::tenant_path;
+use super::http_client::ConnectionArguments;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::secret::{PrivateFile, Secret};
-use crate::table::Table;
+use crate::table::{Table, cell, comma_separated};
+use crate::units::one_of;
 
 /// Subcommands of `user`.
 #[derive(Debug, Subcommand)]
@@ -46,8 +47,8 @@ pub struct CreateArguments {
 pub struct ChangeArguments {
     /// A user (the default) needs ACLs, an admin manages its tenant, and an operator the cluster.
     /// A monitor reads health and metrics, and describes topics and groups.
-    #[arg(long, group = "roles", value_parser = ["user", "admin", "operator", "monitor"])]
-    role: Option<String>,
+    #[arg(long, group = "roles", value_parser = one_of::<Role>(&["user", "admin", "operator", "monitor"]))]
+    role: Option<Role>,
     /// Shorthand for --role admin.
     #[arg(long, group = "roles")]
     admin: bool,
@@ -67,31 +68,45 @@ pub struct ChangeArguments {
     name: NameArguments,
 }
 
+/// A user's new password, with the profile that contains it.
+#[derive(Default)]
+struct NewLogin {
+    password: Field<'static>,
+    profile: Option<PrivateFile>,
+}
+
 impl ChangeArguments {
-    /// Returns the request body and the new profile. The profile is staged before the request, so
-    /// that an unwritable path does not lose a generated password.
-    fn prepare(&self) -> Result<(Value, Option<PrivateFile>), Failure> {
-        let mut body = Value::Null;
-        let shorthand = self
-            .admin
-            .then_some("admin")
-            .or(self.operator.then_some("operator"));
-        if let Some(role) = self.role.as_deref().or(shorthand) {
-            body["role"] = json!(role);
+    fn role(&self) -> Option<Role> {
+        if self.admin {
+            Some(Role::Admin)
+        } else if self.operator {
+            Some(Role::Operator)
+        } else {
+            self.role
         }
-        let password = match (self.password_stdin, &self.write_profile) {
-            (true, _) => Secret::from_stdin()?,
-            (false, Some(_)) => Secret::generate()?,
-            (false, None) => return Ok((body, None)),
+    }
+
+    /// Reads or generates the password, if there is a new one. The profile is staged before the
+    /// request, so that an unwritable path does not lose a generated password.
+    fn prepare_login(&self) -> Result<NewLogin, Failure> {
+        let password = if self.password_stdin {
+            Secret::from_stdin()?
+        } else if self.write_profile.is_some() {
+            Secret::generate()?
+        } else {
+            return Ok(NewLogin::default());
         };
-        body["password"] = json!(password);
         let profile = self
             .name
             .connection
             .profile()?
             .for_user(&self.name.user, &password);
         let staged = self.write_profile.as_ref().map(|path| profile.stage(path));
-        Ok((body, staged.transpose()?))
+        let Secret(password) = password;
+        Ok(NewLogin {
+            password: password.into(),
+            profile: staged.transpose()?,
+        })
     }
 
     fn profile_hint(&self) -> String {
@@ -122,28 +137,10 @@ pub struct NameArguments {
     connection: ConnectionArguments,
 }
 
-/// The body of `GET /v1/whoami`.
-#[derive(Serialize, Deserialize)]
-pub struct Identity {
-    user: String,
-    pub tenant: String,
-    pub role: String,
-    authenticated: bool,
-}
-
-/// Fetches the identity that the brokers derive from the credentials.
-pub fn identity(brokers: &HttpBrokers) -> Result<Identity, Failure> {
-    brokers.get("/v1/whoami")
-}
-
-/// The path of a user in the HTTP API.
-pub fn user_path(user: &str) -> String {
-    format!("/v1/users/{}", encode_path_segment(user))
-}
-
 /// Runs `whoami`.
 pub fn whoami(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
-    output.result(&identity(&connection.discover()?)?, |identity| {
+    let identity = connection.discover()?.call(&users::whoami())?;
+    output.result(&identity, |identity| {
         format!(
             "{} (role {}, tenant {})",
             identity.user, identity.role, identity.tenant
@@ -158,21 +155,24 @@ pub fn run(command: &UserCommand, output: &Output) -> Result<(), Failure> {
         UserCommand::Alter(arguments) => alter(arguments, output),
         UserCommand::List(ListArguments { tenant, connection }) => {
             let brokers = connection.discover()?;
-            let mut users = brokers.list("users")?;
+            let mut users = brokers.list(users::list())?;
             if let Some(tenant) = tenant {
-                users.retain(|user| user["tenant"] == *tenant);
+                users.retain(|user| user.tenant == *tenant);
                 if users.is_empty() {
                     // Distinguishes an empty tenant from a misspelled or inaccessible one.
-                    brokers.get::<Value>(&tenant_path(tenant))?;
+                    brokers.call(&tenants::describe(tenant))?;
                 }
             }
             output.list(&users, table)
         }
         UserCommand::Describe(NameArguments { user, connection }) => {
-            output.list(&[connection.discover()?.get(&user_path(user))?], table)
+            let user = connection
+                .discover()?
+                .call(&users::describe(user).verbatim())?;
+            output.list(&[user], table)
         }
         UserCommand::Delete(NameArguments { user, connection }) => {
-            connection.discover()?.delete(&user_path(user))?;
+            connection.discover()?.call(&users::delete(user))?;
             output.result(&json!({ "user": user, "status": "deleted" }), |_| {
                 format!("deleted user {user}")
             })
@@ -191,21 +191,22 @@ fn create(
             path.display()
         )));
     }
-    let (mut body, profile) = change.prepare()?;
-    if body["password"].is_null() && !change.no_password {
+    let NewLogin { password, profile } = change.prepare_login()?;
+    if password.is_absent() && !change.no_password {
         return Err(Failure::usage(
             "pass --password-stdin, --write-profile FILE to generate a password, or --no-password \
              for a user with a token or a client certificate",
         ));
     }
-    body["name"] = json!(user);
-    if let Some(tenant) = tenant {
-        body["tenant"] = json!(tenant);
-    }
-    let created: Value = connection.discover()?.post_json("/v1/users", &body)?;
+    let request = CreateUserRequest {
+        name: user.clone(),
+        tenant: tenant.clone(),
+        role: change.role(),
+        password,
+    };
+    let User { tenant, role, .. } = connection.discover()?.call(&users::create(&request))?;
     profile.map(PrivateFile::commit).transpose()?;
-    let [tenant, role] =
-        ["tenant", "role"].map(|field| created[field].as_str().unwrap_or_default());
+
     let result = json!({ "user": user, "tenant": tenant, "role": role, "status": "created" });
     output.result(&result, |_| {
         format!(
@@ -217,22 +218,37 @@ fn create(
 
 fn alter(change: &ChangeArguments, output: &Output) -> Result<(), Failure> {
     let NameArguments { user, connection } = &change.name;
-    let (mut body, profile) = change.prepare()?;
-    if change.no_password {
-        body["password"] = Value::Null;
-    }
-    if body.is_null() {
+    let NewLogin { password, profile } = change.prepare_login()?;
+    let request = ChangeUserRequest {
+        role: change.role(),
+        password: if change.no_password {
+            Field::Null
+        } else {
+            password
+        },
+    };
+    if request == ChangeUserRequest::default() {
         return Err(Failure::usage(
             "pass --role, --password-stdin, --write-profile or --no-password",
         ));
     }
-    connection.discover()?.patch(&user_path(user), &body)?;
+    connection
+        .discover()?
+        .call(&users::change(user, &request))?;
     profile.map(PrivateFile::commit).transpose()?;
     output.result(&json!({ "user": user, "status": "altered" }), |_| {
         format!("altered user {user}{}", change.profile_hint())
     })
 }
 
-fn table(users: &[Value]) -> Table {
-    Table::of_fields(["name", "tenant", "role", "mechanisms"], users)
+fn table(users: &[Verbatim<User>]) -> Table {
+    let rows = users.iter().map(|user| {
+        [
+            cell(&user.name),
+            cell(&user.tenant),
+            cell(&user.role),
+            cell(comma_separated(&user.mechanisms)),
+        ]
+    });
+    Table::new(["NAME", "TENANT", "ROLE", "MECHANISMS"], rows)
 }

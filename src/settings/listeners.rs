@@ -14,13 +14,21 @@ const SEED_PROBES: usize = 3;
 const SEED_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The key and the value of a setting.
-type Setting<'a> = (&'static str, &'a str);
+#[derive(Clone, Copy)]
+struct Setting<'a> {
+    key: &'static str,
+    value: &'a str,
+}
+
+const fn setting<'a>(key: &'static str, value: &'a str) -> Setting<'a> {
+    Setting { key, value }
+}
 
 impl Settings {
     /// The internal Kafka listener.
     pub fn kafka_listener(&self) -> Result<ListenerAddress, Failure> {
-        let listen = ("kafka_listen", self.kafka_listen.as_str());
-        let host = ("advertised_host", self.advertised_host.as_str());
+        let listen = setting("kafka_listen", &self.kafka_listen);
+        let host = setting("advertised_host", &self.advertised_host);
         Ok(ListenerAddress {
             bind: self.resolve_for_clients(listen)?,
             advertised: advertised(listen, host, self.advertised_port)?,
@@ -29,12 +37,9 @@ impl Settings {
 
     /// The external Kafka listener, if one is configured.
     pub fn external_listener(&self) -> Result<Option<ListenerAddress>, Failure> {
-        let listen = ("external_kafka_listen", self.external_kafka_listen.as_str());
-        let host = (
-            "external_advertised_host",
-            self.external_advertised_host.as_str(),
-        );
-        match (listen.1, host.1, self.external_advertised_port) {
+        let listen = setting("external_kafka_listen", &self.external_kafka_listen);
+        let host = setting("external_advertised_host", &self.external_advertised_host);
+        match (listen.value, host.value, self.external_advertised_port) {
             ("", "", 0) => Ok(None),
             ("", ..) => Err(Failure::usage(
                 "external_advertised_host and external_advertised_port require external_kafka_listen",
@@ -48,8 +53,8 @@ impl Settings {
 
     /// The HTTP listener.
     pub fn http_listener(&self) -> Result<ListenerAddress, Failure> {
-        let listen = ("http_listen", self.http_listen.as_str());
-        let host = ("advertised_host", self.advertised_host.as_str());
+        let listen = setting("http_listen", &self.http_listen);
+        let host = setting("advertised_host", &self.advertised_host);
         Ok(ListenerAddress {
             bind: self.resolve_for_clients(listen)?,
             advertised: self.advertised_or_kafka_host(listen, host, self.http_advertised_port)?,
@@ -59,15 +64,15 @@ impl Settings {
     /// The listener for virtual nodes, if one is configured.
     pub fn nodes(&self) -> Result<Option<VirtualNodeOptions>, Failure> {
         let first =
-            self.resolve_for_clients(("virtual_nodes_listen", &self.virtual_nodes_listen))?;
+            self.resolve_for_clients(setting("virtual_nodes_listen", &self.virtual_nodes_listen))?;
         let count = self.virtual_nodes;
         Ok((count > 0).then_some(VirtualNodeOptions { first, count }))
     }
 
     /// The listener for other brokers.
     pub(super) fn peer_listener(&self) -> Result<ListenerAddress, Failure> {
-        let listen = ("peer_listen", self.peer_listen.as_str());
-        let host = ("peer_advertised_host", self.peer_advertised_host.as_str());
+        let listen = setting("peer_listen", &self.peer_listen);
+        let host = setting("peer_advertised_host", &self.peer_advertised_host);
         Ok(ListenerAddress {
             bind: resolve(listen)?,
             advertised: self.advertised_or_kafka_host(listen, host, 0)?,
@@ -114,15 +119,16 @@ impl Settings {
         host: Setting<'_>,
         port: u16,
     ) -> Result<Endpoint, Failure> {
-        if host.1.is_empty() && parse(listen)?.is_wildcard() {
+        if host.value.is_empty() && parse(listen)?.is_wildcard() {
             let host = self.kafka_listener()?.advertised.host;
             return Ok(Endpoint { host, port });
         }
         advertised(listen, host, port)
     }
 
-    fn resolve_for_clients(&self, (key, value): Setting<'_>) -> Result<SocketAddr, Failure> {
-        let address = resolve((key, value))?;
+    fn resolve_for_clients(&self, listen: Setting<'_>) -> Result<SocketAddr, Failure> {
+        let Setting { key, value } = listen;
+        let address = resolve(listen)?;
         let is_open = self.authentication == AuthenticationMode::Optional;
         let is_exposed = !address.ip().to_canonical().is_loopback();
         if is_exposed && is_open && !self.allow_unauthenticated {
@@ -141,15 +147,16 @@ impl Settings {
     }
 }
 
-fn parse((key, value): Setting<'_>) -> Result<Endpoint, Failure> {
+fn parse(Setting { key, value }: Setting<'_>) -> Result<Endpoint, Failure> {
     value
         .parse()
         .map_err(|error| Failure::usage(format!("{key}: {error}")))
 }
 
 /// Prefers IPv4, so that the bound address does not depend on the resolver's order.
-fn resolve((key, value): Setting<'_>) -> Result<SocketAddr, Failure> {
-    let found = parse((key, value))?.to_string().to_socket_addrs();
+fn resolve(listen: Setting<'_>) -> Result<SocketAddr, Failure> {
+    let Setting { key, value } = listen;
+    let found = parse(listen)?.to_string().to_socket_addrs();
     let found = found.map_err(|error| Failure::io(format!("{key} = {value}"), &error))?;
     let first = found.min_by_key(SocketAddr::is_ipv6);
     first.ok_or_else(|| Failure::new(format!("{key} = {value}: the host has no address")))
@@ -158,7 +165,7 @@ fn resolve((key, value): Setting<'_>) -> Result<SocketAddr, Failure> {
 /// The configured host, or the host of `listen` if none is configured.
 fn advertised(
     listen: Setting<'_>,
-    (key, host): Setting<'_>,
+    Setting { key, value: host }: Setting<'_>,
     port: u16,
 ) -> Result<Endpoint, Failure> {
     let endpoint = match host {
@@ -172,7 +179,7 @@ fn advertised(
     if endpoint.is_wildcard() {
         return Err(Failure::usage(format!(
             "cannot advertise the wildcard address {} for {}; set {key} to a reachable host",
-            endpoint.host, listen.0
+            endpoint.host, listen.key
         )));
     }
     Ok(endpoint)

@@ -96,8 +96,11 @@ async fn connect<R: Runtime>(
 }
 
 #[cfg(feature = "credentials")]
-fn is_loopback(address: &str) -> bool {
-    matches!(address.rsplit_once(':'), Some(("localhost", _)))
+pub(crate) fn is_loopback(address: &str) -> bool {
+    // In a URL, `localhost:80@host` names another host.
+    address
+        .strip_prefix("localhost:")
+        .is_some_and(|port| port.parse::<u16>().is_ok())
         || address
             .parse()
             .is_ok_and(|socket_address: std::net::SocketAddr| socket_address.ip().is_loopback())

@@ -243,10 +243,23 @@ impl<R: Runtime> Client<R> {
         .await
     }
 
+    /// Returns the `host:port` address of a group's coordinator, for requests that have no dedicated method.
+    ///
+    /// # Errors
+    /// Connection errors, and [`ClientError::Rejected`] if the group has no coordinator at the moment.
+    pub async fn group_coordinator(&mut self, group: &str) -> Result<String, ClientError> {
+        self.locate_coordinator(CoordinatorKey::Group(group)).await
+    }
+
     pub(super) async fn connect_to_coordinator(
         &mut self,
         key: CoordinatorKey<'_>,
     ) -> Result<BrokerConnection<R>, ClientError> {
+        let address = self.locate_coordinator(key).await?;
+        self.connect_address(&address).await
+    }
+
+    async fn locate_coordinator(&mut self, key: CoordinatorKey<'_>) -> Result<String, ClientError> {
         let (key_type, kind, name) = match key {
             CoordinatorKey::Group(group) => (0, "group", group),
             CoordinatorKey::Transaction(id) => (1, "transactional id", id),
@@ -261,7 +274,7 @@ impl<R: Runtime> Client<R> {
             || format!("finding the coordinator of {kind} {name}"),
             Some((found.error_code, &found.error_message)),
         )?;
-        self.connect_address(&coordinator_address(&found)).await
+        Ok(coordinator_address(&found))
     }
 
     /// Repeats a request while the connection or `read` fails with a retriable error.

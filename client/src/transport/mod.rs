@@ -39,6 +39,8 @@ pub use connection::BrokerConnection;
 pub use tls::{CertificateFiles, Tls, TlsSettings};
 #[cfg(feature = "credentials")]
 pub use users::ScramCredential;
+#[cfg(feature = "admin")]
+pub(crate) use {connection::is_loopback, tls::crypto_provider};
 
 pub(crate) use connection::open;
 pub use consumer::{Consumer, GroupOffsets};

@@ -117,14 +117,14 @@ impl PartialEq for Tls {
 impl Eq for Tls {}
 
 fn builder(roots: &Arc<RootCertStore>) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
-    let builder = ClientConfig::builder_with_provider(provider())
+    let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;
     Ok(builder.with_root_certificates(roots.clone()))
 }
 
 /// The process-wide crypto provider if one is installed, otherwise ring.
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
     // ring is deprecated because it lacks post-quantum key exchange, but the alternative needs a
     // slow C build.
     #[allow(deprecated)]

@@ -6,7 +6,7 @@
 //! 3. An unknown user causes the same work and the same messages as a wrong password.
 
 pub mod certificate;
-pub mod http;
+
 pub mod password;
 pub mod sasl;
 pub mod scram;

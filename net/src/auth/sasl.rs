@@ -82,7 +82,7 @@ impl<'a> InitialResponse<'a> {
     }
 }
 
-pub(super) fn utf8(message: &[u8]) -> Result<&str, AuthError> {
+pub(crate) fn utf8(message: &[u8]) -> Result<&str, AuthError> {
     str::from_utf8(message).map_err(|_| AuthError::Malformed("the credentials are not valid UTF-8"))
 }
 

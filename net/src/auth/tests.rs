@@ -5,10 +5,10 @@ use corelog_engine::tenant::ScramMechanism::{Sha256, Sha512};
 use corelog_engine::time::Wall;
 use serde_json::Value;
 
-use super::http::{check_host, check_origin, parse_authorization};
 use super::scram::ClientFirst;
 use super::token::{TokenPolicy, TokenValidator};
 use super::*;
+use crate::http::authentication::{check_host, check_origin, parse_authorization};
 
 // The example exchange of RFC 7677, section 3.
 const CLIENT_NONCE: &str = "rOprNGfwEbeRWgbNEkqO";

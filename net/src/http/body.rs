@@ -1,106 +1,17 @@
-//! The field types of JSON bodies. Strings without escapes are borrowed from the input.
+//! Decodes the fields of JSON bodies that carry bytes as text or as base64.
 
 use std::borrow::Cow;
-use std::fmt;
-use std::marker::PhantomData;
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use serde::de::{Deserialize, Deserializer, Error, Visitor};
+use corelog_api::Field;
 
 /// Base64 (RFC 4648, section 4). Padding is written when encoding and optional when decoding.
 pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-
-/// Defines the JSON form of an engine enum, with conversions in both directions.
-macro_rules! json_enum {
-    ($name:ident: $engine:ident { $($variant:ident),* }) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
-        #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = $engine))]
-        #[serde(rename_all = "snake_case")]
-        #[allow(missing_docs, reason = "the engine documents the variants")]
-        pub enum $name { $($variant),* }
-
-        impl From<$name> for $engine {
-            fn from(name: $name) -> Self {
-                match name { $($name::$variant => Self::$variant),* }
-            }
-        }
-
-        impl From<$engine> for $name {
-            fn from(value: $engine) -> Self {
-                match value { $($engine::$variant => Self::$variant),* }
-            }
-        }
-    };
-}
-pub(super) use json_enum;
-
-/// A JSON string, borrowed from the body unless it had escapes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Text<'a>(pub Cow<'a, str>);
-
-/// A string field that distinguishes an absent value from null.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Field<'a> {
-    /// The field is omitted.
-    #[default]
-    Absent,
-    /// `null`.
-    Null,
-    /// A string.
-    Text(Text<'a>),
-}
-
-impl<'de: 'a, 'a> Deserialize<'de> for Text<'a> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct TextVisitor<'a>(PhantomData<Text<'a>>);
-        impl<'de: 'a, 'a> Visitor<'de> for TextVisitor<'a> {
-            type Value = Text<'a>;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a string")
-            }
-            fn visit_borrowed_str<E: Error>(self, text: &'de str) -> Result<Self::Value, E> {
-                Ok(Text(Cow::Borrowed(text)))
-            }
-            fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
-                Ok(Text(Cow::Owned(text.to_owned())))
-            }
-            fn visit_string<E: Error>(self, text: String) -> Result<Self::Value, E> {
-                Ok(Text(Cow::Owned(text)))
-            }
-        }
-        deserializer.deserialize_str(TextVisitor(PhantomData))
-    }
-}
-
-impl<'de: 'a, 'a> Deserialize<'de> for Field<'a> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct FieldVisitor<'a>(PhantomData<Field<'a>>);
-        impl<'de: 'a, 'a> Visitor<'de> for FieldVisitor<'a> {
-            type Value = Field<'a>;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a string or null")
-            }
-            fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
-                Ok(Field::Null)
-            }
-            fn visit_none<E: Error>(self) -> Result<Self::Value, E> {
-                Ok(Field::Null)
-            }
-            fn visit_some<D: Deserializer<'de>>(
-                self,
-                deserializer: D,
-            ) -> Result<Self::Value, D::Error> {
-                Text::deserialize(deserializer).map(Field::Text)
-            }
-        }
-        deserializer.deserialize_option(FieldVisitor(PhantomData))
-    }
-}
 
 /// An error in a field pair such as `payload` and `payload_base64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +60,8 @@ impl DecodedField<'_> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
+
+    use corelog_api::Text;
 
     use super::*;
     use crate::http::parse_body;

@@ -2,34 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use corelog_api::cluster::{self as api, HealthStatus};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, PartitionId};
 use corelog_engine::metadata::{Image, Setting, Topic, VoterSet, qualified_name};
-use serde::Serialize;
 
 use super::HttpResponse;
-use super::cluster::PartitionCounts;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = HealthStatus))]
-#[serde(rename_all = "snake_case")]
-enum Status {
-    Healthy,
-    Degraded,
-    Unavailable,
-}
-
-/// The health of the cluster, as observed by one broker.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ClusterHealth {
-    status: Status,
-    broker_id: u32,
-    #[cfg_attr(test, schema(required))]
-    controller_id: Option<u32>,
-    problems: Vec<String>,
-}
+use super::cluster::count_partitions;
 
 /// Describes the loss of the quorum. `None` while there is a controller.
 pub fn quorum_problem(view: &ClusterView) -> Option<String> {
@@ -68,11 +48,28 @@ fn outage_reason(
     }
 }
 
+/// The partitions that reject publishes for one reason.
+#[derive(Default)]
+struct Outage {
+    count: usize,
+    /// The first [`NAMED_PARTITIONS_MAX`] of them.
+    names: Vec<String>,
+}
+
+/// Collects the problems of the cluster, as observed by one broker.
+#[derive(Debug)]
+pub struct ClusterHealth {
+    status: HealthStatus,
+    broker_id: u32,
+    controller_id: Option<u32>,
+    problems: Vec<String>,
+}
+
 impl ClusterHealth {
     /// The response of a broker that has no metadata yet.
     pub fn unavailable(broker: BrokerId, problem: &str) -> Self {
         Self {
-            status: Status::Unavailable,
+            status: HealthStatus::Unavailable,
             broker_id: broker.get(),
             controller_id: None,
             problems: vec![problem.to_owned()],
@@ -82,20 +79,20 @@ impl ClusterHealth {
     /// The health of the cluster as observed by `broker`.
     pub fn evaluate(broker: BrokerId, image: &Image, view: &ClusterView) -> Self {
         let mut health = Self {
-            status: Status::Healthy,
+            status: HealthStatus::Healthy,
             broker_id: broker.get(),
             controller_id: view.controller.map(BrokerId::get),
             problems: Vec::new(),
         };
         if let Some(problem) = quorum_problem(view) {
-            health.add(Status::Unavailable, problem);
+            health.add(HealthStatus::Unavailable, problem);
         }
         health.check_brokers(image, view);
         health.check_partitions(image, view);
         health
     }
 
-    fn add(&mut self, status: Status, problem: String) {
+    fn add(&mut self, status: HealthStatus, problem: String) {
         self.status = self.status.max(status);
         self.problems.push(problem);
     }
@@ -113,47 +110,54 @@ impl ClusterHealth {
                 Some(DiskLevel::Low) => "is low on disk space",
                 Some(DiskLevel::Normal) | None => continue,
             };
-            self.add(Status::Degraded, format!("broker {id} {problem}"));
+            self.add(HealthStatus::Degraded, format!("broker {id} {problem}"));
         }
     }
 
     fn check_partitions(&mut self, image: &Image, view: &ClusterView) {
-        let counts = PartitionCounts::compute(image, view);
+        let counts = count_partitions(image, view);
         let total = counts.partitions;
-        let mut outages: BTreeMap<&str, (usize, Vec<String>)> = BTreeMap::new();
+        let mut outages: BTreeMap<&str, Outage> = BTreeMap::new();
         for topic in image.topics() {
             for (id, _) in topic.iter() {
                 let Some(reason) = outage_reason(image, view, topic, id) else {
                     continue;
                 };
-                let (count, names) = outages.entry(reason).or_default();
+                let Outage { count, names } = outages.entry(reason).or_default();
                 *count += 1;
                 if names.len() < NAMED_PARTITIONS_MAX {
                     names.push(format!("{}-{}", qualified_name(topic), id.partition));
                 }
             }
         }
-        for (reason, (count, names)) in outages {
+        for (reason, Outage { count, names }) in outages {
             let more = if count > names.len() { ", ..." } else { "" };
             let names = names.join(", ");
             self.add(
-                Status::Unavailable,
+                HealthStatus::Unavailable,
                 format!("{count} of {total} partitions {reason}: {names}{more}"),
             );
         }
         if let count @ 1.. = counts.under_replicated {
             self.add(
-                Status::Degraded,
+                HealthStatus::Degraded,
                 format!("{count} of {total} partitions under-replicated"),
             );
         }
     }
 
     /// 200 if the cluster is healthy or degraded, 503 if it is unavailable.
-    pub fn response(&self) -> HttpResponse {
-        match self.status {
-            Status::Healthy | Status::Degraded => HttpResponse::json(200, self),
-            Status::Unavailable => HttpResponse::json(503, self),
-        }
+    pub fn response(self) -> HttpResponse {
+        let status = match self.status {
+            HealthStatus::Healthy | HealthStatus::Degraded => 200,
+            HealthStatus::Unavailable => 503,
+        };
+        let health = api::ClusterHealth {
+            status: self.status.into(),
+            broker_id: self.broker_id,
+            controller_id: self.controller_id,
+            problems: self.problems,
+        };
+        HttpResponse::json(status, &health)
     }
 }

@@ -3,34 +3,19 @@
 
 use std::collections::BTreeMap;
 
+use corelog_api::topics as api;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::fetch::validate_offset;
-#[cfg(test)]
-use super::limits::PARTITIONS_MAX;
-#[cfg(test)]
-use super::openapi::schema;
-use super::problem::{ItemProblem, Problem, all_rejected};
+use super::problem::{Problem, all_rejected, item_problem};
 use super::response::HttpResponse;
 
-/// The request body.
+/// An [`api::DeleteMessagesRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DeleteMessagesRequest))]
-#[serde(deny_unknown_fields)]
-pub struct DeleteMessagesBody {
-    #[cfg_attr(test, schema(schema_with = schema::list::<DeleteBefore, 1, PARTITIONS_MAX>))]
-    offsets: Vec<DeleteBefore>,
-}
-
-#[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-struct DeleteBefore {
-    partition: u32,
-    offset: u64,
-}
+#[serde(transparent)]
+pub struct DeleteMessagesBody(api::DeleteMessagesRequest);
 
 impl DeleteMessagesBody {
     /// Returns the first offset to retain in each partition.
@@ -38,8 +23,9 @@ impl DeleteMessagesBody {
     /// # Errors
     /// 400 if the list is empty, a partition is duplicated, or an offset exceeds `i64::MAX`.
     pub fn validate(self) -> Result<BTreeMap<PartitionIndex, Offset>, Problem> {
+        let Self(body) = self;
         let mut offsets = BTreeMap::new();
-        for entry in self.offsets {
+        for entry in body.offsets {
             let partition = PartitionIndex(entry.partition);
             if offsets
                 .insert(partition, validate_offset(entry.offset)?)
@@ -57,58 +43,30 @@ impl DeleteMessagesBody {
     }
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct DeleteMessagesResponse {
-    offsets: Vec<DeleteResult>,
-    failed: usize,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct DeleteResult {
-    partition: u32,
-    status: DeleteStatus,
-    #[cfg_attr(test, schema(required))]
-    log_start_offset: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
-    error: Option<ItemProblem>,
-}
-
-#[derive(PartialEq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-enum DeleteStatus {
-    Deleted,
-    Rejected,
-}
-
 /// Returns 200 with the new log start offset of each partition and the `failed` count. If all
 /// partitions failed, returns a problem for the first error, with the per-partition results in
 /// `offsets`.
 pub fn delete_messages_response(
     outcomes: &[(PartitionIndex, Result<Offset, Rejection>)],
 ) -> HttpResponse {
-    let view = |(partition, outcome): &(PartitionIndex, Result<Offset, Rejection>)| DeleteResult {
-        partition: partition.get(),
-        status: if outcome.is_ok() {
-            DeleteStatus::Deleted
-        } else {
-            DeleteStatus::Rejected
-        },
-        log_start_offset: outcome.ok().map(Offset::get),
-        error: outcome
-            .err()
-            .map(|rejection| ItemProblem::new(rejection, None)),
-    };
-    let offsets: Vec<DeleteResult> = outcomes.iter().map(view).collect();
+    let view =
+        |(partition, outcome): &(PartitionIndex, Result<Offset, Rejection>)| api::DeleteResult {
+            partition: partition.get(),
+            status: if outcome.is_ok() {
+                api::DeleteStatus::Deleted.into()
+            } else {
+                api::DeleteStatus::Rejected.into()
+            },
+            log_start_offset: outcome.ok().map(Offset::get),
+            error: outcome.err().map(|rejection| item_problem(rejection, None)),
+        };
+    let offsets: Vec<api::DeleteResult> = outcomes.iter().map(view).collect();
     if let Some(rejected) = all_rejected(outcomes.iter().map(|(_, outcome)| outcome.err())) {
         return rejected.into_response("offsets", &offsets);
     }
     let failed = outcomes.iter().filter(|(_, outcome)| outcome.is_err());
     let failed = failed.count();
-    HttpResponse::json(200, &DeleteMessagesResponse { offsets, failed })
+    HttpResponse::json(200, &api::DeleteMessagesResponse { offsets, failed })
 }
 
 #[cfg(test)]

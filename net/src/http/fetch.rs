@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use corelog_api::messages as api;
 use corelog_engine::ids::{Generation, Offset, PartitionIndex};
 use corelog_engine::limits::{FETCH_WAIT_MS_MAX, TOPIC_NAME_BYTES_MAX};
 use corelog_engine::metadata::Isolation;
@@ -27,75 +28,29 @@ use corelog_engine::request::MemberFence;
 use corelog_engine::share::WorkerId;
 use serde::{Deserialize, Serialize};
 
-use super::body::json_enum;
+use super::enums::ToEngine;
 use super::limits::{
     FETCH_BYTES_DEFAULT, FETCH_BYTES_MAX, FETCH_MESSAGES_DEFAULT, FETCH_MESSAGES_MAX,
 };
-#[cfg(test)]
-use super::limits::{PARTITIONS_MAX, TOPICS_MAX};
 use super::messages::{Message, MessageReader};
-#[cfg(test)]
-use super::openapi::schema;
-use super::problem::{ItemProblem, Problem, RetainedRange, all_rejected};
+use super::problem::{Problem, RetainedRange, all_rejected, item_problem};
 use super::response::HttpResponse;
 use super::share::validate_lease;
 
-json_enum!(IsolationName: Isolation { ReadUncommitted, ReadCommitted });
-
-impl Default for IsolationName {
-    fn default() -> Self {
-        Isolation::default().into()
-    }
-}
+pub use corelog_api::messages::FetchFrom;
 
 /// The approximate size of an entry of `next_offsets` without its topic, in bytes.
 const POSITION_JSON_BYTES: usize = 160;
 
-/// The body of a fetch.
-#[derive(Debug, Default, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = FetchRequest))]
-#[serde(deny_unknown_fields)]
-pub struct FetchBody {
-    #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
-    topic: Option<String>,
-    #[cfg_attr(test, schema(schema_with = schema::list_or_null::<schema::TopicName, 0, TOPICS_MAX>))]
-    topics: Option<Vec<String>>,
-    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { FETCH_MESSAGES_MAX as u64 }>))]
-    max_messages: Option<u32>,
-    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { FETCH_BYTES_MAX as u64 }>))]
-    max_bytes: Option<usize>,
-    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<0, FETCH_WAIT_MS_MAX>))]
-    max_wait_ms: Option<u64>,
-    from: Option<FetchFrom>,
-    isolation: Option<IsolationName>,
-    #[cfg_attr(test, schema(value_type = Option<schema::LeaseDuration>))]
-    lease_ms: Option<u64>,
-    #[cfg_attr(test, schema(min_length = 1))]
-    worker_id: Option<String>,
-    #[serde(default)]
-    #[cfg_attr(test, schema(schema_with = schema::list::<Position, 0, PARTITIONS_MAX>))]
-    positions: Vec<Position>,
-    #[cfg_attr(test, schema(min_length = 1))]
-    member_id: Option<String>,
-    generation: Option<u32>,
-    instance_id: Option<String>,
-}
-
-/// The body of a read without a group.
+/// An [`api::FetchRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ReadRequest))]
-#[serde(deny_unknown_fields)]
-pub struct ReadBody {
-    #[cfg_attr(test, schema(schema_with = schema::list::<Position, 1, PARTITIONS_MAX>))]
-    positions: Vec<Position>,
-    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { FETCH_MESSAGES_MAX as u64 }>))]
-    max_messages: Option<u32>,
-    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { FETCH_BYTES_MAX as u64 }>))]
-    max_bytes: Option<usize>,
-    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<0, FETCH_WAIT_MS_MAX>))]
-    max_wait_ms: Option<u64>,
-    isolation: Option<IsolationName>,
-}
+#[serde(transparent)]
+pub struct FetchBody(api::FetchRequest);
+
+/// An [`api::ReadRequest`] that awaits validation.
+#[derive(Debug, Deserialize)]
+#[serde(transparent)]
+pub struct ReadBody(api::ReadRequest);
 
 impl ReadBody {
     /// Converts the body to a fetch of `topic`.
@@ -104,50 +59,21 @@ impl ReadBody {
     ///
     /// 400 if there is no position, and as in [`FetchBody::validate`].
     pub fn validate(self, topic: &str) -> Result<FetchRequest, Problem> {
-        if self.positions.is_empty() {
+        let Self(body) = self;
+        if body.positions.is_empty() {
             return Err(Problem::invalid("positions must not be empty"));
         }
-        let fetch = FetchBody {
+        let fetch = api::FetchRequest {
             topic: Some(topic.to_owned()),
-            positions: self.positions,
-            max_messages: self.max_messages,
-            max_bytes: self.max_bytes,
-            max_wait_ms: self.max_wait_ms,
-            isolation: self.isolation,
-            ..FetchBody::default()
+            positions: body.positions,
+            max_messages: body.max_messages,
+            max_bytes: body.max_bytes,
+            max_wait_ms: body.max_wait_ms,
+            isolation: body.isolation,
+            ..api::FetchRequest::default()
         };
-        fetch.validate()
+        FetchBody(fetch).validate()
     }
-}
-
-/// The start position for a partition without a committed offset.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum FetchFrom {
-    /// The log start offset.
-    #[default]
-    Earliest,
-    /// The high watermark, or the last stable offset for `read_committed`.
-    Latest,
-}
-
-#[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-struct Position {
-    #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
-    topic: Option<String>,
-    partition: u32,
-    offset: u64,
-    /// Ignored. Accepted so that the `next_offsets` of a fetch can be passed back unchanged.
-    #[serde(rename = "high_watermark")]
-    #[cfg_attr(test, schema(value_type = Option<schema::Uint64>))]
-    _high_watermark: Option<u64>,
-    /// Ignored, like `high_watermark`.
-    #[serde(rename = "last_stable_offset")]
-    #[cfg_attr(test, schema(value_type = Option<schema::Uint64>))]
-    _last_stable_offset: Option<u64>,
 }
 
 /// A partition by the name of its topic, which the partitions of a topic share.
@@ -209,8 +135,9 @@ impl FetchBody {
     /// 400 if neither a topic nor a member is given, a position is duplicated or refers to a topic
     /// that is not requested, or a number is out of range.
     pub fn validate(self) -> Result<FetchRequest, Problem> {
-        let fence = member_fence(self.member_id, self.generation, self.instance_id)?;
-        let topics = match (self.topic, self.topics) {
+        let Self(body) = self;
+        let fence = member_fence(body.member_id, body.generation, body.instance_id)?;
+        let topics = match (body.topic, body.topics) {
             (Some(_), Some(_)) => {
                 return Err(Problem::invalid("topic and topics are mutually exclusive"));
             }
@@ -223,18 +150,18 @@ impl FetchBody {
                 "specify a topic, or the member_id and generation from members:join",
             ));
         }
-        if self.lease_ms.is_some() && (fence.is_some() || !self.positions.is_empty()) {
+        if body.lease_ms.is_some() && (fence.is_some() || !body.positions.is_empty()) {
             return Err(Problem::invalid(
                 "a fetch with lease_ms takes neither positions nor a member_id",
             ));
         }
-        if self.lease_ms.is_some() && self.isolation.is_some() {
+        if body.lease_ms.is_some() && body.isolation.is_some() {
             return Err(Problem::invalid(
                 "a fetch with lease_ms takes no isolation; set share.isolation.level on the group",
             ));
         }
-        let worker = self.worker_id.as_deref().and_then(WorkerId::of_member);
-        if self.worker_id.is_some() && (worker.is_none() || self.lease_ms.is_none()) {
+        let worker = body.worker_id.as_deref().and_then(WorkerId::of_member);
+        if body.worker_id.is_some() && (worker.is_none() || body.lease_ms.is_none()) {
             return Err(Problem::invalid(
                 "worker_id must not be empty, and requires lease_ms",
             ));
@@ -242,7 +169,7 @@ impl FetchBody {
         let only_topic = topics.first().filter(|_| topics.len() == 1);
         let default_topic = only_topic.map(|name| shared_name(name)).transpose()?;
         let mut positions = BTreeMap::new();
-        for position in self.positions {
+        for position in body.positions {
             let topic = resolve_topic(position.topic, default_topic.as_ref())?;
             if !topics.is_empty() && !topics.contains(&*topic) {
                 return Err(Problem::invalid(format!(
@@ -259,9 +186,9 @@ impl FetchBody {
             }
             positions.insert(key, offset);
         }
-        let messages_max = self.max_messages.unwrap_or(FETCH_MESSAGES_DEFAULT);
-        let bytes_max = self.max_bytes.unwrap_or(FETCH_BYTES_DEFAULT);
-        let wait_ms = self.max_wait_ms.unwrap_or(0);
+        let messages_max = body.max_messages.unwrap_or(FETCH_MESSAGES_DEFAULT);
+        let bytes_max = body.max_bytes.unwrap_or(FETCH_BYTES_DEFAULT);
+        let wait_ms = body.max_wait_ms.unwrap_or(0);
         if !(1..=FETCH_MESSAGES_MAX).contains(&messages_max) {
             return Err(Problem::invalid(format!(
                 "max_messages must be between 1 and {FETCH_MESSAGES_MAX}, got {messages_max}"
@@ -280,13 +207,13 @@ impl FetchBody {
         Ok(FetchRequest {
             topics,
             positions,
-            from: self.from,
-            isolation: self.isolation.unwrap_or_default().into(),
+            from: body.from,
+            isolation: body.isolation.unwrap_or_default().to_engine(),
             fence,
             messages_max: messages_max as usize,
             bytes_max,
             wait_ms,
-            lease_ms: self.lease_ms.map(validate_lease).transpose()?,
+            lease_ms: body.lease_ms.map(validate_lease).transpose()?,
             worker,
         })
     }
@@ -397,9 +324,9 @@ pub fn plan_fetch(
     let mut planned: Vec<PlannedFetch> = readable
         .iter()
         .filter(|(topic, _)| is_requested(topic))
-        .map(|key| PlannedFetch {
-            topic: key.0.clone(),
-            partition: key.1,
+        .map(|key @ (topic, partition)| PlannedFetch {
+            topic: topic.clone(),
+            partition: *partition,
             start: match (
                 request.positions.get(key).or(committed.get(key)),
                 request.from.unwrap_or_default(),
@@ -436,46 +363,10 @@ pub struct FetchedPartition {
     pub rejection: Option<(Rejection, Option<String>)>,
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = NextOffset))]
-struct NextOffsetView<'a> {
-    #[cfg_attr(test, schema(value_type = schema::TopicName))]
-    topic: &'a str,
-    partition: u32,
-    offset: u64,
-    #[cfg_attr(test, schema(required))]
-    high_watermark: Option<u64>,
-    /// Only for `read_committed`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
-    last_stable_offset: Option<u64>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PartitionError))]
-pub(super) struct PartitionErrorView<'a> {
-    topic: &'a str,
-    partition: u32,
-    #[cfg_attr(test, schema(required))]
-    log_start_offset: Option<u64>,
-    #[cfg_attr(test, schema(required))]
-    high_watermark: Option<u64>,
-    error: ItemProblem,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct FetchResponse<'a> {
-    #[cfg_attr(test, schema(value_type = Vec<super::messages::MessageView>))]
-    messages: &'a [Message],
-    next_offsets: Vec<NextOffsetView<'a>>,
-    errors: Vec<PartitionErrorView<'a>>,
-}
-
 /// The extension members of a fetch in which all partitions failed.
 #[derive(Serialize)]
 struct FetchErrors<'a> {
-    errors: Vec<PartitionErrorView<'a>>,
+    errors: Vec<api::PartitionError<'a>>,
     retained: Vec<RetainedRange>,
 }
 
@@ -483,22 +374,22 @@ struct FetchErrors<'a> {
 /// per-partition `errors`. If there are no messages and all partitions failed, returns a problem
 /// for the first error, with the valid offset ranges in `retained`.
 pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> HttpResponse {
-    let errors: Vec<PartitionErrorView<'_>> = partitions
+    let errors: Vec<api::PartitionError<'_>> = partitions
         .iter()
         .filter_map(|fetched| {
             let (rejection, detail) = fetched.rejection.clone()?;
-            Some(PartitionErrorView {
-                topic: &fetched.topic,
+            Some(api::PartitionError {
+                topic: (*fetched.topic).into(),
                 partition: fetched.partition.get(),
                 log_start_offset: fetched.log_start_offset.map(Offset::get),
                 high_watermark: fetched.high_watermark.map(Offset::get),
-                error: ItemProblem::new(rejection, detail),
+                error: item_problem(rejection, detail),
             })
         })
         .collect();
     let rejections = partitions
         .iter()
-        .map(|fetched| fetched.rejection.as_ref().map(|rejection| rejection.0));
+        .map(|fetched| fetched.rejection.as_ref().map(|(rejection, _)| *rejection));
     if messages.is_empty()
         && let Some(rejected) = all_rejected(rejections)
     {
@@ -509,8 +400,8 @@ pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> 
     let next_offsets = partitions
         .iter()
         .filter_map(|fetched| {
-            Some(NextOffsetView {
-                topic: &fetched.topic,
+            Some(api::NextOffset {
+                topic: (*fetched.topic).into(),
                 partition: fetched.partition.get(),
                 offset: fetched.next_offset?.get(),
                 last_stable_offset: fetched.last_stable_offset.map(Offset::get),
@@ -523,7 +414,7 @@ pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> 
         .iter()
         .map(|fetched| POSITION_JSON_BYTES + fetched.topic.len())
         .sum();
-    let body = FetchResponse {
+    let body = api::FetchResponse {
         messages,
         next_offsets,
         errors,

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use corelog_engine::group::HTTP_USER_DATA_PREFIX;
-use corelog_engine::group::WithheldPartition;
+use corelog_api::groups as api;
+use corelog_engine::group::{HTTP_USER_DATA_PREFIX, WithheldPartition};
 use corelog_engine::ids::Offset;
 use corelog_engine::lag::catch_up_ms;
 use corelog_engine::limits::{MEMBER_BLOB_BYTES_MAX, SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX};
@@ -23,41 +23,29 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupListing, Join, Joined, LeavingMember, MemberFence,
 };
-use corelog_engine::share::{ShareStatus, Stall};
+use corelog_engine::share::ShareStatus;
 use corelog_wire::consumer_protocol::{
     Assignment, Assignor, Subscriber, decode_assignment, decode_subscription, decode_user_data,
     encode_assignment, encode_subscription,
 };
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
+use super::enums::ToApi;
 use super::fetch::member_fence;
 use super::limits::LEASE_MS_DEFAULT;
-#[cfg(test)]
-use super::limits::TOPICS_MAX;
-#[cfg(test)]
-use super::openapi::schema;
-use super::paused::SourcePositionView;
-use super::problem::{ItemProblem, Problem};
+use super::paused::source_position;
+use super::problem::{Problem, item_problem};
 use super::response::HttpResponse;
+
+pub use corelog_api::groups::WithheldPartition as WithheldView;
 
 /// The protocol type of consumer groups.
 pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
-/// The body of `members:join`.
+/// An [`api::JoinRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = JoinRequest))]
-#[serde(deny_unknown_fields)]
-pub struct JoinBody {
-    #[cfg_attr(test, schema(schema_with = schema::list::<schema::TopicName, 1, TOPICS_MAX>))]
-    topics: Vec<String>,
-    #[cfg_attr(test, schema(value_type = Option<schema::SessionTimeout>))]
-    session_timeout_ms: Option<u32>,
-    #[cfg_attr(test, schema(value_type = Option<schema::SessionTimeout>))]
-    rebalance_timeout_ms: Option<u32>,
-    member_id: Option<String>,
-    #[cfg_attr(test, schema(min_length = 1))]
-    instance_id: Option<String>,
-}
+#[serde(transparent)]
+pub struct JoinBody(api::JoinRequest);
 
 /// Connection details of a joining client, shown in group descriptions, and the id to assign if it
 /// is a new member.
@@ -75,10 +63,9 @@ impl JoinBody {
     /// Applies the session timeout of the group's settings, unless the body has its own.
     #[must_use]
     pub fn or_session_timeout(self, session_timeout_ms: Option<u32>) -> Self {
-        Self {
-            session_timeout_ms: self.session_timeout_ms.or(session_timeout_ms),
-            ..self
-        }
+        let Self(mut body) = self;
+        body.session_timeout_ms = body.session_timeout_ms.or(session_timeout_ms);
+        Self(body)
     }
 
     /// Converts the body to a join request. The rebalance timeout defaults to the session timeout.
@@ -88,7 +75,8 @@ impl JoinBody {
     /// 400 if there are no topics, a topic name is empty or too long, the instance id is empty, or a
     /// timeout is out of range.
     pub fn validate(self, client: JoiningClient) -> Result<Join, Problem> {
-        let topics: BTreeSet<String> = self.topics.into_iter().collect();
+        let Self(body) = self;
+        let topics: BTreeSet<String> = body.topics.into_iter().collect();
         if topics.is_empty() {
             return Err(Problem::invalid("topics must not be empty"));
         }
@@ -98,11 +86,11 @@ impl JoinBody {
         {
             return Err(Rejection::InvalidTopic.into());
         }
-        if self.instance_id.as_ref().is_some_and(String::is_empty) {
+        if body.instance_id.as_ref().is_some_and(String::is_empty) {
             return Err(Problem::invalid("instance_id must not be empty"));
         }
-        let session_timeout_ms = self.session_timeout_ms.unwrap_or(LEASE_MS_DEFAULT);
-        let rebalance_timeout_ms = self.rebalance_timeout_ms.unwrap_or(session_timeout_ms);
+        let session_timeout_ms = body.session_timeout_ms.unwrap_or(LEASE_MS_DEFAULT);
+        let rebalance_timeout_ms = body.rebalance_timeout_ms.unwrap_or(session_timeout_ms);
         for timeout_ms in [session_timeout_ms, rebalance_timeout_ms] {
             if !SESSION_TIMEOUT_MS.contains(&timeout_ms) {
                 return Err(Rejection::InvalidSessionTimeout.into());
@@ -111,9 +99,9 @@ impl JoinBody {
         let subscription = encode_subscription(topics.iter().map(String::as_str))
             .map_err(|_| Rejection::InvalidTopic)?;
         Ok(Join {
-            member_id: self.member_id.unwrap_or_default(),
+            member_id: body.member_id.unwrap_or_default(),
             new_member_id: client.new_member_id,
-            instance_id: self.instance_id,
+            instance_id: body.instance_id,
             member_id_required: false,
             session_timeout_ms,
             rebalance_timeout_ms,
@@ -199,35 +187,19 @@ pub fn decode_partition_counts(assignment: &Bytes) -> BTreeMap<String, u32> {
         .collect()
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct TopicAssignment {
-    topic: String,
-    partitions: Vec<u32>,
-}
-
-fn topic_assignments(assignment: Assignment) -> Vec<TopicAssignment> {
+fn topic_assignments(assignment: Assignment) -> Vec<api::TopicAssignment> {
     assignment
         .into_iter()
-        .map(|(topic, partitions)| TopicAssignment { topic, partitions })
+        .map(|(topic, partitions)| api::TopicAssignment { topic, partitions })
         .collect()
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct JoinResponse<'a> {
-    member_id: &'a str,
-    generation: u32,
-    lease_ms: u32,
-    assignment: Vec<TopicAssignment>,
 }
 
 /// Returns 200 with the member's id, generation, lease and assignment.
 pub fn join_response(joined: &Joined, assignment: &Assignment, lease_ms: u32) -> HttpResponse {
     HttpResponse::json(
         200,
-        &JoinResponse {
-            member_id: &joined.member_id,
+        &api::JoinResponse {
+            member_id: joined.member_id.clone(),
             generation: joined.generation.get(),
             lease_ms,
             assignment: topic_assignments(assignment.clone()),
@@ -235,16 +207,10 @@ pub fn join_response(joined: &Joined, assignment: &Assignment, lease_ms: u32) ->
     )
 }
 
-/// The body of `members:heartbeat`. The response has no content.
+/// An [`api::HeartbeatRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = HeartbeatRequest))]
-#[serde(deny_unknown_fields)]
-pub struct HeartbeatBody {
-    #[cfg_attr(test, schema(min_length = 1))]
-    member_id: String,
-    generation: u32,
-    instance_id: Option<String>,
-}
+#[serde(transparent)]
+pub struct HeartbeatBody(api::HeartbeatRequest);
 
 impl HeartbeatBody {
     /// Returns the identity of the member whose lease is renewed.
@@ -253,23 +219,20 @@ impl HeartbeatBody {
     ///
     /// 400 for an empty member id.
     pub fn fence(self) -> Result<MemberFence, Problem> {
+        let Self(body) = self;
         member_fence(
-            Some(self.member_id),
-            Some(self.generation),
-            self.instance_id,
+            Some(body.member_id),
+            Some(body.generation),
+            body.instance_id,
         )?
         .ok_or_else(|| Problem::invalid("member_id must not be empty"))
     }
 }
 
-/// The body of `members:leave`. The response has no content.
+/// An [`api::LeaveRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = LeaveRequest))]
-#[serde(deny_unknown_fields)]
-pub struct LeaveBody {
-    member_id: Option<String>,
-    instance_id: Option<String>,
-}
+#[serde(transparent)]
+pub struct LeaveBody(api::LeaveRequest);
 
 impl LeaveBody {
     /// Returns the member to remove.
@@ -278,9 +241,10 @@ impl LeaveBody {
     ///
     /// 400 if neither id is given.
     pub fn member(self) -> Result<LeavingMember, Problem> {
+        let Self(body) = self;
         let member = LeavingMember {
-            member_id: self.member_id.unwrap_or_default(),
-            instance_id: self.instance_id,
+            member_id: body.member_id.unwrap_or_default(),
+            instance_id: body.instance_id,
         };
         if member.member_id.is_empty() && member.instance_id.is_none() {
             return Err(Problem::invalid("member_id or instance_id is required"));
@@ -394,173 +358,59 @@ impl PartitionLag {
     }
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PartitionLag))]
-struct LagView<'a> {
-    topic: &'a str,
-    partition: u32,
-    #[cfg_attr(test, schema(required))]
-    committed_offset: Option<u64>,
-    #[serde(flatten, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(inline))]
-    lag: Option<LagMetrics>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    share: Option<ShareView>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
-    error: Option<ItemProblem>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SharePartition))]
-struct ShareView {
-    /// Whether the group receives only the redriven dead letters of another group.
-    shadow: bool,
-    leased: u64,
-    retrying: u64,
-    delayed: u64,
-    paused_keys: u64,
-    held_keys: u64,
-    dead_letters_pending: u64,
-    source_cursor: u64,
-    #[cfg_attr(test, schema(required, value_type = Option<schema::Stall>))]
-    stall: Option<&'static str>,
-    #[cfg_attr(test, schema(required))]
-    waits_for: Option<SourcePositionView>,
-    delivered: u64,
-    redelivered: u64,
-    acked: u64,
-    nacked: u64,
-    leases_expired: u64,
-    dead_lettered: u64,
-    skipped: u64,
-    expired: u64,
-    redriven: u64,
-}
-
-impl ShareView {
-    fn new(status: &ShareStatus, is_shadow: bool) -> Self {
-        Self {
-            shadow: is_shadow,
-            leased: status.leased,
-            retrying: status.retrying,
-            delayed: status.delayed,
-            paused_keys: status.paused_keys,
-            held_keys: status.held_keys,
-            dead_letters_pending: status.dead_letters_pending,
-            source_cursor: status.source_cursor.get(),
-            stall: status.stall.map(Stall::name),
-            waits_for: status.waits_for.map(SourcePositionView::new),
-            delivered: status.totals.delivered,
-            redelivered: status.totals.redelivered,
-            acked: status.totals.acked,
-            nacked: status.totals.nacked,
-            leases_expired: status.totals.leases_expired,
-            dead_lettered: status.totals.dead_lettered,
-            skipped: status.totals.skipped,
-            expired: status.totals.expired,
-            redriven: status.totals.redriven,
-        }
+fn share_view(status: &ShareStatus, is_shadow: bool) -> api::SharePartition {
+    api::SharePartition {
+        shadow: is_shadow,
+        leased: status.leased,
+        retrying: status.retrying,
+        delayed: status.delayed,
+        paused_keys: status.paused_keys,
+        held_keys: status.held_keys,
+        dead_letters_pending: status.dead_letters_pending,
+        source_cursor: status.source_cursor.get(),
+        stall: status.stall.map(ToApi::to_api),
+        waits_for: status.waits_for.map(source_position),
+        delivered: status.totals.delivered,
+        redelivered: status.totals.redelivered,
+        acked: status.totals.acked,
+        nacked: status.totals.nacked,
+        leases_expired: status.totals.leases_expired,
+        dead_lettered: status.totals.dead_lettered,
+        skipped: status.totals.skipped,
+        expired: status.totals.expired,
+        redriven: status.totals.redriven,
     }
 }
 
-#[derive(Clone, Copy, Default, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct LagMetrics {
-    log_start_offset: u64,
-    high_watermark: u64,
-    lag_records: u64,
-    lag_bytes: u64,
-    #[cfg_attr(test, schema(required))]
-    lag_ms: Option<u64>,
-    expired_records: u64,
-}
-
-impl LagMetrics {
-    fn new(lag: &PartitionLag, stats: &LogStats, now_ms: u64) -> Self {
-        let records = lag.records(stats);
-        let parked_ms = lag
-            .share
-            .as_ref()
-            .and_then(|share| share.oldest_timestamp_ms);
-        let age_ms = parked_ms
-            .into_iter()
-            .chain(stats.oldest_unread_ms)
-            .min()
-            .map(|oldest_ms| now_ms.saturating_sub(oldest_ms));
-        Self {
-            log_start_offset: stats.log_start_offset.get(),
-            high_watermark: stats.high_watermark.get(),
-            lag_records: records,
-            lag_bytes: lag.bytes(stats),
-            lag_ms: if records == 0 { Some(0) } else { age_ms },
-            expired_records: lag.expired_records(stats),
-        }
+fn lag_view(lag: &PartitionLag, stats: &LogStats, now_ms: u64) -> api::Lag {
+    let records = lag.records(stats);
+    let parked_ms = lag
+        .share
+        .as_ref()
+        .and_then(|share| share.oldest_timestamp_ms);
+    let age_ms = parked_ms
+        .into_iter()
+        .chain(stats.oldest_unread_ms)
+        .min()
+        .map(|oldest_ms| now_ms.saturating_sub(oldest_ms));
+    api::Lag {
+        log_start_offset: stats.log_start_offset.get(),
+        high_watermark: stats.high_watermark.get(),
+        lag_records: records,
+        lag_bytes: lag.bytes(stats),
+        lag_ms: if records == 0 { Some(0) } else { age_ms },
+        expired_records: lag.expired_records(stats),
     }
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Member))]
-struct MemberView<'a> {
-    member_id: &'a str,
-    #[cfg_attr(test, schema(required))]
-    instance_id: Option<&'a str>,
-    client_id: &'a str,
-    client_host: &'a str,
-    /// Null if the member does not use the consumer protocol.
-    #[cfg_attr(test, schema(required))]
-    assignment: Option<Vec<TopicAssignment>>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Group))]
-pub(super) struct GroupView<'a> {
-    group: &'a str,
-    #[serde(rename = "type")]
-    #[cfg_attr(test, schema(value_type = schema::GroupType))]
-    group_type: &'static str,
-    #[cfg_attr(test, schema(value_type = schema::GroupState))]
-    state: &'static str,
-    generation: u32,
-    protocol_type: &'a str,
-    protocol: &'a str,
-    members: Vec<MemberView<'a>>,
-    lag_records: u64,
-    lag_bytes: u64,
-    #[cfg_attr(test, schema(required))]
-    lag_ms: Option<u64>,
-    /// Records per second by which the lag shrinks. Negative if it grows.
-    #[cfg_attr(test, schema(required))]
-    net_records_per_s: Option<f64>,
-    #[cfg_attr(test, schema(required))]
-    catch_up_ms: Option<u64>,
-    partitions: Vec<LagView<'a>>,
-    withheld: &'a [WithheldView],
-}
-
-/// An added partition that a consumer group gets once it has finished the source up to the cutover offset.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = WithheldPartition))]
-pub struct WithheldView {
-    topic: String,
-    partition: u32,
-    source: u32,
-    /// Null until the leader of the source has recorded it.
-    #[cfg_attr(test, schema(required))]
-    cutover_offset: Option<u64>,
-    position: u64,
-}
-
-impl WithheldView {
-    /// Describes a partition of `topic`.
-    pub fn new(topic: &str, withheld: &WithheldPartition) -> Self {
-        Self {
-            topic: topic.to_owned(),
-            partition: withheld.partition.partition.get(),
-            source: withheld.source.get(),
-            cutover_offset: withheld.cutover_offset.map(Offset::get),
-            position: withheld.position.get(),
-        }
+/// Describes a partition of `topic`.
+pub fn withheld_view(topic: &str, withheld: &WithheldPartition) -> WithheldView {
+    WithheldView {
+        topic: topic.to_owned(),
+        partition: withheld.partition.partition.get(),
+        source: withheld.source.get(),
+        cutover_offset: withheld.cutover_offset.map(Offset::get),
+        position: withheld.position.get(),
     }
 }
 
@@ -573,34 +423,34 @@ pub fn describe_group_response(
     net_records_per_s: Option<f64>,
     now_ms: u64,
 ) -> HttpResponse {
-    let members = description.members.iter().map(|member| MemberView {
-        member_id: &member.member_id,
-        instance_id: member.instance_id.as_deref(),
-        client_id: &member.client_id,
-        client_host: &member.client_host,
+    let members = description.members.iter().map(|member| api::Member {
+        member_id: member.member_id.as_str().into(),
+        instance_id: member.instance_id.as_deref().map(Into::into),
+        client_id: member.client_id.as_str().into(),
+        client_host: member.client_host.as_str().into(),
         assignment: decode_assignment(&member.assignment)
             .ok()
             .map(topic_assignments),
     });
-    let partitions: Vec<LagView<'_>> = lags
+    let partitions: Vec<api::PartitionLag<'_>> = lags
         .iter()
-        .map(|lag| LagView {
-            topic: &lag.topic,
+        .map(|lag| api::PartitionLag {
+            topic: lag.topic.as_str().into(),
             partition: lag.partition,
             committed_offset: lag.committed.map(Offset::get),
             share: lag
                 .share
                 .as_ref()
-                .map(|status| ShareView::new(status, lag.is_shadow)),
+                .map(|status| share_view(status, lag.is_shadow)),
             lag: lag
                 .stats
                 .as_ref()
                 .ok()
-                .map(|stats| LagMetrics::new(lag, stats, now_ms)),
+                .map(|stats| lag_view(lag, stats, now_ms)),
             error: lag
                 .stats
                 .err()
-                .map(|rejection| ItemProblem::new(rejection, None)),
+                .map(|rejection| item_problem(rejection, None)),
         })
         .collect();
     let metrics = || partitions.iter().filter_map(|partition| partition.lag);
@@ -608,13 +458,13 @@ pub fn describe_group_response(
         .map(|lag| lag.lag_records)
         .fold(0, u64::saturating_add);
     let is_complete = lags.iter().all(|lag| lag.stats.is_ok());
-    let view = GroupView {
-        group,
-        group_type: description.group_type.name(),
-        state: description.state.name(),
+    let view = api::Group {
+        group: group.into(),
+        group_type: Some(description.group_type.to_api()),
+        state: description.state.to_api(),
         generation: description.generation.get(),
-        protocol_type: &description.protocol_type,
-        protocol: &description.protocol,
+        protocol_type: description.protocol_type.as_str().into(),
+        protocol: description.protocol.as_str().into(),
         members: members.collect(),
         lag_records,
         net_records_per_s,
@@ -624,43 +474,23 @@ pub fn describe_group_response(
             .fold(0, u64::saturating_add),
         lag_ms: metrics().filter_map(|lag| lag.lag_ms).max(),
         partitions,
-        withheld,
+        withheld: withheld.into(),
     };
     HttpResponse::json(200, &view)
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct GroupList<'a> {
-    groups: Vec<ListedGroupView<'a>>,
-    #[cfg_attr(test, schema(required))]
-    next_page_token: Option<&'a str>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = GroupSummary))]
-struct ListedGroupView<'a> {
-    group: &'a str,
-    #[serde(rename = "type")]
-    #[cfg_attr(test, schema(value_type = schema::GroupType))]
-    group_type: &'static str,
-    #[cfg_attr(test, schema(value_type = schema::GroupState))]
-    state: &'static str,
-    protocol_type: &'a str,
 }
 
 /// Returns 200 with one page of groups in name order, and `next_page_token` if more follow.
 pub fn list_groups_response(groups: &[GroupListing], has_more: bool) -> HttpResponse {
     let last = groups.last().filter(|_| has_more);
-    let listed = groups.iter().map(|listing| ListedGroupView {
-        group: &listing.group,
-        group_type: listing.group_type.name(),
-        state: listing.state.name(),
-        protocol_type: &listing.protocol_type,
+    let listed = groups.iter().map(|listing| api::GroupSummary {
+        group: listing.group.as_str().into(),
+        group_type: Some(listing.group_type.to_api()),
+        state: listing.state.to_api(),
+        protocol_type: listing.protocol_type.as_str().into(),
     });
-    let listing = GroupList {
+    let listing = api::GroupList {
         groups: listed.collect(),
-        next_page_token: last.map(|listing| listing.group.as_str()),
+        next_page_token: last.map(|listing| listing.group.as_str().into()),
     };
     HttpResponse::json(200, &listing)
 }

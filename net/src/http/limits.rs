@@ -1,6 +1,7 @@
 //! Limits of the HTTP API, in addition to `corelog_engine::limits`. Each is checked before memory
 //! is allocated.
 
+pub use corelog_api::publish::MESSAGE_HEADERS_MAX;
 use corelog_engine::limits::FRAME_BYTES_MAX;
 
 /// Maximum size of the request line and the headers, in bytes. A broker that requires authentication
@@ -38,10 +39,6 @@ pub const ENTRY_BYTES: usize = 1 << 10;
 /// Maximum number of messages per publish request. The body size limit is not sufficient, because a
 /// few bytes of JSON can expand to hundreds of bytes in memory.
 pub const PUBLISH_MESSAGES_MAX: usize = 10_000;
-
-/// Maximum number of headers per published message. Bounds memory use like
-/// [`PUBLISH_MESSAGES_MAX`].
-pub const MESSAGE_HEADERS_MAX: usize = 100;
 
 /// Maximum length of a `message_id`, in bytes.
 pub const MESSAGE_ID_BYTES_MAX: usize = 256;

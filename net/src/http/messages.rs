@@ -13,12 +13,12 @@ use std::fmt;
 
 use base64::display::Base64Display;
 use bytes::Bytes;
-use corelog_batch::headers;
+use corelog_api::messages::Delivery;
 use corelog_batch::payload::PayloadRef;
 use corelog_batch::transaction::Visibility;
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, Batches, Codec, DecompressStatus, Decompressor,
-    HeaderRef, Record, RecordHeaders, records,
+    HeaderRef, Record, RecordHeaders, headers, records,
 };
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::{BATCH_DECOMPRESSED_BYTES_MAX, INLINE_BYTES_MAX};
@@ -28,10 +28,7 @@ use serde::{Serialize, Serializer};
 
 use super::MESSAGE_ID_HEADER;
 use super::body::BASE64;
-#[cfg(test)]
-use super::openapi::schema;
 use super::payloads::PayloadLink;
-use super::share::DeliveryFields;
 
 /// Maximum number of headers in the JSON of a message. Only records of earlier versions have more.
 const LISTED_HEADERS_MAX: usize = 1 << 16;
@@ -65,7 +62,7 @@ pub struct Message {
     /// Replaces `payload` in the response, for a message with a [reference](Self::reference).
     pub payload_ref: Option<Box<PayloadLink>>,
     /// The receipt and history, if a share group leased the message.
-    pub delivery: Option<Box<DeliveryFields>>,
+    pub delivery: Option<Box<Delivery>>,
 }
 
 impl Message {
@@ -310,11 +307,11 @@ impl MessageReader {
         body: Bytes,
     ) -> Result<Offset, BatchReadError> {
         let header = &batch.header;
-        let checkpoint = (self.messages.len(), self.bytes);
+        let (count_before, bytes_before) = (self.messages.len(), self.bytes);
         for record in records(header, body) {
             let record = record.map_err(|error| {
-                self.truncate(checkpoint.0);
-                self.bytes = checkpoint.1;
+                self.truncate(count_before);
+                self.bytes = bytes_before;
                 batch.read_error(error)
             })?;
             let Some(offset) = Offset::from_wire(record.offset(header)) else {
@@ -438,66 +435,49 @@ fn record_to_message(
     }
 }
 
-/// A record. Bytes that are not valid UTF-8 are returned in the corresponding `_base64` field.
+/// Has the JSON of a [`corelog_api::messages::Message`], and borrows all of its content.
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Message))]
-pub(super) struct MessageView<'a> {
-    #[cfg_attr(test, schema(value_type = schema::TopicName))]
+struct MessageView<'a> {
     topic: &'a str,
     partition: u32,
     offset: u64,
-    #[cfg_attr(test, schema(required))]
     timestamp_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = Option<String>))]
     message_key: PlainField<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = schema::Base64))]
     message_key_base64: Option<Base64<'a>>,
-    #[cfg_attr(test, schema(required))]
     message_id: Option<&'a str>,
-    #[cfg_attr(test, schema(value_type = Vec<HeaderView>))]
     headers: HeaderList<'a>,
     /// The number of headers after the first 65,536, which are not listed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
     headers_omitted: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = Option<String>))]
     payload: PlainField<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = schema::Base64))]
     payload_base64: Option<Base64<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
     payload_ref: Option<&'a PayloadLink>,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(inline))]
-    delivery: Option<&'a DeliveryFields>,
+    delivery: Option<&'a Delivery>,
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Header))]
 struct HeaderView<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = String))]
     name: PlainField<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = schema::Base64))]
     name_base64: Option<Base64<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = Option<String>))]
     value: PlainField<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = schema::Base64))]
     value_base64: Option<Base64<'a>>,
 }
 
 /// A field that is omitted, null or a string.
-pub(super) type PlainField<'a> = Option<Option<&'a str>>;
+type PlainField<'a> = Option<Option<&'a str>>;
 
 /// Bytes that are serialized as a base64 string, without an intermediate copy.
-pub(super) struct Base64<'a>(&'a [u8]);
+struct Base64<'a>(&'a [u8]);
 
 impl Serialize for Base64<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -507,7 +487,7 @@ impl Serialize for Base64<'_> {
 
 /// Returns the plain field for valid UTF-8 or null, and the base64 field for any other bytes. See
 /// [`Content::avoids_escapes`].
-pub(super) fn encode_bytes(
+fn encode_bytes(
     bytes: Option<&[u8]>,
     avoids_escapes: bool,
 ) -> (PlainField<'_>, Option<Base64<'_>>) {

@@ -1,5 +1,6 @@
 //! The `/v1` HTTP API: routing, request parsing and response encoding. See `docs/http.md` for the
-//! API reference.
+//! API reference. The types of the bodies are in `corelog_api`, and this module converts them to and
+//! from those of the engine.
 //!
 //! A request is processed in these steps:
 //!
@@ -25,12 +26,14 @@
 //!    publish request may contain only those that a response lists, and those of deliveries and dead letters are not stored.
 
 mod response;
+pub mod authentication;
 mod body;
 pub mod cluster;
 pub mod cluster_health;
 pub mod dead_letters;
 pub mod redrives;
 pub mod deletion;
+mod enums;
 pub mod fetch;
 pub mod group;
 pub mod group_settings;
@@ -66,7 +69,8 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 
-pub use body::{Field, Text};
+pub use corelog_api::{Field, Text};
+pub use enums::ToEngine;
 pub use head::{
     RequestHead, body_timeout, body_too_large, check_head, check_headers, is_raw_payload,
     malformed_request,

@@ -3,54 +3,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use corelog_api::groups as api;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::OFFSET_METADATA_BYTES_MAX;
 use corelog_engine::rejection::{CommitBound, Rejection};
 use corelog_engine::request::MemberFence;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::fetch::{member_fence, resolve_topic, shared_name, validate_offset};
-#[cfg(test)]
-use super::limits::PARTITIONS_MAX;
-#[cfg(test)]
-use super::openapi::schema;
-use super::problem::{ItemProblem, Problem, all_rejected};
+use super::problem::{Problem, all_rejected, item_problem};
 use super::response::HttpResponse;
 
-/// The body of a commit.
+/// An [`api::CommitRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CommitRequest))]
-#[serde(deny_unknown_fields)]
-pub struct CommitBody {
-    #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
-    pub(super) topic: Option<String>,
-    #[cfg_attr(test, schema(schema_with = schema::list::<OffsetEntry, 1, PARTITIONS_MAX>))]
-    pub(super) offsets: Vec<OffsetEntry>,
-    #[cfg_attr(test, schema(min_length = 1))]
-    pub(super) member_id: Option<String>,
-    pub(super) generation: Option<u32>,
-    pub(super) instance_id: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub(super) struct OffsetEntry {
-    #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
-    topic: Option<String>,
-    partition: u32,
-    offset: u64,
-    #[cfg_attr(test, schema(schema_with = schema::string_or_null::<OFFSET_METADATA_BYTES_MAX>))]
-    metadata: Option<String>,
-    /// Ignored. Accepted so that the `next_offsets` of a fetch can be passed back unchanged.
-    #[serde(rename = "high_watermark")]
-    #[cfg_attr(test, schema(value_type = Option<schema::Uint64>))]
-    _high_watermark: Option<u64>,
-    /// Ignored, like `high_watermark`.
-    #[serde(rename = "last_stable_offset")]
-    #[cfg_attr(test, schema(value_type = Option<schema::Uint64>))]
-    _last_stable_offset: Option<u64>,
-}
+#[serde(transparent)]
+pub struct CommitBody(pub(super) api::CommitRequest);
 
 /// A validated commit request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,14 +50,15 @@ impl CommitBody {
     /// 400 for an empty commit, an entry without a topic, a duplicate partition or an incomplete
     /// member identity; 413 for metadata longer than `OFFSET_METADATA_BYTES_MAX`.
     pub fn validate(self) -> Result<CommitRequest, Problem> {
-        let fence = member_fence(self.member_id, self.generation, self.instance_id)?;
-        let default_topic = self.topic.as_deref().map(shared_name).transpose()?;
-        if self.offsets.is_empty() {
+        let Self(body) = self;
+        let fence = member_fence(body.member_id, body.generation, body.instance_id)?;
+        let default_topic = body.topic.as_deref().map(shared_name).transpose()?;
+        if body.offsets.is_empty() {
             return Err(Problem::invalid("offsets must not be empty"));
         }
         let mut seen = BTreeSet::new();
-        let mut offsets = Vec::with_capacity(self.offsets.len());
-        for entry in self.offsets {
+        let mut offsets = Vec::with_capacity(body.offsets.len());
+        for entry in body.offsets {
             let topic = resolve_topic(entry.topic, default_topic.as_ref())?;
             let metadata = entry.metadata.unwrap_or_default();
             if metadata.len() > OFFSET_METADATA_BYTES_MAX {
@@ -135,33 +103,6 @@ pub fn check_within_log(offset: Offset, log_end_offset: Offset) -> Result<(), Re
     }
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct CommitResponse<'a> {
-    offsets: Vec<CommitResult<'a>>,
-    failed: usize,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct CommitResult<'a> {
-    topic: &'a str,
-    partition: u32,
-    offset: u64,
-    status: CommitStatus,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
-    error: Option<ItemProblem>,
-}
-
-#[derive(PartialEq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-enum CommitStatus {
-    Stored,
-    Rejected,
-}
-
 /// Returns 200 with a `stored` or `rejected` entry per offset and the `failed` count. If all
 /// offsets failed, returns a problem for the first error, with the entries in `offsets`.
 ///
@@ -177,29 +118,27 @@ pub fn commit_response(
         outcomes.len(),
         "expected one outcome per offset"
     );
-    let offsets: Vec<CommitResult<'_>> = request
+    let offsets: Vec<api::CommitResult<'_>> = request
         .offsets
         .iter()
         .zip(outcomes)
-        .map(|(entry, outcome)| CommitResult {
-            topic: &entry.topic,
+        .map(|(entry, outcome)| api::CommitResult {
+            topic: (*entry.topic).into(),
             partition: entry.partition.get(),
             offset: entry.offset.get(),
             status: if outcome.is_ok() {
-                CommitStatus::Stored
+                api::CommitStatus::Stored.into()
             } else {
-                CommitStatus::Rejected
+                api::CommitStatus::Rejected.into()
             },
-            error: outcome
-                .err()
-                .map(|rejection| ItemProblem::new(rejection, None)),
+            error: outcome.err().map(|rejection| item_problem(rejection, None)),
         })
         .collect();
     if let Some(rejected) = all_rejected(outcomes.iter().map(|outcome| outcome.err())) {
         return rejected.into_response("offsets", &offsets);
     }
     let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
-    HttpResponse::json(200, &CommitResponse { offsets, failed })
+    HttpResponse::json(200, &api::CommitResponse { offsets, failed })
 }
 
 #[cfg(test)]

@@ -1,17 +1,19 @@
 //! `GET /v1/groups/{group}/paused-keys` and `POST /v1/groups/{group}/keys:skip`.
 
-use bytes::Bytes;
+use base64::Engine as _;
+#[cfg(test)]
+use corelog_api::schema;
+use corelog_api::share as api;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::share::{PausedKey, SourcePosition};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
+use super::body::BASE64;
+use super::enums::ToApi;
 use super::limits::PAGE_SIZE_DEFAULT;
-use super::messages::{Base64, PlainField, encode_bytes};
-#[cfg(test)]
-use super::openapi::schema;
 use super::publish_plan::decode_field;
 use super::router::{FromTarget, Target};
-use super::{Field, HttpResponse, Problem, query};
+use super::{HttpResponse, Problem, query};
 
 /// The parameters of a listing of paused keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -35,12 +37,23 @@ impl FromTarget for PausedQuery {
     }
 }
 
+/// The start and the size of a page of paused keys.
+#[derive(Clone, Copy, Debug)]
+pub struct PausedPage {
+    /// The first partition.
+    pub partition: PartitionIndex,
+    /// The first offset in that partition.
+    pub offset: Offset,
+    /// Maximum number of keys.
+    pub size: usize,
+}
+
 impl PausedQuery {
-    /// Returns the first partition, the first offset and the size of the page.
+    /// Returns the requested page.
     ///
     /// # Errors
     /// 400 without a topic, or for an invalid token or size.
-    pub fn page(&self) -> Result<(PartitionIndex, Offset, usize), Problem> {
+    pub fn page(&self) -> Result<PausedPage, Problem> {
         if self.topic.is_empty() {
             return Err(Problem::invalid("the query parameter topic is required"));
         }
@@ -58,79 +71,39 @@ impl PausedQuery {
         let (partition, offset) = start.ok_or_else(|| {
             Problem::invalid("page_token must be the next_page_token of a previous page")
         })?;
-        Ok((PartitionIndex(partition), Offset(offset), size))
+        Ok(PausedPage {
+            partition: PartitionIndex(partition),
+            offset: Offset(offset),
+            size,
+        })
     }
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct PausedKeyList<'a> {
-    paused: Vec<PausedKeyView<'a>>,
-    #[cfg_attr(test, schema(required))]
-    next_page_token: Option<String>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PausedKey))]
-struct PausedKeyView<'a> {
-    partition: u32,
-    offset: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = Option<String>))]
-    message_key: PlainField<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = schema::Base64))]
-    message_key_base64: Option<Base64<'a>>,
-    since_ms: u64,
-    attempts: u32,
-    #[cfg_attr(test, schema(required))]
-    error_class: Option<&'static str>,
-    error: &'a str,
-    waiting: u64,
-    #[cfg_attr(test, schema(required))]
-    retry_at_ms: Option<u64>,
-    #[cfg_attr(test, schema(required))]
-    waits_for: Option<SourcePositionView>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SourcePosition))]
-pub(super) struct SourcePositionView {
-    partition: u32,
-    offset: u64,
-}
-
-impl SourcePositionView {
-    pub(super) fn new(position: SourcePosition) -> Self {
-        Self {
-            partition: position.partition.get(),
-            offset: position.offset.get(),
-        }
+pub(super) fn source_position(position: SourcePosition) -> api::SourcePosition {
+    api::SourcePosition {
+        partition: position.partition.get(),
+        offset: position.offset.get(),
     }
 }
 
 /// Returns 200 with the first `size` entries. The entry after them starts the next page.
 pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> HttpResponse {
-    let keys = Vec::from_iter(
-        entries
-            .iter()
-            .take(size)
-            .map(|(_, paused)| paused.key.as_ref().map(|key| Bytes::copy_from_slice(key))),
-    );
-    let paused = entries.iter().zip(&keys).map(|((partition, paused), key)| {
-        let (message_key, message_key_base64) = encode_bytes(key.as_deref(), false);
-        PausedKeyView {
+    let paused = entries.iter().take(size).map(|(partition, paused)| {
+        let key = paused.key.as_ref().map(|key| key.as_slice());
+        let message_key = key.map(str::from_utf8).transpose().ok();
+        let binary_key = key.filter(|_| message_key.is_none());
+        api::PausedKey {
             partition: partition.get(),
             offset: paused.offset.get(),
-            message_key,
-            message_key_base64,
+            message_key: message_key.map(|key| key.map(str::to_owned)),
+            message_key_base64: binary_key.map(|key| BASE64.encode(key)),
             since_ms: paused.since_ms,
             attempts: paused.attempts,
-            error_class: (paused.attempts > 0).then(|| paused.error_class.name()),
-            error: &paused.error,
+            error_class: (paused.attempts > 0).then(|| paused.error_class.to_api()),
+            error: paused.error.clone(),
             waiting: paused.waiting,
             retry_at_ms: paused.retry_at_ms,
-            waits_for: paused.waits_for.map(SourcePositionView::new),
+            waits_for: paused.waits_for.map(source_position),
         }
     });
     let next_page_token = entries
@@ -138,43 +111,47 @@ pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> 
         .map(|(partition, paused)| format!("{partition}:{}", paused.offset));
     HttpResponse::json(
         200,
-        &PausedKeyList {
+        &api::PausedKeyList {
             paused: paused.collect(),
             next_page_token,
         },
     )
 }
 
-/// The body of `keys:skip`.
+/// An [`api::SkipRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SkipRequest))]
-#[serde(deny_unknown_fields)]
-pub struct SkipBody<'a> {
-    /// The topic.
-    #[cfg_attr(test, schema(value_type = schema::TopicName))]
-    pub topic: String,
-    #[serde(borrow, default)]
-    #[cfg_attr(test, schema(value_type = Option<String>))]
-    message_key: Field<'a>,
-    #[serde(borrow, default)]
-    #[cfg_attr(test, schema(value_type = Option<schema::Base64>))]
-    message_key_base64: Field<'a>,
-    /// Defaults to the partition to which a publish assigns the key.
-    partition: Option<u32>,
+#[serde(transparent)]
+pub struct SkipBody<'a>(#[serde(borrow)] api::SkipRequest<'a>);
+
+/// The message that a [`SkipBody`] gives up.
+#[derive(Debug)]
+pub struct SkipTarget {
+    /// The partition.
+    pub partition: u32,
+    /// The paused key, or `None` for a paused partition.
+    pub key: Option<Vec<u8>>,
 }
 
 impl SkipBody<'_> {
+    /// The topic.
+    pub fn topic(&self) -> &str {
+        let Self(body) = self;
+        &body.topic
+    }
+
     /// Whether the request names a partition.
     pub fn has_partition(&self) -> bool {
-        self.partition.is_some()
+        let Self(body) = self;
+        body.partition.is_some()
     }
 
     /// Returns the partition and the key, in a topic with this many partitions.
     ///
     /// # Errors
     /// 400 if the key is malformed, or neither a key nor a partition is given.
-    pub fn target(&self, partitions: u32) -> Result<(u32, Option<Vec<u8>>), Problem> {
-        let key = decode_field(&self.message_key, &self.message_key_base64, "message_key")
+    pub fn target(&self, partitions: u32) -> Result<SkipTarget, Problem> {
+        let Self(body) = self;
+        let key = decode_field(&body.message_key, &body.message_key_base64, "message_key")
             .map_err(Problem::invalid)?;
         let by_key = || {
             Some(corelog_batch::partition_for_key(
@@ -182,32 +159,22 @@ impl SkipBody<'_> {
                 partitions.try_into().ok()?,
             ))
         };
-        let partition = self
+        let partition = body
             .partition
             .or_else(by_key)
             .ok_or_else(|| Problem::invalid("message_key or partition is required"))?;
-        Ok((partition, key.as_deref().map(<[u8]>::to_vec)))
+        Ok(SkipTarget {
+            partition,
+            key: key.as_deref().map(<[u8]>::to_vec),
+        })
     }
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct SkipResponse {
-    skipped: Vec<SkippedMessage>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct SkippedMessage {
-    partition: u32,
-    offset: u64,
 }
 
 /// Returns 200 with the position of the skipped message.
 pub fn skip_response(partition: u32, offset: Offset) -> HttpResponse {
-    let skipped = vec![SkippedMessage {
+    let skipped = vec![api::SkippedMessage {
         partition,
         offset: offset.get(),
     }];
-    HttpResponse::json(200, &SkipResponse { skipped })
+    HttpResponse::json(200, &api::SkipResponse { skipped })
 }

@@ -5,23 +5,22 @@
 //! 1. A token is accepted only with the key that signed it, and none of its fields can be changed.
 //! 2. A token is a credential, so it appears in no `Debug` output and in no error.
 
-use std::collections::BTreeMap;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Buf, BufMut};
+use corelog_api::payloads as api;
 use corelog_batch::payload::{ObjectId, PAYLOAD_BYTES_MAX, PayloadRef, hex, parse_hex};
 use corelog_engine::ids::TenantId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use ring::{digest, hmac};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
-#[cfg(test)]
-use super::openapi::schema;
 use super::{HttpResponse, Problem};
 
-/// The path of a signed URL, up to its token.
-pub const SIGNED_PATH_PREFIX: &str = "/v1/objects/";
+pub use corelog_api::SIGNED_PATH_PREFIX;
+pub use corelog_api::payloads::{
+    DownloadRequest as DownloadBody, DownloadUrl, PayloadLink, UploadSession,
+};
 
 /// The size of an encoded [`Grant`] without its signature.
 const GRANT_BYTES: usize = 1 + 4 + 16 + 8 + 32 + 8;
@@ -162,17 +161,10 @@ pub fn payload_too_large() -> DetailedRejection {
     DetailedRejection::new(Rejection::PayloadTooLarge, detail)
 }
 
-/// The size and digest of the payload to upload.
+/// An [`api::UploadRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = UploadRequest))]
-#[serde(deny_unknown_fields)]
-pub struct UploadBody {
-    /// In bytes.
-    #[cfg_attr(test, schema(value_type = schema::PayloadSize))]
-    size: u64,
-    #[cfg_attr(test, schema(value_type = schema::Sha256))]
-    sha256: String,
-}
+#[serde(transparent)]
+pub struct UploadBody(api::UploadRequest);
 
 impl UploadBody {
     /// Returns the size and the digest.
@@ -180,34 +172,12 @@ impl UploadBody {
     /// # Errors
     /// 400 unless the digest has 64 hex digits.
     pub fn validate(&self) -> Result<(u64, [u8; 32]), Problem> {
-        let sha256 = parse_hex(&self.sha256).ok_or_else(|| {
+        let Self(body) = self;
+        let sha256 = parse_hex(&body.sha256).ok_or_else(|| {
             Problem::invalid("sha256 must be 64 hex digits, as printed by sha256sum")
         })?;
-        Ok((self.size, sha256))
+        Ok((body.size, sha256))
     }
-}
-
-/// An open upload session.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct UploadSession {
-    /// Publish this value once the upload has succeeded.
-    pub upload_id: String,
-    /// The absolute URL that accepts the payload in a PUT request.
-    pub url: String,
-    /// The headers that the PUT request must have.
-    pub headers: BTreeMap<String, String>,
-    /// The payload must be uploaded and published before this time, in Unix milliseconds.
-    pub expires_at_ms: u64,
-}
-
-/// The payload for which a URL is requested.
-#[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DownloadRequest))]
-#[serde(deny_unknown_fields)]
-pub struct DownloadBody {
-    /// The value of the message's `corelog.object` header.
-    pub object: String,
 }
 
 /// Parses the value of a `corelog.object` header.
@@ -223,36 +193,12 @@ pub fn parse_object(value: &[u8]) -> Result<PayloadRef, DetailedRejection> {
     })
 }
 
-/// A URL from which a payload can be downloaded.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct DownloadUrl {
-    /// An absolute URL that needs no credentials.
-    pub url: String,
-    /// The download must start before this time, in Unix milliseconds.
-    pub expires_at_ms: u64,
-}
-
-/// A payload in the object store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PayloadRef))]
-pub struct PayloadLink {
-    /// In bytes.
-    size: u64,
-    #[cfg_attr(test, schema(value_type = schema::Sha256))]
-    sha256: String,
-    /// A short-lived, absolute URL that needs no credentials.
-    url: String,
-}
-
-impl PayloadLink {
-    /// Describes a payload that can be downloaded from `url`.
-    pub fn new(reference: &PayloadRef, url: String) -> Self {
-        Self {
-            size: reference.size,
-            sha256: hex(&reference.sha256),
-            url,
-        }
+/// Describes a payload that can be downloaded from `url`.
+pub fn payload_link(reference: &PayloadRef, url: String) -> PayloadLink {
+    PayloadLink {
+        size: reference.size,
+        sha256: hex(&reference.sha256),
+        url,
     }
 }
 

@@ -1,70 +1,37 @@
 //! `GET /v1/cluster/partitions`: the broker and core of every replica. It reads only metadata, so
 //! unlike the description of a topic, it does not wait for unavailable partitions.
 
+use corelog_api::cluster as api;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::{Image, Topic, qualified_name};
-use serde::Serialize;
 
 use super::{HttpResponse, Page};
 
 /// A page ends with the topic that brings it to this many partitions.
 const PAGE_PARTITIONS: usize = 5_000;
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct PlacementList {
-    topics: Vec<TopicPlacement>,
-    #[cfg_attr(test, schema(required))]
-    next_page_token: Option<String>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct TopicPlacement {
-    /// Qualified with the tenant, except in the tenant `default`.
-    name: String,
-    /// Whether the broker manages the topic.
-    internal: bool,
-    /// Indexed by partition number.
-    partitions: Vec<PartitionPlacement>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct PartitionPlacement {
-    /// The broker that leads the partition, or null if no leader can commit.
-    #[cfg_attr(test, schema(required))]
-    leader: Option<u32>,
-    replicas: Vec<ReplicaPlacement>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct ReplicaPlacement {
-    broker: u32,
-    core: u16,
-    in_sync: bool,
-}
-
 fn topic_placement(
     image: &Image,
     view: &ClusterView,
     name: String,
     topic: &Topic,
-) -> TopicPlacement {
+) -> api::TopicPlacement {
     let partitions = topic.iter().map(|(id, partition)| {
-        let replicas = partition.replicas.iter().map(|replica| ReplicaPlacement {
-            broker: replica.broker.get(),
-            core: replica.core.get(),
-            in_sync: view.is_in_sync(image, id, partition, replica),
-        });
-        PartitionPlacement {
+        let replicas = partition
+            .replicas
+            .iter()
+            .map(|replica| api::ReplicaPlacement {
+                broker: replica.broker.get(),
+                core: replica.core.get(),
+                in_sync: view.is_in_sync(image, id, partition, replica),
+            });
+        api::PartitionPlacement {
             leader: view.active_leader(image, id, partition).map(BrokerId::get),
             replicas: replicas.collect(),
         }
     });
-    TopicPlacement {
+    api::TopicPlacement {
         name,
         internal: topic.internal,
         partitions: partitions.collect(),
@@ -78,7 +45,7 @@ pub fn placement_response(image: &Image, view: &ClusterView, page: &Page) -> Htt
         .map(|topic| (qualified_name(topic), topic))
         .filter(|(name, _)| Some(&**name) > page.after.as_deref())
         .collect();
-    remaining.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    remaining.sort_unstable_by(|(name, _), (other, _)| name.cmp(other));
     let (mut topics, mut partitions) = (Vec::new(), 0);
     for (name, topic) in remaining.iter().take(page.size) {
         if partitions >= PAGE_PARTITIONS {
@@ -88,7 +55,7 @@ pub fn placement_response(image: &Image, view: &ClusterView, page: &Page) -> Htt
         topics.push(topic_placement(image, view, name.to_string(), topic));
     }
     let last = topics.last().filter(|_| topics.len() < remaining.len());
-    let list = PlacementList {
+    let list = api::PlacementList {
         next_page_token: last.map(|topic| topic.name.clone()),
         topics,
     };

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use corelog_api::problem as api;
 use corelog_engine::rejection::{DetailedRejection, Rejection, Retry};
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
+use super::enums::ToApi;
 use super::limits::DETAIL_BYTES_MAX;
-#[cfg(test)]
-use super::openapi::schema;
 use super::response::HttpResponse;
+
+pub use corelog_api::problem::RetainedRange;
 
 /// The media type of every error response.
 pub const PROBLEM_CONTENT_TYPE: &str = "application/problem+json";
@@ -41,47 +43,18 @@ pub(super) const HTTP_ERROR_TYPES: &[&str] = &[
 /// and exceeds the broker's internal retry delays.
 const RETRY_AFTER_S: u32 = 1;
 
-/// An error response.
-///
-/// Serialized as `type` (the rejection's label, a relative URI reference), `title`, `status`,
-/// `detail`, `kafka_code`, `retry` and any error-specific extension members.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+/// An error response: the body of an [`api::Problem`], and the values of its headers.
+#[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
-    #[serde(rename = "type")]
-    #[cfg_attr(test, schema(value_type = schema::ProblemType))]
     kind: &'static str,
     title: &'static str,
-    #[cfg_attr(test, schema(minimum = 400, maximum = 599))]
     status: u16,
-    #[serde(skip_serializing_if = "String::is_empty")]
     detail: String,
     kafka_code: i16,
-    #[serde(serialize_with = "serialize_retry")]
-    #[cfg_attr(test, schema(value_type = schema::Retry))]
     retry: Retry,
-    #[serde(skip)]
     retry_after_s: u16,
-    #[serde(skip)]
     allow: Option<&'static str>,
-    #[serde(flatten)]
-    #[cfg_attr(test, schema(schema_with = schema::problem_extensions))]
-    extensions: BTreeMap<&'static str, serde_json::Value>,
-}
-
-/// The readable offset range of a partition, reported with out-of-range errors.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct RetainedRange {
-    /// The topic.
-    #[cfg_attr(test, schema(value_type = schema::TopicName))]
-    pub topic: String,
-    /// The partition.
-    pub partition: u32,
-    /// The log start offset.
-    pub log_start_offset: u64,
-    /// The high watermark.
-    pub high_watermark: u64,
+    extensions: BTreeMap<String, serde_json::Value>,
 }
 
 impl Problem {
@@ -162,7 +135,7 @@ impl Problem {
         let Ok(value) = serde_json::to_value(value) else {
             unreachable!("extension member must be serializable as JSON")
         };
-        self.extensions.insert(name, value);
+        self.extensions.insert(name.to_owned(), value);
         self
     }
 
@@ -192,11 +165,11 @@ impl Problem {
         #[derive(Serialize)]
         struct Extended<'a, T> {
             #[serde(flatten)]
-            problem: &'a Problem,
+            problem: api::Problem,
             #[serde(flatten)]
             members: &'a T,
         }
-        let problem = &self;
+        let problem = self.body();
         let json = HttpResponse::json(self.status, &Extended { problem, members });
         HttpResponse {
             content_type: Some(PROBLEM_CONTENT_TYPE),
@@ -218,7 +191,19 @@ impl Problem {
 
     /// Returns the serialized body.
     pub fn to_bytes(&self) -> Bytes {
-        HttpResponse::json(self.status, self).body
+        HttpResponse::json(self.status, &self.body()).body
+    }
+
+    fn body(&self) -> api::Problem {
+        api::Problem {
+            kind: self.kind.into(),
+            title: self.title.into(),
+            status: self.status,
+            detail: self.detail.clone(),
+            kafka_code: self.kafka_code,
+            retry: self.retry.to_api(),
+            extensions: self.extensions.clone(),
+        }
     }
 }
 
@@ -234,41 +219,14 @@ impl From<Rejection> for Problem {
     }
 }
 
-fn serialize_retry<S: Serializer>(retry: &Retry, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(match retry {
-        Retry::Never => "never",
-        Retry::AfterRefresh => "after_refresh",
-        Retry::Later => "later",
-    })
-}
-
-/// The error for one item (message or partition) of a request. Like `Problem`, but without a
-/// status.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct ItemProblem {
-    #[serde(rename = "type")]
-    #[cfg_attr(test, schema(value_type = schema::ItemProblemType))]
-    kind: &'static str,
-    title: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
-    detail: Option<String>,
-    kafka_code: i16,
-    #[serde(serialize_with = "serialize_retry")]
-    #[cfg_attr(test, schema(value_type = schema::Retry))]
-    retry: Retry,
-}
-
-impl ItemProblem {
-    pub(super) fn new(rejection: Rejection, detail: Option<String>) -> Self {
-        Self {
-            kind: rejection.label(),
-            title: rejection.text(),
-            detail: detail.or_else(|| rejection.detail()),
-            kafka_code: rejection.kafka_code(),
-            retry: rejection.retry(),
-        }
+/// The error for one message or partition of a request.
+pub(super) fn item_problem(rejection: Rejection, detail: Option<String>) -> api::ItemProblem {
+    api::ItemProblem {
+        kind: rejection.label().into(),
+        title: rejection.text().into(),
+        detail: detail.or_else(|| rejection.detail()),
+        kafka_code: rejection.kafka_code(),
+        retry: rejection.retry().to_api(),
     }
 }
 

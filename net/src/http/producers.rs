@@ -1,22 +1,16 @@
 //! `POST /v1/producers`: allocates the id and epoch of one idempotent producer.
 
+use corelog_api::publish as api;
 use corelog_engine::ids::{Producer, ProducerEpoch, ProducerId};
-
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::problem::Problem;
 use super::response::HttpResponse;
 
-/// The request body: an empty object for a new producer, or the current id and epoch to bump the
-/// epoch (KIP-360).
-#[derive(Debug, Default, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ProducerRequest))]
-#[serde(deny_unknown_fields)]
-pub struct ProducerBody {
-    producer_id: Option<u64>,
-    #[cfg_attr(test, schema(maximum = 32767))]
-    producer_epoch: Option<u16>,
-}
+/// An [`api::ProducerRequest`] that awaits validation.
+#[derive(Debug, Deserialize)]
+#[serde(transparent)]
+pub struct ProducerBody(api::ProducerRequest);
 
 impl ProducerBody {
     /// Returns the producer whose epoch is to be bumped, if any.
@@ -25,7 +19,8 @@ impl ProducerBody {
     ///
     /// 400 if only one of the two fields is present, or a value is out of range.
     pub fn producer(&self) -> Result<Option<Producer>, Problem> {
-        producer(self.producer_id, self.producer_epoch)
+        let Self(body) = self;
+        producer(body.producer_id, body.producer_epoch)
     }
 }
 
@@ -51,19 +46,11 @@ pub(super) fn producer(id: Option<u64>, epoch: Option<u16>) -> Result<Option<Pro
     }
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct ProducerResponse {
-    producer_id: u64,
-    #[cfg_attr(test, schema(maximum = 32767))]
-    producer_epoch: u16,
-}
-
 /// Returns 200 with `producer_id` and `producer_epoch`.
 pub fn producer_response(producer: Producer) -> HttpResponse {
     HttpResponse::json(
         200,
-        &ProducerResponse {
+        &api::ProducerResponse {
             producer_id: producer.id.get(),
             producer_epoch: producer.epoch.get(),
         },

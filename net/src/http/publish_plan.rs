@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use corelog_api::Field;
+use corelog_api::publish::PublishMessage;
 use corelog_batch::headers::{DELIVER_AT, OBJECT, PACKED_HEADERS, UPLOAD_ID, is_reserved, number};
 use corelog_batch::payload::PayloadRef;
 use corelog_batch::{
@@ -22,13 +24,12 @@ use corelog_batch::{
 use corelog_engine::ids::{PartitionIndex, Producer, Sequence};
 use corelog_engine::metadata::slots::KeyRouting;
 use corelog_engine::rejection::Rejection;
-
 use corelog_engine::time::Wall;
 
-use super::body::{BytesFieldError, DecodedField, Field, decode_bytes_field};
+use super::body::{BytesFieldError, DecodedField, decode_bytes_field};
 use super::limits::MESSAGE_ID_BYTES_MAX;
 use super::problem::Problem;
-use super::publish::{PublishBody, PublishMessage};
+use super::publish::PublishBody;
 use super::{MESSAGE_ID_HEADER, RESERVED_HEADER_PREFIX};
 
 /// The topic configuration and broker state needed to build batches.
@@ -110,15 +111,20 @@ pub fn plan_publish(
     body: &PublishBody<'_>,
     context: &PublishContext,
 ) -> Result<PublishPlan, Problem> {
-    if body.messages.is_empty() {
+    if body.request.messages.is_empty() {
         return Err(Problem::invalid("messages must not be empty"));
     }
-    if body.messages.iter().any(|message| message.topic.is_some()) {
+    if body
+        .request
+        .messages
+        .iter()
+        .any(|message| message.topic.is_some())
+    {
         return Err(Problem::invalid(
             "a message has a topic only in a transaction; here the path names the topic",
         ));
     }
-    let messages = body.messages.iter().map(|message| (message, 0, context));
+    let messages = entries(body, context);
     plan_messages(messages, body.producer()?)
 }
 
@@ -137,9 +143,8 @@ impl PublishPlan {
         let indexes =
             BTreeSet::from_iter(rejected.iter().flat_map(|batch| &batch.messages).copied());
         let messages = (0..)
-            .zip(&body.messages)
-            .filter(|message| indexes.contains(&message.0));
-        let messages = messages.map(|(index, message)| (index, (message, 0, context)));
+            .zip(entries(body, context))
+            .filter(|(index, _)| indexes.contains(index));
         let plan = plan_indexed(messages, body.producer()?)?;
         self.batches.extend(plan.batches);
         for (index, message) in indexes.iter().zip(plan.messages) {
@@ -149,16 +154,38 @@ impl PublishPlan {
     }
 }
 
-/// Builds the batches for messages, each given with the position and the context of its topic.
+/// A message of a request, with its destination.
+pub(super) struct Entry<'m> {
+    pub message: &'m PublishMessage<'m>,
+    /// Replaces the payload fields of the message.
+    pub raw_payload: Option<&'m [u8]>,
+    /// The position of the topic in the request.
+    pub topic: usize,
+    pub context: &'m PublishContext,
+}
+
+fn entries<'m>(
+    body: &'m PublishBody<'m>,
+    context: &'m PublishContext,
+) -> impl ExactSizeIterator<Item = Entry<'m>> {
+    body.request.messages.iter().map(move |message| Entry {
+        message,
+        raw_payload: body.raw_payload,
+        topic: 0,
+        context,
+    })
+}
+
+/// Builds the batches for the messages of a request.
 pub(super) fn plan_messages<'m>(
-    messages: impl ExactSizeIterator<Item = (&'m PublishMessage<'m>, usize, &'m PublishContext)>,
+    messages: impl ExactSizeIterator<Item = Entry<'m>>,
     producer: Option<Producer>,
 ) -> Result<PublishPlan, Problem> {
     plan_indexed((0..).zip(messages), producer)
 }
 
 fn plan_indexed<'m>(
-    messages: impl Iterator<Item = (u32, (&'m PublishMessage<'m>, usize, &'m PublishContext))>,
+    messages: impl Iterator<Item = (u32, Entry<'m>)>,
     producer: Option<Producer>,
 ) -> Result<PublishPlan, Problem> {
     let mut partitions = BTreeMap::new();
@@ -166,8 +193,9 @@ fn plan_indexed<'m>(
         batches: Vec::new(),
         messages: Vec::with_capacity(messages.size_hint().0),
     };
-    for (index, (message, topic, context)) in messages {
-        let record = decode_message(message, producer.is_some(), index, context)
+    for (index, entry) in messages {
+        let Entry { topic, context, .. } = entry;
+        let record = decode_message(&entry, producer.is_some(), index)
             .map_err(|error| Problem::invalid(format!("message {index}: {error}")))?;
         let writer: &mut PartitionWriter = partitions.entry((topic, record.partition)).or_default();
         writer.topic = topic;
@@ -219,17 +247,19 @@ impl Record<'_> {
 }
 
 fn decode_message<'m>(
-    message: &'m PublishMessage<'_>,
+    entry: &Entry<'m>,
     is_idempotent: bool,
     index: u32,
-    context: &PublishContext,
 ) -> Result<Record<'m>, String> {
+    let Entry {
+        message, context, ..
+    } = *entry;
     let key = decode_field(
         &message.message_key,
         &message.message_key_base64,
         "message_key",
     )?;
-    let payload = match message.payload_bytes {
+    let payload = match entry.raw_payload {
         Some(payload) => DecodedField::Bytes(Cow::Borrowed(payload)),
         None => decode_field(&message.payload, &message.payload_base64, "payload")?,
     };

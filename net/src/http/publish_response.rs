@@ -1,50 +1,14 @@
 //! The response to a publish request, with one result per message.
 
+use corelog_api::publish as api;
 use corelog_engine::metadata::Durability;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::Published;
-use serde::Serialize;
 
-#[cfg(test)]
-use super::openapi::schema;
-use super::problem::{ItemProblem, all_rejected};
+use super::enums::ToApi;
+use super::problem::{all_rejected, item_problem};
 use super::publish_plan::PublishPlan;
 use super::response::HttpResponse;
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct PublishResponse<'a> {
-    messages: Vec<PublishResult<'a>>,
-    failed: usize,
-    #[cfg_attr(test, schema(value_type = schema::Durability))]
-    durability: &'static str,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct PublishResult<'a> {
-    status: PublishStatus,
-    partition: u32,
-    #[cfg_attr(test, schema(required))]
-    offset: Option<u64>,
-    #[cfg_attr(test, schema(required))]
-    message_id: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
-    error: Option<ItemProblem>,
-    #[serde(skip)]
-    rejection: Option<Rejection>,
-}
-
-#[derive(PartialEq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-enum PublishStatus {
-    Stored,
-    Duplicate,
-    Rejected,
-    Unknown,
-}
 
 /// Builds the response from the engine's result for each batch, given in plan order.
 ///
@@ -60,18 +24,18 @@ pub fn publish_response(
         outcomes.len(),
         "expected one outcome per planned batch"
     );
-    let mut views: Vec<PublishResult<'_>> = plan
+    let mut views: Vec<api::PublishResult<'_>> = plan
         .messages
         .iter()
         .map(|message| {
             let rejection = message.rejection.as_ref();
-            PublishResult {
-                status: PublishStatus::Rejected,
+            api::PublishResult {
+                status: api::PublishStatus::Rejected.into(),
                 partition: message.partition.get(),
                 offset: None,
-                message_id: Some(&message.message_id),
-                error: rejection.map(|r| ItemProblem::new(r.rejection, Some(r.detail.clone()))),
-                rejection: rejection.map(|r| r.rejection),
+                message_id: Some(message.message_id.as_str().into()),
+                error: rejection
+                    .map(|error| item_problem(error.rejection, Some(error.detail.clone()))),
             }
         })
         .collect();
@@ -84,15 +48,17 @@ pub fn publish_response(
                 unreachable!("planned batch contains an out-of-range message index")
             };
             apply_outcome(view, outcome, offset_delta);
-            if view.status == PublishStatus::Duplicate && !message.has_explicit_id {
+            if view.status == api::PublishStatus::Duplicate && !message.has_explicit_id {
                 view.message_id = None;
             }
         }
     }
-    if let Some(rejected) = all_rejected(views.iter().map(|view| view.rejection)) {
+    let failed = views.iter().filter(|view| view.error.is_some()).count();
+    if failed == views.len()
+        && let Some(rejected) = all_rejected(rejections(plan, outcomes))
+    {
         return rejected.into_response("messages", &views);
     }
-    let failed = views.iter().filter(|view| view.rejection.is_some()).count();
     // Report the weakest durability achieved. For an old duplicate it is unknown, but at least one
     // disk.
     let stored = outcomes.iter().flatten();
@@ -102,38 +68,57 @@ pub fn publish_response(
             Durability::OneDisk => 1,
             Durability::TwoZones => 2,
         });
-    let body = PublishResponse {
+    let body = api::PublishResponse {
         messages: views,
         failed,
-        durability: durability.unwrap_or(Durability::OneDisk).name(),
+        durability: durability.unwrap_or(Durability::OneDisk).to_api(),
     };
     HttpResponse::json(200, &body)
 }
 
+/// The error of each message, in request order.
+fn rejections(
+    plan: &PublishPlan,
+    outcomes: &[Result<Published, Rejection>],
+) -> Vec<Option<Rejection>> {
+    let planned = plan
+        .messages
+        .iter()
+        .map(|message| message.rejection.as_ref());
+    let mut rejections = Vec::from_iter(planned.map(|error| error.map(|error| error.rejection)));
+    for (batch, outcome) in plan.batches.iter().zip(outcomes) {
+        for &index in &batch.messages {
+            rejections[index as usize] = outcome.as_ref().err().copied();
+        }
+    }
+    rejections
+}
+
 fn apply_outcome(
-    view: &mut PublishResult<'_>,
+    view: &mut api::PublishResult<'_>,
     outcome: &Result<Published, Rejection>,
     offset_delta: u64,
 ) {
     match outcome {
         Ok(published) => {
             view.status = if published.is_duplicate {
-                PublishStatus::Duplicate
+                api::PublishStatus::Duplicate
             } else {
-                PublishStatus::Stored
-            };
+                api::PublishStatus::Stored
+            }
+            .into();
             view.offset = Some(published.first_offset.plus(offset_delta).get());
         }
         // The batch is already stored, but its offset is no longer tracked.
-        Err(Rejection::DuplicateSequence) => view.status = PublishStatus::Duplicate,
+        Err(Rejection::DuplicateSequence) => view.status = api::PublishStatus::Duplicate.into(),
         Err(rejection) => {
             view.status = if outcome_is_unknown(*rejection) {
-                PublishStatus::Unknown
+                api::PublishStatus::Unknown
             } else {
-                PublishStatus::Rejected
-            };
-            view.error = Some(ItemProblem::new(*rejection, None));
-            view.rejection = Some(*rejection);
+                api::PublishStatus::Rejected
+            }
+            .into();
+            view.error = Some(item_problem(*rejection, None));
         }
     }
 }

@@ -6,6 +6,8 @@ use std::fmt::Display;
 use std::ops::ControlFlow;
 use std::str::FromStr;
 
+#[cfg(test)]
+use corelog_api::schema::{MessageId, PageSize, QueryHeaders};
 use corelog_batch::headers::{DELIVER_AT, MESSAGE_ID};
 use percent_encoding::percent_decode;
 use serde::Deserialize;
@@ -13,8 +15,7 @@ use serde::de::value::MapDeserializer;
 use serde::de::{DeserializeOwned, Deserializer, Error};
 
 use super::limits::{MESSAGE_HEADERS_MAX, PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
-#[cfg(test)]
-use super::openapi::schema::{MessageId, PageSize, QueryHeaders};
+
 use super::problem::Problem;
 use super::router::{FromTarget, Target};
 

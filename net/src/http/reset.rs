@@ -2,51 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_api::groups as api;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::metadata::{Isolation, OffsetQuery};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FoundOffset, PartitionDescription};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
-use super::fetch::{IsolationName, validate_offset};
-#[cfg(test)]
-use super::limits::PARTITIONS_MAX;
-#[cfg(test)]
-use super::openapi::schema;
+use super::enums::ToEngine;
+use super::fetch::validate_offset;
 use super::problem::{Problem, RetainedRange};
 use super::response::HttpResponse;
 
-/// The body of a reset.
-#[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ResetRequest))]
-#[serde(deny_unknown_fields)]
-pub struct ResetBody {
-    #[cfg_attr(test, schema(value_type = schema::TopicName))]
-    topic: String,
-    to: ResetTarget,
-    isolation: Option<IsolationName>,
-    #[cfg_attr(test, schema(schema_with = schema::list_or_null::<schema::PartitionIndex, 1, PARTITIONS_MAX>))]
-    partitions: Option<Vec<u32>>,
-    #[serde(default)]
-    dry_run: bool,
-}
+pub use corelog_api::groups::{ResetOffset, ResetTarget};
 
-/// The position to reset to: `"earliest"`, `"latest"`, `{"offset": N}` or `{"time_ms": N}`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum ResetTarget {
-    /// The log start offset.
-    Earliest,
-    /// The high watermark.
-    Latest,
-    /// An explicit offset.
-    Offset(u64),
-    /// The first record at or after this timestamp, in milliseconds since the Unix epoch, or the
-    /// high watermark if there is none.
-    #[cfg_attr(test, schema(value_type = schema::Uint64))]
-    TimeMs(u64),
-}
+/// An [`api::ResetRequest`] that awaits validation.
+#[derive(Debug, Deserialize)]
+#[serde(transparent)]
+pub struct ResetBody(api::ResetRequest);
 
 /// A validated reset request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,75 +43,74 @@ impl ResetBody {
     ///
     /// 400 for an empty partition list or an out-of-range offset.
     pub fn validate(self) -> Result<ResetRequest, Problem> {
-        if let ResetTarget::Offset(offset) = self.to {
+        let Self(body) = self;
+        if let ResetTarget::Offset(offset) = body.to {
             validate_offset(offset)?;
         }
-        if self.partitions.as_ref().is_some_and(Vec::is_empty) {
+        if body.partitions.as_ref().is_some_and(Vec::is_empty) {
             return Err(Problem::invalid(
                 "partitions must not be empty; omit it to reset all partitions",
             ));
         }
-        let partitions = self.partitions;
+        let partitions = body.partitions;
         Ok(ResetRequest {
-            topic: self.topic,
-            target: self.to,
-            isolation: self.isolation.unwrap_or_default().into(),
+            topic: body.topic,
+            target: body.to,
+            isolation: body.isolation.unwrap_or_default().to_engine(),
             partitions: partitions.map(|all| all.into_iter().map(PartitionIndex).collect()),
-            dry_run: self.dry_run,
+            dry_run: body.dry_run,
         })
     }
 }
 
-impl ResetTarget {
-    /// Returns the offset lookup to run on each partition, or `None` if the partition description
-    /// is sufficient.
-    pub const fn query(self) -> Option<OffsetQuery> {
-        match self {
-            Self::TimeMs(time_ms) => Some(OffsetQuery::AtOrAfterMs(time_ms)),
-            Self::Earliest | Self::Latest | Self::Offset(_) => None,
-        }
+/// Returns the offset lookup to run on each partition, or `None` if the partition description
+/// is sufficient.
+pub const fn offset_query(target: ResetTarget) -> Option<OffsetQuery> {
+    match target {
+        ResetTarget::TimeMs(time_ms) => Some(OffsetQuery::AtOrAfterMs(time_ms)),
+        ResetTarget::Earliest | ResetTarget::Latest | ResetTarget::Offset(_) => None,
     }
+}
 
-    /// Resolves the target for one partition from its description and the result of
-    /// [`Self::query`].
-    ///
-    /// If records have been deleted from the log, a time before the oldest retained record is out
-    /// of range. Matching records may be among those deleted, and starting later would skip them
-    /// silently.
-    ///
-    /// # Errors
-    ///
-    /// [`Rejection::OffsetOutOfRange`]. Use [`reset_out_of_range`] to report the valid ranges.
-    pub fn resolve(
-        self,
-        description: &PartitionDescription,
-        found: Option<&FoundOffset>,
-    ) -> Result<Offset, Rejection> {
-        match self {
-            Self::Earliest => Ok(description.log_start_offset),
-            Self::Latest => Ok(description.high_watermark),
-            Self::Offset(offset) => {
-                let offset = Offset(offset);
-                if offset < description.log_start_offset || offset > description.high_watermark {
-                    return Err(Rejection::OffsetOutOfRange(None));
-                }
-                Ok(offset)
+/// Resolves the target for one partition from its description and the result of
+/// [`offset_query`].
+///
+/// If records have been deleted from the log, a time before the oldest retained record is out
+/// of range. Matching records may be among those deleted, and starting later would skip them
+/// silently.
+///
+/// # Errors
+///
+/// [`Rejection::OffsetOutOfRange`]. Use [`reset_out_of_range`] to report the valid ranges.
+pub fn resolve_target(
+    target: ResetTarget,
+    description: &PartitionDescription,
+    found: Option<&FoundOffset>,
+) -> Result<Offset, Rejection> {
+    match target {
+        ResetTarget::Earliest => Ok(description.log_start_offset),
+        ResetTarget::Latest => Ok(description.high_watermark),
+        ResetTarget::Offset(offset) => {
+            let offset = Offset(offset);
+            if offset < description.log_start_offset || offset > description.high_watermark {
+                return Err(Rejection::OffsetOutOfRange(None));
             }
-            Self::TimeMs(time_ms) => {
-                let Some(offset) = found.and_then(|found| found.offset) else {
-                    return Ok(description.high_watermark);
-                };
-                let found_ms = found.and_then(|found| found.timestamp_ms);
-                let is_oldest = offset <= description.log_start_offset;
-                let has_deleted_records = description.log_start_offset > Offset::ZERO;
-                if is_oldest
-                    && has_deleted_records
-                    && found_ms.is_none_or(|found_ms| found_ms > time_ms)
-                {
-                    return Err(Rejection::OffsetOutOfRange(None));
-                }
-                Ok(offset)
+            Ok(offset)
+        }
+        ResetTarget::TimeMs(time_ms) => {
+            let Some(offset) = found.and_then(|found| found.offset) else {
+                return Ok(description.high_watermark);
+            };
+            let found_ms = found.and_then(|found| found.timestamp_ms);
+            let is_oldest = offset <= description.log_start_offset;
+            let has_deleted_records = description.log_start_offset > Offset::ZERO;
+            if is_oldest
+                && has_deleted_records
+                && found_ms.is_none_or(|found_ms| found_ms > time_ms)
+            {
+                return Err(Rejection::OffsetOutOfRange(None));
             }
+            Ok(offset)
         }
     }
 }
@@ -158,36 +130,14 @@ pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) ->
         .into_response_with(&BTreeMap::from([("retained", retained)]))
 }
 
-/// The result of a reset or dry run for one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ResetOffset {
-    /// The partition.
-    pub partition: u32,
-    /// The previously committed offset.
-    #[cfg_attr(test, schema(required))]
-    pub previous_offset: Option<u64>,
-    /// The new offset.
-    pub offset: u64,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct ResetResponse<'a> {
-    #[cfg_attr(test, schema(value_type = schema::TopicName))]
-    topic: &'a str,
-    dry_run: bool,
-    offsets: &'a [ResetOffset],
-}
-
 /// Returns 200 with the old and new offset of each partition.
 pub fn reset_response(request: &ResetRequest, offsets: &[ResetOffset]) -> HttpResponse {
     HttpResponse::json(
         200,
-        &ResetResponse {
-            topic: &request.topic,
+        &api::ResetResponse {
+            topic: request.topic.as_str().into(),
             dry_run: request.dry_run,
-            offsets,
+            offsets: offsets.into(),
         },
     )
 }
@@ -270,17 +220,18 @@ mod tests {
 
     #[test]
     fn offset_must_be_between_log_start_and_high_watermark() {
-        let resolve = |offset| ResetTarget::Offset(offset).resolve(&description(10, 20), None);
+        let resolve =
+            |offset| resolve_target(ResetTarget::Offset(offset), &description(10, 20), None);
         assert_eq!(resolve(10), Ok(Offset(10)));
         assert_eq!(resolve(20), Ok(Offset(20)));
         assert_eq!(resolve(9), Err(Rejection::OffsetOutOfRange(None)));
         assert_eq!(resolve(21), Err(Rejection::OffsetOutOfRange(None)));
         assert_eq!(
-            ResetTarget::Earliest.resolve(&description(10, 20), None),
+            resolve_target(ResetTarget::Earliest, &description(10, 20), None),
             Ok(Offset(10))
         );
         assert_eq!(
-            ResetTarget::Latest.resolve(&description(10, 20), None),
+            resolve_target(ResetTarget::Latest, &description(10, 20), None),
             Ok(Offset(20))
         );
     }
@@ -288,7 +239,7 @@ mod tests {
     #[test]
     fn time_before_log_start_is_rejected_only_if_records_were_deleted() {
         let resolve_time = |time_ms, description, found: FoundOffset| {
-            ResetTarget::TimeMs(time_ms).resolve(&description, Some(&found))
+            resolve_target(ResetTarget::TimeMs(time_ms), &description, Some(&found))
         };
         assert_eq!(
             resolve_time(500, description(10, 20), found(10, 600)),

@@ -1,10 +1,11 @@
 //! HTTP responses, ready to be written to a connection.
 
 use bytes::Bytes;
+use corelog_api::cluster as api;
+use corelog_engine::rejection::Rejection;
 use serde::Serialize;
 
 use super::problem::Problem;
-use corelog_engine::rejection::Rejection;
 
 /// The status, headers and body of a response. The body is fully buffered, so its length is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,18 +72,16 @@ pub fn options_response(allow: &'static str) -> HttpResponse {
     }
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct Health {
-    #[cfg_attr(test, schema(pattern = "^ok$"))]
-    status: &'static str,
-}
-
 /// Builds the response to `GET /health/live` or `GET /health/ready`: 200 with `{"status":"ok"}`, or
 /// 503 with the reason.
 pub fn health_response(state: Result<(), &str>) -> HttpResponse {
     match state {
-        Ok(()) => HttpResponse::json(200, &Health { status: "ok" }),
+        Ok(()) => HttpResponse::json(
+            200,
+            &api::Health {
+                status: "ok".into(),
+            },
+        ),
         Err(reason) => Problem::rejected(Rejection::CoordinatorLoading)
             .with_kind("not_ready", 503, "the broker is not ready; retry shortly")
             .with_detail(reason)

@@ -1,19 +1,21 @@
 //! The route table, from which [`Route`], the router, the metric labels and the OpenAPI document
 //! are derived.
 
+#[cfg(test)]
+use corelog_api as api;
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_engine::ids::{Offset, PartitionIndex};
 
 use super::dead_letters::DeadLetterQueryString;
 use super::head::{JSON, OCTET_STREAM, TEXT_PLAIN};
 use super::limits::{BODY_BYTES_MAX, PUBLISH_BODY_BYTES_MAX};
+#[cfg(test)]
+use super::openapi::document::Operation;
 use super::paused::PausedQuery;
 use super::problem::Problem;
 use super::query::{MessageParameters, Page};
 use super::router::{FromTarget, Target};
 use super::single_message::MessageQuery;
-#[cfg(test)]
-use super::{openapi::document::Operation, *};
 
 /// One entry of [`ROUTES`].
 #[derive(Debug)]
@@ -140,21 +142,21 @@ macro_rules! routes {
 routes! {
     /// List topics.
     list_topics: GET "/v1/topics" => ListTopics(Page), NO_BODY,
-    [query::<Page>().response::<topics::TopicList>(200)];
+    [query::<Page>().response::<api::topics::TopicList>(200)];
 
     /// Create a topic.
     create_topic: POST "/v1/topics" => CreateTopic, JSON_BODY,
-    [request::<topics::CreateTopicBody>().tagged_response::<topics::TopicView>(201)
+    [request::<api::topics::CreateTopicRequest>().tagged_response::<api::topics::Topic>(201)
         .forwarded().errors(&[409, 507])];
 
     /// Describe a topic and its partitions.
     describe_topic: GET "/v1/topics/{topic}" => DescribeTopic { topic: String }, NO_BODY,
-    [tagged_response::<topics::TopicDescription>(200).errors(&[404])];
+    [tagged_response::<api::topics::TopicDescription>(200).errors(&[404])];
 
     /// Change settings or add partitions.
     change_topic: PATCH "/v1/topics/{topic}" => ChangeTopic { topic: String }, PATCH_BODY,
-    [if_match().request::<topics::ChangeTopicBody>().optional()
-        .tagged_response::<topics::TopicView>(200).forwarded().errors(&[404, 409, 507])];
+    [if_match().request::<api::topics::ChangeTopicRequest>().optional()
+        .tagged_response::<api::topics::Topic>(200).forwarded().errors(&[404, 409, 507])];
 
     /// Delete a topic and its messages.
     delete_topic: DELETE "/v1/topics/{topic}" => DeleteTopic { topic: String }, NO_BODY,
@@ -163,24 +165,24 @@ routes! {
     /// Publish messages.
     publish: POST "/v1/topics/{topic}/messages:publish"
     => Publish { topic: String, parameters: MessageParameters }, PUBLISH_BODY,
-    [query::<MessageParameters>().request::<publish::PublishBody>()
-        .response::<publish_response::PublishResponse>(200).forwarded()
+    [query::<MessageParameters>().request::<api::publish::PublishRequest>()
+        .response::<api::publish::PublishResponse>(200).forwarded()
         .errors(&[404, 409, 410, 507])];
 
     /// Open an upload session for a large payload.
     create_upload: POST "/v1/topics/{topic}/uploads" => CreateUpload { topic: String }, JSON_BODY,
-    [request::<payloads::UploadBody>().response::<payloads::UploadSession>(201)
+    [request::<api::payloads::UploadRequest>().response::<api::payloads::UploadSession>(201)
         .forwarded().errors(&[404, 409, 410, 507])];
 
     /// Get a download URL for the large payload of a message.
     create_download: POST "/v1/topics/{topic}/downloads"
     => CreateDownload { topic: String }, JSON_BODY,
-    [request::<payloads::DownloadBody>().response::<payloads::DownloadUrl>(200)
+    [request::<api::payloads::DownloadRequest>().response::<api::payloads::DownloadUrl>(200)
         .forwarded().errors(&[404])];
 
     /// Upload a large payload to a signed URL, which needs no credentials.
     put_object: PUT "/v1/objects/{token}" => PutObject, OBJECT_BODY,
-    [request::<payloads::UploadBody>().no_content().forwarded().errors(&[410])];
+    [request::<api::payloads::UploadRequest>().no_content().forwarded().errors(&[410])];
 
     /// Download a large payload from a signed URL, which needs no credentials.
     get_object: GET "/v1/objects/{token}" => GetObject, NO_BODY,
@@ -189,41 +191,41 @@ routes! {
     /// Delete the oldest messages of partitions.
     delete_messages: POST "/v1/topics/{topic}/messages:delete"
     => DeleteMessages { topic: String }, JSON_BODY,
-    [request::<deletion::DeleteMessagesBody>().response::<deletion::DeleteMessagesResponse>(200)
+    [request::<api::topics::DeleteMessagesRequest>().response::<api::topics::DeleteMessagesResponse>(200)
         .forwarded().errors(&[404, 416])];
 
     /// Read messages from given offsets, without a group.
     read_messages: POST "/v1/topics/{topic}/messages:read"
     => ReadMessages { topic: String }, JSON_BODY,
-    [request::<fetch::ReadBody>().response::<fetch::FetchResponse>(200)
+    [request::<api::messages::ReadRequest>().response::<api::messages::FetchResponse>(200)
         .forwarded().errors(&[404, 416])];
 
     /// Read one message or its raw payload.
     read_message: GET "/v1/topics/{topic}/partitions/{partition}/messages/{offset}"
     => ReadMessage { topic: String, partition: PartitionIndex, offset: Offset, query: MessageQuery },
     NO_BODY,
-    [query::<MessageQuery>().response::<messages::MessageView>(200).raw_response(OCTET_STREAM)
+    [query::<MessageQuery>().response::<api::messages::Message>(200).raw_response(OCTET_STREAM)
         .raw_response(TEXT_PLAIN).no_content().forwarded().errors(&[404, 406, 416, 502])];
 
     /// Allocate a producer id or bump its epoch.
     init_producer: POST "/v1/producers" => InitProducer, JSON_BODY,
-    [request::<producers::ProducerBody>().optional().response::<producers::ProducerResponse>(200)
+    [request::<api::publish::ProducerRequest>().optional().response::<api::publish::ProducerResponse>(200)
         .forwarded().errors(&[409])];
 
     /// Publish messages and commit offsets atomically.
     run_transaction: POST "/v1/transactions/{transactional_id}"
     => RunTransaction { transactional_id: String }, TRANSACTION_BODY,
-    [request::<transactions::TransactionBody>().optional()
-        .response::<transactions::TransactionResult>(200).forwarded().errors(&[404, 409, 410, 507])];
+    [request::<api::transactions::TransactionRequest>().optional()
+        .response::<api::transactions::TransactionResult>(200).forwarded().errors(&[404, 409, 410, 507])];
 
     /// List transactional ids.
     list_transactions: GET "/v1/transactions" => ListTransactions(Page), NO_BODY,
-    [query::<Page>().response::<transactions::TransactionList>(200).forwarded()];
+    [query::<Page>().response::<api::transactions::TransactionList>(200).forwarded()];
 
     /// Describe a transactional id and its last transaction.
     describe_transaction: GET "/v1/transactions/{transactional_id}"
     => DescribeTransaction { transactional_id: String }, NO_BODY,
-    [response::<transactions::TransactionDetails>(200).forwarded().errors(&[404])];
+    [response::<api::transactions::Transaction>(200).forwarded().errors(&[404])];
 
     /// Fence the producer of a transactional id and abort its transaction.
     abort_transaction: DELETE "/v1/transactions/{transactional_id}"
@@ -233,7 +235,7 @@ routes! {
     /// List the open transactions of a partition.
     list_open_transactions: GET "/v1/topics/{topic}/partitions/{partition}/transactions"
     => ListOpenTransactions { topic: String, partition: PartitionIndex }, NO_BODY,
-    [response::<transactions::OpenTransactionList>(200).forwarded().errors(&[404])];
+    [response::<api::transactions::OpenTransactionList>(200).forwarded().errors(&[404])];
 
     /// Abort the hanging transaction that starts at an offset.
     abort_hanging_transaction: DELETE "/v1/topics/{topic}/partitions/{partition}/transactions/{offset}"
@@ -242,22 +244,22 @@ routes! {
 
     /// List groups.
     list_groups: GET "/v1/groups" => ListGroups(Page), NO_BODY,
-    [query::<Page>().response::<group::GroupList>(200).forwarded()];
+    [query::<Page>().response::<api::groups::GroupList>(200).forwarded()];
 
     /// Describe the state, members and lag of a group.
     describe_group: GET "/v1/groups/{group}" => DescribeGroup { group: String }, NO_BODY,
-    [response::<group::GroupView>(200).forwarded().errors(&[404])];
+    [response::<api::groups::Group>(200).forwarded().errors(&[404])];
 
     /// Describe the settings of a group.
     describe_group_settings: GET "/v1/groups/{group}/settings"
     => DescribeGroupSettings { group: String }, NO_BODY,
-    [response::<group_settings::GroupSettingsView>(200)];
+    [response::<api::groups::GroupSettingsResponse>(200)];
 
     /// Change the settings of a group, which need not exist yet.
     change_group_settings: PATCH "/v1/groups/{group}/settings"
     => ChangeGroupSettings { group: String }, PATCH_BODY,
-    [request::<group_settings::ChangeGroupSettingsBody>()
-        .response::<group_settings::GroupSettingsView>(200).forwarded().errors(&[404, 409])];
+    [request::<api::groups::ChangeGroupSettingsRequest>()
+        .response::<api::groups::GroupSettingsResponse>(200).forwarded().errors(&[404, 409])];
 
     /// Delete an empty group.
     delete_group: DELETE "/v1/groups/{group}" => DeleteGroup { group: String }, NO_BODY,
@@ -265,124 +267,124 @@ routes! {
 
     /// Fetch messages.
     fetch: POST "/v1/groups/{group}/messages:fetch" => Fetch { group: String }, JSON_BODY,
-    [request::<fetch::FetchBody>().response::<fetch::FetchResponse>(200)
+    [request::<api::messages::FetchRequest>().response::<api::messages::FetchResponse>(200)
         .forwarded().errors(&[404, 409, 416, 507])];
 
     /// Acknowledge leased messages.
     ack: POST "/v1/groups/{group}/messages:ack" => Ack { group: String }, JSON_BODY,
-    [request::<share::AckBody>().response::<share::SettleResponse>(200)
+    [request::<api::share::AckRequest>().response::<api::share::SettleResponse>(200)
         .forwarded().errors(&[404, 409])];
 
     /// Report that leased messages failed.
     nack: POST "/v1/groups/{group}/messages:nack" => Nack { group: String }, JSON_BODY,
-    [request::<share::NackBody>().response::<share::SettleResponse>(200)
+    [request::<api::share::NackRequest>().response::<api::share::SettleResponse>(200)
         .forwarded().errors(&[404, 409])];
 
     /// Extend leases.
     extend: POST "/v1/groups/{group}/messages:extend" => Extend { group: String }, JSON_BODY,
-    [request::<share::ExtendBody>().response::<share::SettleResponse>(200)
+    [request::<api::share::ExtendRequest>().response::<api::share::SettleResponse>(200)
         .forwarded().errors(&[404, 409])];
 
     /// List the keys that a failed message blocks.
     list_paused_keys: GET "/v1/groups/{group}/paused-keys"
     => ListPausedKeys { group: String, query: PausedQuery }, NO_BODY,
-    [query::<PausedQuery>().response::<paused::PausedKeyList>(200).forwarded().errors(&[404, 409])];
+    [query::<PausedQuery>().response::<api::share::PausedKeyList>(200).forwarded().errors(&[404, 409])];
 
     /// Give up the failed message that blocks a key or a partition.
     skip_key: POST "/v1/groups/{group}/keys:skip" => SkipKey { group: String }, JSON_BODY,
-    [request::<paused::SkipBody>().response::<paused::SkipResponse>(200)
+    [request::<api::share::SkipRequest>().response::<api::share::SkipResponse>(200)
         .forwarded().errors(&[404, 409])];
 
     /// Commit offsets.
     commit_offsets: POST "/v1/groups/{group}/offsets:commit"
     => CommitOffsets { group: String }, JSON_BODY,
-    [request::<offsets::CommitBody>().response::<offsets::CommitResponse>(200)
+    [request::<api::groups::CommitRequest>().response::<api::groups::CommitResponse>(200)
         .forwarded().errors(&[404, 409])];
 
     /// Reset a group to an offset or a timestamp.
     reset_offsets: POST "/v1/groups/{group}/offsets:reset"
     => ResetOffsets { group: String }, JSON_BODY,
-    [request::<reset::ResetBody>().response::<reset::ResetResponse>(200)
+    [request::<api::groups::ResetRequest>().response::<api::groups::ResetResponse>(200)
         .forwarded().errors(&[404, 409, 416])];
 
     /// Join or rejoin a group.
     join_group: POST "/v1/groups/{group}/members:join" => JoinGroup { group: String }, JSON_BODY,
-    [request::<group::JoinBody>().response::<group::JoinResponse>(200)
+    [request::<api::groups::JoinRequest>().response::<api::groups::JoinResponse>(200)
         .forwarded().errors(&[404, 409])];
 
     /// Renew a member's lease.
     heartbeat: POST "/v1/groups/{group}/members:heartbeat"
     => Heartbeat { group: String }, JSON_BODY,
-    [request::<group::HeartbeatBody>().no_content().forwarded().errors(&[404, 409])];
+    [request::<api::groups::HeartbeatRequest>().no_content().forwarded().errors(&[404, 409])];
 
     /// Leave a group.
     leave_group: POST "/v1/groups/{group}/members:leave" => LeaveGroup { group: String }, JSON_BODY,
-    [request::<group::LeaveBody>().no_content().forwarded().errors(&[404, 409])];
+    [request::<api::groups::LeaveRequest>().no_content().forwarded().errors(&[404, 409])];
 
     /// Dead-letter a message for a consumer group.
     dead_letter: POST "/v1/groups/{group}/messages:dead-letter"
     => DeadLetter { group: String }, JSON_BODY,
-    [request::<dead_letters::DeadLetterBody>().response::<dead_letters::DeadLetterResponse>(200)
+    [request::<api::dead_letters::DeadLetterRequest>().response::<api::dead_letters::DeadLetterResponse>(200)
         .forwarded().errors(&[404, 409, 416, 507])];
 
     /// List dead letters with their history.
     list_dead_letters: GET "/v1/groups/{group}/dead-letters"
     => ListDeadLetters { group: String, query: DeadLetterQueryString }, NO_BODY,
-    [query::<dead_letters::DeadLetterParameters>().response::<dead_letters::DeadLetterList>(200)
+    [query::<api::dead_letters::DeadLetterQuery>().response::<api::dead_letters::DeadLetterList>(200)
         .forwarded().errors(&[404])];
 
     /// Deliver dead letters again.
     create_redrive: POST "/v1/groups/{group}/redrives" => CreateRedrive { group: String }, JSON_BODY,
-    [request::<redrives::RedriveBody>().response::<redrives::RedriveView>(201)
-        .response::<redrives::RedrivePreview>(200).forwarded().errors(&[404, 409, 507])];
+    [request::<api::dead_letters::RedriveRequest>().response::<api::dead_letters::Redrive>(201)
+        .response::<api::dead_letters::RedrivePreview>(200).forwarded().errors(&[404, 409, 507])];
 
     /// List recent redrives.
     list_redrives: GET "/v1/groups/{group}/redrives" => ListRedrives { group: String }, NO_BODY,
-    [response::<redrives::RedriveList>(200).forwarded()];
+    [response::<api::dead_letters::RedriveList>(200).forwarded()];
 
     /// Describe the scope and progress of a redrive.
     describe_redrive: GET "/v1/groups/{group}/redrives/{id}"
     => DescribeRedrive { group: String, id: String }, NO_BODY,
-    [response::<redrives::RedriveView>(200).forwarded().errors(&[404])];
+    [response::<api::dead_letters::Redrive>(200).forwarded().errors(&[404])];
 
     /// Pause a redrive.
     pause_redrive: POST "/v1/groups/{group}/redrives/{id}:pause"
     => PauseRedrive { group: String, id: String }, JSON_BODY,
-    [request::<redrives::EmptyBody>().optional().response::<redrives::RedriveView>(200)
+    [request::<api::dead_letters::EmptyRequest>().optional().response::<api::dead_letters::Redrive>(200)
         .forwarded().errors(&[404, 409])];
 
     /// Resume a redrive.
     resume_redrive: POST "/v1/groups/{group}/redrives/{id}:resume"
     => ResumeRedrive { group: String, id: String }, JSON_BODY,
-    [request::<redrives::EmptyBody>().optional().response::<redrives::RedriveView>(200)
+    [request::<api::dead_letters::EmptyRequest>().optional().response::<api::dead_letters::Redrive>(200)
         .forwarded().errors(&[404, 409])];
 
     /// Cancel a redrive.
     cancel_redrive: POST "/v1/groups/{group}/redrives/{id}:cancel"
     => CancelRedrive { group: String, id: String }, JSON_BODY,
-    [request::<redrives::EmptyBody>().optional().response::<redrives::RedriveView>(200)
+    [request::<api::dead_letters::EmptyRequest>().optional().response::<api::dead_letters::Redrive>(200)
         .forwarded().errors(&[404, 409])];
 
     /// Describe the caller.
     whoami: GET "/v1/whoami" => WhoAmI, NO_BODY,
-    [response::<users::Identity>(200)];
+    [response::<api::users::Identity>(200)];
 
     /// List tenants.
     list_tenants: GET "/v1/tenants" => ListTenants(Page), NO_BODY,
-    [query::<Page>().response::<tenants::TenantList>(200)];
+    [query::<Page>().response::<api::tenants::TenantList>(200)];
 
     /// Create a tenant.
     create_tenant: POST "/v1/tenants" => CreateTenant, JSON_BODY,
-    [request::<tenants::CreateTenantBody>().response::<tenants::TenantView>(201)
+    [request::<api::tenants::CreateTenantRequest>().response::<api::tenants::Tenant>(201)
         .forwarded().errors(&[404, 409])];
 
     /// Describe a tenant, its quotas and its usage.
     describe_tenant: GET "/v1/tenants/{tenant}" => DescribeTenant { tenant: String }, NO_BODY,
-    [response::<tenants::TenantDescription>(200).errors(&[404])];
+    [response::<api::tenants::TenantDescription>(200).errors(&[404])];
 
     /// Change the settings of a tenant.
     change_tenant: PATCH "/v1/tenants/{tenant}" => ChangeTenant { tenant: String }, JSON_BODY,
-    [request::<tenants::ChangeTenantBody>().optional().response::<tenants::TenantView>(200)
+    [request::<api::tenants::ChangeTenantRequest>().optional().response::<api::tenants::Tenant>(200)
         .forwarded().errors(&[404])];
 
     /// Delete a tenant that has no topics, with its users and ACLs.
@@ -392,43 +394,43 @@ routes! {
     /// Get the quotas of a tenant.
     describe_quotas: GET "/v1/tenants/{tenant}/quotas"
     => DescribeQuotas { tenant: String }, NO_BODY,
-    [response::<openapi::schema::Quotas>(200).errors(&[404])];
+    [response::<api::schema::Quotas>(200).errors(&[404])];
 
     /// Set or remove quotas.
     change_quotas: PATCH "/v1/tenants/{tenant}/quotas"
     => ChangeQuotas { tenant: String }, PATCH_BODY,
-    [request::<openapi::schema::QuotaChanges>().optional().response::<openapi::schema::Quotas>(200)
+    [request::<api::schema::QuotaChanges>().optional().response::<api::schema::Quotas>(200)
         .forwarded().errors(&[404])];
 
     /// List the ACLs of a tenant.
     list_acls: GET "/v1/tenants/{tenant}/acls" => ListAcls { tenant: String }, NO_BODY,
-    [response::<acls::AclList>(200).errors(&[404])];
+    [response::<api::acls::AclList>(200).errors(&[404])];
 
     /// Create ACLs.
     create_acls: POST "/v1/tenants/{tenant}/acls" => CreateAcls { tenant: String }, JSON_BODY,
-    [request::<acls::CreateAclsBody>().no_content().forwarded().errors(&[404, 409])];
+    [request::<api::acls::CreateAclsRequest>().no_content().forwarded().errors(&[404, 409])];
 
     /// Delete the ACLs that match any of the filters.
     delete_acls: POST "/v1/tenants/{tenant}/acls:delete"
     => DeleteAcls { tenant: String }, JSON_BODY,
-    [request::<acls::DeleteAclsBody>().response::<acls::AclList>(200).forwarded().errors(&[404])];
+    [request::<api::acls::DeleteAclsRequest>().response::<api::acls::AclList>(200).forwarded().errors(&[404])];
 
     /// List users.
     list_users: GET "/v1/users" => ListUsers(Page), NO_BODY,
-    [query::<Page>().response::<users::UserList>(200)];
+    [query::<Page>().response::<api::users::UserList>(200)];
 
     /// Create a user.
     create_user: POST "/v1/users" => CreateUser, JSON_BODY,
-    [request::<users::CreateUserBody>().response::<users::UserView>(201)
+    [request::<api::users::CreateUserRequest>().response::<api::users::User>(201)
         .forwarded().errors(&[404, 409])];
 
     /// Describe a user.
     describe_user: GET "/v1/users/{user}" => DescribeUser { user: String }, NO_BODY,
-    [response::<users::UserView>(200).errors(&[404])];
+    [response::<api::users::User>(200).errors(&[404])];
 
     /// Change the role or password of a user.
     change_user: PATCH "/v1/users/{user}" => ChangeUser { user: String }, JSON_BODY,
-    [request::<users::ChangeUserBody>().optional().no_content().forwarded().errors(&[404, 409])];
+    [request::<api::users::ChangeUserRequest>().optional().no_content().forwarded().errors(&[404, 409])];
 
     /// Delete a user and its ACLs.
     delete_user: DELETE "/v1/users/{user}" => DeleteUser { user: String }, NO_BODY,
@@ -436,43 +438,43 @@ routes! {
 
     /// Describe the cluster and its brokers.
     describe_cluster: GET "/v1/cluster" => DescribeCluster, NO_BODY,
-    [response::<cluster::ClusterBody>(200).errors(&[503])];
+    [response::<api::cluster::Cluster>(200).errors(&[503])];
 
     /// List the replicas of all partitions.
     list_partitions: GET "/v1/cluster/partitions" => ListPartitions(Page), NO_BODY,
-    [query::<Page>().response::<placement::PlacementList>(200).errors(&[503])];
+    [query::<Page>().response::<api::cluster::PlacementList>(200).errors(&[503])];
 
     /// Check the health of the cluster.
     cluster_health: GET "/v1/cluster/health" => ClusterHealth, NO_BODY,
-    [response::<cluster_health::ClusterHealth>(200).response::<cluster_health::ClusterHealth>(503)];
+    [response::<api::cluster::ClusterHealth>(200).response::<api::cluster::ClusterHealth>(503)];
 
     /// Move leaders or replicas, or decommission a broker.
     change_cluster: POST "/v1/cluster/changes" => ChangeCluster, JSON_BODY,
-    [request::<cluster::ClusterChange>().no_content().forwarded().errors(&[404, 409])];
+    [request::<api::cluster::ClusterChange>().no_content().forwarded().errors(&[404, 409])];
 
     /// List the tiered topics of all clusters in the object store.
     list_stored_topics: GET "/v1/store/topics" => ListStoredTopics(Page), NO_BODY,
-    [query::<Page>().response::<store::StoredTopicList>(200).forwarded()];
+    [query::<Page>().response::<api::store::StoredTopicList>(200).forwarded()];
 
     /// Perform the next step of a check of the object store.
     check_store: POST "/v1/store:check" => CheckStore, JSON_BODY,
-    [request::<store::CheckBody>().optional().response::<store::StoreProgress>(200)
+    [request::<api::store::StoreCheckRequest>().optional().response::<api::store::StoreProgress>(200)
         .forwarded().errors(&[404])];
 
     /// Perform the next step of restoring a topic from the object store.
     restore_topic: POST "/v1/store:restore" => RestoreTopic, JSON_BODY,
-    [request::<store::RestoreBody>().response::<store::StoreProgress>(200)
+    [request::<api::store::StoreRestoreRequest>().response::<api::store::StoreProgress>(200)
         .forwarded().errors(&[404, 409, 502])];
 
     /// Get the OpenAPI document.
     get_openapi: GET "/v1/openapi.json" => OpenApi, NO_BODY, [raw_response(JSON)];
 
     /// Check liveness.
-    live: GET "/health/live" => Live, NO_BODY, [response::<response::Health>(200)];
+    live: GET "/health/live" => Live, NO_BODY, [response::<api::cluster::Health>(200)];
 
     /// Check readiness.
     ready: GET "/health/ready" => Ready, NO_BODY,
-    [response::<response::Health>(200).errors(&[503])];
+    [response::<api::cluster::Health>(200).errors(&[503])];
 
     /// Get metrics in the OpenMetrics format.
     metrics: GET "/metrics" => Metrics, NO_BODY,

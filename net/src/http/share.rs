@@ -2,6 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use corelog_api::messages::{Delivery, LastError, Version};
+use corelog_api::share as api;
 use corelog_batch::headers;
 use corelog_engine::ids::TopicId;
 use corelog_engine::limits::{DELAY_MS_MAX, LEASE_MS};
@@ -9,39 +11,10 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
     Contract, ERROR_BYTES_MAX, ErrorClass, Failure, LeasedRange, Outcome, Settled,
 };
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
-#[cfg(test)]
-use super::openapi::schema;
-use super::problem::{ItemProblem, Problem, all_rejected};
+use super::problem::{Problem, all_rejected, item_problem};
 use super::{HttpResponse, Message};
-
-/// The fields that a share group adds to a message.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct DeliveryFields {
-    receipt: String,
-    attempt: u32,
-    first_seen_ms: u64,
-    last_error: Option<LastError>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<Version>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct LastError {
-    error_class: String,
-    error: String,
-}
-
-/// Orders the messages of a key, by epoch and then by offset.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct Version {
-    epoch: u64,
-    offset: u64,
-}
 
 impl Message {
     /// Marks the message as leased in `range`, and moves its history from the headers to fields.
@@ -66,7 +39,7 @@ impl Message {
             .then(|| header(headers::VERSION))
             .flatten()
             .and_then(headers::parse_version);
-        self.delivery = Some(Box::new(DeliveryFields {
+        self.delivery = Some(Box::new(Delivery {
             receipt: URL_SAFE_NO_PAD.encode(receipt),
             attempt: range.attempt,
             first_seen_ms: range.first_seen_ms,
@@ -106,14 +79,10 @@ impl SettleRequest {
     }
 }
 
-/// The body of `messages:ack`.
+/// An [`api::AckRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = AckRequest))]
-#[serde(deny_unknown_fields)]
-pub struct AckBody {
-    #[cfg_attr(test, schema(value_type = schema::Receipts))]
-    receipts: Vec<String>,
-}
+#[serde(transparent)]
+pub struct AckBody(api::AckRequest);
 
 impl AckBody {
     /// Decodes the receipts.
@@ -121,30 +90,15 @@ impl AckBody {
     /// # Errors
     /// 400 without receipts.
     pub fn validate(self) -> Result<SettleRequest, Problem> {
-        SettleRequest::new(&self.receipts, Outcome::Ack)
+        let Self(body) = self;
+        SettleRequest::new(&body.receipts, Outcome::Ack)
     }
 }
 
-/// The body of `messages:nack`.
+/// An [`api::NackRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = NackRequest))]
-#[serde(deny_unknown_fields)]
-pub struct NackBody {
-    #[cfg_attr(test, schema(value_type = schema::Receipts))]
-    receipts: Vec<String>,
-    error_class: Option<NackClass>,
-    error: Option<String>,
-    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<0, DELAY_MS_MAX>))]
-    delay_ms: Option<u64>,
-}
-
-#[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-enum NackClass {
-    Transient,
-    Permanent,
-}
+#[serde(transparent)]
+pub struct NackBody(api::NackRequest);
 
 impl NackBody {
     /// Decodes the receipts. A long error text, such as a stack trace, is truncated.
@@ -152,19 +106,20 @@ impl NackBody {
     /// # Errors
     /// 400 without receipts, or if the delay is too long.
     pub fn validate(self) -> Result<SettleRequest, Problem> {
-        let mut error = self.error.unwrap_or_default();
+        let Self(body) = self;
+        let mut error = body.error.unwrap_or_default();
         error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
-        let class = match self.error_class {
-            Some(NackClass::Permanent) => ErrorClass::Permanent,
-            Some(NackClass::Transient) | None => ErrorClass::Transient,
+        let class = match body.error_class {
+            Some(api::NackClass::Permanent) => ErrorClass::Permanent,
+            Some(api::NackClass::Transient) | None => ErrorClass::Transient,
         };
-        let delay_ms = self.delay_ms;
+        let delay_ms = body.delay_ms;
         if let Some(delay_ms) = delay_ms.filter(|delay_ms| *delay_ms > DELAY_MS_MAX) {
             let detail = format!("delay_ms must be at most {DELAY_MS_MAX}, got {delay_ms}");
             return Err(Problem::rejected(Rejection::InvalidDelay).with_detail(detail));
         }
         SettleRequest::new(
-            &self.receipts,
+            &body.receipts,
             Outcome::Nack(Failure {
                 class,
                 error,
@@ -174,16 +129,10 @@ impl NackBody {
     }
 }
 
-/// The body of `messages:extend`.
+/// An [`api::ExtendRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ExtendRequest))]
-#[serde(deny_unknown_fields)]
-pub struct ExtendBody {
-    #[cfg_attr(test, schema(value_type = schema::Receipts))]
-    receipts: Vec<String>,
-    #[cfg_attr(test, schema(value_type = schema::LeaseDuration))]
-    lease_ms: u64,
-}
+#[serde(transparent)]
+pub struct ExtendBody(api::ExtendRequest);
 
 impl ExtendBody {
     /// Decodes the receipts.
@@ -191,9 +140,10 @@ impl ExtendBody {
     /// # Errors
     /// 400 without receipts, or if the duration is out of range.
     pub fn validate(self) -> Result<SettleRequest, Problem> {
+        let Self(body) = self;
         SettleRequest::new(
-            &self.receipts,
-            Outcome::Extend(validate_lease(self.lease_ms)?),
+            &body.receipts,
+            Outcome::Extend(validate_lease(body.lease_ms)?),
         )
     }
 }
@@ -209,50 +159,23 @@ pub(super) fn validate_lease(lease_ms: u64) -> Result<u32, Problem> {
         })
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct SettleResponse {
-    results: Vec<SettleResult>,
-    failed: usize,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct SettleResult {
-    status: SettleStatus,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
-    error: Option<ItemProblem>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-enum SettleStatus {
-    Applied,
-    Duplicate,
-    Pending,
-    Rejected,
-}
-
 /// Returns 200 with one result per receipt. If all failed, returns a problem for the first error.
 pub fn settle_response(outcomes: &[Result<Settled, Rejection>]) -> HttpResponse {
     let results = Vec::from_iter(outcomes.iter().map(|outcome| {
-        SettleResult {
+        api::SettleResult {
             status: match outcome {
-                Ok(Settled::Applied) => SettleStatus::Applied,
-                Ok(Settled::Duplicate) => SettleStatus::Duplicate,
-                Ok(Settled::Pending) => SettleStatus::Pending,
-                Err(_) => SettleStatus::Rejected,
-            },
-            error: outcome
-                .err()
-                .map(|rejection| ItemProblem::new(rejection, None)),
+                Ok(Settled::Applied) => api::SettleStatus::Applied,
+                Ok(Settled::Duplicate) => api::SettleStatus::Duplicate,
+                Ok(Settled::Pending) => api::SettleStatus::Pending,
+                Err(_) => api::SettleStatus::Rejected,
+            }
+            .into(),
+            error: outcome.err().map(|rejection| item_problem(rejection, None)),
         }
     }));
     if let Some(rejected) = all_rejected(outcomes.iter().map(|outcome| outcome.err())) {
         return rejected.into_response("results", &results);
     }
     let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
-    HttpResponse::json(200, &SettleResponse { results, failed })
+    HttpResponse::json(200, &api::SettleResponse { results, failed })
 }

@@ -2,11 +2,12 @@
 //! as a raw payload.
 
 use bytes::Bytes;
+use corelog_api::messages::Isolation;
 use corelog_engine::ids::Offset;
 use corelog_engine::rejection::Rejection;
 use serde::Deserialize;
 
-use super::fetch::{FetchedPartition, IsolationName, retained_ranges};
+use super::fetch::{FetchedPartition, retained_ranges};
 use super::head::{OCTET_STREAM, TEXT_PLAIN};
 use super::messages::Message;
 use super::problem::Problem;
@@ -20,7 +21,7 @@ use super::router::{FromTarget, Target};
 pub struct MessageQuery {
     /// Whether a message of an open or aborted transaction is returned.
     #[cfg_attr(test, param(inline))]
-    pub isolation: IsolationName,
+    pub isolation: Isolation,
 }
 
 impl FromTarget for MessageQuery {

@@ -1,69 +1,46 @@
 //! Tenant and quota operations.
 
-use std::collections::BTreeMap;
-
+use corelog_api::{Field, tenants as api};
 use corelog_engine::quota::TenantUsage;
-use corelog_engine::tenant::{Priority, Quota, Tenant, TenantPatch};
-use serde::{Deserialize, Serialize};
+use corelog_engine::tenant::{Quota, Tenant, TenantPatch};
+use serde::Deserialize;
 
-use super::body::{Field, json_enum};
-#[cfg(test)]
-use super::openapi::schema;
+use super::enums::{ToApi, ToEngine};
 use super::{HttpResponse, Page, Problem};
 
-json_enum!(PriorityName: Priority { Low, Normal });
+pub use corelog_api::tenants::Tenant as TenantView;
 
-/// The body of `POST /v1/tenants`.
+/// An [`api::CreateTenantRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CreateTenantRequest))]
-#[serde(deny_unknown_fields)]
-pub struct CreateTenantBody {
-    /// The tenant name.
-    #[cfg_attr(test, schema(value_type = schema::TenantName))]
-    pub name: String,
-    /// The share of a saturated core relative to other tenants. The default is 1.
-    #[cfg_attr(test, schema(value_type = Option<schema::Weight>))]
-    weight: Option<u32>,
-    /// The priority under disk pressure. The default is normal.
-    priority: Option<PriorityName>,
-    /// The pool of brokers that hosts the tenant's replicas.
-    pool: Option<String>,
-    #[serde(default)]
-    #[cfg_attr(test, schema(value_type = schema::QuotaChanges))]
-    quotas: QuotasBody,
-}
+#[serde(transparent)]
+pub struct CreateTenantBody(api::CreateTenantRequest);
 
 impl CreateTenantBody {
+    /// The name of the new tenant.
+    pub fn name(&self) -> &str {
+        let Self(body) = self;
+        &body.name
+    }
+
     /// The settings of the new tenant.
     ///
     /// # Errors
     /// 400 for an unknown quota.
     pub fn settings(&self) -> Result<TenantPatch, Problem> {
+        let Self(body) = self;
         Ok(TenantPatch {
-            weight: self.weight,
-            priority: self.priority.map(Priority::from),
-            pool: self.pool.clone(),
-            ..self.quotas.patch()?
+            weight: body.weight,
+            priority: body.priority.map(ToEngine::to_engine),
+            pool: body.pool.clone(),
+            ..quota_patch(&body.quotas)?
         })
     }
 }
 
-/// The body of `PATCH /v1/tenants/{tenant}`.
+/// An [`api::ChangeTenantRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ChangeTenantRequest))]
-#[serde(deny_unknown_fields)]
-pub struct ChangeTenantBody<'a> {
-    #[cfg_attr(test, schema(value_type = Option<schema::Weight>))]
-    weight: Option<u32>,
-    priority: Option<PriorityName>,
-    /// Null selects the brokers without a pool.
-    #[serde(default, borrow)]
-    #[cfg_attr(test, schema(value_type = Option<String>))]
-    pool: Field<'a>,
-    #[serde(default)]
-    #[cfg_attr(test, schema(value_type = schema::QuotaChanges))]
-    quotas: QuotasBody,
-}
+#[serde(transparent)]
+pub struct ChangeTenantBody<'a>(#[serde(borrow)] api::ChangeTenantRequest<'a>);
 
 impl ChangeTenantBody<'_> {
     /// The requested changes.
@@ -71,24 +48,24 @@ impl ChangeTenantBody<'_> {
     /// # Errors
     /// 400 for an unknown quota.
     pub fn patch(&self) -> Result<TenantPatch, Problem> {
+        let Self(body) = self;
         Ok(TenantPatch {
-            weight: self.weight,
-            priority: self.priority.map(Priority::from),
-            pool: match &self.pool {
+            weight: body.weight,
+            priority: body.priority.map(ToEngine::to_engine),
+            pool: match &body.pool {
                 Field::Absent => None,
                 Field::Null => Some(String::new()),
                 Field::Text(pool) => Some(pool.0.to_string()),
             },
-            ..self.quotas.patch()?
+            ..quota_patch(&body.quotas)?
         })
     }
 }
 
-/// The body of `PATCH /v1/tenants/{tenant}/quotas`: limits by name. Null removes a limit.
-#[derive(Debug, Default, Deserialize)]
-pub struct QuotasBody(
-    #[serde(deserialize_with = "super::topics::settings")] BTreeMap<String, Option<u64>>,
-);
+/// An [`api::QuotaChanges`] that awaits validation.
+#[derive(Debug, Deserialize)]
+#[serde(transparent)]
+pub struct QuotasBody(api::QuotaChanges);
 
 impl QuotasBody {
     /// The requested changes.
@@ -96,71 +73,41 @@ impl QuotasBody {
     /// # Errors
     /// 400 for an unknown quota.
     pub fn patch(&self) -> Result<TenantPatch, Problem> {
-        let mut patch = TenantPatch::default();
-        for (name, limit) in &self.0 {
-            let quota = Quota::named(name).ok_or_else(|| {
-                let known = Quota::ALL.map(Quota::name).join(", ");
-                Problem::invalid(format!("unknown quota {name:.128}; use one of {known}"))
-            })?;
-            patch.quotas.insert(quota, *limit);
-        }
-        Ok(patch)
+        let Self(body) = self;
+        quota_patch(body)
     }
 }
 
-/// A tenant's settings and quotas.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Tenant))]
-pub struct TenantView {
-    name: String,
-    weight: u32,
-    priority: PriorityName,
-    #[cfg_attr(test, schema(required))]
-    pool: Option<String>,
-    /// The limits that are set.
-    #[cfg_attr(test, schema(value_type = schema::Quotas))]
-    pub quotas: BTreeMap<&'static str, u64>,
-}
-
-impl TenantView {
-    /// Describes `tenant`.
-    pub fn new(tenant: &Tenant) -> Self {
-        let quotas = tenant.quotas.iter();
-        Self {
-            name: tenant.name.clone(),
-            weight: tenant.weight,
-            priority: tenant.priority.into(),
-            pool: tenant.pool.clone(),
-            quotas: quotas
-                .map(|(quota, limit)| (quota.name(), *limit))
-                .collect(),
-        }
+fn quota_patch(api::QuotaChanges(limits): &api::QuotaChanges) -> Result<TenantPatch, Problem> {
+    let mut patch = TenantPatch::default();
+    for (name, limit) in limits {
+        let quota = Quota::named(name).ok_or_else(|| {
+            let known = Quota::ALL.map(Quota::name).join(", ");
+            Problem::invalid(format!("unknown quota {name:.128}; use one of {known}"))
+        })?;
+        patch.quotas.insert(quota, *limit);
     }
+    Ok(patch)
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct TenantDescription {
-    #[serde(flatten)]
-    #[cfg_attr(test, schema(inline))]
-    tenant: TenantView,
-    /// The usage across the cluster, by quota name.
-    usage: BTreeMap<String, QuotaUsage>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct QuotaUsage {
-    /// The current rate or amount, in the unit of the quota.
-    used: u64,
-    throttled_ms: u64,
-    rejections: u64,
+/// Describes `tenant`.
+pub fn tenant_view(tenant: &Tenant) -> TenantView {
+    let quotas = tenant.quotas.iter();
+    TenantView {
+        name: tenant.name.clone(),
+        weight: tenant.weight,
+        priority: tenant.priority.to_api(),
+        pool: tenant.pool.clone(),
+        quotas: quotas
+            .map(|(quota, limit)| (quota.name().to_owned(), *limit))
+            .collect(),
+    }
 }
 
 /// Returns 200 with a tenant's settings, quotas and usage.
 pub fn describe_tenant_response(tenant: TenantView, usage: &TenantUsage) -> HttpResponse {
     let usage = usage.iter().map(|(quota, usage)| {
-        let view = QuotaUsage {
+        let view = api::QuotaUsage {
             used: usage.used,
             throttled_ms: usage.throttled_ms,
             rejections: usage.rejections,
@@ -168,15 +115,7 @@ pub fn describe_tenant_response(tenant: TenantView, usage: &TenantUsage) -> Http
         (quota.name().into(), view)
     });
     let usage = usage.collect();
-    HttpResponse::json(200, &TenantDescription { tenant, usage })
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct TenantList {
-    tenants: Vec<TenantView>,
-    #[cfg_attr(test, schema(required))]
-    next_page_token: Option<String>,
+    HttpResponse::json(200, &api::TenantDescription { tenant, usage })
 }
 
 /// Returns 200 with one page of `tenants`, which are ordered by name.
@@ -184,7 +123,7 @@ pub fn list_tenants_response(mut tenants: Vec<TenantView>, page: &Page) -> HttpR
     let next_page_token = page.select(&mut tenants, |tenant| &tenant.name);
     HttpResponse::json(
         200,
-        &TenantList {
+        &api::TenantList {
             tenants,
             next_page_token,
         },

@@ -1,87 +1,29 @@
 //! Topic operations: create, list, describe and alter. Deletion has no body and returns
 //! [`HttpResponse::no_content`].
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt;
-use std::marker::PhantomData;
 
 use base64::Engine as _;
+use corelog_api::topics as api;
 use corelog_engine::ids::{PartitionIndex, TopicId};
 use corelog_engine::load::HotKey;
 use corelog_engine::metadata::{Durability, TopicTag};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::PartitionDescription;
-use serde::de::{Deserializer, Error, MapAccess, Visitor};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::body::BASE64;
-#[cfg(test)]
-use super::openapi::schema;
+use super::enums::ToApi;
 use super::partitioner::PlacementView;
-use super::problem::{ItemProblem, Problem};
+use super::problem::{Problem, item_problem};
 use super::response::HttpResponse;
 use super::slots::SlotsView;
 
-/// The body of `POST /v1/topics`.
-#[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CreateTopicRequest))]
-#[serde(deny_unknown_fields)]
-pub struct CreateTopicBody {
-    /// The topic name.
-    #[cfg_attr(test, schema(value_type = schema::TopicName))]
-    pub name: String,
-    /// The partition count. If absent, the broker's default applies.
-    #[cfg_attr(test, schema(value_type = Option<schema::PartitionCount>))]
-    pub partitions: Option<u32>,
-    /// Settings by name, as in Kafka's topic configuration.
-    #[serde(default, deserialize_with = "settings")]
-    #[cfg_attr(test, schema(value_type = schema::TopicSettings))]
-    pub settings: BTreeMap<String, String>,
-}
-
-/// The body of `PATCH /v1/topics/{topic}`.
-#[derive(Debug, Default, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ChangeTopicRequest))]
-#[serde(deny_unknown_fields)]
-pub struct ChangeTopicBody {
-    /// Settings to change, by name. Null restores the broker's default.
-    #[serde(default, deserialize_with = "settings")]
-    #[cfg_attr(test, schema(value_type = schema::TopicSettingChanges))]
-    pub settings: BTreeMap<String, Option<String>>,
-    /// The new partition count.
-    #[cfg_attr(test, schema(value_type = Option<schema::PartitionCount>))]
-    pub partitions: Option<u32>,
-    /// Slots of a `routed` topic to move to one new partition, instead of `partitions`.
-    #[serde(default)]
-    pub move_slots: Vec<u32>,
-    /// Whether to validate the request without applying it.
-    #[serde(default)]
-    pub validate_only: bool,
-}
-
-/// Deserializes a map of settings. Duplicate names are rejected as ambiguous.
-pub(super) fn settings<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
-    deserializer: D,
-) -> Result<BTreeMap<String, V>, D::Error> {
-    struct SettingsVisitor<V>(PhantomData<V>);
-    impl<'de, V: Deserialize<'de>> Visitor<'de> for SettingsVisitor<V> {
-        type Value = BTreeMap<String, V>;
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object of settings")
-        }
-        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            let mut settings = BTreeMap::new();
-            while let Some((name, value)) = map.next_entry::<String, V>()? {
-                if settings.contains_key(&name) {
-                    return Err(A::Error::custom(format_args!("duplicate setting {name}")));
-                }
-                settings.insert(name, value);
-            }
-            Ok(settings)
-        }
-    }
-    deserializer.deserialize_map(SettingsVisitor(PhantomData))
-}
+pub use corelog_api::topics::{
+    ChangeTopicRequest as ChangeTopicBody, CreateTopicRequest as CreateTopicBody, ReplicaRole,
+    ReplicaState,
+};
 
 /// Returns the tag required by the `if-match` header, or `None` if the request is unconditional. If
 /// the header lists several tags, `current` is preferred.
@@ -156,171 +98,36 @@ impl TopicInfo {
 /// A partition with its description, or the error from querying it.
 pub type PartitionState = (PartitionIndex, Result<PartitionDescription, Rejection>);
 
-/// The state of one replica.
-#[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ReplicaState {
-    /// The broker that hosts the replica.
-    pub broker: u32,
-    /// The broker's zone.
-    pub zone: String,
-    /// The core that owns the replica.
-    pub core: u16,
-    /// `leader`, `voter`, `learner` (still catching up), or `lost`.
-    #[cfg_attr(test, schema(value_type = schema::ReplicaRole))]
-    pub role: &'static str,
-    /// The offset up to which the replica durably matches the leader's log, if it has
-    /// reported to the leader.
-    #[cfg_attr(test, schema(required))]
-    pub match_offset: Option<u64>,
-    /// Whether the replica is an online voter that keeps up with the leader.
-    pub in_sync: bool,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Topic))]
-pub(super) struct TopicView<'a> {
-    #[cfg_attr(test, schema(value_type = schema::QualifiedTopicName))]
-    name: &'a str,
-    #[cfg_attr(test, schema(pattern = "^[0-9a-f]{32}$"))]
-    id: String,
-    partitions: u32,
-    #[cfg_attr(test, schema(value_type = schema::Durability))]
-    durability: &'static str,
-    settings: &'a BTreeMap<String, String>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct TopicDescription<'a> {
-    #[serde(flatten)]
-    #[cfg_attr(test, schema(inline))]
-    topic: TopicView<'a>,
-    partition_states: Vec<PartitionView<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(inline, nullable = false))]
-    slots: Option<SlotsView>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(inline, nullable = false))]
-    placement: Option<PlacementView>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PartitionState))]
-struct PartitionView<'a> {
-    partition: u32,
-    #[serde(flatten, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(inline))]
-    log: Option<LogView>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
-    error: Option<ItemProblem>,
-    replicas: &'a [ReplicaState],
-    /// The hottest first. Absent without Read on the topic, or if the leader did not respond.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
-    hot_keys: Option<Vec<HotKeyView<'a>>>,
-}
-
-/// A key with a large share of its partition's recent writes. The rates are estimated from a sample.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = HotKey))]
-struct HotKeyView<'a> {
-    /// The first 128 bytes of the key, if they are UTF-8.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
-    message_key: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = schema::Base64))]
-    message_key_base64: Option<String>,
-    /// The length of the whole key.
-    key_bytes: u64,
-    records_per_s: u64,
-    /// The rate after compression.
-    bytes_per_s: u64,
-    /// The key's share of the partition's load.
-    percent: u8,
-}
-
-impl<'a> HotKeyView<'a> {
-    fn new(key: &'a HotKey) -> Self {
-        let text = str::from_utf8(&key.prefix).ok();
-        Self {
-            message_key: text,
-            message_key_base64: text.is_none().then(|| BASE64.encode(&key.prefix)),
-            key_bytes: key.key_bytes,
-            records_per_s: key.rate.records,
-            bytes_per_s: key.rate.bytes,
-            percent: key.percent,
-        }
+fn hot_key_view(key: &HotKey) -> api::HotKey<'_> {
+    let text = str::from_utf8(&key.prefix).ok();
+    api::HotKey {
+        message_key: text.map(Into::into),
+        message_key_base64: text.is_none().then(|| BASE64.encode(&key.prefix)),
+        key_bytes: key.key_bytes,
+        records_per_s: key.rate.records,
+        bytes_per_s: key.rate.bytes,
+        percent: key.percent,
     }
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct LogView {
-    leader_epoch: u32,
-    log_start_offset: u64,
-    high_watermark: u64,
-    /// The first offset of the oldest open transaction, or the high watermark.
-    last_stable_offset: u64,
-    log_end_offset: u64,
-    /// The size of the local log.
-    log_bytes: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(inline, nullable = false))]
-    remote: Option<RemoteView>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(inline, nullable = false))]
-    compaction: Option<CompactionView>,
-}
-
-/// The progress of compaction in a partition that is or was compacted.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct CompactionView {
-    /// Below this offset, the leader has at most one message per key.
-    clean_offset: u64,
-    /// The offset up to which all replicas have compacted. Tombstones are removed only below it.
-    horizon_offset: u64,
-    /// The estimated size of the messages from the clean offset.
-    dirty_bytes: u64,
-}
-
-/// The remote tier of a tiered partition.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct RemoteView {
-    /// The oldest offset of the local log.
-    local_start_offset: u64,
-    /// The first offset that is not uploaded.
-    end_offset: u64,
-    /// The size of the remote segments.
-    bytes: u64,
-    /// The size of the closed segments that await upload.
-    pending_bytes: u64,
-}
-
-impl<'a> TopicView<'a> {
-    fn new(topic_info: &'a TopicInfo) -> Self {
-        Self {
-            name: &topic_info.name,
-            id: topic_info.id.to_string(),
-            partitions: topic_info.partitions,
-            durability: topic_info.durability.name(),
-            settings: &topic_info.settings,
-        }
+fn topic_view(topic_info: &TopicInfo) -> api::Topic<'_> {
+    api::Topic {
+        name: topic_info.name.as_str().into(),
+        id: topic_info.id.to_string(),
+        partitions: topic_info.partitions,
+        durability: topic_info.durability.to_api(),
+        settings: Cow::Borrowed(&topic_info.settings),
     }
 }
 
 /// Returns 201 with the topic's configuration.
 pub fn create_topic_response(topic_info: &TopicInfo) -> HttpResponse {
-    topic_info.response(201, &TopicView::new(topic_info))
+    topic_info.response(201, &topic_view(topic_info))
 }
 
 /// Returns 200 with the resulting configuration, which is not applied if `validate_only` is set.
 pub fn alter_topic_response(topic_info: &TopicInfo, validate_only: bool) -> HttpResponse {
-    let response = topic_info.response(200, &TopicView::new(topic_info));
+    let response = topic_info.response(200, &topic_view(topic_info));
     HttpResponse {
         etag: response.etag.filter(|_| !validate_only),
         ..response
@@ -336,38 +143,36 @@ pub fn describe_topic_response(
     hot_keys: &[Result<Vec<HotKey>, Rejection>],
 ) -> HttpResponse {
     let states = partitions.iter().zip(replicas);
-    let states = states.map(|((partition, state), replicas)| PartitionView {
+    let states = states.map(|((partition, state), replicas)| api::PartitionState {
         partition: partition.get(),
-        log: state.ok().map(|description| LogView {
+        log: state.ok().map(|description| api::PartitionLog {
             leader_epoch: description.leader_epoch.get(),
             log_start_offset: description.log_start_offset.get(),
             high_watermark: description.high_watermark.get(),
-            last_stable_offset: description.stable_end().get(),
+            last_stable_offset: Some(description.stable_end().get()),
             log_end_offset: description.log_end_offset.get(),
             log_bytes: description.log_bytes,
-            compaction: description.compaction.map(|compaction| CompactionView {
+            compaction: description.compaction.map(|compaction| api::Compaction {
                 clean_offset: compaction.clean_offset.get(),
                 horizon_offset: compaction.horizon.get(),
                 dirty_bytes: compaction.dirty_bytes,
             }),
-            remote: description.remote.map(|remote| RemoteView {
+            remote: description.remote.map(|remote| api::RemoteLog {
                 local_start_offset: remote.local_start.get(),
                 end_offset: remote.end.get(),
                 bytes: remote.bytes,
                 pending_bytes: remote.pending_bytes,
             }),
         }),
-        error: state
-            .err()
-            .map(|rejection| ItemProblem::new(rejection, None)),
-        replicas,
+        error: state.err().map(|rejection| item_problem(rejection, None)),
+        replicas: replicas.into(),
         hot_keys: match hot_keys.get(partition.get() as usize) {
-            Some(Ok(keys)) => Some(keys.iter().map(HotKeyView::new).collect()),
+            Some(Ok(keys)) => Some(keys.iter().map(hot_key_view).collect()),
             _ => None,
         },
     });
-    let view = TopicDescription {
-        topic: TopicView::new(topic_info),
+    let view = api::TopicDescription {
+        topic: topic_view(topic_info),
         partition_states: states.collect(),
         slots: topic_info.slots.clone(),
         placement: topic_info.placement.clone(),
@@ -375,20 +180,12 @@ pub fn describe_topic_response(
     topic_info.response(200, &view)
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct TopicList<'a> {
-    topics: Vec<TopicView<'a>>,
-    #[cfg_attr(test, schema(required))]
-    next_page_token: Option<&'a str>,
-}
-
 /// Returns 200 with one page of topics in name order, and `next_page_token` if more follow.
 pub fn list_topics_response(topics: &[TopicInfo], has_more: bool) -> HttpResponse {
     let last = topics.last().filter(|_| has_more);
-    let listing = TopicList {
-        topics: topics.iter().map(TopicView::new).collect(),
-        next_page_token: last.map(|topic_info| topic_info.name.as_str()),
+    let listing = api::TopicList {
+        topics: topics.iter().map(topic_view).collect(),
+        next_page_token: last.map(|topic_info| topic_info.name.as_str().into()),
     };
     HttpResponse::json(200, &listing)
 }

@@ -6,51 +6,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
+use corelog_api::transactions as api;
 use corelog_batch::stamp_transactional;
 use corelog_engine::ids::{Offset, Producer};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::transaction::{OpenTransaction, TIMEOUT_MS_MAX, TransactionDescription};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
+use super::enums::ToApi;
 use super::limits::TOPICS_MAX;
-#[cfg(test)]
-use super::limits::{PARTITIONS_MAX, PUBLISH_MESSAGES_MAX};
-use super::offsets::{CommitBody, CommitRequest, OffsetEntry};
-#[cfg(test)]
-use super::openapi::schema;
+use super::offsets::{CommitBody, CommitRequest};
 use super::problem::Problem;
-use super::publish::PublishMessage;
-use super::publish_plan::{PublishContext, PublishPlan, plan_messages};
+use super::publish_plan::{Entry, PublishContext, PublishPlan, plan_messages};
 use super::response::HttpResponse;
+
+pub use corelog_api::transactions::TransactionPartition;
 
 /// Kafka's default transaction timeout, in milliseconds.
 const TIMEOUT_MS_DEFAULT: u32 = 60_000;
 
-/// The messages and offsets of a transaction.
+/// An [`api::TransactionRequest`] that awaits validation.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = TransactionRequest))]
-#[serde(deny_unknown_fields)]
-pub struct TransactionBody<'a> {
-    #[serde(borrow, default)]
-    #[cfg_attr(test, schema(schema_with = schema::list::<PublishMessage, 0, PUBLISH_MESSAGES_MAX>))]
-    messages: Vec<PublishMessage<'a>>,
-    /// The group whose offsets are committed.
-    #[cfg_attr(test, schema(min_length = 1))]
-    group: Option<String>,
-    #[serde(default)]
-    #[cfg_attr(test, schema(schema_with = schema::list::<OffsetEntry, 0, PARTITIONS_MAX>))]
-    offsets: Vec<OffsetEntry>,
-    #[cfg_attr(test, schema(min_length = 1))]
-    member_id: Option<String>,
-    generation: Option<u32>,
-    instance_id: Option<String>,
-    /// From the previous response. The request then fails if the id has been used since.
-    producer_id: Option<u64>,
-    #[cfg_attr(test, schema(maximum = 32767))]
-    producer_epoch: Option<u16>,
-    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { TIMEOUT_MS_MAX as u64 }>))]
-    timeout_ms: Option<u32>,
-}
+#[serde(transparent)]
+pub struct TransactionBody<'a>(#[serde(borrow)] api::TransactionRequest<'a>);
 
 /// A validated transaction, without its messages.
 #[derive(Debug)]
@@ -73,8 +51,9 @@ impl TransactionBody<'_> {
     /// 400 for a message without a topic, too many topics, an invalid timeout or producer, offsets without a
     /// group, or any error of [`CommitBody::validate`].
     pub fn validate(self) -> Result<TransactionRequest, Problem> {
+        let Self(body) = self;
         let mut topics = BTreeSet::new();
-        for (index, message) in self.messages.iter().enumerate() {
+        for (index, message) in body.messages.iter().enumerate() {
             let missing = || Problem::invalid(format!("message {index}: topic is required"));
             topics.insert(message.topic.as_ref().ok_or_else(missing)?.0.as_ref());
         }
@@ -83,29 +62,29 @@ impl TransactionBody<'_> {
                 "a transaction can publish to at most {TOPICS_MAX} topics"
             )));
         }
-        let timeout_ms = self.timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
+        let timeout_ms = body.timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
         if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
             return Err(Rejection::InvalidTransactionTimeout.into());
         }
         let has_member =
-            self.member_id.is_some() || self.generation.is_some() || self.instance_id.is_some();
-        let commit = CommitBody {
+            body.member_id.is_some() || body.generation.is_some() || body.instance_id.is_some();
+        let commit = corelog_api::groups::CommitRequest {
             topic: None,
-            offsets: self.offsets,
-            member_id: self.member_id,
-            generation: self.generation,
-            instance_id: self.instance_id,
+            offsets: body.offsets,
+            member_id: body.member_id,
+            generation: body.generation,
+            instance_id: body.instance_id,
         };
-        let commit = match self.group {
+        let commit = match body.group {
             Some(group) if group.is_empty() => return Err(Rejection::InvalidGroupId.into()),
-            Some(group) => Some((group, commit.validate()?)),
+            Some(group) => Some((group, CommitBody(commit).validate()?)),
             None if commit.offsets.is_empty() && !has_member => None,
             None => return Err(Problem::invalid("offsets and a member require a group")),
         };
         Ok(TransactionRequest {
             topics: topics.into_iter().map(str::to_owned).collect(),
             commit,
-            current: super::producers::producer(self.producer_id, self.producer_epoch)?,
+            current: super::producers::producer(body.producer_id, body.producer_epoch)?,
             timeout_ms,
         })
     }
@@ -121,10 +100,16 @@ impl TransactionBody<'_> {
         topics: &[String],
         contexts: &[PublishContext],
     ) -> Result<PublishPlan, Problem> {
-        let messages = self.messages.iter().map(|message| {
+        let Self(body) = self;
+        let messages = body.messages.iter().map(|message| {
             let name = message.topic.as_ref().map_or("", |name| name.0.as_ref());
             let topic = topics.partition_point(|topic| topic.as_str() < name);
-            (message, topic, &contexts[topic])
+            Entry {
+                message,
+                raw_payload: None,
+                topic,
+                context: &contexts[topic],
+            }
         });
         let plan = plan_messages(messages, None)?;
         for (index, message) in plan.messages.iter().enumerate() {
@@ -185,32 +170,6 @@ pub fn no_open_transaction(offset: Offset) -> Problem {
         .with_detail(format!("no open transaction starts at offset {offset}"))
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct TransactionResult<'a> {
-    outcome: TransactionOutcome,
-    producer_id: u64,
-    producer_epoch: u16,
-    messages: Vec<CommittedMessage<'a>>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-enum TransactionOutcome {
-    Committed,
-    Empty,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct CommittedMessage<'a> {
-    topic: &'a str,
-    partition: u32,
-    offset: u64,
-    message_id: &'a str,
-}
-
 /// Returns 200 with the producer for the next request and the position of each message. `first_offsets` has
 /// an entry for each batch.
 pub fn transaction_response(
@@ -222,20 +181,20 @@ pub fn transaction_response(
     let mut messages = BTreeMap::new();
     for (batch, first_offset) in plan.batches.iter().zip(first_offsets) {
         for (offset, &index) in (first_offset.get()..).zip(&batch.messages) {
-            let message = CommittedMessage {
-                topic: &request.topics[batch.topic],
+            let message = api::CommittedMessage {
+                topic: request.topics[batch.topic].as_str().into(),
                 partition: batch.partition.get(),
                 offset,
-                message_id: &plan.messages[index as usize].message_id,
+                message_id: plan.messages[index as usize].message_id.as_str().into(),
             };
             messages.insert(index, message);
         }
     }
-    let result = TransactionResult {
+    let result = api::TransactionResult {
         outcome: if messages.is_empty() && request.commit.is_none() {
-            TransactionOutcome::Empty
+            api::TransactionOutcome::Empty.into()
         } else {
-            TransactionOutcome::Committed
+            api::TransactionOutcome::Committed.into()
         },
         producer_id: producer.id.get(),
         producer_epoch: producer.epoch.get(),
@@ -244,38 +203,15 @@ pub fn transaction_response(
     HttpResponse::json(200, &result)
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = TransactionSummary))]
-struct TransactionView<'a> {
-    transactional_id: &'a str,
-    #[cfg_attr(test, schema(value_type = schema::TransactionState))]
-    state: &'static str,
-    producer_id: u64,
-    producer_epoch: u16,
-    timeout_ms: u32,
-    #[cfg_attr(test, schema(required))]
-    started_ms: Option<u64>,
-}
-
-impl<'a> From<&'a TransactionDescription> for TransactionView<'a> {
-    fn from(description: &'a TransactionDescription) -> Self {
-        Self {
-            transactional_id: &description.id,
-            state: description.state.name(),
-            producer_id: description.producer.id.get(),
-            producer_epoch: description.producer.epoch.get(),
-            timeout_ms: description.timeout_ms,
-            started_ms: description.started_ms,
-        }
+fn summary(description: &TransactionDescription) -> api::TransactionSummary<'_> {
+    api::TransactionSummary {
+        transactional_id: description.id.as_str().into(),
+        state: description.state.to_api(),
+        producer_id: description.producer.id.get(),
+        producer_epoch: description.producer.epoch.get(),
+        timeout_ms: description.timeout_ms,
+        started_ms: description.started_ms,
     }
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct TransactionList<'a> {
-    transactions: Vec<TransactionView<'a>>,
-    #[cfg_attr(test, schema(required))]
-    next_page_token: Option<String>,
 }
 
 /// Returns 200 with one page of the transactional ids, which must be sorted.
@@ -285,31 +221,11 @@ pub fn list_transactions_response(
 ) -> HttpResponse {
     let last = transactions.last().filter(|_| has_more);
     let next_page_token = last.map(|transaction| transaction.id.clone());
-    let list = TransactionList {
-        transactions: transactions.iter().map(Into::into).collect(),
+    let list = api::TransactionList {
+        transactions: transactions.iter().map(summary).collect(),
         next_page_token,
     };
     HttpResponse::json(200, &list)
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Transaction))]
-pub(super) struct TransactionDetails<'a> {
-    #[serde(flatten)]
-    #[cfg_attr(test, schema(inline))]
-    summary: TransactionView<'a>,
-    partitions: Vec<TransactionPartition>,
-    groups: Vec<&'a str>,
-}
-
-/// A partition that has no marker of a transaction yet.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct TransactionPartition {
-    /// The topic.
-    pub topic: String,
-    /// The partition.
-    pub partition: u32,
 }
 
 /// Returns 200 with a transactional id and those participants that the client may see.
@@ -318,39 +234,22 @@ pub fn describe_transaction_response(
     partitions: Vec<TransactionPartition>,
     groups: Vec<&str>,
 ) -> HttpResponse {
-    let details = TransactionDetails {
-        summary: description.into(),
+    let details = api::Transaction {
+        summary: summary(description),
         partitions,
-        groups,
+        groups: groups.into_iter().map(Into::into).collect(),
     };
     HttpResponse::json(200, &details)
 }
 
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct OpenTransactionList<'a> {
-    transactions: Vec<OpenTransactionView<'a>>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = OpenTransaction))]
-struct OpenTransactionView<'a> {
-    first_offset: u64,
-    producer_id: u64,
-    producer_epoch: u16,
-    /// Null if the transaction is hanging, or if the client may not describe its id.
-    #[cfg_attr(test, schema(required))]
-    transactional_id: Option<&'a str>,
-}
-
 /// Returns 200 with the open transactions of a partition, each given with its transactional id.
 pub fn open_transactions_response(open: &[(OpenTransaction, Option<String>)]) -> HttpResponse {
-    let transactions = open.iter().map(|(transaction, id)| OpenTransactionView {
+    let transactions = open.iter().map(|(transaction, id)| api::OpenTransaction {
         first_offset: transaction.first_offset.get(),
         producer_id: transaction.producer.id.get(),
         producer_epoch: transaction.producer.epoch.get(),
-        transactional_id: id.as_deref(),
+        transactional_id: id.as_deref().map(Into::into),
     });
     let transactions = transactions.collect();
-    HttpResponse::json(200, &OpenTransactionList { transactions })
+    HttpResponse::json(200, &api::OpenTransactionList { transactions })
 }

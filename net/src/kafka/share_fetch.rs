@@ -233,8 +233,9 @@ pub struct Acknowledged(BTreeMap<PartitionKey, ShareAcknowledgePartitionData>);
 impl Acknowledged {
     /// Adds a result. A partition reports its first error.
     pub fn add(&mut self, key: PartitionKey, error: Option<impl Into<DetailedRejection>>) {
+        let (_, index) = key;
         let data = self.0.entry(key).or_default();
-        data.partition_index = key.1;
+        data.partition_index = index;
         if let Some(error) = error
             .filter(|_| data.error_code.is_none())
             .map(Into::<DetailedRejection>::into)
@@ -279,8 +280,9 @@ pub struct ShareFetchBuilder {
 impl ShareFetchBuilder {
     /// The entry of a partition, which is added if necessary.
     pub fn partition(&mut self, key: PartitionKey) -> &mut ShareFetchPartitionData {
+        let (_, index) = key;
         let data = self.partitions.entry(key).or_default();
-        data.partition_index = key.1;
+        data.partition_index = index;
         data
     }
 

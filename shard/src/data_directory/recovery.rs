@@ -18,6 +18,7 @@ use corelog_engine::ids::{BrokerId, ClusterId};
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::metadata::recovery::RecoveryRequest;
 pub use corelog_net::http::cluster::RecoveryRecord;
+use corelog_net::http::cluster::recovery_record;
 use corelog_runtime::clock;
 
 use super::{
@@ -120,7 +121,7 @@ impl Survivor {
             }
             self.finish(recovery.request.cluster)?;
         }
-        Ok((recovery.into(), image.lost_partition_names()))
+        Ok((recovery_record(recovery), image.lost_partition_names()))
     }
 
     /// Moves this broker to the cluster recovered from another survivor. It keeps its partition logs and fetches the

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use corelog_net::auth::Credentials;
-use corelog_net::auth::http::{check_host, check_origin, parse_authorization};
 use corelog_net::http::Problem;
+use corelog_net::http::authentication::{check_host, check_origin, parse_authorization};
 use corelog_net::http::payloads::{Direction, SIGNED_PATH_PREFIX, invalid_url};
 use hyper::body::Incoming;
 use hyper::header::{

@@ -1,7 +1,7 @@
 //! `/v1/cluster`: cluster status and admin operations.
 
 use corelog_engine::rejection::DetailedRejection;
-use corelog_net::http::cluster::{ClusterChange, cluster_response};
+use corelog_net::http::cluster::{ClusterChange, admin_command, cluster_response};
 use corelog_net::http::cluster_health::ClusterHealth;
 use corelog_net::http::placement::placement_response;
 use corelog_net::http::{HttpResponse, Page, Problem};
@@ -49,9 +49,9 @@ pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse,
             if !service.administered_topic(name, |topic| topic.is_retry_topic())? {
                 service.require_partition(name, index)?;
             }
-            service.administered_topic(name, |topic| change.to_admin_command(Some(topic)))
+            service.administered_topic(name, |topic| admin_command(&change, Some(topic)))
         }
-        None => Ok(change.to_admin_command(None)),
+        None => Ok(admin_command(&change, None)),
     })??;
     let result = service.run_command(command?).await;
     result.map_err(|rejection| with_topic_name(context, rejection))?;

@@ -9,8 +9,8 @@ use corelog_engine::share::RedriveState;
 use corelog_net::http::limits::{ENTRY_BYTES, PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT};
 use corelog_net::http::share::{AckBody, ExtendBody, NackBody};
 use corelog_net::http::{
-    HttpResponse, Problem, RequestHead, Route, check_head, check_headers, malformed_request,
-    openapi_response, options_response, route,
+    HttpResponse, Problem, RequestHead, Route, ToEngine, check_head, check_headers,
+    malformed_request, openapi_response, options_response, route,
 };
 use corelog_runtime::Stream;
 use hyper::body::Incoming;
@@ -219,7 +219,16 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
             partition,
             offset,
             query,
-        } => messages::read(context, topic, *partition, *offset, query.isolation.into()).await,
+        } => {
+            messages::read(
+                context,
+                topic,
+                *partition,
+                *offset,
+                query.isolation.to_engine(),
+            )
+            .await
+        }
         Route::ReadMessages { topic } => boxed(|| fetch::read_positions(context, topic)).await,
         Route::InitProducer => producers::init(context).await,
         Route::RunTransaction { transactional_id } => {

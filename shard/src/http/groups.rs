@@ -11,7 +11,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupListing, GroupState, Joined, LeavingMember, MemberFence, Sync};
 use corelog_net::http::group::{
     HeartbeatBody, JoinBody, JoiningClient, LeaveBody, WithheldView, assign_as_leader,
-    describe_group_response, join_response, list_groups_response, subscribed_topics,
+    describe_group_response, join_response, list_groups_response, subscribed_topics, withheld_view,
 };
 use corelog_net::http::group_settings::{ChangeGroupSettingsBody, group_settings_response};
 use corelog_net::http::limits::ENTRY_BYTES;
@@ -213,7 +213,7 @@ async fn withheld_partitions(
         consume_budget().await;
         let view = service.catalog(|catalog| {
             let topic = catalog.unaudited().topic(withheld.partition.topic);
-            topic.map(|topic| WithheldView::new(&topic.name, &withheld))
+            topic.map(|topic| withheld_view(&topic.name, &withheld))
         });
         views.extend(view);
     }

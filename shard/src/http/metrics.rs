@@ -28,7 +28,7 @@ use bytes::Bytes;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::CoreIndex;
 use corelog_engine::rejection::Rejection;
-use corelog_net::http::cluster::PartitionCounts;
+use corelog_net::http::cluster::{PartitionCounts, count_partitions};
 use corelog_net::http::{HttpResponse, Problem, metrics_response};
 use corelog_runtime::core::blocking;
 use prometheus_client::collector::Collector;
@@ -85,7 +85,7 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
     let (logs, partition_sums) = service.describe_cluster(|image| {
         (
             collect_log_metrics(image, &cores),
-            PartitionCounts::compute(image, &health.view),
+            count_partitions(image, &health.view),
         )
     })?;
     let scheduling =

@@ -12,7 +12,8 @@ use corelog_engine::request::{
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::http::offsets::{CommitBody, commit_response};
 use corelog_net::http::reset::{
-    ResetBody, ResetOffset, ResetRequest, reset_out_of_range, reset_response,
+    ResetBody, ResetOffset, ResetRequest, offset_query, reset_out_of_range, reset_response,
+    resolve_target,
 };
 use corelog_net::http::{HttpResponse, Problem, RetainedRange};
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
@@ -84,7 +85,7 @@ pub(super) async fn reset(
     let mut targets = Vec::with_capacity(partitions.len());
     let mut retained = Vec::new();
     for ((partition, log_state), found) in partitions.iter().zip(&log_state).zip(&found) {
-        match request.target.resolve(log_state, found.as_ref()) {
+        match resolve_target(request.target, log_state, found.as_ref()) {
             Ok(offset) => targets.push((*partition, offset)),
             Err(_) => retained.push(RetainedRange {
                 topic: request.topic.clone(),
@@ -144,7 +145,7 @@ async fn find_offsets(
     request: &ResetRequest,
     partitions: &[PartitionId],
 ) -> Result<Vec<Option<FoundOffset>>, Problem> {
-    let Some(query) = request.target.query() else {
+    let Some(query) = offset_query(request.target) else {
         return Ok(vec![None; partitions.len()]);
     };
     let lookups = partitions.iter().map(|&partition| FindOffset {

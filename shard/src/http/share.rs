@@ -13,7 +13,9 @@ use corelog_engine::share::{
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
-use corelog_net::http::paused::{PausedQuery, SkipBody, paused_response, skip_response};
+use corelog_net::http::paused::{
+    PausedPage, PausedQuery, SkipBody, SkipTarget, paused_response, skip_response,
+};
 use corelog_net::http::share::{SettleRequest, settle_response};
 use corelog_net::http::{HttpResponse, Problem};
 use corelog_runtime::tenants::consume_budget;
@@ -217,7 +219,11 @@ pub(super) async fn list_paused(
     group: &str,
     query: &PausedQuery,
 ) -> Result<HttpResponse, Problem> {
-    let (mut partition, mut offset, size) = query.page()?;
+    let PausedPage {
+        mut partition,
+        mut offset,
+        size,
+    } = query.page()?;
     let service = &context.service;
     service.require_group(GroupAccess::Describe, group)?;
     let (topic, partitions) = find_subscription(service, group, &query.topic).await?;
@@ -246,10 +252,13 @@ pub(super) async fn skip(
     let body = body.parse::<SkipBody<'_>>()?;
     let service = &context.service;
     service.require_group(GroupAccess::Read, group)?;
-    let (topic, partitions) = find_subscription(service, group, &body.topic).await?;
-    let (index, key) = body.target(partitions)?;
+    let (topic, partitions) = find_subscription(service, group, body.topic()).await?;
+    let SkipTarget {
+        partition: index,
+        key,
+    } = body.target(partitions)?;
     let by_key = key.as_deref().filter(|_| !body.has_partition());
-    let candidates = service.topic(&body.topic, |topic| {
+    let candidates = service.topic(body.topic(), |topic| {
         let owner = topic.key_routing()?.table.partition_of(by_key?);
         let map = topic.slot_map.as_ref();
         Some(map.map_or_else(|| vec![owner], |map| map.lineage(owner)))
@@ -257,7 +266,7 @@ pub(super) async fn skip(
     for index in candidates.unwrap_or_else(|| vec![index]) {
         let log = PartitionId {
             topic,
-            ..service.require_partition(&body.topic, index)?
+            ..service.require_partition(body.topic(), index)?
         };
         let skipped = service.call_share(log, Skip(key.clone().map(Into::into)));
         match skipped.await {

@@ -3,8 +3,8 @@
 use corelog_engine::tenant::{Acl, AclFilter};
 use corelog_net::http::acls::{CreateAclsBody, DeleteAclsBody, acls_response};
 use corelog_net::http::tenants::{
-    ChangeTenantBody, CreateTenantBody, QuotasBody, TenantView, describe_tenant_response,
-    list_tenants_response,
+    ChangeTenantBody, CreateTenantBody, QuotasBody, describe_tenant_response,
+    list_tenants_response, tenant_view,
 };
 use corelog_net::http::{HttpResponse, Page, Problem};
 
@@ -12,7 +12,7 @@ use super::context::{RequestContext, UNPAGED_BYTES_MAX, entry_work, offload_if_l
 
 /// `GET /v1/tenants`.
 pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
-    let tenants = context.service.tenants(TenantView::new)?;
+    let tenants = context.service.tenants(tenant_view)?;
     let (work, page) = (entry_work(tenants.len()), page.clone());
     let encode = move || list_tenants_response(tenants, &page);
     Ok(offload_if_large(&context.service, work, encode).await)
@@ -22,16 +22,16 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
 pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let requested: CreateTenantBody = body.parse()?;
-    let (tenant, settings) = (requested.name.as_str(), requested.settings()?);
+    let (tenant, settings) = (requested.name(), requested.settings()?);
     context.service.create_tenant(tenant, settings).await?;
-    let view = context.service.tenant(Some(tenant), TenantView::new)?;
+    let view = context.service.tenant(Some(tenant), tenant_view)?;
     Ok(HttpResponse::json(201, &view))
 }
 
 /// `GET /v1/tenants/{tenant}`.
 pub(super) fn describe(context: &RequestContext, tenant: &str) -> Result<HttpResponse, Problem> {
     let service = &context.service;
-    let (id, view) = service.tenant(Some(tenant), |tenant| (tenant.id, TenantView::new(tenant)))?;
+    let (id, view) = service.tenant(Some(tenant), |tenant| (tenant.id, tenant_view(tenant)))?;
     Ok(describe_tenant_response(view, &service.tenant_usage(id)))
 }
 
@@ -43,7 +43,7 @@ pub(super) async fn change(
     let body = context.read_json().await?;
     let patch = body.parse::<ChangeTenantBody>()?.patch()?;
     context.service.alter_tenant(tenant, patch, false).await?;
-    let view = context.service.tenant(Some(tenant), TenantView::new)?;
+    let view = context.service.tenant(Some(tenant), tenant_view)?;
     Ok(HttpResponse::json(200, &view))
 }
 
@@ -61,7 +61,7 @@ pub(super) fn describe_quotas(
     context: &RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
-    let view = context.service.tenant(Some(tenant), TenantView::new)?;
+    let view = context.service.tenant(Some(tenant), tenant_view)?;
     Ok(HttpResponse::json(200, &view.quotas))
 }
 

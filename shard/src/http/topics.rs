@@ -13,10 +13,10 @@ use corelog_engine::operation::DescribeReplicas;
 use corelog_engine::partition::query::{DescribeConflict, DescribeHotKeys};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{Action, TopicAccess};
-use corelog_net::http::partitioner::PlacementView;
-use corelog_net::http::slots::SlotsView;
+use corelog_net::http::partitioner::{add_latest_conflict, placement_view};
+use corelog_net::http::slots::slots_view;
 use corelog_net::http::topics::{
-    ChangeTopicBody, CreateTopicBody, PartitionState, ReplicaState, TopicInfo,
+    ChangeTopicBody, CreateTopicBody, PartitionState, ReplicaRole, ReplicaState, TopicInfo,
     alter_topic_response, create_topic_response, describe_topic_response, expected_tag,
     list_topics_response,
 };
@@ -118,8 +118,8 @@ pub(super) async fn describe(
     let mut info = context
         .service
         .administered_topic(topic, |found| TopicInfo {
-            slots: found.slot_map.as_deref().map(SlotsView::new),
-            placement: found.checked_hashes().map(PlacementView::new),
+            slots: found.slot_map.as_deref().map(slots_view),
+            placement: found.checked_hashes().map(placement_view),
             ..topic_info(context, topic, found)
         })?;
     let entries = PARTITION_ENTRIES * info.partitions as usize;
@@ -147,7 +147,7 @@ pub(super) async fn describe(
     let ((described, responses), (hot_keys, conflicts)) =
         zip(zip(described, match_offsets), zip(hot_keys, conflicts)).await;
     if let Some(placement) = &mut info.placement {
-        placement.add_latest(conflicts.into_iter().flatten().flatten());
+        add_latest_conflict(placement, conflicts.into_iter().flatten().flatten());
     }
     let states: Vec<PartitionState> = partitions
         .iter()
@@ -190,11 +190,12 @@ fn replica_states(
             zone: broker.map(|broker| broker.zone.clone()).unwrap_or_default(),
             core: replica.core.get(),
             role: match replica {
-                replica if replica.marked_lost => "lost",
-                replica if leader == Some(replica.log_id) => "leader",
-                replica if replica.votes == Votes::default() => "learner",
-                _ => "voter",
-            },
+                replica if replica.marked_lost => ReplicaRole::Lost,
+                replica if leader == Some(replica.log_id) => ReplicaRole::Leader,
+                replica if replica.votes == Votes::default() => ReplicaRole::Learner,
+                _ => ReplicaRole::Voter,
+            }
+            .into(),
             match_offset: match_offset
                 .and_then(|(_, match_offset)| *match_offset)
                 .map(Offset::get),

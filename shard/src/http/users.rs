@@ -4,7 +4,7 @@ use corelog_engine::tenant::{Role, UserPatch};
 use corelog_net::http::users::{
     ChangeUserBody, CreateUserBody, list_users_response, user_response, whoami_response,
 };
-use corelog_net::http::{Field, HttpResponse, Page, Problem};
+use corelog_net::http::{Field, HttpResponse, Page, Problem, ToEngine};
 
 use super::context::{RequestContext, entry_work, offload_if_large};
 
@@ -32,7 +32,7 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
         Field::Text(password) => service.hash_password(name, &password.0).await?,
         Field::Absent | Field::Null => Vec::new(),
     };
-    let role = requested.role.map_or(Role::User, Role::from);
+    let role = requested.role.map_or(Role::User, ToEngine::to_engine);
     service
         .create_user(name, requested.tenant.as_deref(), role, credentials)
         .await?;
@@ -53,7 +53,7 @@ pub(super) async fn change(
     let requested: ChangeUserBody = body.parse()?;
     let service = &context.service;
     let mut patch = UserPatch {
-        role: requested.role.map(Role::from),
+        role: requested.role.map(ToEngine::to_engine),
         ..UserPatch::default()
     };
     if let Field::Text(password) = &requested.password {

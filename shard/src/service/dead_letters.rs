@@ -23,7 +23,7 @@ use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::http::dead_letters::{
     DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, PagePosition, Selection,
 };
-use corelog_net::http::redrives::{RedrivePreview, RedriveRequest, RedriveScope};
+use corelog_net::http::redrives::{RedrivePreview, RedriveRequest, redrive_scope};
 use corelog_runtime::{sleep, timeout};
 use corelog_wire::consumer_protocol::decode_assignment;
 
@@ -106,7 +106,8 @@ impl Service {
         let mut counted = BTreeSet::new();
         let mut preview = RedrivePreview {
             dry_run: true,
-            scope: RedriveScope::new(Some(scope.topic_name.clone()), &scope.ranges),
+            eligible: Some(0),
+            scope: redrive_scope(Some(scope.topic_name.clone()), &scope.ranges),
             dead_letters_pending: scope.pending.unwrap_or(0),
             ..RedrivePreview::default()
         };
@@ -147,7 +148,8 @@ impl Service {
             // During an upgrade, the retry logs cannot be asked, and the count is an upper bound.
             let level = self.shard.image(|image| image.feature_level());
             if is_shadow_run || level < FeatureLevel::KEY_ORDER {
-                preview.eligible += candidates.values().map(Vec::len).sum::<usize>();
+                *preview.eligible.get_or_insert(0) +=
+                    candidates.values().map(Vec::len).sum::<usize>();
             } else {
                 let lookups = candidates
                     .into_iter()
@@ -155,7 +157,8 @@ impl Service {
                 for result in self.call_shares(lookups).await {
                     preview.truncated |= result.is_err();
                     let results = result.into_iter().flatten();
-                    preview.eligible += results.filter(|is_redrivable| *is_redrivable).count();
+                    *preview.eligible.get_or_insert(0) +=
+                        results.filter(|is_redrivable| *is_redrivable).count();
                 }
             }
             next = page.next;

@@ -17,7 +17,7 @@ use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::http::payloads::{
-    Direction, DownloadUrl, Grant, PayloadLink, UploadSession, payload_too_large,
+    Direction, DownloadUrl, Grant, PayloadLink, UploadSession, payload_link, payload_too_large,
 };
 use corelog_runtime::timeout;
 use corelog_store::Store;
@@ -186,7 +186,7 @@ impl Service {
                 .download_url(&reference, &origin(), &mut may_presign)
                 .await
                 .url;
-            *link = Some(Box::new(PayloadLink::new(&reference, url)));
+            *link = Some(Box::new(payload_link(&reference, url)));
             corelog_runtime::tenants::yield_if_due().await;
         }
     }

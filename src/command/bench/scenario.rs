@@ -88,6 +88,7 @@ pub fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
         bootstrap: arguments.bootstrap.clone(),
         flags: arguments.profile.clone(),
         resolved: Default::default(),
+        unreachable_remedy: None,
     });
     if uses_running && !scenario.events.is_empty() {
         return Err(Failure::usage(format!(

@@ -1,6 +1,6 @@
 //! `cluster health`: the status of the cluster as an exit code.
 
-use serde::{Deserialize, Serialize};
+use corelog_api::cluster::{self, ClusterHealth, HealthStatus};
 
 use super::ConnectionArguments;
 use crate::failure::Failure;
@@ -9,27 +9,17 @@ use crate::output::Output;
 /// Exit code for a cluster that serves every partition but needs attention.
 const CODE_DEGRADED: u8 = 3;
 
-/// The body of `GET /v1/cluster/health`.
-#[derive(Debug, Serialize, Deserialize)]
-struct Health {
-    status: String,
-    broker_id: u32,
-    controller_id: Option<u32>,
-    problems: Vec<String>,
-}
-
 /// Prints the health of the cluster, and fails unless it is healthy.
 pub(super) fn check(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
     // The controller has the most recent metadata, and an isolated broker the least.
-    let health = connection
-        .discover()?
-        .get_best("/v1/cluster/health", |health: &Health| {
-            match health.controller_id {
-                Some(controller) if controller == health.broker_id => 0,
-                Some(_) => 1,
-                None => 2,
-            }
-        })?;
+    let health = connection.discover()?.call_best(
+        &cluster::health(),
+        |health: &ClusterHealth| match health.controller_id {
+            Some(controller) if controller == health.broker_id => 0,
+            Some(_) => 1,
+            None => 2,
+        },
+    )?;
     let printed = output.result(&health, |health| {
         let heading = format!(
             "{} (reported by broker {})",
@@ -42,9 +32,9 @@ pub(super) fn check(connection: &ConnectionArguments, output: &Output) -> Result
     });
     // A closed pipe must not turn an outage into exit code 0.
     let failure = Failure::new(format!("the cluster is {}", health.status));
-    match health.status.as_str() {
-        "healthy" => printed,
-        "degraded" => Err(Failure {
+    match health.status.known() {
+        Some(HealthStatus::Healthy) => printed,
+        Some(HealthStatus::Degraded) => Err(Failure {
             code: CODE_DEGRADED,
             ..failure
         }),

@@ -3,8 +3,10 @@
 use std::thread;
 use std::time::Duration;
 
-use super::{ConnectionArguments, NO_CONTROLLER, Status, status};
-use crate::command::http_client::HttpBrokers;
+use corelog_api::cluster::{self, BrokerState, Cluster};
+use corelog_client::admin::AdminClient;
+
+use super::{ConnectionArguments, NO_CONTROLLER, status};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::units::counted;
@@ -28,10 +30,7 @@ pub(super) fn wait(connection: &ConnectionArguments, output: &Output) -> Result<
     let (mut healthy_polls, mut last_problem) = (0, String::new());
     loop {
         let status = status(&brokers)?;
-        match status
-            .first_problem()
-            .or_else(|| replication_lag_problem(&brokers, &status))
-        {
+        match first_problem(&status).or_else(|| replication_lag_problem(&brokers, &status)) {
             None => healthy_polls += 1,
             Some(problem) => {
                 healthy_polls = 0;
@@ -50,37 +49,41 @@ pub(super) fn wait(connection: &ConnectionArguments, output: &Output) -> Result<
     }
 }
 
-impl Status {
-    /// Returns a reason why stopping a broker is unsafe, according to the control plane.
-    pub fn first_problem(&self) -> Option<String> {
-        let down = self.brokers.iter().find(|broker| broker.state == "down");
-        if let Some(broker) = down {
-            return Some(format!("broker {} is down", broker.id));
-        }
-        if self.controller_id.is_none() {
-            return Some(String::from(NO_CONTROLLER));
-        }
-        let partitions = [
-            (self.leaderless, "leaderless partition"),
-            (self.under_replicated, "under-replicated partition"),
-        ];
-        let problem = partitions.into_iter().find(|(count, _)| *count > 0);
-        problem.map(|(count, label)| counted(count, label))
+/// Returns a reason why stopping a broker is unsafe, according to the control plane.
+fn first_problem(status: &Cluster) -> Option<String> {
+    let mut brokers = status.brokers.iter();
+    if let Some(broker) = brokers.find(|broker| broker.state == BrokerState::Down) {
+        return Some(format!("broker {} is down", broker.id));
+    }
+    let counts = status.partitions;
+    if status.controller_id.is_none() {
+        Some(String::from(NO_CONTROLLER))
+    } else if counts.leaderless > 0 {
+        Some(counted(counts.leaderless, "leaderless partition"))
+    } else if counts.under_replicated > 0 {
+        Some(counted(
+            counts.under_replicated,
+            "under-replicated partition",
+        ))
+    } else {
+        None
     }
 }
 
-fn replication_lag_problem(brokers: &HttpBrokers, status: &Status) -> Option<String> {
+fn replication_lag_problem(brokers: &AdminClient, status: &Cluster) -> Option<String> {
     let members = status
         .brokers
         .iter()
-        .filter(|broker| broker.state != "removed");
+        .filter(|broker| broker.state != BrokerState::Removed);
     members
         .filter_map(|broker| Some((broker.id, broker.http.as_ref()?)))
         .find_map(
-            |(id, address)| match brokers.get_text(address, "/metrics") {
-                Ok(metrics) if max_lag(&metrics) > LAG_RECORDS_MAX => Some(format!(
-                    "followers of partitions led by broker {id} are lagging"
-                )),
+            |(id, address)| match brokers.for_broker(address).call(&cluster::metrics()) {
+                Ok(metrics) if max_lag(&String::from_utf8_lossy(&metrics)) > LAG_RECORDS_MAX => {
+                    Some(format!(
+                        "followers of partitions led by broker {id} are lagging"
+                    ))
+                }
                 Ok(_) => None,
                 Err(_) => Some(format!("broker {id} is not responding over HTTP")),
             },

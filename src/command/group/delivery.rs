@@ -1,14 +1,15 @@
 //! `group paused|skip|settings`.
 
 use clap::Args;
-use serde_json::{Value, json};
+use corelog_api::Field;
+use corelog_api::groups::{self, ChangeGroupSettingsRequest};
+use corelog_api::share::{self, PausedKey, SkipRequest};
 
-use super::group_path;
 use crate::command::http_client::ConnectionArguments;
 use crate::command::topic_changes::changed_settings;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::table::{Severity, Table, bytes_text, cell, error_cell, plain_text, time_cell};
+use crate::table::{Cell, Severity, Table, bytes_text, cell, error_cell, time_cell};
 use crate::units::parse_setting;
 
 /// A group and one of its topics.
@@ -57,53 +58,48 @@ pub struct SettingsArguments {
 
 /// Lists the keys and partitions that wait for a failed or delayed message.
 pub fn paused(arguments: &SubscriptionArguments, output: &Output) -> Result<(), Failure> {
-    let (path, query) = (
-        group_path(&arguments.group, "/paused-keys"),
-        json!({ "topic": arguments.topic }),
-    );
-    let paused = arguments
-        .connection
-        .discover()?
-        .pages(&path, query, "paused", usize::MAX)?;
+    let brokers = arguments.connection.discover()?;
+    let paused = brokers.list(share::paused_keys(&arguments.group, &arguments.topic))?;
     output.list(&paused, |paused| {
-        let rows = paused.iter().map(|entry| {
-            let source = &entry["waits_for"];
-            [
-                cell(bytes_text(entry, "message_key")),
-                cell(&entry["partition"]),
-                cell(&entry["offset"]),
-                cell(&entry["attempts"]),
-                cell(&entry["waiting"]),
-                time_cell(&entry["since_ms"]),
-                match &entry["retry_at_ms"] {
-                    _ if !source.is_null() => cell(format!(
-                        "held for partition {} offset {}",
-                        source["partition"], source["offset"]
-                    )),
-                    Value::Null => cell("dead-lettered").with_severity(Severity::Bad),
-                    at_ms => time_cell(at_ms),
-                },
-                if source.is_null() && entry["attempts"] == 0 {
-                    cell("(delayed)")
-                } else {
-                    error_cell(&entry["error"])
-                },
-            ]
-        });
-        Table::new(
-            [
-                "KEY",
-                "PARTITION",
-                "OFFSET",
-                "ATTEMPTS",
-                "WAITING",
-                "SINCE",
-                "RETRY",
-                "ERROR",
-            ],
-            rows,
-        )
+        let header = [
+            "KEY",
+            "PARTITION",
+            "OFFSET",
+            "ATTEMPTS",
+            "WAITING",
+            "SINCE",
+            "RETRY",
+            "ERROR",
+        ];
+        Table::new(header, paused.iter().map(|entry| paused_row(entry)))
     })
+}
+
+fn paused_row(entry: &PausedKey) -> [Cell; 8] {
+    let key = entry.message_key.as_ref().and_then(Option::as_deref);
+    let retry = match (&entry.waits_for, entry.retry_at_ms) {
+        (Some(source), _) => cell(format!(
+            "held for partition {} offset {}",
+            source.partition, source.offset
+        )),
+        (None, Some(at_ms)) => time_cell(at_ms),
+        (None, None) => cell("dead-lettered").with_severity(Severity::Bad),
+    };
+    let error = if entry.waits_for.is_none() && entry.attempts == 0 {
+        cell("(delayed)")
+    } else {
+        error_cell(&entry.error)
+    };
+    [
+        cell(bytes_text(key, entry.message_key_base64.as_deref())),
+        cell(entry.partition),
+        cell(entry.offset),
+        cell(entry.attempts),
+        cell(entry.waiting),
+        time_cell(entry.since_ms),
+        retry,
+        error,
+    ]
 }
 
 /// Gives up the failed or delayed message of a paused key or partition.
@@ -113,56 +109,45 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
         topic,
         connection,
     } = &arguments.subscription;
-    let mut body = json!({ "topic": topic, "partition": arguments.partition });
-    for (field, key) in [
-        ("message_key", &arguments.key),
-        ("message_key_base64", &arguments.key_base64),
-    ] {
-        if let Some(key) = key {
-            body[field] = json!(key);
-        }
+    let field = |key: &Option<String>| key.clone().map_or(Field::Absent, Field::from);
+    let request = SkipRequest {
+        topic: topic.clone(),
+        message_key: field(&arguments.key),
+        message_key_base64: field(&arguments.key_base64),
+        partition: arguments.partition,
+    };
+    for skipped in connection.discover()?.list(share::skip(group, &request))? {
+        output.result(&skipped, |skipped| {
+            format!(
+                "skipped {topic}/{} offset {}",
+                skipped.partition, skipped.offset
+            )
+        })?;
     }
-    let response: Value = connection
-        .discover()?
-        .post_json(&group_path(group, "/keys:skip"), &body)?;
-    response["skipped"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .try_for_each(|skipped| {
-            output.result(skipped, |skipped| {
-                format!(
-                    "skipped {topic}/{} offset {}",
-                    skipped["partition"], skipped["offset"]
-                )
-            })
-        })
+    Ok(())
 }
 
 /// Applies any changes, then prints the settings that the group overrides.
 pub fn settings(arguments: &SettingsArguments, output: &Output) -> Result<(), Failure> {
-    let changes = changed_settings(&arguments.configs, &arguments.delete_configs)?;
-    let (brokers, path) = (
-        arguments.connection.discover()?,
-        group_path(&arguments.group, "/settings"),
-    );
-    let response: Value = if changes.is_empty() {
-        brokers.get(&path)?
+    let group = &arguments.group;
+    let settings = changed_settings(&arguments.configs, &arguments.delete_configs)?;
+    let operation = if settings.is_empty() {
+        groups::describe_settings(group)
     } else {
-        brokers.patch_json(&path, &json!({ "settings": changes }))?
+        groups::change_settings(group, &ChangeGroupSettingsRequest { settings })
     };
+    let response = arguments
+        .connection
+        .discover()?
+        .call(&operation.verbatim())?;
     output.result(&response, |response| {
-        match response["settings"].as_object() {
-            Some(settings) if !settings.is_empty() => {
-                let rows = settings
-                    .iter()
-                    .map(|(name, value)| [cell(name), cell(plain_text(value))]);
-                Table::new(["SETTING", "VALUE"], rows).to_string()
-            }
-            _ => format!(
-                "group {} uses the defaults and the settings of its topics",
-                arguments.group
-            ),
+        if response.settings.is_empty() {
+            return format!("group {group} uses the defaults and the settings of its topics");
         }
+        let rows = response
+            .settings
+            .iter()
+            .map(|(name, value)| [cell(name), cell(value)]);
+        Table::new(["SETTING", "VALUE"], rows).to_string()
     })
 }

@@ -5,17 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use corelog_api::groups::{self, Group, GroupType, SharePartition, WithheldPartition};
+use corelog_api::{Open, Verbatim};
 use corelog_client::tokio::Client;
 use corelog_client::transport::GroupPosition;
 use corelog_client::wire::WireString;
 use corelog_tuning::plan::quantity::pluralize;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::Serialize;
 
-use super::{GroupArguments, group_path};
+use super::GroupArguments;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::table::{Severity, Table, cell, optional_cell, plain_text};
+use crate::table::{Severity, Table, cell, optional_cell};
 use crate::units::format_duration_ms;
 
 /// A broker derives the net rate from two requests that are at least a second apart.
@@ -29,32 +30,32 @@ struct GroupDescription {
     positions: Vec<PartitionPosition>,
     lag_records: i64,
     #[serde(flatten)]
-    details: HttpGroup,
+    details: GroupDetails,
 }
 
-/// The response of `GET /v1/groups/{group}`.
-#[derive(Default, Deserialize, Serialize)]
-struct HttpGroup {
+/// The totals that only the HTTP API reports.
+#[derive(Default, Serialize)]
+struct GroupDetails {
     #[serde(rename = "type")]
-    kind: Option<String>,
+    kind: Option<Open<GroupType>>,
     lag_bytes: Option<u64>,
     lag_ms: Option<u64>,
     net_records_per_s: Option<f64>,
     catch_up_ms: Option<u64>,
-    #[serde(default)]
     withheld: Vec<WithheldPartition>,
-    #[serde(skip_serializing)]
-    partitions: Vec<PartitionPosition>,
 }
 
-/// An added partition that a consumer group does not get yet.
-#[derive(Deserialize, Serialize)]
-struct WithheldPartition {
-    topic: String,
-    partition: i32,
-    source: i32,
-    cutover_offset: Option<u64>,
-    position: u64,
+impl GroupDetails {
+    fn new(group: &Group<'_>) -> Self {
+        Self {
+            kind: group.group_type.clone(),
+            lag_bytes: Some(group.lag_bytes),
+            lag_ms: group.lag_ms,
+            net_records_per_s: group.net_records_per_s,
+            catch_up_ms: group.catch_up_ms,
+            withheld: group.withheld.to_vec(),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -64,25 +65,22 @@ struct MemberDescription {
     host: String,
 }
 
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Default, Serialize)]
 struct PartitionPosition {
     topic: String,
     partition: i32,
     /// The member of a consumer group to which the partition is assigned.
     member: Option<String>,
     /// The committed offset, or the oldest unfinished offset of a share group.
-    #[serde(alias = "committed_offset")]
     offset: Option<i64>,
-    #[serde(alias = "high_watermark")]
     latest: Option<i64>,
     /// Whether `offset` is greater than `latest`, for example after records were lost.
-    #[serde(default)]
     past_end: bool,
     lag_records: Option<i64>,
     lag_bytes: Option<u64>,
     lag_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "Value::is_null")]
-    share: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    share: Option<Verbatim<SharePartition>>,
 }
 
 type Positions = BTreeMap<(String, i32), PartitionPosition>;
@@ -95,7 +93,7 @@ pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(),
         client: client.to_string(),
         host: host.to_string(),
     };
-    let (state, members, mut positions, mut details);
+    let (state, members, mut positions, detailed);
     if let Ok(group) = client.describe_share_group(&arguments.group).await {
         state = group.group_state;
         members = group
@@ -110,7 +108,7 @@ pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(),
             })
             .collect();
         positions = Positions::new();
-        details = http_group(arguments).await?;
+        detailed = Some(http_group(arguments).await?);
     } else {
         let (group, committed) = client.describe_group(&arguments.group).await?;
         state = group.group_state;
@@ -127,15 +125,21 @@ pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(),
             .collect();
         positions = consumer_positions(&mut client, committed).await;
         // Other Kafka-compatible brokers have no HTTP API.
-        details = http_group(arguments).await.unwrap_or_default();
+        detailed = http_group(arguments).await.ok();
     }
-    for detailed in details.partitions.drain(..) {
-        let position = position_mut(&mut positions, &detailed.topic, detailed.partition);
-        if detailed.lag_records.is_some() {
-            *position = PartitionPosition {
-                member: position.member.take(),
-                ..detailed
-            };
+    for partition in detailed.iter().flat_map(Verbatim::verbatim_items) {
+        let position = position_mut(
+            &mut positions,
+            &partition.topic,
+            partition.partition.cast_signed(),
+        );
+        if let Some(lag) = partition.lag {
+            position.offset = partition.committed_offset.map(u64::cast_signed);
+            position.latest = Some(lag.high_watermark.cast_signed());
+            position.lag_records = Some(lag.lag_records.cast_signed());
+            position.lag_bytes = Some(lag.lag_bytes);
+            position.lag_ms = lag.lag_ms;
+            position.share = partition.verbatim_share();
         }
     }
     for position in positions.values_mut() {
@@ -150,20 +154,23 @@ pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(),
             .filter_map(|position| position.lag_records)
             .sum(),
         positions: positions.into_values().collect(),
-        details,
+        details: detailed
+            .as_deref()
+            .map(GroupDetails::new)
+            .unwrap_or_default(),
     };
     output.result(&description, format_description)
 }
 
-async fn http_group(arguments: &GroupArguments) -> Result<HttpGroup, Failure> {
+async fn http_group(arguments: &GroupArguments) -> Result<Verbatim<Group<'static>>, Failure> {
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    let path = group_path(&arguments.group, "");
-    let group: HttpGroup = brokers.get(&path)?;
+    let describe = groups::describe(&arguments.group).verbatim();
+    let group = brokers.call(&describe)?;
     if group.catch_up_ms.is_some() || group.net_records_per_s.is_some() {
         return Ok(group);
     }
     tokio::time::sleep(RATE_INTERVAL).await;
-    brokers.get(&path)
+    Ok(brokers.call(&describe)?)
 }
 
 fn position_mut<'a>(
@@ -265,7 +272,7 @@ fn format_description(description: &GroupDescription) -> String {
     if !positions.is_empty() {
         tables.push(lag_table(positions));
     }
-    if positions.iter().any(|position| !position.share.is_null()) {
+    if positions.iter().any(|position| position.share.is_some()) {
         tables.push(share_table(positions));
     }
     let mut text = format!("{kind}group {group}: {state}, {}", format_lag(description));
@@ -288,7 +295,7 @@ fn format_description(description: &GroupDescription) -> String {
 fn shadow_notes(positions: &[PartitionPosition]) -> impl Iterator<Item = String> {
     let shadowed = positions
         .iter()
-        .filter(|position| position.share["shadow"] == true);
+        .filter(|position| position.share.as_ref().is_some_and(|share| share.shadow));
     let topics = BTreeSet::from_iter(shadowed.map(|position| &position.topic));
     topics.into_iter().map(|topic| {
         format!("\n\nThe subscription to {topic} is a shadow: it receives only the redriven dead letters of another group.")
@@ -322,14 +329,14 @@ fn share_wait_note(position: &PartitionPosition) -> Option<String> {
         share,
         ..
     } = position;
-    let source = &share["waits_for"];
-    if !source.is_null() {
+    let share = share.as_ref()?;
+    if let Some(source) = &share.waits_for {
         return Some(format!(
             "\n\n{topic}/{partition} waits until the group reaches offset {} of partition {}.",
-            source["offset"], source["partition"]
+            source.offset, source.partition
         ));
     }
-    let held = share["held_keys"].as_u64().filter(|count| *count > 0)?;
+    let held = Some(share.held_keys).filter(|count| *count > 0)?;
     Some(format!(
         "\n\n{topic}/{partition} holds {} with unfinished messages in an earlier partition. See `corelog group paused`.",
         pluralize(held, "key", "keys")
@@ -338,9 +345,7 @@ fn share_wait_note(position: &PartitionPosition) -> Option<String> {
 
 /// Says how many messages of a partition a share group has lost.
 fn share_loss_note(position: &PartitionPosition) -> Option<String> {
-    let lost = position.share["expired"]
-        .as_u64()
-        .filter(|count| *count > 0)?;
+    let lost = Some(position.share.as_ref()?.expired).filter(|count| *count > 0)?;
     Some(format!(
         "\n\n{}/{} has lost {}, which the topic removed before the group had finished.",
         position.topic,
@@ -389,17 +394,18 @@ fn lag_table(positions: &[PartitionPosition]) -> Table {
 
 fn share_table(positions: &[PartitionPosition]) -> Table {
     let rows = positions.iter().map(|entry| {
-        let field = |name: &str| cell(plain_text(&entry.share[name]));
+        let share = entry.share.as_deref();
+        let count = |field: fn(&SharePartition) -> u64| optional_cell(share.map(field));
         [
             cell(&entry.topic),
             cell(entry.partition),
-            field("leased"),
-            field("retrying"),
-            field("delayed"),
-            field("paused_keys"),
-            field("held_keys"),
-            field("dead_lettered"),
-            field("stall"),
+            count(|share| share.leased),
+            count(|share| share.retrying),
+            count(|share| share.delayed),
+            count(|share| share.paused_keys),
+            count(|share| share.held_keys),
+            count(|share| share.dead_lettered),
+            optional_cell(share.and_then(|share| share.stall.as_ref())),
         ]
     });
     Table::new(

@@ -9,6 +9,7 @@ use super::source::SourceFile;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corelog-batch", &[]),
     ("corelog-wire", &[]),
+    ("corelog-api", &[]),
     ("corelog-base", &["corelog-batch"]),
     ("corelog-log", &["corelog-batch", "corelog-base"]),
     ("corelog-metadata", &["corelog-batch", "corelog-base"]),
@@ -23,7 +24,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "corelog-net",
-        &["corelog-batch", "corelog-wire", "corelog-engine"],
+        &[
+            "corelog-batch",
+            "corelog-wire",
+            "corelog-api",
+            "corelog-engine",
+        ],
     ),
     // Only its tests use the engine.
     (
@@ -33,7 +39,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corelog-tuning", &[]),
     ("corelog-runtime", &["corelog-base"]),
     ("corelog-store", &[]),
-    ("corelog-client", &["corelog-batch", "corelog-wire"]),
+    (
+        "corelog-client",
+        &["corelog-batch", "corelog-wire", "corelog-api"],
+    ),
+    ("corelog-mirror", &["corelog-batch", "corelog-client"]),
     (
         "corelog-shard",
         &[
@@ -76,7 +86,9 @@ const ALL: &[&str] = &[
     "corelog-net",
     "corelog-control",
     "corelog-tuning",
+    "corelog-api",
     "corelog-client",
+    "corelog-mirror",
     "corelog-runtime",
     "corelog-store",
     "corelog-shard",

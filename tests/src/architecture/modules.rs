@@ -35,7 +35,6 @@ const KNOWN_CYCLES: &[(&str, &str)] = &[
         "batch_validation context effect group load objects operation partition producer \
          request share state_log transaction",
     ),
-    ("net/src/", "auth http kafka"),
     (
         "net/wire/src/",
         "api definition messages primitives rejection schema",

@@ -1,14 +1,16 @@
 //! Assembles the OpenAPI document from the route table.
 
+use corelog_api::problem::Problem;
+use corelog_api::schema::QualifiedTopicName;
 use corelog_engine::transaction::ID_BYTES_MAX;
 use serde_json::{Value, json};
 use utoipa::openapi::path::ParameterIn;
 use utoipa::{IntoParams, ToSchema};
 
-use super::schema::{QualifiedTopicName, add_field_limits, normalize, reference, take_components};
+use super::schema::{add_field_limits, define_placeholders, normalize, reference, take_components};
 use crate::http::head::JSON;
 use crate::http::limits::NAME_BYTES_MAX;
-use crate::http::problem::{PROBLEM_CONTENT_TYPE, Problem};
+use crate::http::problem::PROBLEM_CONTENT_TYPE;
 use crate::http::route::{ROUTES, RouteSpec};
 
 /// Error statuses for an invalid request line or headers, possible on any request.
@@ -159,6 +161,7 @@ pub fn document() -> Value {
     for route in ROUTES {
         paths[route.path][route.method.to_lowercase()] = Operation::build(route);
     }
+    define_placeholders(&mut paths);
     normalize(&mut paths);
     let problem = json!({
         "description": "The request failed. `type` identifies the error.",

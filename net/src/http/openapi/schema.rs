@@ -3,147 +3,179 @@
 
 use std::cell::RefCell;
 
+use corelog_api::schema::PLACEHOLDER;
+use corelog_api::{groups, messages, publish, share, topics};
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_engine::limits::{
-    LEASE_MS, SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX,
+    DELAY_MS_MAX, FETCH_WAIT_MS_MAX, LEASE_MS, OFFSET_METADATA_BYTES_MAX, SESSION_TIMEOUT_MS,
+    TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX,
 };
 use corelog_engine::metadata::settings::{Domain, GroupSetting, Setting};
 use corelog_engine::rejection::Rejection;
+use corelog_engine::share::ERROR_BYTES_MAX;
 use corelog_engine::tenant::Quota;
-use corelog_engine::tenant::limits::{NAME_BYTES_MAX, WEIGHTS};
-use corelog_engine::{request, share, transaction};
+use corelog_engine::tenant::limits::{
+    ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX, NAME_BYTES_MAX, WEIGHTS,
+};
+use corelog_engine::transaction::TIMEOUT_MS_MAX;
 use serde_json::{Map, Value, json};
-use utoipa::openapi::schema::SchemaType;
-use utoipa::openapi::{ObjectBuilder, RefOr};
-use utoipa::{PartialSchema, ToSchema};
+use utoipa::ToSchema;
+use utoipa::openapi::RefOr;
 
 use crate::http::json_body::{entries_max, string_bytes_max};
 use crate::http::limits::{
-    MESSAGE_HEADERS_MAX, MESSAGE_ID_BYTES_MAX, NAME_BYTES_MAX as STRING_BYTES_MAX, PAGE_SIZE_MAX,
-    RECEIPTS_MAX,
+    FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, MESSAGE_HEADERS_MAX, MESSAGE_ID_BYTES_MAX,
+    NAME_BYTES_MAX as STRING_BYTES_MAX, PAGE_SIZE_MAX, PARTITIONS_MAX, PUBLISH_MESSAGES_MAX,
+    RECEIPTS_MAX, TOPICS_MAX,
 };
 use crate::http::problem::{HTTP_ERROR_TYPES, RetainedRange};
-use crate::http::{deletion, fetch, offsets, publish, publish_response};
+use crate::http::redrives::RATE_MAX;
 
 type Schema = RefOr<utoipa::openapi::Schema>;
 
 thread_local! {
-    /// The named schemas referenced so far. utoipa passes no context to `schema_with` functions.
+    /// The named schemas referenced so far.
     static COMPONENTS: RefCell<Vec<(String, Schema)>> = RefCell::default();
 }
 
-/// Defines named schemas for use with `#[schema(value_type = ...)]`.
-macro_rules! named_schemas {
-    ($($name:ident = $schema:expr;)*) => {$(
-        pub struct $name;
-        impl ToSchema for $name {}
-        impl PartialSchema for $name {
-            fn schema() -> Schema {
-                from_json($schema)
+/// The schema for a placeholder of `corelog_api::schema`.
+fn definition(name: &str) -> Value {
+    match name {
+        "TopicName" => pattern(&format!(
+            r"^(?!\.{{1,2}}$)[a-zA-Z0-9._-]{{1,{TOPIC_NAME_BYTES_MAX}}}$"
+        )),
+        "TenantName" => pattern(&format!(
+            "^[a-zA-Z0-9_][a-zA-Z0-9._-]{{0,{}}}$",
+            NAME_BYTES_MAX - 1
+        )),
+        "UserName" => pattern(&format!(
+            "^[a-zA-Z0-9_@+|=][a-zA-Z0-9._@+|=-]{{0,{}}}$",
+            NAME_BYTES_MAX - 1
+        )),
+        "Weight" => integer(*WEIGHTS.start(), *WEIGHTS.end()),
+        "Quotas" => quotas(|limit| limit),
+        "QuotaChanges" => quotas(nullable),
+        "QualifiedTopicName" => pattern(&format!(
+            r"^([a-zA-Z0-9._-]+/)?(?!\.{{1,2}}$)[a-zA-Z0-9._-]{{1,{TOPIC_NAME_BYTES_MAX}}}(~[a-zA-Z0-9_~-]+\.retry)?$"
+        )),
+        "HeaderName" => {
+            json!({ "type": "string", "pattern": r"^(?!corelog\.)", "maxLength": STRING_BYTES_MAX })
+        }
+        "MessageId" => {
+            json!({ "type": "string", "minLength": 1, "maxLength": MESSAGE_ID_BYTES_MAX })
+        }
+        "Base64" => json!({
+            "type": "string",
+            "contentEncoding": "base64",
+            "pattern": "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$",
+        }),
+        "PayloadSize" => integer(0, PAYLOAD_BYTES_MAX),
+        "Sha256" => pattern("^[0-9a-fA-F]{64}$"),
+        "PageSize" => integer(1, PAGE_SIZE_MAX as u64),
+        "PartitionCount" => integer(1, TOPIC_PARTITIONS_MAX),
+        "PartitionIndex" => integer(0, u32::MAX),
+        "SessionTimeout" => integer(*SESSION_TIMEOUT_MS.start(), *SESSION_TIMEOUT_MS.end()),
+        "LeaseDuration" => integer(*LEASE_MS.start(), *LEASE_MS.end()),
+        "Receipts" => array(json!({ "type": "string" }), 1, RECEIPTS_MAX),
+        "Uint64" => integer(0, u64::MAX),
+        "ProblemType" => choice(&[&rejection_labels(), HTTP_ERROR_TYPES].concat()),
+        "ItemProblemType" => choice(&rejection_labels()),
+        "TopicSettings" => settings(|setting| Some(setting_value(setting))),
+        "TopicSettingChanges" => settings(|setting| Some(nullable(setting_value(setting)))),
+        "GroupSettings" => group_settings(|value| value),
+        "GroupSettingChanges" => group_settings(nullable),
+        "QueryHeaders" => array(pattern(r"^(?!corelog\.)[^:]+:"), 0, MESSAGE_HEADERS_MAX),
+        "PublishHeaders" => json!({ "anyOf": [
+            {
+                "type": "object",
+                "propertyNames": definition("HeaderName"),
+                "additionalProperties": { "type": ["string", "null"] },
+                "maxProperties": MESSAGE_HEADERS_MAX,
+            },
+            array(reference::<publish::PublishHeader>(), 0, MESSAGE_HEADERS_MAX),
+        ] }),
+        "ProblemExtensions" => problem_extensions(),
+        _ => unreachable!("the placeholder {name} has no definition"),
+    }
+}
+
+/// Replaces all placeholders with their definitions.
+pub fn define_placeholders(schema: &mut Value) {
+    match schema {
+        Value::Array(items) => items.iter_mut().for_each(define_placeholders),
+        Value::Object(object) => {
+            object.values_mut().for_each(define_placeholders);
+            if let Some(Value::String(name)) = object.remove(PLACEHOLDER)
+                && let Value::Object(keywords) = definition(&name)
+            {
+                object.extend(keywords);
             }
         }
-    )*};
+        _ => {}
+    }
 }
 
-named_schemas! {
-    TopicName = pattern(&format!(r"^(?!\.{{1,2}}$)[a-zA-Z0-9._-]{{1,{TOPIC_NAME_BYTES_MAX}}}$"));
-    TenantName = pattern(&format!("^[a-zA-Z0-9_][a-zA-Z0-9._-]{{0,{}}}$", NAME_BYTES_MAX - 1));
-    UserName =
-        pattern(&format!("^[a-zA-Z0-9_@+|=][a-zA-Z0-9._@+|=-]{{0,{}}}$", NAME_BYTES_MAX - 1));
-    Weight = integer(*WEIGHTS.start(), *WEIGHTS.end());
-    Quotas = quotas(|limit| limit);
-    QuotaChanges = quotas(nullable);
-    QualifiedTopicName = pattern(&format!(r"^([a-zA-Z0-9._-]+/)?(?!\.{{1,2}}$)[a-zA-Z0-9._-]{{1,{TOPIC_NAME_BYTES_MAX}}}(~[a-zA-Z0-9_~-]+\.retry)?$"));
-    HeaderName =
-        json!({ "type": "string", "pattern": r"^(?!corelog\.)", "maxLength": STRING_BYTES_MAX });
-    MessageId = json!({ "type": "string", "minLength": 1, "maxLength": MESSAGE_ID_BYTES_MAX });
-    Base64 = json!({
-        "type": "string",
-        "contentEncoding": "base64",
-        "pattern": "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$",
-    });
-    PayloadSize = integer(0, PAYLOAD_BYTES_MAX);
-    Sha256 = pattern("^[0-9a-fA-F]{64}$");
-    PageSize = integer(1, PAGE_SIZE_MAX as u64);
-    PartitionCount = integer(1, TOPIC_PARTITIONS_MAX);
-    PartitionIndex = integer(0, u32::MAX);
-    SessionTimeout = integer(*SESSION_TIMEOUT_MS.start(), *SESSION_TIMEOUT_MS.end());
-    LeaseDuration = integer(*LEASE_MS.start(), *LEASE_MS.end());
-    Receipts = array(json!({ "type": "string" }), 1, RECEIPTS_MAX);
-    Stall = choice(&share::Stall::ALL.map(share::Stall::name));
-    GroupType = choice(&["classic", "consumer", "share"]);
-    Uint64 = integer(0, u64::MAX);
-    Durability = {
-        use corelog_engine::metadata::Durability::{self, *};
-        choice(&[OneDisk, TwoZones].map(Durability::name))
+/// Adds the limits that the broker enforces on single fields of requests.
+fn add_request_limits(schemas: &mut Value) {
+    for (name, field, lengths) in [
+        ("CommitRequest", "offsets", 1..=PARTITIONS_MAX),
+        ("CreateAclsRequest", "acls", 0..=ACLS_PER_CHANGE_MAX),
+        ("DeleteAclsRequest", "filters", 0..=ACL_FILTERS_MAX),
+        ("DeleteMessagesRequest", "offsets", 1..=PARTITIONS_MAX),
+        ("FetchRequest", "positions", 0..=PARTITIONS_MAX),
+        ("FetchRequest", "topics", 0..=TOPICS_MAX),
+        ("JoinRequest", "topics", 1..=TOPICS_MAX),
+        ("PublishRequest", "messages", 1..=PUBLISH_MESSAGES_MAX),
+        ("ReadRequest", "positions", 1..=PARTITIONS_MAX),
+        ("ResetRequest", "partitions", 1..=PARTITIONS_MAX),
+        ("TransactionRequest", "messages", 0..=PUBLISH_MESSAGES_MAX),
+        ("TransactionRequest", "offsets", 0..=PARTITIONS_MAX),
+    ] {
+        let property = &mut schemas[name]["properties"][field];
+        let list = array(property["items"].take(), *lengths.start(), *lengths.end());
+        *property = if property["type"] == "array" {
+            list
+        } else {
+            nullable(list)
+        };
+    }
+
+    let mut optional = |name: &str, field: &str, schema: Value| {
+        *schemas[name]["properties"].get_mut(field).expect(field) = schema;
     };
-    GroupState = {
-        use request::GroupState::*;
-        let states = [Empty, PreparingRebalance, CompletingRebalance, Assigning, Reconciling, Stable];
-        choice(&states.map(|state| state.name()))
-    };
-    TransactionState = {
-        use transaction::Outcome::*;
-        use transaction::TransactionState::*;
-        let states = [Empty, Ongoing, Prepare(Commit), Prepare(Abort), Complete(Commit), Complete(Abort)];
-        choice(&states.map(|state| state.name()))
-    };
-    ReplicaRole = choice(&["leader", "voter", "learner", "lost"]);
-    Retry = choice(&["never", "after_refresh", "later"]);
-    ProblemType = choice(&[&rejection_labels(), HTTP_ERROR_TYPES].concat());
-    ItemProblemType = choice(&rejection_labels());
-    TopicSettings = settings(|setting| Some(setting_value(setting)));
-    TopicSettingChanges =
-        settings(|setting| Some(nullable(setting_value(setting))));
-    GroupSettings = group_settings(|value| value);
-    GroupSettingChanges = group_settings(nullable);
-    QueryHeaders = array(pattern(r"^(?!corelog\.)[^:]+:"), 0, MESSAGE_HEADERS_MAX);
-    PublishHeaders = json!({ "anyOf": [
-        {
-            "type": "object",
-            "propertyNames": HeaderName::schema(),
-            "additionalProperties": { "type": ["string", "null"] },
-            "maxProperties": MESSAGE_HEADERS_MAX,
-        },
-        array(reference::<publish::MessageHeader>(), 0, MESSAGE_HEADERS_MAX),
-    ] });
-}
-
-/// An array of `MIN` to `MAX` elements.
-pub fn list<T: ToSchema, const MIN: usize, const MAX: usize>() -> Schema {
-    from_json(array(reference::<T>(), MIN, MAX))
-}
-
-/// An array of `MIN` to `MAX` elements, or null.
-pub fn list_or_null<T: ToSchema, const MIN: usize, const MAX: usize>() -> Schema {
-    from_json(nullable(array(reference::<T>(), MIN, MAX)))
-}
-
-/// An integer from `MIN` to `MAX`, or null.
-pub fn integer_or_null<const MIN: u64, const MAX: u64>() -> Schema {
-    from_json(nullable(integer(MIN, MAX)))
-}
-
-/// A string of at most `MAX` characters, or null.
-pub fn string_or_null<const MAX: usize>() -> Schema {
-    from_json(json!({ "type": ["string", "null"], "maxLength": MAX }))
+    let range = |min: u64, max: u64| nullable(integer(min, max));
+    let text = |max: usize| json!({ "type": ["string", "null"], "maxLength": max });
+    for name in ["FetchRequest", "ReadRequest"] {
+        optional(name, "max_messages", range(1, FETCH_MESSAGES_MAX.into()));
+        optional(name, "max_bytes", range(1, FETCH_BYTES_MAX as u64));
+        optional(name, "max_wait_ms", range(0, FETCH_WAIT_MS_MAX));
+    }
+    optional("DeadLetterRequest", "error", text(ERROR_BYTES_MAX));
+    optional("NackRequest", "delay_ms", range(0, DELAY_MS_MAX));
+    optional("OffsetEntry", "metadata", text(OFFSET_METADATA_BYTES_MAX));
+    optional("RedriveRequest", "rate_per_s", range(1, RATE_MAX));
+    optional(
+        "TransactionRequest",
+        "timeout_ms",
+        range(1, TIMEOUT_MS_MAX.into()),
+    );
 }
 
 /// The extension members of an error response.
-pub fn problem_extensions() -> Schema {
+fn problem_extensions() -> Value {
     let list = |items| json!({ "type": "array", "items": items });
     let offset = [
-        reference::<offsets::CommitResult>(),
-        reference::<deletion::DeleteResult>(),
+        reference::<groups::CommitResult>(),
+        reference::<topics::DeleteResult>(),
     ];
-    from_json(json!({ "properties": {
+    json!({ "properties": {
         "retained": list(reference::<RetainedRange>()),
-        "messages": list(reference::<publish_response::PublishResult>()),
+        "messages": list(reference::<publish::PublishResult>()),
         "offsets": list(json!({ "anyOf": offset })),
-        "results": list(reference::<crate::http::share::SettleResult>()),
-        "errors": list(reference::<fetch::PartitionErrorView>()),
+        "results": list(reference::<share::SettleResult>()),
+        "errors": list(reference::<messages::PartitionError>()),
         "outcome": choice(&["aborted", "unknown"]),
-    } }))
+    } })
 }
 
 /// Adds the rules that span several fields to the derived schemas.
@@ -237,8 +269,10 @@ pub fn reference<T: ToSchema>() -> Value {
 /// Returns all referenced schemas by name.
 pub fn take_components() -> Value {
     let mut schemas = json!({});
-    for (name, schema) in COMPONENTS.take() {
-        let (entry, schema) = (&mut schemas[&name], json!(schema));
+    // A definition can refer to further schemas.
+    while let Some((name, schema)) = COMPONENTS.with_borrow_mut(Vec::pop) {
+        let (entry, mut schema) = (&mut schemas[&name], json!(schema));
+        define_placeholders(&mut schema);
         assert!(
             entry.is_null() || *entry == schema,
             "two types have the schema name {name}"
@@ -246,6 +280,7 @@ pub fn take_components() -> Value {
         *entry = schema;
     }
     normalize(&mut schemas);
+    add_request_limits(&mut schemas);
     add_cross_field_rules(&mut schemas);
     schemas
 }
@@ -328,13 +363,6 @@ pub fn normalize(schema: &mut Value) {
             require(schema, &part["required"]);
         }
     }
-}
-
-/// Wraps arbitrary keywords, which utoipa serializes unchanged as extensions.
-fn from_json(schema: Value) -> Schema {
-    let keywords = schema.as_object().cloned().into_iter().flatten();
-    let object = ObjectBuilder::new().schema_type(SchemaType::AnyValue);
-    object.extensions(Some(keywords.collect())).into()
 }
 
 fn reference_to(name: &str) -> Value {

@@ -5,6 +5,7 @@ mod fetch;
 mod group;
 mod messages;
 mod openapi;
+mod operations;
 mod publish;
 mod reference;
 mod route;

@@ -110,7 +110,7 @@ pub(super) struct Window {
 
 pub(super) fn finding(kind: FindingKind, path: &str, detail: impl Into<String>) -> StoreFinding {
     StoreFinding {
-        kind,
+        kind: kind.into(),
         path: path.into(),
         topic: None,
         detail: detail.into(),

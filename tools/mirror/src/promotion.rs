@@ -7,6 +7,7 @@
 //! 4. Every step can be repeated, so an interrupted command is completed by running it again.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use corelog_batch::{BatchBuilder, BatchOptions};
@@ -16,20 +17,22 @@ use corelog_client::wire::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::cluster::{Cluster, FETCH_WAIT_MS, Read, Role, Selection, Topic, check};
-use super::comparison::{Outcome, compare};
-use super::conversion::{Converter, Fetched};
-use super::records::{Append, append};
-use super::{Mirror, Pair, groups, status, topics};
-use crate::failure::Failure;
+use crate::cluster::{
+    Cluster, FETCH_WAIT_MS, PROMOTIONS_TOPIC, Read, Role, Selection, Topic, check,
+};
+use crate::comparison::{Outcome, compare};
+use crate::conversion::{Converter, Fetched};
+use crate::error::MirrorError;
+use crate::records::{Append, append};
+use crate::status::{self, Problem, TopicState};
+use crate::{Mirror, Pair, PartitionKey, groups, topics};
 
-/// A compacted topic in each cluster, with the latest [`Promotion`] of each topic.
-pub const PROMOTIONS_TOPIC: &str = "corelog-promotions";
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The promotion of one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promotion {
+    /// The topic name.
     pub topic: String,
     /// The time in Unix milliseconds, but at least one more than for the cluster's previous promotion of the topic.
     generation: u64,
@@ -65,7 +68,9 @@ impl Promotion {
 /// The offsets of a former primary whose records its successor may lack.
 #[derive(Clone, Debug, Serialize)]
 pub struct Divergence {
+    /// The partition index.
     pub partition: usize,
+    /// The first offset.
     pub from_offset: i64,
     /// Exclusive.
     pub to_offset: i64,
@@ -74,8 +79,8 @@ pub struct Divergence {
 /// Repeats `attempt` until it succeeds or `deadline` has passed.
 async fn retry<T>(
     deadline: Instant,
-    mut attempt: impl AsyncFnMut() -> Result<T, Failure>,
-) -> Result<T, Failure> {
+    mut attempt: impl AsyncFnMut() -> Result<T, MirrorError>,
+) -> Result<T, MirrorError> {
     loop {
         match attempt().await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
@@ -84,8 +89,8 @@ async fn retry<T>(
     }
 }
 
-fn changed(name: &str) -> Failure {
-    Failure::new(format!(
+fn changed(name: &str) -> MirrorError {
+    MirrorError::new(format!(
         "another command has promoted or deleted topic {name}"
     ))
 }
@@ -96,13 +101,13 @@ async fn settle(
     name: &str,
     role: Role,
     deadline: Instant,
-) -> Result<(Topic, Vec<i64>), Failure> {
+) -> Result<(Topic, Vec<i64>), MirrorError> {
     retry(deadline, async || {
         let topic = cluster.find(name).await?.filter(|topic| topic.role == role);
         let topic = topic.ok_or_else(|| changed(name))?;
         let settled = topic.settled_ends().map(|ends| (topic, ends));
         settled.ok_or_else(|| {
-            Failure::new(format!(
+            MirrorError::new(format!(
                 "topic {name} still has an open transaction or a partition without a leader; see `corelog transaction list --topic {name}` and `corelog cluster health`"
             ))
         })
@@ -115,19 +120,21 @@ async fn set_role(
     name: &str,
     role: Role,
     deadline: Instant,
-) -> Result<(), Failure> {
+) -> Result<(), MirrorError> {
     retry(deadline, async || cluster.set_role(name, role).await).await
 }
 
 /// The latest record of each key in [`PROMOTIONS_TOPIC`]. An invalid record affects only the topic with its key.
 #[derive(Default)]
-struct History(BTreeMap<Vec<u8>, serde_json::Result<Promotion>>);
+struct History {
+    by_key: BTreeMap<Vec<u8>, serde_json::Result<Promotion>>,
+}
 
 impl History {
-    fn latest(&self, name: &str) -> Result<Option<&Promotion>, Failure> {
-        let latest = self.0.get(name.as_bytes()).map(Result::as_ref);
+    fn latest(&self, name: &str) -> Result<Option<&Promotion>, MirrorError> {
+        let latest = self.by_key.get(name.as_bytes()).map(Result::as_ref);
         latest.transpose().map_err(|error| {
-            Failure::new(format!(
+            MirrorError::new(format!(
                 "topic {PROMOTIONS_TOPIC} has an invalid record with the key {name}: {error}; delete it with `corelog publish {PROMOTIONS_TOPIC} -K : -Z {name}:`"
             ))
         })
@@ -135,7 +142,7 @@ impl History {
 }
 
 /// Creates [`PROMOTIONS_TOPIC`] unless it exists.
-pub(super) async fn create_history(cluster: &Cluster) -> Result<(), Failure> {
+pub(crate) async fn create_history(cluster: &Cluster) -> Result<(), MirrorError> {
     if cluster.find(PROMOTIONS_TOPIC).await?.is_none() {
         let mut topic = NewTopic::new(PROMOTIONS_TOPIC, 1);
         topic.configs = vec![("cleanup.policy".into(), "compact".into())];
@@ -144,15 +151,15 @@ pub(super) async fn create_history(cluster: &Cluster) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn history(cluster: &Cluster) -> Result<History, Failure> {
+async fn history(cluster: &Cluster) -> Result<History, MirrorError> {
     let mut promotions = History::default();
     let Some(topic) = cluster.find(PROMOTIONS_TOPIC).await? else {
         return Ok(promotions);
     };
-    let unavailable = || Failure::new(format!("topic {PROMOTIONS_TOPIC} is unavailable"));
+    let unavailable = || MirrorError::new(format!("topic {PROMOTIONS_TOPIC} is unavailable"));
     let partition = topic.partition(0).ok_or_else(unavailable)?;
     let mut read = Read {
-        key: (PROMOTIONS_TOPIC.into(), 0),
+        key: PartitionKey::new(PROMOTIONS_TOPIC, 0),
         topic_id: topic.id,
         leader: partition.leader.clone(),
         offset: partition.log.log_start_offset,
@@ -172,9 +179,9 @@ async fn history(cluster: &Cluster) -> Result<History, Failure> {
             let key = record.key.unwrap_or_default();
             match record.value {
                 Some(value) => promotions
-                    .0
+                    .by_key
                     .insert(key.into(), serde_json::from_slice(value)),
-                None => promotions.0.remove(key),
+                None => promotions.by_key.remove(key),
             };
             true
         })?;
@@ -184,8 +191,13 @@ async fn history(cluster: &Cluster) -> Result<History, Failure> {
 }
 
 /// Stores a promotion durably.
-async fn store(cluster: &Cluster, promotion: &Promotion, deadline: Instant) -> Result<(), Failure> {
-    let invalid = |cause: String| Failure::new(format!("failed to encode the promotion: {cause}"));
+async fn store(
+    cluster: &Cluster,
+    promotion: &Promotion,
+    deadline: Instant,
+) -> Result<(), MirrorError> {
+    let invalid =
+        |cause: String| MirrorError::new(format!("failed to encode the promotion: {cause}"));
     let value = serde_json::to_vec(promotion).map_err(|error| invalid(error.to_string()))?;
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let appended = builder.append(
@@ -215,7 +227,7 @@ async fn store(cluster: &Cluster, promotion: &Promotion, deadline: Instant) -> R
         let topic = cluster.find(PROMOTIONS_TOPIC).await?;
         let partition = topic.as_ref().and_then(|topic| topic.partition(0));
         let partition = partition
-            .ok_or_else(|| Failure::new(format!("topic {PROMOTIONS_TOPIC} has no leader")))?;
+            .ok_or_else(|| MirrorError::new(format!("topic {PROMOTIONS_TOPIC} has no leader")))?;
         let response = cluster.call(&partition.leader, &request).await?;
         let result = response
             .responses
@@ -236,7 +248,7 @@ pub async fn promote(
     selection: &Selection,
     timeout: Duration,
     promoted: &mut Vec<Promotion>,
-) -> Result<(), Failure> {
+) -> Result<(), MirrorError> {
     let deadline = Instant::now() + timeout;
     let history = retry(deadline, async || history(cluster).await).await?;
     let mut failures = Vec::new();
@@ -254,11 +266,11 @@ pub async fn promote(
         }
     }
     match (failures.len(), promoted.len()) {
-        (0, 0) => Err(Failure::new(
+        (0, 0) => Err(MirrorError::new(
             "no selected topic is a mirror; check --target and the topic names",
         )),
         (0, _) => Ok(()),
-        _ => Err(Failure::new(failures.join("\n"))),
+        _ => Err(MirrorError::new(failures.join("\n"))),
     }
 }
 
@@ -268,7 +280,7 @@ async fn promote_topic(
     topic: &Topic,
     history: &History,
     timeout: Duration,
-) -> Result<Promotion, Failure> {
+) -> Result<Promotion, MirrorError> {
     let deadline = Instant::now() + timeout;
     let latest = match history.latest(name) {
         // A mirror names its source itself, so an invalid record must not prevent its promotion.
@@ -304,7 +316,11 @@ async fn promote_topic(
 }
 
 /// Extends each partition to its cutover offset. Groups would otherwise wait for records that never arrive.
-async fn reach_cutovers(cluster: &Cluster, name: &str, deadline: Instant) -> Result<(), Failure> {
+async fn reach_cutovers(
+    cluster: &Cluster,
+    name: &str,
+    deadline: Instant,
+) -> Result<(), MirrorError> {
     let (topic, _) = settle(cluster, name, Role::Frozen, deadline).await?;
     let appends = (0..)
         .zip(topic.partitions.into_iter().flatten())
@@ -312,7 +328,7 @@ async fn reach_cutovers(cluster: &Cluster, name: &str, deadline: Instant) -> Res
             let mut converted = Converter::new([0; 16], index, partition.log.log_end_offset);
             converted.skip_to(partition.log.cutover_offset);
             Append {
-                key: (name.into(), index),
+                key: PartitionKey::new(name, index),
                 source_id: Uuid::ZERO,
                 leader: partition.leader,
                 converted,
@@ -325,10 +341,32 @@ async fn reach_cutovers(cluster: &Cluster, name: &str, deadline: Instant) -> Res
 /// The outcome of a failback for one topic.
 #[derive(Debug, Serialize)]
 pub struct Failback {
+    /// The topic name.
     pub topic: String,
-    /// `mirror`, `diverged`, `deleted`, or `unpromoted` if no topic of the source has replaced it.
-    pub state: &'static str,
+    /// What has become of the former primary.
+    pub state: FailbackState,
+    /// The partitions that have diverged.
     pub divergence: Vec<Divergence>,
+}
+
+/// The state of a former primary after a failback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FailbackState {
+    /// It mirrors its successor.
+    Mirror,
+    /// It has records that its successor lacks, and stays frozen.
+    Diverged,
+    /// It had diverged, and was deleted on request.
+    Deleted,
+    /// No topic of the source has replaced it.
+    Unpromoted,
+}
+
+impl fmt::Display for FailbackState {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(formatter)
+    }
 }
 
 /// Makes the former primaries in the target mirrors of their successors in the source. A topic that has diverged stays frozen,
@@ -340,16 +378,17 @@ pub async fn failback(
     mirror: &Mirror,
     discards: bool,
     timeout: Duration,
-) -> Result<Vec<Failback>, Failure> {
+) -> Result<Vec<Failback>, MirrorError> {
     let outcomes = demote(
-        (&mirror.source, &mirror.target),
+        &mirror.source,
+        &mirror.target,
         &mirror.scope.topics,
         discards,
         timeout,
     )
     .await?;
     if outcomes.is_empty() {
-        return Err(Failure::new(
+        return Err(MirrorError::new(
             "no selected topic of --source has replaced a topic of --target; --source must be the promoted cluster",
         ));
     }
@@ -357,11 +396,12 @@ pub async fn failback(
 }
 
 async fn demote(
-    (successor, former): (&Cluster, &Cluster),
+    successor: &Cluster,
+    former: &Cluster,
     selection: &Selection,
     discards: bool,
     timeout: Duration,
-) -> Result<Vec<Failback>, Failure> {
+) -> Result<Vec<Failback>, MirrorError> {
     let deadline = Instant::now() + timeout;
     let promotions = retry(deadline, async || history(successor).await).await?;
     let known = retry(deadline, async || history(former).await).await?;
@@ -370,7 +410,7 @@ async fn demote(
         let (topic, deadline) = (topic?, Instant::now() + timeout);
         let mut outcome = Failback {
             topic: name.clone(),
-            state: "mirror",
+            state: FailbackState::Mirror,
             divergence: Vec::new(),
         };
         let (primary, own) = (primaries.remove(&name).transpose()?, known.latest(&name)?);
@@ -386,7 +426,7 @@ async fn demote(
             });
         let Some((primary, promotion)) = replacement else {
             if !matches!(topic.role, Role::Mirror(_)) {
-                outcome.state = "unpromoted";
+                outcome.state = FailbackState::Unpromoted;
                 outcomes.push(outcome);
             }
             continue;
@@ -395,16 +435,16 @@ async fn demote(
             store(former, promotion, deadline).await?;
             set_role(former, &name, Role::Frozen, deadline).await?;
             outcome.divergence = retry(deadline, async || {
-                find_divergence((successor, former), promotion, deadline).await
+                find_divergence(successor, former, promotion, deadline).await
             })
             .await?;
             if outcome.divergence.is_empty() {
                 set_role(former, &name, Role::Mirror(primary.id), deadline).await?;
             } else if discards {
                 former.client().await.delete_topic(&name).await?;
-                outcome.state = "deleted";
+                outcome.state = FailbackState::Deleted;
             } else {
-                outcome.state = "diverged";
+                outcome.state = FailbackState::Diverged;
             }
         }
         outcomes.push(outcome);
@@ -414,10 +454,11 @@ async fn demote(
 
 /// Compares a frozen former primary with the records that its successor had at the promotion.
 async fn find_divergence(
-    (successor, former): (&Cluster, &Cluster),
+    successor: &Cluster,
+    former: &Cluster,
     promotion: &Promotion,
     deadline: Instant,
-) -> Result<Vec<Divergence>, Failure> {
+) -> Result<Vec<Divergence>, MirrorError> {
     let name = &promotion.topic;
     let (target, ends) = settle(former, name, Role::Frozen, deadline).await?;
     let mut source = successor.find(name).await?.ok_or_else(|| changed(name))?;
@@ -428,7 +469,7 @@ async fn find_divergence(
         }
     }
     let pairs = BTreeMap::from([(name.clone(), Pair { source, target })]);
-    let (outcomes, mut divergence) = (compare((successor, former), &pairs).await?, Vec::new());
+    let (outcomes, mut divergence) = (compare(successor, former, &pairs).await?, Vec::new());
     for (partition, (outcome, to_offset)) in outcomes.into_values().zip(ends).enumerate() {
         match outcome {
             Outcome::Prefix { .. } => {}
@@ -438,7 +479,7 @@ async fn find_divergence(
                 to_offset,
             }),
             Outcome::Unknown => {
-                return Err(Failure::new(format!(
+                return Err(MirrorError::new(format!(
                     "failed to compare the records of topic {name}, partition {partition}; check `corelog cluster health` in both clusters, and repeat the command"
                 )));
             }
@@ -456,14 +497,14 @@ pub async fn switchover(
     mirror: &Mirror,
     accepts_deleted: bool,
     timeout: Duration,
-) -> Result<Vec<Promotion>, Failure> {
+) -> Result<Vec<Promotion>, MirrorError> {
     let (source, target, deadline) = (&mirror.source, &mirror.target, Instant::now() + timeout);
     let promotions = retry(deadline, async || history(target).await).await?;
     let (sources, mut targets) = mirror.describe().await?;
     let (mut mirrored, mut pairs) = (Vec::new(), BTreeMap::new());
     for (name, source) in sources {
         let missing = || {
-            Failure::new(format!(
+            MirrorError::new(format!(
                 "topic {name} has no mirror; start `corelog mirror run`, or exclude the topic"
             ))
         };
@@ -480,7 +521,7 @@ pub async fn switchover(
             // An interrupted switchover has already drained the topic.
             (Role::Frozen | Role::Mirror(_), Role::Frozen | Role::Primary) if is_successor => {}
             _ => {
-                return Err(Failure::new(format!(
+                return Err(MirrorError::new(format!(
                     "topic {name}: {}",
                     status::explain(&pair)
                 )));
@@ -489,7 +530,7 @@ pub async fn switchover(
         pairs.insert(name, pair);
     }
     if pairs.is_empty() {
-        return Err(Failure::new(
+        return Err(MirrorError::new(
             "the source has no selected topic; check --source and the topic names",
         ));
     }
@@ -524,7 +565,7 @@ pub async fn switchover(
                 _ => Some(promote_topic(target, name, &pair.target, &promotions, timeout).await?),
             });
         }
-        Ok::<_, Failure>(())
+        Ok::<_, MirrorError>(())
     };
     if let Err(mut failure) = switched.await {
         let deadline = Instant::now() + timeout;
@@ -549,10 +590,14 @@ pub async fn switchover(
     }
     // The brokers of the target may not all have applied the promotions yet.
     retry(Instant::now() + timeout, async || {
-        let outcomes = demote((target, source), &selection, false, timeout).await?;
-        if outcomes.iter().filter(|outcome| outcome.state == "mirror").count() == promoted.len() { Ok(()) } else { Err(Failure::new(
+        let outcomes = demote(target, source, &selection, false, timeout).await?;
+        let mirrors = outcomes.iter().filter(|outcome| outcome.state == FailbackState::Mirror);
+        if mirrors.count() == promoted.len() {
+            return Ok(());
+        }
+        Err(MirrorError::new(
                 "the target is promoted, but the source is not its mirror yet; run `corelog mirror failback` with the promoted cluster as --source",
-            )) }
+        ))
     })
     .await?;
     verify(
@@ -573,7 +618,7 @@ async fn restore(
     pair: &Pair,
     deadline: Instant,
 ) -> Result<(), String> {
-    let unknown = |failure: Failure| {
+    let unknown = |failure: MirrorError| {
         format!(
             "may still be frozen ({}); repeat the switchover, or run `corelog mirror promote` on the source if the target is lost",
             failure.message
@@ -598,12 +643,12 @@ async fn verify(
     mirrored: &[String],
     accepts_deleted: bool,
     deadline: Instant,
-) -> Result<(), Failure> {
+) -> Result<(), MirrorError> {
     // Only the outer error is retried.
     retry(deadline, async || {
         let (mut sources, mut targets) = mirror.describe().await?;
         if let Some(name) = sources.keys().find(|name| !switched.contains(name)) {
-            return Ok(Err(Failure::new(format!(
+            return Ok(Err(MirrorError::new(format!(
                 "topic {name} was created during the switchover, and is still a primary in the source; repeat the switchover"
             ))));
         }
@@ -616,13 +661,13 @@ async fn verify(
                 _ => return Ok(Err(changed(name))),
             }
         }
-        let outcomes = compare((&mirror.source, &mirror.target), &pairs).await?;
+        let outcomes = compare(&mirror.source, &mirror.target, &pairs).await?;
         for name in mirrored {
-            if let (state, Some(detail)) = status::assess(name, &outcomes) {
-                let failure = Failure::new(format!("topic {name}: {detail}"));
+            if let Some(Problem { state, detail }) = status::assess(name, &outcomes) {
+                let failure = MirrorError::new(format!("topic {name}: {detail}"));
                 match state {
-                    "unverified" => return Err(failure),
-                    "incomplete" if accepts_deleted => {}
+                    TopicState::Unverified => return Err(failure),
+                    TopicState::Incomplete if accepts_deleted => {}
                     _ => return Ok(Err(failure)),
                 }
             }
@@ -633,7 +678,7 @@ async fn verify(
 }
 
 /// Freezes source topics, and waits until their mirrors have all records, settings and group offsets.
-async fn drain(mirror: &Mirror, names: &[String], deadline: Instant) -> Result<(), Failure> {
+async fn drain(mirror: &Mirror, names: &[String], deadline: Instant) -> Result<(), MirrorError> {
     for name in names {
         set_role(&mirror.source, name, Role::Frozen, deadline).await?;
     }
@@ -645,7 +690,7 @@ async fn drain(mirror: &Mirror, names: &[String], deadline: Instant) -> Result<(
                 return Ok(Err(changed(name)));
             };
             let (source, has_ends) = (source.clone(), target.settled_ends().as_ref() == Some(&ends));
-            if has_ends && topics::has_same_partitions(&Pair { source, target }) { Ok(Ok(())) } else { Err(Failure::new(format!(
+            if has_ends && topics::has_same_partitions(&Pair { source, target }) { Ok(Ok(())) } else { Err(MirrorError::new(format!(
                     "the mirror of topic {name} has not caught up; check that `corelog mirror run` is running, or raise --timeout"
                 ))) }
         })
@@ -658,7 +703,7 @@ async fn drain(mirror: &Mirror, names: &[String], deadline: Instant) -> Result<(
             .iter()
             .find(|name| problems.contains_key(&format!("topic {name}")))
         {
-            return Err(Failure::new(format!(
+            return Err(MirrorError::new(format!(
                 "failed to copy the settings of topic {name}"
             )));
         }

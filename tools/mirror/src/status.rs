@@ -1,19 +1,58 @@
 //! The records that the source has and its mirror lacks.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use corelog_client::transport::wall_ms;
 use serde::Serialize;
 
-use super::cluster::{Isolation, Read, Role, SAMPLE_BYTES, Topic};
-use super::comparison::{self, Outcome, Outcomes};
-use super::conversion::Fetched;
-use super::{Mirror, Pair};
-use crate::failure::Failure;
+use crate::cluster::{Isolation, Read, Role, SAMPLE_BYTES, Topic};
+use crate::comparison::{self, Outcome, Outcomes};
+use crate::conversion::Fetched;
+use crate::error::MirrorError;
+use crate::{Mirror, Pair, PartitionKey};
+
+/// How a topic of the target relates to the topic of the source with the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TopicState {
+    /// The target has a prefix of the source's records.
+    Mirroring,
+    /// The records of the mirror could not be compared.
+    Unverified,
+    /// The mirror has deleted records that the source retains.
+    Incomplete,
+    /// The mirror has records that the source has lost.
+    Diverged,
+    /// Only the source has the topic.
+    Missing,
+    /// Only the target has the topic.
+    TargetOnly,
+    /// The source mirrors the target.
+    Reversed,
+    /// The topic of the target accepts no records.
+    Frozen,
+    /// The topic of the target is a primary, or mirrors another topic.
+    Unrelated,
+}
+
+impl fmt::Display for TopicState {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(formatter)
+    }
+}
+
+/// A state other than [`TopicState::Mirroring`].
+pub(crate) struct Problem {
+    pub state: TopicState,
+    /// The cause and the remedy.
+    pub detail: String,
+}
 
 /// The tail at risk in one partition. The amounts are `None` if they are unknown.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct PartitionStatus {
+    /// The partition index.
     pub partition: i32,
     /// The high watermark of the source.
     pub source_offset: Option<i64>,
@@ -30,23 +69,28 @@ pub struct PartitionStatus {
 /// The tail at risk in one topic. The amounts are `None` if they are unknown for a partition.
 #[derive(Debug, Serialize)]
 pub struct TopicStatus {
+    /// The topic name.
     pub topic: String,
-    /// `mirroring`, `unverified`, `incomplete`, `diverged`, `missing`, `target-only`, `reversed`, `frozen` or `unrelated`.
-    pub state: &'static str,
+    /// The state of its mirror.
+    pub state: TopicState,
     /// The cause of another state than `mirroring`, and its remedy.
     pub detail: Option<String>,
+    /// The sum of [`PartitionStatus::records`].
     pub records: Option<i64>,
+    /// The sum of [`PartitionStatus::bytes`].
     pub bytes: Option<i64>,
+    /// The maximum of [`PartitionStatus::seconds`].
     pub seconds: Option<f64>,
+    /// Empty unless the target lacks the topic or mirrors it.
     pub partitions: Vec<PartitionStatus>,
 }
 
 impl TopicStatus {
-    fn new(topic: String, (state, detail): (&'static str, Option<String>)) -> Self {
+    fn new(topic: String, state: TopicState, detail: Option<&str>) -> Self {
         Self {
             topic,
             state,
-            detail,
+            detail: detail.map(str::to_owned),
             records: None,
             bytes: None,
             seconds: None,
@@ -56,12 +100,15 @@ impl TopicStatus {
 
     /// Whether the target has a mirror to which new records can be copied.
     pub fn is_mirrored(&self) -> bool {
-        matches!(self.state, "mirroring" | "unverified" | "incomplete")
+        matches!(
+            self.state,
+            TopicState::Mirroring | TopicState::Unverified | TopicState::Incomplete
+        )
     }
 }
 
 /// Compares a partition with its mirror. The age is known only if nothing is at risk.
-pub(super) fn compare(source: &Topic, target: Option<&Topic>, partition: i32) -> PartitionStatus {
+pub(crate) fn compare(source: &Topic, target: Option<&Topic>, partition: i32) -> PartitionStatus {
     let log = source.partition(partition).map(|partition| &partition.log);
     let target_offset = match target.filter(|topic| (partition as usize) < topic.partitions.len()) {
         Some(target) => target
@@ -87,7 +134,7 @@ pub(super) fn compare(source: &Topic, target: Option<&Topic>, partition: i32) ->
 }
 
 /// Why a topic of the target is not the mirror of the topic with its name.
-pub(super) fn explain(pair: &Pair) -> &'static str {
+pub(crate) fn explain(pair: &Pair) -> &'static str {
     match pair.target.role {
         Role::Primary => {
             "the topic in the target is not a mirror; after a promotion, run `corelog mirror failback` with the promoted cluster as --source, or else exclude the topic"
@@ -101,27 +148,44 @@ pub(super) fn explain(pair: &Pair) -> &'static str {
     }
 }
 
-/// The state of a mirror by its worst partition, and the cause of another state than `mirroring`.
-pub(super) fn assess(name: &str, outcomes: &Outcomes) -> (&'static str, Option<String>) {
-    let partitions = outcomes.range((name.to_owned(), 0)..=(name.to_owned(), i32::MAX));
-    let problems = partitions.filter_map(|((_, index), outcome)| match outcome {
-        Outcome::Diverged { .. } => Some((0, "diverged", format!(
-            "the mirror of partition {index} has records that the source has lost; promote the mirror, or delete it to copy the topic again"
-        ))),
-        Outcome::Unknown => Some((1, "unverified", format!(
-            "failed to compare the records of partition {index}; check `corelog cluster health` and the egress quotas in both clusters"
-        ))),
-        Outcome::Prefix { deleted: 0 } => None,
-        Outcome::Prefix { deleted } => Some((2, "incomplete", format!(
-            "the mirror of partition {index} has deleted {deleted} offsets that the source retains; give the mirror a longer retention than its source and wait until the source deletes them, or give them up with `corelog mirror switchover --accept-deleted`"
-        ))),
-    });
-    let worst = problems.min_by_key(|problem| problem.0);
-    worst.map_or(("mirroring", None), |problem| (problem.1, Some(problem.2)))
+/// The problem of a mirror's worst partition, if it has one.
+pub(crate) fn assess(name: &str, outcomes: &Outcomes) -> Option<Problem> {
+    let partitions = outcomes.range(PartitionKey::new(name, 0)..=PartitionKey::new(name, i32::MAX));
+    let problems =
+        partitions.filter_map(|(key, outcome)| partition_problem(key.partition, *outcome));
+    problems.min_by_key(|problem| match problem.state {
+        TopicState::Diverged => 0,
+        TopicState::Unverified => 1,
+        _ => 2,
+    })
+}
+
+fn partition_problem(index: i32, outcome: Outcome) -> Option<Problem> {
+    Some(match outcome {
+        Outcome::Prefix { deleted: 0 } => return None,
+        Outcome::Prefix { deleted } => Problem {
+            state: TopicState::Incomplete,
+            detail: format!(
+                "the mirror of partition {index} has deleted {deleted} offsets that the source retains; give the mirror a longer retention than its source and wait until the source deletes them, or give them up with `corelog mirror switchover --accept-deleted`"
+            ),
+        },
+        Outcome::Diverged { .. } => Problem {
+            state: TopicState::Diverged,
+            detail: format!(
+                "the mirror of partition {index} has records that the source has lost; promote the mirror, or delete it to copy the topic again"
+            ),
+        },
+        Outcome::Unknown => Problem {
+            state: TopicState::Unverified,
+            detail: format!(
+                "failed to compare the records of partition {index}; check `corelog cluster health` and the egress quotas in both clusters"
+            ),
+        },
+    })
 }
 
 /// Describes every selected topic of both clusters.
-pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
+pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, MirrorError> {
     let (sources, mut targets) = mirror.describe().await?;
     let (mut topics, mut reads, mut pairs) = (Vec::new(), Vec::new(), BTreeMap::new());
     for (topic, source) in sources {
@@ -132,22 +196,24 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
         });
         let (state, detail) = match pair {
             None => (
-                "missing",
+                TopicState::Missing,
                 Some("the target has no such topic; start `corelog mirror run`"),
             ),
             Some(pair) if pair.target.role == Role::Mirror(source.id) => {
                 pairs.insert(topic.clone(), pair);
-                ("mirroring", None)
+                (TopicState::Mirroring, None)
             }
             Some(pair) if source.role == Role::Mirror(pair.target.id) => (
-                "reversed",
+                TopicState::Reversed,
                 Some("the source mirrors the target; swap --source and --target"),
             ),
-            Some(pair) if pair.target.role == Role::Frozen => ("frozen", Some(explain(&pair))),
-            Some(pair) => ("unrelated", Some(explain(&pair))),
+            Some(pair) if pair.target.role == Role::Frozen => {
+                (TopicState::Frozen, Some(explain(&pair)))
+            }
+            Some(pair) => (TopicState::Unrelated, Some(explain(&pair))),
         };
         let count = match state {
-            "missing" | "mirroring" => source.partitions.len() as i32,
+            TopicState::Missing | TopicState::Mirroring => source.partitions.len() as i32,
             _ => 0,
         };
         let partitions = Vec::from_iter(
@@ -158,7 +224,7 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
                 (lag.records, source.partition(lag.partition))
             {
                 reads.push(Read {
-                    key: (topic.clone(), lag.partition),
+                    key: PartitionKey::new(&topic, lag.partition),
                     topic_id: source.id,
                     leader: source_partition.leader.clone(),
                     offset: source_partition.log.high_watermark - lag.records.unwrap_or(0),
@@ -168,19 +234,26 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
         }
         topics.push(TopicStatus {
             partitions,
-            ..TopicStatus::new(topic, (state, detail.map(Into::into)))
+            ..TopicStatus::new(topic, state, detail)
         });
     }
     for topic in targets.into_keys() {
         let detail = "the source has no such topic; mirror it in the other direction, delete it, or exclude it";
         topics.push(TopicStatus::new(
             topic,
-            ("target-only", Some(detail.into())),
+            TopicState::TargetOnly,
+            Some(detail),
         ));
     }
-    let outcomes = comparison::compare((&mirror.source, &mirror.target), &pairs).await?;
-    for topic in topics.iter_mut().filter(|topic| topic.state == "mirroring") {
-        (topic.state, topic.detail) = assess(&topic.topic, &outcomes);
+    let outcomes = comparison::compare(&mirror.source, &mirror.target, &pairs).await?;
+    for topic in topics
+        .iter_mut()
+        .filter(|topic| topic.state == TopicState::Mirroring)
+    {
+        if let Some(problem) = assess(&topic.topic, &outcomes) {
+            topic.state = problem.state;
+            topic.detail = Some(problem.detail);
+        }
     }
     let first_timestamp = |read: &Read, data: &_| {
         let mut found = None;
@@ -203,7 +276,7 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
     {
         for lag in &mut topic.partitions {
             if let Some(&Some(timestamp_ms @ 0..)) =
-                timestamps.get(&(topic.topic.clone(), lag.partition))
+                timestamps.get(&PartitionKey::new(&topic.topic, lag.partition))
             {
                 lag.seconds = Some((now_ms - timestamp_ms).max(0) as f64 / 1e3);
             }

@@ -21,7 +21,7 @@ use corelog_batch::{
 };
 use corelog_client::wire::FetchPartitionData;
 
-use crate::failure::Failure;
+use crate::error::MirrorError;
 
 /// A record above this size gets no message id, in bytes. A smaller one stays below the limits for a batch and for a delayed
 /// message, even with an id and without any gain from compression.
@@ -48,7 +48,7 @@ pub struct Fetched {
 impl Fetched {
     /// # Errors
     /// If a batch is corrupt.
-    pub fn new(data: &FetchPartitionData) -> Result<Self, Failure> {
+    pub fn new(data: &FetchPartitionData) -> Result<Self, MirrorError> {
         let aborted = data.aborted_transactions.iter().flatten();
         let mut visibility = Visibility::new(
             aborted.map(|transaction| (transaction.producer_id, transaction.first_offset)),
@@ -71,7 +71,7 @@ impl Fetched {
     ///
     /// # Errors
     /// If that batch cannot be decoded.
-    pub fn indivisible_batch_at(&self, offset: i64) -> Result<Option<i64>, Failure> {
+    pub fn indivisible_batch_at(&self, offset: i64) -> Result<Option<i64>, MirrorError> {
         for (header, batch) in &self.visible {
             if (header.base_offset + 1..header.next_offset()).contains(&offset)
                 && header.codec() != Ok(Codec::None)
@@ -91,11 +91,11 @@ impl Fetched {
         &self,
         offset: i64,
         mut visit: impl FnMut(&BatchHeader, &RecordRef<'_>) -> bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), MirrorError> {
         for (header, batch) in self
             .visible
             .iter()
-            .filter(|batch| batch.0.next_offset() > offset)
+            .filter(|(header, _)| header.next_offset() > offset)
         {
             let body = decompress(batch)?;
             for record in record_refs(header, &body) {
@@ -194,7 +194,7 @@ impl Converter {
         header: &BatchHeader,
         batch: &Bytes,
         copies: &Copies,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, MirrorError> {
         if header.next_offset() <= self.end {
             return Ok(true);
         }
@@ -239,7 +239,7 @@ impl Converter {
             self.finish(header, full)?;
             let id = needs_id(&record)
                 .then(|| derived_message_id(&self.source_id, self.partition, offset as u64));
-            let object = copy.as_ref().map(|copy| copy.1.as_bytes());
+            let object = copy.as_ref().map(|(_, upload_id)| upload_id.as_bytes());
             let headers = record.headers.clone().map(|header| HeaderRef {
                 key: header.key,
                 value: object
@@ -250,7 +250,10 @@ impl Converter {
                 key: MESSAGE_ID.as_bytes(),
                 value: Some(id.as_bytes()),
             });
-            let value = copy.as_ref().map(|copy| copy.0.as_bytes()).or(record.value);
+            let value = copy
+                .as_ref()
+                .map(|(reference, _)| reference.as_bytes())
+                .or(record.value);
             let timestamp_ms = record.timestamp_ms(header).max(NO_TIMESTAMP);
             let headers = headers::without_repeats(headers.chain(id));
             let packed = if is_near_limit {
@@ -271,7 +274,7 @@ impl Converter {
         &mut self,
         source: &BatchHeader,
         open: Option<(i64, BatchBuilder)>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), MirrorError> {
         let Some((base, builder)) = open else {
             return Ok(());
         };
@@ -287,7 +290,7 @@ impl Converter {
     }
 }
 
-fn decompress(batch: &Bytes) -> Result<Bytes, Failure> {
+fn decompress(batch: &Bytes) -> Result<Bytes, MirrorError> {
     corelog_batch::decompress(batch, BATCH_DECOMPRESSED_BYTES_MAX).map_err(invalid)
 }
 
@@ -300,8 +303,8 @@ fn has_id(record: &RecordRef<'_>) -> bool {
     headers::message_id(record.headers.clone()).is_some()
 }
 
-fn invalid(error: impl std::fmt::Display) -> Failure {
-    Failure::new(format!("failed to convert a batch: {error}"))
+fn invalid(error: impl std::fmt::Display) -> MirrorError {
+    MirrorError::new(format!("failed to convert a batch: {error}"))
 }
 
 #[cfg(test)]

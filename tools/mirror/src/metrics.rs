@@ -10,8 +10,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::conversion::{Converter, Copies};
-use super::{Plan, status};
+use crate::conversion::{Converter, Copies};
+use crate::{Plan, status};
 
 /// Maximum number of topics with a series of their own. The others share the empty label.
 const TOPICS_MAX: usize = 1_000;
@@ -19,8 +19,21 @@ const TOPICS_MAX: usize = 1_000;
 const OBSERVATIONS_MAX: usize = 64;
 
 type Labels = [(&'static str, String); 1];
-/// High watermarks of one partition, and when they were first seen.
-type Observations = VecDeque<(i64, Instant)>;
+
+/// A high watermark of a source partition, and when it was first seen.
+#[derive(Debug)]
+struct Observation {
+    offset: i64,
+    seen_at: Instant,
+}
+
+/// The lag of the topics with one label.
+#[derive(Default)]
+struct Lag {
+    records: i64,
+    bytes: i64,
+    seconds: i64,
+}
 
 #[derive(Debug, Default)]
 pub struct Metrics {
@@ -35,7 +48,7 @@ pub struct Metrics {
     groups_copied_at: Gauge,
     pub problems: Gauge,
     /// For each labeled topic and each partition, the source's high watermarks that the mirror has not reached, and when they were first seen.
-    observations: RefCell<BTreeMap<String, Vec<Observations>>>,
+    observations: RefCell<BTreeMap<String, Vec<VecDeque<Observation>>>>,
 }
 
 impl Metrics {
@@ -152,7 +165,7 @@ impl Metrics {
     /// Updates the lag.
     pub fn observe(&self, plan: &Plan) {
         let (mut earlier, now) = (self.observations.take(), Instant::now());
-        let mut lags = BTreeMap::<&str, [i64; 3]>::new();
+        let mut lags = BTreeMap::<&str, Lag>::new();
         for (index, (name, pair)) in plan.pairs.iter().enumerate() {
             let mut partitions = earlier.remove(name).unwrap_or_default();
             partitions.resize_with(pair.source.partitions.len(), VecDeque::new);
@@ -161,21 +174,21 @@ impl Metrics {
                 .or_default();
             for (index, seen) in (0..).zip(&mut partitions) {
                 let status = status::compare(&pair.source, Some(&pair.target), index);
-                let last = seen.back().map(|observation| observation.0);
+                let last = seen.back().map(|observation| observation.offset);
                 if let Some(offset) = status.source_offset.filter(|offset| Some(*offset) > last) {
                     // Keeping the earlier time overestimates the lag.
                     let replaced = (seen.len() == OBSERVATIONS_MAX)
                         .then(|| seen.pop_back())
                         .flatten();
-                    seen.push_back((offset, replaced.map_or(now, |observation| observation.1)));
+                    let seen_at = replaced.map_or(now, |observation| observation.seen_at);
+                    seen.push_back(Observation { offset, seen_at });
                 }
-                seen.retain(|observation| Some(observation.0) > status.target_offset);
-                lag[0] += status.records.unwrap_or(0);
-                lag[1] += status.bytes.unwrap_or(0);
-                lag[2] = lag[2].max(
-                    seen.front()
-                        .map_or(0, |observation| (now - observation.1).as_secs() as i64),
-                );
+                seen.retain(|observation| Some(observation.offset) > status.target_offset);
+                lag.records += status.records.unwrap_or(0);
+                lag.bytes += status.bytes.unwrap_or(0);
+                lag.seconds = lag.seconds.max(seen.front().map_or(0, |observation| {
+                    (now - observation.seen_at).as_secs() as i64
+                }));
             }
             self.observations
                 .borrow_mut()
@@ -197,12 +210,9 @@ impl Metrics {
         }
         for (name, lag) in lags {
             let labels = [("topic", name.to_owned())];
-            for (gauge, value) in [&self.lag_records, &self.lag_bytes, &self.lag_seconds]
-                .into_iter()
-                .zip(lag)
-            {
-                gauge.get_or_create(&labels).set(value);
-            }
+            self.lag_records.get_or_create(&labels).set(lag.records);
+            self.lag_bytes.get_or_create(&labels).set(lag.bytes);
+            self.lag_seconds.get_or_create(&labels).set(lag.seconds);
             // An alert on an increase needs the initial zero.
             self.skipped.get_or_create(&labels).inc_by(0);
         }
@@ -221,7 +231,7 @@ mod tests {
             text.lines()
                 .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()),
         );
-        let reference = include_str!("../../docs/mirror.md");
+        let reference = include_str!("../../../docs/mirror.md");
         assert!(
             !names.is_empty() && names.iter().all(|name| reference.contains(name)),
             "{names:?}"

@@ -16,10 +16,11 @@ use corelog_client::wire::{
 use futures_util::future::try_join_all;
 use tokio::sync::{Mutex, MutexGuard};
 
-use super::PartitionKey;
-use super::promotion::PROMOTIONS_TOPIC;
-use crate::failure::Failure;
+use crate::PartitionKey;
+use crate::error::MirrorError;
 
+/// A compacted topic in each cluster, with the latest promotion of each topic.
+pub const PROMOTIONS_TOPIC: &str = "corelog-promotions";
 /// The topic setting that makes a topic a mirror.
 pub const SOURCE_SETTING: &str = "corelog.mirror.source";
 /// The timeout of requests other than fetches, in milliseconds.
@@ -78,13 +79,20 @@ pub enum Role {
 pub struct Topic {
     pub id: Uuid,
     pub role: Role,
-    /// The effective value of each setting, and whether it is the default.
-    pub settings: BTreeMap<String, (String, bool)>,
+    pub settings: BTreeMap<String, Setting>,
     pub slot_version: i64,
     pub slot_map: Bytes,
     pub key_placement: i8,
     /// `None` for a partition whose leader has not responded.
     pub partitions: Vec<Option<Partition>>,
+}
+
+/// A topic setting.
+#[derive(Clone, Debug)]
+pub struct Setting {
+    /// The effective value.
+    pub value: String,
+    pub is_default: bool,
 }
 
 /// A partition with a leader.
@@ -96,10 +104,10 @@ pub struct Partition {
 }
 
 /// Topics by name. A topic that the user may not describe has an error.
-pub type Topics = BTreeMap<String, Result<Topic, Failure>>;
+pub type Topics = BTreeMap<String, Result<Topic, MirrorError>>;
 
 impl Topic {
-    fn new(described: DescribedMirrorTopic, metadata: &Metadata) -> Result<Self, Failure> {
+    fn new(described: DescribedMirrorTopic, metadata: &Metadata) -> Result<Self, MirrorError> {
         let name = described.name.as_str();
         check(
             || format!("describing topic {name}"),
@@ -110,12 +118,15 @@ impl Topic {
         let settings = BTreeMap::from_iter(settings.map(|setting| {
             (
                 setting.name.to_string(),
-                (setting.value.to_string(), setting.is_default),
+                Setting {
+                    value: setting.value.to_string(),
+                    is_default: setting.is_default,
+                },
             )
         }));
         let source = settings
             .get(SOURCE_SETTING)
-            .and_then(|setting| parse_hex(&setting.0));
+            .and_then(|setting| parse_hex(&setting.value));
         let partitions = (0..).zip(described.partitions).map(|(index, log)| {
             let leader = metadata.broker(metadata.leader(name, index)?)?.host_port();
             log.error_code
@@ -135,6 +146,11 @@ impl Topic {
             key_placement: described.key_placement,
             partitions: partitions.collect(),
         })
+    }
+
+    /// The effective value of a setting.
+    pub fn setting(&self, name: &str) -> Option<&str> {
+        Some(&self.settings.get(name)?.value)
     }
 
     /// The partition, if it exists and has a leader.
@@ -172,12 +188,17 @@ pub enum Isolation {
 /// The results of a fetch. A throttled one has none.
 pub type Responses = BTreeMap<PartitionKey, FetchPartitionData>;
 
+struct IdleConnection {
+    connection: BrokerConnection,
+    since: Instant,
+}
+
 /// A cluster. Concurrent requests to one broker use separate connections.
 pub struct Cluster {
     id: String,
     client: Mutex<Client>,
     settings: ClientSettings,
-    idle: RefCell<BTreeMap<String, Vec<(BrokerConnection, Instant)>>>,
+    idle: RefCell<BTreeMap<String, Vec<IdleConnection>>>,
 }
 
 impl Cluster {
@@ -191,22 +212,22 @@ impl Cluster {
         }
     }
 
-    pub(super) fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         &self.id
     }
 
     /// The client for requests that any broker serves.
-    pub(super) async fn client(&self) -> MutexGuard<'_, Client> {
+    pub(crate) async fn client(&self) -> MutexGuard<'_, Client> {
         self.client.lock().await
     }
 
     /// A handle with its own connection for payload URLs.
-    pub(super) async fn payloads(&self) -> Payloads {
+    pub(crate) async fn payloads(&self) -> Payloads {
         self.client().await.payloads()
     }
 
     /// The brokers and these topics, or all of them.
-    pub(super) async fn metadata(&self, topics: Option<&[&str]>) -> Result<Metadata, Failure> {
+    pub(crate) async fn metadata(&self, topics: Option<&[&str]>) -> Result<Metadata, MirrorError> {
         let request = Metadata::request(topics, false);
         let mut metadata = Metadata::default();
         metadata.apply(&self.client().await.call(&request).await?);
@@ -214,27 +235,31 @@ impl Cluster {
     }
 
     /// Describes the selected topics, except the mirror's own.
-    pub(super) async fn describe(&self, selection: &Selection) -> Result<Topics, Failure> {
+    pub(crate) async fn describe(&self, selection: &Selection) -> Result<Topics, MirrorError> {
         let metadata = self.metadata(None).await?;
         let topics = metadata
             .topics()
             .iter()
-            .filter(|topic| !topic.1.is_internal);
+            .filter(|(_, topic)| !topic.is_internal);
         // An operator also sees the topics of other tenants, as TENANT/TOPIC.
-        let names = (topics.map(|topic| topic.0.as_str())).filter(|name| {
+        let names = (topics.map(|(name, _)| name.as_str())).filter(|name| {
             selection.contains(name) && !name.contains('/') && *name != PROMOTIONS_TOPIC
         });
         self.describe_named(&Vec::from_iter(names), &metadata).await
     }
 
     /// Describes one topic, if it exists.
-    pub(super) async fn find(&self, name: &str) -> Result<Option<Topic>, Failure> {
+    pub(crate) async fn find(&self, name: &str) -> Result<Option<Topic>, MirrorError> {
         let metadata = self.metadata(Some(&[name])).await?;
         let mut topics = self.describe_named(&[name], &metadata).await?;
         topics.remove(name).transpose()
     }
 
-    async fn describe_named(&self, names: &[&str], metadata: &Metadata) -> Result<Topics, Failure> {
+    async fn describe_named(
+        &self,
+        names: &[&str],
+        metadata: &Metadata,
+    ) -> Result<Topics, MirrorError> {
         let (mut topics, mut request, mut weight) =
             (Vec::new(), DescribeMirrorRequest::default(), 0);
         for (index, name) in names.iter().enumerate() {
@@ -258,7 +283,7 @@ impl Cluster {
     }
 
     /// Sets the role of a topic.
-    pub(super) async fn set_role(&self, topic: &str, role: Role) -> Result<(), Failure> {
+    pub(crate) async fn set_role(&self, topic: &str, role: Role) -> Result<(), MirrorError> {
         let value = match role {
             Role::Primary => None,
             Role::Frozen => Some(Uuid::ZERO.to_string()),
@@ -273,14 +298,14 @@ impl Cluster {
     async fn with_connection<T>(
         &self,
         address: &str,
-        action: impl AsyncFnOnce(&mut BrokerConnection) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        action: impl AsyncFnOnce(&mut BrokerConnection) -> Result<T, MirrorError>,
+    ) -> Result<T, MirrorError> {
         let idle = self.idle.borrow_mut().get_mut(address).and_then(|idle| {
-            idle.retain(|connection| connection.1.elapsed() < IDLE_TIME_MAX);
+            idle.retain(|connection| connection.since.elapsed() < IDLE_TIME_MAX);
             idle.pop()
         });
         let mut connection = match idle {
-            Some((connection, _)) => connection,
+            Some(idle) => idle.connection,
             None => BrokerConnection::open_with(address, self.settings.clone()).await?,
         };
         let result = action(&mut connection).await;
@@ -289,7 +314,10 @@ impl Cluster {
             Ok(_) => idle
                 .entry(address.into())
                 .or_default()
-                .push((connection, Instant::now())),
+                .push(IdleConnection {
+                    connection,
+                    since: Instant::now(),
+                }),
             // The other connections to the broker have probably failed too.
             Err(_) => drop(idle.remove(address)),
         }
@@ -297,23 +325,33 @@ impl Cluster {
     }
 
     /// Sends a request to one broker.
-    pub(super) async fn call<Q: Request>(
+    pub(crate) async fn call<Q: Request>(
         &self,
         address: &str,
         request: &Q,
-    ) -> Result<Q::Response, Failure> {
+    ) -> Result<Q::Response, MirrorError> {
         self.with_connection(address, async |connection| {
             Ok(connection.call(request, TIMEOUT_MS).await?)
         })
         .await
     }
 
+    /// Sends a request to the coordinator of a group.
+    pub(crate) async fn call_coordinator<Q: Request>(
+        &self,
+        group: &str,
+        request: &Q,
+    ) -> Result<Q::Response, MirrorError> {
+        let address = self.client().await.group_coordinator(group).await?;
+        self.call(&address, request).await
+    }
+
     /// Sends requests to one broker without waiting for each response.
-    pub(super) async fn call_all<Q: Request>(
+    pub(crate) async fn call_all<Q: Request>(
         &self,
         address: &str,
         requests: &[Q],
-    ) -> Result<Vec<Q::Response>, Failure> {
+    ) -> Result<Vec<Q::Response>, MirrorError> {
         self.with_connection(address, async |connection| {
             let mut responses = Vec::new();
             for requests in requests.chunks(PIPELINE_MAX) {
@@ -337,11 +375,11 @@ impl Cluster {
     }
 
     /// Fetches committed records, with one request for each leader. The earlier reads have priority.
-    pub(super) async fn fetch(
+    pub(crate) async fn fetch(
         &self,
         reads: &[Read],
         max_wait_ms: i32,
-    ) -> Result<Responses, Failure> {
+    ) -> Result<Responses, MirrorError> {
         self.fetch_with(reads, max_wait_ms, FETCH_TIMEOUT_MS, Isolation::Committed)
             .await
     }
@@ -352,11 +390,11 @@ impl Cluster {
         max_wait_ms: i32,
         timeout_ms: u64,
         isolation: Isolation,
-    ) -> Result<Responses, Failure> {
+    ) -> Result<Responses, MirrorError> {
         let mut requests = BTreeMap::<&str, Vec<FetchTopic>>::new();
         let mut names = BTreeMap::new();
         for read in reads {
-            names.insert(read.topic_id, &read.key.0);
+            names.insert(read.topic_id, &read.key.topic);
             let topics = requests.entry(&read.leader).or_default();
             if topics
                 .last()
@@ -369,7 +407,7 @@ impl Cluster {
             }
             if let Some(topic) = topics.last_mut() {
                 topic.partitions.push(FetchPartition {
-                    partition: read.key.1,
+                    partition: read.key.partition,
                     fetch_offset: read.offset,
                     partition_max_bytes: read.bytes_max,
                     ..FetchPartition::default()
@@ -390,16 +428,18 @@ impl Cluster {
             };
             let response = self.with_connection(leader, call).await?;
             check(|| "fetching".into(), response.error_code, &None)?;
-            Ok::<_, Failure>(response.responses)
+            Ok::<_, MirrorError>(response.responses)
         });
         let mut fetched = BTreeMap::new();
         for topic in try_join_all(calls).await?.into_iter().flatten() {
             if let Some(&name) = names.get(&topic.topic_id) {
                 let partitions = topic.partitions.into_iter();
-                fetched.extend(
-                    partitions
-                        .map(|partition| ((name.clone(), partition.partition_index), partition)),
-                );
+                fetched.extend(partitions.map(|partition| {
+                    (
+                        PartitionKey::new(name, partition.partition_index),
+                        partition,
+                    )
+                }));
             }
         }
         Ok(fetched)
@@ -407,12 +447,12 @@ impl Cluster {
 
     /// Like [`Self::fetch`], but repeats the reads for which a response had no room, and reduces each result with `summarize`.
     /// Omits the partitions that fail or have no readable records.
-    pub(super) async fn sample<T>(
+    pub(crate) async fn sample<T>(
         &self,
         mut reads: Vec<Read>,
         isolation: Isolation,
         summarize: impl Fn(&Read, &FetchPartitionData) -> T,
-    ) -> Result<BTreeMap<PartitionKey, T>, Failure> {
+    ) -> Result<BTreeMap<PartitionKey, T>, MirrorError> {
         let mut samples = BTreeMap::new();
         loop {
             let fetched = self
@@ -434,11 +474,11 @@ impl Cluster {
 }
 
 /// Converts the error fields of a response.
-pub(super) fn check(
+pub(crate) fn check(
     operation: impl FnOnce() -> String,
     code: ErrorCode,
     message: &Option<WireString>,
-) -> Result<(), Failure> {
+) -> Result<(), MirrorError> {
     Ok(ClientError::check_outcome(
         operation,
         Some((code, message)),

@@ -19,11 +19,11 @@ use corelog_client::wire::{AppendMirrorPartition, AppendMirrorRequest, FetchPart
 use futures_util::future::{join_all, try_join_all};
 use tokio::task::JoinHandle;
 
-use super::cluster::{Cluster, FETCH_WAIT_MS, Isolation, Read, Responses, SAMPLE_BYTES, check};
-use super::conversion::{Converter, Copies, Fetched, Fingerprint};
-use super::readahead::{FETCHES_MAX, Readahead};
-use super::{Mirror, Pair, PartitionKey, Plan, topics};
-use crate::failure::Failure;
+use crate::cluster::{Cluster, FETCH_WAIT_MS, Isolation, Read, Responses, SAMPLE_BYTES, check};
+use crate::conversion::{Converter, Copies, Fetched, Fingerprint};
+use crate::error::MirrorError;
+use crate::readahead::{FETCHES_MAX, Readahead};
+use crate::{Mirror, Pair, PartitionKey, Plan, topics};
 
 /// The size limit of one partition in a fetch, in bytes. A broker reads no more from its disk.
 const PARTITION_BYTES_MAX: i32 = 2 << 20;
@@ -69,8 +69,11 @@ struct Progress {
 
 impl Progress {
     /// The first offset that is needed and that the source has not deleted.
-    fn needed_offset(&self, plan: &Plan, (topic, index): &PartitionKey) -> i64 {
-        let source = (plan.pairs.get(topic)).and_then(|pair| pair.source.partition(*index));
+    fn needed_offset(&self, plan: &Plan, key: &PartitionKey) -> i64 {
+        let source = plan
+            .pairs
+            .get(&key.topic)
+            .and_then(|pair| pair.source.partition(key.partition));
         let offset = self
             .unconfirmed
             .map_or(self.position, |fingerprint| fingerprint.offset);
@@ -86,7 +89,7 @@ struct Request {
     is_shared: bool,
     /// Whether its offset is an estimate.
     is_estimate: bool,
-    response: JoinHandle<Result<Responses, Failure>>,
+    response: JoinHandle<Result<Responses, MirrorError>>,
 }
 
 impl Drop for Request {
@@ -149,10 +152,10 @@ impl Copier {
                 return;
             }
             let confirm_and_append = async {
-                let names = appends.iter().map(|next| next.key.0.as_str());
+                let names = appends.iter().map(|next| next.key.topic.as_str());
                 let unconfirmed = topics::unconfirmed(&mirror, &plan, &leader, names).await;
                 let unconfirmed = BTreeSet::from_iter(unconfirmed.into_iter().map(String::from));
-                let held = appends.extract_if(.., |next| unconfirmed.contains(&next.key.0));
+                let held = appends.extract_if(.., |next| unconfirmed.contains(&next.key.topic));
                 let held = Vec::from_iter(held.map(|next| next.key));
                 (held, append(&mirror.target, &appends).await)
             };
@@ -161,11 +164,11 @@ impl Copier {
             for key in held {
                 fetched.retain(|next| next.key != key);
                 let waiting = "waiting until the mirror has the partitioner of its source";
-                self.track::<()>(&key, Err(Failure::new(waiting)));
+                self.track::<()>(&key, Err(MirrorError::new(waiting)));
             }
             for (append, result) in appends.iter().zip(appended) {
                 if result.is_ok() {
-                    mirror.metrics.count(&append.key.0, &append.converted);
+                    mirror.metrics.count(&append.key.topic, &append.converted);
                 } else {
                     fetched.retain(|next| next.key != append.key);
                 }
@@ -176,7 +179,7 @@ impl Copier {
     }
 
     /// Stops a partition after an error.
-    fn track<T>(&mut self, key: &PartitionKey, result: Result<T, Failure>) -> Option<T> {
+    fn track<T>(&mut self, key: &PartitionKey, result: Result<T, MirrorError>) -> Option<T> {
         if result.is_err() {
             self.partitions.remove(key);
             self.failed
@@ -196,7 +199,7 @@ impl Copier {
                 || source.partitions.len() > target.partitions.len();
             has_slots && source.key_placement == target.key_placement
         };
-        for (name, pair) in plan.pairs.iter().filter(|pair| is_ready(pair.1)) {
+        for (name, pair) in plan.pairs.iter().filter(|(_, pair)| is_ready(pair)) {
             for index in 0..pair.source.partitions.len() as i32 {
                 let source = pair.source.partition(index);
                 let Some(source) = source.filter(|partition| partition.leader == self.leader)
@@ -204,7 +207,7 @@ impl Copier {
                     continue;
                 };
                 is_needed = true;
-                let key = (name.clone(), index);
+                let key = PartitionKey::new(name, index);
                 let target = pair.target.partition(index);
                 let Some(target) = target.filter(|_| !self.failed.contains_key(&key)) else {
                     continue;
@@ -239,8 +242,10 @@ impl Copier {
                 let progress = Progress {
                     source_id: pair.source.id,
                     target_id: pair.target.id,
-                    is_compacted: (pair.source.settings.get("cleanup.policy"))
-                        .is_some_and(|setting| setting.0.contains("compact")),
+                    is_compacted: pair
+                        .source
+                        .setting("cleanup.policy")
+                        .is_some_and(|policy| policy.contains("compact")),
                     position: end,
                     unconfirmed: None,
                     has_payload_backlog: false,
@@ -270,9 +275,13 @@ impl Copier {
         reads.retain(|Read { key, .. }| {
             let sample = match &mut samples {
                 Ok(samples) => samples.remove(key),
-                Err(failure) => Some(Err(Failure::new(failure.message.clone()))),
+                Err(failure) => Some(Err(failure.clone())),
             };
-            let missing = || Err(Failure::new("failed to read the last record of the mirror"));
+            let missing = || {
+                Err(MirrorError::new(
+                    "failed to read the last record of the mirror",
+                ))
+            };
             match (sample.unwrap_or_else(missing), self.partitions.get_mut(key)) {
                 (Ok(sample), Some(progress)) => {
                     progress.unconfirmed =
@@ -375,7 +384,8 @@ impl Copier {
                 break;
             };
             let response = (&mut request.response).await;
-            let response = response.unwrap_or_else(|error| Err(Failure::new(error.to_string())));
+            let response =
+                response.unwrap_or_else(|error| Err(MirrorError::new(error.to_string())));
             // One subject for all brokers, so that the error of a removed broker does not stay.
             let Some(mut responses) = self.mirror.track("fetch", response) else {
                 // The source may have lost records before it returns.
@@ -393,8 +403,8 @@ impl Copier {
                     continue;
                 };
                 progress.readahead.on_received();
-                let pair = plan.pairs.get(&read.key.0);
-                let target = pair.and_then(|pair| pair.target.partition(read.key.1));
+                let pair = plan.pairs.get(&read.key.topic);
+                let target = pair.and_then(|pair| pair.target.partition(read.key.partition));
                 let (Some(data), Some(target)) = (responses.remove(&read.key), target) else {
                     continue;
                 };
@@ -441,7 +451,7 @@ impl Copier {
         is_estimate: bool,
         data: &FetchPartitionData,
         mut payloads: Option<&(Payloads, Payloads)>,
-    ) -> Result<Option<Converter>, Failure> {
+    ) -> Result<Option<Converter>, MirrorError> {
         check(|| "fetching from the source".into(), data.error_code, &None)?;
         let fetched = Fetched::new(data)?;
         let Some(progress) = self.partitions.get_mut(&read.key) else {
@@ -479,7 +489,7 @@ impl Copier {
             }
         }
         progress.unconfirmed = None;
-        let mut converter = Converter::new(read.topic_id.0, read.key.1, progress.position);
+        let mut converter = Converter::new(read.topic_id.0, read.key.partition, progress.position);
         // Without the batch at the log start offset, it is unknown whether the copy can start there.
         let lacks_batch = fetched.start.is_none() && read.offset < data.high_watermark;
         if !is_estimate && !lacks_batch && progress.position < read.offset {
@@ -491,8 +501,10 @@ impl Copier {
         // A new mirror also skips to the log start offset of its source, which is not a loss.
         if progress.position > 0 && progress.position < converter.end {
             let (from, to) = (progress.position, converter.end);
-            self.mirror.metrics.count_skipped(&read.key.0, to - from);
-            self.mirror.output.note(&format!(
+            self.mirror
+                .metrics
+                .count_skipped(&read.key.topic, to - from);
+            self.mirror.note(&format!(
                 "{}: the source deleted the offsets from {from} to {to} before they were copied",
                 subject(&read.key)
             ));
@@ -505,8 +517,8 @@ impl Copier {
             if converter.push(header, batch, &copies)? {
                 batches.next();
             } else if let Some(payloads) = payloads.take() {
-                copies = copy_payloads(payloads, &read.key.0, &fetched, converter.end).await?;
-                self.mirror.metrics.count_payloads(&read.key.0, &copies);
+                copies = copy_payloads(payloads, &read.key.topic, &fetched, converter.end).await?;
+                self.mirror.metrics.count_payloads(&read.key.topic, &copies);
                 self.has_payloads = true;
             } else {
                 progress.has_payload_backlog = true;
@@ -522,17 +534,17 @@ impl Copier {
     }
 }
 
-fn subject((topic, partition): &PartitionKey) -> String {
+fn subject(PartitionKey { topic, partition }: &PartitionKey) -> String {
     format!("topic {topic}, partition {partition}")
 }
 
-fn diverged(cause: &str) -> Failure {
-    Failure::new(format!(
+fn diverged(cause: &str) -> MirrorError {
+    MirrorError::new(format!(
         "the mirror has diverged, because {cause}; promote the mirror, or delete it to copy the topic again"
     ))
 }
 
-fn last_record(read: &Read, data: &FetchPartitionData) -> Result<Option<Fingerprint>, Failure> {
+fn last_record(read: &Read, data: &FetchPartitionData) -> Result<Option<Fingerprint>, MirrorError> {
     let mut last = None;
     Fetched::new(data)?.visit(read.offset, |header, record| {
         last = Some(Fingerprint::new(header, record));
@@ -547,7 +559,7 @@ async fn copy_payloads(
     topic: &str,
     fetched: &Fetched,
     offset: i64,
-) -> Result<Copies, Failure> {
+) -> Result<Copies, MirrorError> {
     let (mut stored, mut bytes) = (BTreeMap::new(), 0);
     fetched.visit(offset, |_, record| {
         let object = headers::last(record.headers.clone(), OBJECT).unwrap_or_default();
@@ -569,10 +581,11 @@ async fn copy_payloads(
     })?;
     let copies = stored.into_iter().map(async |(id, payload)| {
         let copied = async { target.write(topic, &source.read(&payload).await?).await };
-        let failed = |cause: String| Failure::new(format!("failed to copy payload {id}: {cause}"));
+        let failed =
+            |cause: String| MirrorError::new(format!("failed to copy payload {id}: {cause}"));
         let upload_id = copied.await.map_err(|error| failed(error.to_string()))?;
         let copy = PayloadRef::from_upload_id(upload_id.as_bytes());
-        Ok::<_, Failure>((id, copy.ok_or_else(|| failed("invalid upload id".into()))?))
+        Ok::<_, MirrorError>((id, copy.ok_or_else(|| failed("invalid upload id".into()))?))
     });
     Ok(try_join_all(copies).await?.into_iter().collect())
 }
@@ -595,7 +608,7 @@ fn count_fitting(batches: &[Bytes], mut bytes: usize) -> usize {
 }
 
 /// Appends all batches, concurrently on each leader, and returns one result for each of `appends`.
-pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), Failure>> {
+pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), MirrorError>> {
     let mut leaders = BTreeMap::<&str, VecDeque<(usize, &[Bytes])>>::new();
     for (index, append) in appends.iter().enumerate() {
         if !append.converted.batches.is_empty() {
@@ -619,8 +632,8 @@ pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), Fail
                 let (first, rest) = batches.split_at(count);
                 bytes += first.iter().map(Bytes::len).sum::<usize>();
                 request.partitions.push(AppendMirrorPartition {
-                    topic: appends[index].key.0.as_str().into(),
-                    partition: appends[index].key.1,
+                    topic: appends[index].key.topic.as_str().into(),
+                    partition: appends[index].key.partition,
                     source_id: appends[index].source_id,
                     records: first.to_vec().into(),
                 });
@@ -631,13 +644,13 @@ pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), Fail
                 let outcome = response.as_ref().map(|response| response.partitions.get(position));
                 let result = match outcome {
                     Ok(Some(appended)) => check(|| "appending".into(), appended.error_code, &appended.error_message),
-                    Ok(None) => Err(Failure::new("the response lacks a partition")),
+                    Ok(None) => Err(MirrorError::new("the response lacks a partition")),
                     // A broker closes the connection instead of reading a request that exceeds its memory.
-                    Err(failure) if bytes > APPEND_BYTES_MAX => Err(Failure::new(format!(
+                    Err(failure) if bytes > APPEND_BYTES_MAX => Err(MirrorError::new(format!(
                         "{}; the batch has {bytes} bytes, and memory_bytes_per_core of the target must exceed that",
                         failure.message
                     ))),
-                    Err(failure) => Err(Failure::new(failure.message.clone())),
+                    Err(failure) => Err(failure.clone()),
                 };
                 match result {
                     Ok(()) => queue.extend(Some((index, rest)).filter(|_| !rest.is_empty())),

@@ -4,17 +4,18 @@
 //! common offsets is therefore compared too.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use corelog_client::transport::wall_ms;
 use corelog_client::wire::{
     FetchPartitionData, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 
-use super::cluster::{Cluster, Isolation, Read, SAMPLE_BYTES, Topic};
-use super::conversion::{Fetched, Fingerprint};
-use super::records::SAMPLE_STEPS;
-use super::{Pair, PartitionKey};
-use crate::failure::Failure;
+use crate::cluster::{Cluster, Isolation, Read, SAMPLE_BYTES, Topic};
+use crate::conversion::{Fetched, Fingerprint};
+use crate::error::MirrorError;
+use crate::records::SAMPLE_STEPS;
+use crate::{Pair, PartitionKey};
 
 /// The result for one partition of the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,21 +30,35 @@ pub enum Outcome {
 
 pub type Outcomes = BTreeMap<PartitionKey, Outcome>;
 
+/// The search for the last record that both clusters have of a partition.
+struct Search {
+    key: PartitionKey,
+    /// The offsets that both clusters retain.
+    common: Range<i64>,
+    /// The start of the latest sample.
+    offset: i64,
+}
+
 /// Compares each partition of the targets with its source.
 pub async fn compare(
-    (source, target): (&Cluster, &Cluster),
+    source: &Cluster,
+    target: &Cluster,
     pairs: &BTreeMap<String, Pair>,
-) -> Result<Outcomes, Failure> {
+) -> Result<Outcomes, MirrorError> {
     let (mut outcomes, mut searches) = (Outcomes::new(), Vec::new());
     for (name, pair) in pairs {
         for index in 0..pair.target.partitions.len() as i32 {
-            let key = (name.clone(), index);
+            let key = PartitionKey::new(name, index);
             let outcome = match (pair.source.partition(index), pair.target.partition(index)) {
                 (Some(original), Some(copy)) => {
                     let (original, copy) = (&original.log, &copy.log);
                     let start = original.log_start_offset.max(copy.log_start_offset);
                     let end = original.high_watermark.min(copy.high_watermark);
-                    searches.push((key.clone(), start..end, end));
+                    searches.push(Search {
+                        key: key.clone(),
+                        common: start..end,
+                        offset: end,
+                    });
                     if copy.high_watermark > end {
                         Outcome::Diverged { from_offset: end }
                     } else {
@@ -62,17 +77,17 @@ pub async fn compare(
         }
     }
     for step in SAMPLE_STEPS {
-        searches.retain_mut(|(_, common, offset)| {
+        searches.retain_mut(|Search { common, offset, .. }| {
             let earlier = (*offset - step).max(common.start);
             std::mem::replace(offset, earlier) > earlier
         });
         let reads = |side: fn(&Pair) -> &Topic| {
-            Vec::from_iter(searches.iter().filter_map(|(key, _, offset)| {
-                let topic = side(&pairs[&key.0]);
+            Vec::from_iter(searches.iter().filter_map(|Search { key, offset, .. }| {
+                let topic = side(&pairs[&key.topic]);
                 Some(Read {
                     key: key.clone(),
                     topic_id: topic.id,
-                    leader: topic.partition(key.1)?.leader.clone(),
+                    leader: topic.partition(key.partition)?.leader.clone(),
                     offset: *offset,
                     bytes_max: SAMPLE_BYTES,
                 })
@@ -90,7 +105,7 @@ pub async fn compare(
                 fingerprints
             ),
         )?;
-        searches.retain(|(key, common, _)| {
+        searches.retain(|Search { key, common, .. }| {
             let (Some(Some((original, original_end))), Some(Some((copy, copy_end)))) =
                 (originals.get(key), copies.get(key))
             else {
@@ -99,7 +114,10 @@ pub async fn compare(
                 }
                 return false;
             };
-            let (pair, end) = (&pairs[&key.0], common.end.min(*original_end).min(*copy_end));
+            let (pair, end) = (
+                &pairs[&key.topic],
+                common.end.min(*original_end).min(*copy_end),
+            );
             let is_compacted =
                 has_policy(&pair.source, "compact") || has_policy(&pair.target, "compact");
             let offsets = original
@@ -113,7 +131,10 @@ pub async fn compare(
                 .max();
             if last.is_some_and(|offset| original.get(offset) != copy.get(offset)) {
                 // The first offset that differs is unknown.
-                let log = pair.target.partition(key.1).map(|partition| &partition.log);
+                let log = pair
+                    .target
+                    .partition(key.partition)
+                    .map(|partition| &partition.log);
                 let from_offset = log.map_or(0, |log| log.log_start_offset);
                 outcomes.insert(key.clone(), Outcome::Diverged { from_offset });
             }
@@ -138,12 +159,14 @@ fn fingerprints(
 }
 
 fn has_policy(topic: &Topic, policy: &str) -> bool {
-    (topic.settings.get("cleanup.policy")).is_some_and(|setting| setting.0.contains(policy))
+    topic
+        .setting("cleanup.policy")
+        .is_some_and(|policies| policies.contains(policy))
 }
 
 /// The value of a retention setting, or `None` if it is unlimited.
 fn retention(topic: &Topic, setting: &str) -> Option<i64> {
-    let value = topic.settings.get(setting)?.0.parse().ok();
+    let value = topic.setting(setting)?.parse().ok();
     value.filter(|limit| *limit >= 0)
 }
 
@@ -154,9 +177,16 @@ async fn subtract_expired(
     source: &Cluster,
     pairs: &BTreeMap<String, Pair>,
     outcomes: &mut Outcomes,
-) -> Result<(), Failure> {
+) -> Result<(), MirrorError> {
     let mut leaders = BTreeMap::<&str, (Vec<_>, Vec<_>)>::new();
-    for ((name, index), outcome) in outcomes {
+    for (
+        PartitionKey {
+            topic: name,
+            partition: index,
+        },
+        outcome,
+    ) in outcomes
+    {
         let (topic, copy) = (&pairs[name].source, &pairs[name].target);
         if let Outcome::Prefix { deleted } = outcome
             && *deleted > 0

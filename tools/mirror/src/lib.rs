@@ -8,10 +8,13 @@
 //! 2. The mirror changes only topics whose `corelog.mirror.source` is the id of the source topic.
 //! 3. A mirrored group offset is never ahead of the source's offset or of the mirrored records.
 //! 4. A record is copied only once the mirror has no more candidate partitioners than the source had after it stored the record.
+// The futures of the mirror wrap the deeply nested ones of the client.
+#![recursion_limit = "256"]
 
 mod cluster;
 mod comparison;
 mod conversion;
+mod error;
 mod groups;
 mod metrics;
 pub mod promotion;
@@ -30,12 +33,24 @@ use tokio::time::sleep;
 
 pub use self::cluster::{Cluster, Selection};
 use self::cluster::{Role, Topic};
+pub use self::error::{MirrorError, SameCluster};
 use self::metrics::Metrics;
-use crate::failure::Failure;
-use crate::output::Output;
 
-/// A topic name and a partition index.
-type PartitionKey = (String, i32);
+/// A partition, by the name that its topic has in both clusters.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PartitionKey {
+    topic: String,
+    partition: i32,
+}
+
+impl PartitionKey {
+    fn new(topic: &str, partition: i32) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            partition,
+        }
+    }
+}
 
 /// What a mirror copies.
 #[derive(Clone, Debug, Default)]
@@ -69,22 +84,24 @@ pub struct Mirror {
     scope: Scope,
     plan: RefCell<Rc<Plan>>,
     metrics: Metrics,
-    /// The current error of each topic, partition or group, so that it is printed once.
+    /// The current error of each topic, partition or group, so that it is reported once.
     problems: RefCell<BTreeMap<String, String>>,
-    output: Output,
+    on_note: Box<dyn Fn(&str)>,
 }
 
 impl Mirror {
+    /// Creates a mirror. It calls `on_note` with a line of text for each new or resolved problem, and each created topic.
+    ///
     /// # Errors
     /// If both are the same cluster.
     pub fn new(
         source: Cluster,
         target: Cluster,
         scope: Scope,
-        output: Output,
-    ) -> Result<Self, Failure> {
+        on_note: impl Fn(&str) + 'static,
+    ) -> Result<Self, SameCluster> {
         if source.id() == target.id() {
-            return Err(Failure::usage("--source and --target are the same cluster"));
+            return Err(SameCluster);
         }
         Ok(Self {
             source,
@@ -93,7 +110,7 @@ impl Mirror {
             plan: RefCell::default(),
             metrics: Metrics::default(),
             problems: RefCell::default(),
-            output,
+            on_note: Box::new(on_note),
         })
     }
 
@@ -152,13 +169,13 @@ impl Mirror {
     }
 
     /// Describes the selected topics of the target and then of the source. In this order, a mirror is never ahead.
-    async fn describe(&self) -> Result<(cluster::Topics, cluster::Topics), Failure> {
+    async fn describe(&self) -> Result<(cluster::Topics, cluster::Topics), MirrorError> {
         let targets = self.target.describe(&self.scope.topics).await?;
         Ok((self.source.describe(&self.scope.topics).await?, targets))
     }
 
     /// Creates and updates the mirrored topics, and replaces the plan.
-    async fn refresh(&self) -> Result<(), Failure> {
+    async fn refresh(&self) -> Result<(), MirrorError> {
         let (sources, mut targets) = self.describe().await?;
         let mut pairs = BTreeMap::new();
         let names = BTreeSet::from_iter(sources.keys().cloned());
@@ -174,7 +191,7 @@ impl Mirror {
                     Role::Mirror(id) if id == pair.source.id => {}
                     // A mirror in the other direction handles the topic.
                     _ if pair.source.role == Role::Mirror(pair.target.id) => return Ok(()),
-                    _ => return Err(Failure::new(status::explain(&pair))),
+                    _ => return Err(MirrorError::new(status::explain(&pair))),
                 }
                 let synced = topics::sync(self, &name, &pair).await;
                 pairs.insert(name.clone(), pair);
@@ -199,8 +216,12 @@ impl Mirror {
         Ok(())
     }
 
-    /// Prints an error unless it is the same as the previous one of `subject`, and returns the value.
-    fn track<T>(&self, subject: &str, result: Result<T, Failure>) -> Option<T> {
+    fn note(&self, text: &str) {
+        (self.on_note)(text);
+    }
+
+    /// Reports an error unless it is the same as the previous one of `subject`, and returns the value.
+    fn track<T>(&self, subject: &str, result: Result<T, MirrorError>) -> Option<T> {
         let mut problems = self.problems.borrow_mut();
         let message = result.as_ref().err().map(|failure| failure.message.clone());
         let previous = match message.clone() {
@@ -210,7 +231,7 @@ impl Mirror {
         self.metrics.problems.set(problems.len() as i64);
         if previous != message {
             let text = message.as_deref().unwrap_or("resolved");
-            self.output.note(&format!("{subject}: {text}"));
+            self.note(&format!("{subject}: {text}"));
         }
         result.ok()
     }

@@ -6,9 +6,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use corelog_engine::rejection::Rejection;
 
-use super::sasl::utf8;
-use super::{AuthError, Credentials};
-use crate::http::Problem;
+use super::Problem;
+use crate::auth::sasl::utf8;
+use crate::auth::{AuthError, Credentials};
 
 /// Parses an `Authorization` header. Basic credentials are decoded into `buffer`.
 ///

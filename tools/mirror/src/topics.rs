@@ -8,9 +8,9 @@ use corelog_client::wire::{
     GrowMirrorRequest,
 };
 
-use super::cluster::{Role, SOURCE_SETTING, Topic, check};
-use super::{Mirror, Pair, Plan};
-use crate::failure::Failure;
+use crate::cluster::{Role, SOURCE_SETTING, Setting, Topic, check};
+use crate::error::MirrorError;
+use crate::{Mirror, Pair, Plan};
 
 /// Settings that describe the cluster and not the topic.
 const LOCAL_SETTINGS: [&str; 2] = [SOURCE_SETTING, "corelog.durability"];
@@ -23,55 +23,52 @@ const CONFIRMED_TOPICS_MAX: usize = 1_000;
 fn copied_settings<'a>(
     mirror: &Mirror,
     source: &'a Topic,
-) -> impl Iterator<Item = (&'a String, &'a (String, bool))> {
+) -> impl Iterator<Item = (&'a String, &'a Setting)> {
     let is_copied =
         move |name: &str| mirror.scope.settings.contains(name) && !LOCAL_SETTINGS.contains(&name);
     source
         .settings
         .iter()
-        .filter(move |setting| is_copied(setting.0.as_str()))
+        .filter(move |(name, _)| is_copied(name))
 }
 
 /// Creates the mirror of a topic, with the target's default replication factor.
-pub async fn create(mirror: &Mirror, name: &str, source: &Topic) -> Result<(), Failure> {
+pub async fn create(mirror: &Mirror, name: &str, source: &Topic) -> Result<(), MirrorError> {
     // The primary may have been deleted on purpose.
     if source.role != Role::Primary {
-        return Err(Failure::new(
+        return Err(MirrorError::new(
             "the source topic is read-only, so it is not mirrored; promote it first",
         ));
     }
-    let explicit = copied_settings(mirror, source).filter(|(_, (_, is_default))| !is_default);
+    let explicit = copied_settings(mirror, source).filter(|(_, setting)| !setting.is_default);
     let mut topic = NewTopic::new(name, source.partitions.len() as i32);
     topic.configs =
-        Vec::from_iter(explicit.map(|(name, (value, _))| (name.clone(), value.clone())));
+        Vec::from_iter(explicit.map(|(name, setting)| (name.clone(), setting.value.clone())));
     let source_id = (SOURCE_SETTING.into(), source.id.to_string());
     topic.configs.push(source_id);
     mirror.target.client().await.create_topic(&topic).await?;
-    mirror
-        .output
-        .note(&format!("topic {name}: created the mirror"));
+    mirror.note(&format!("topic {name}: created the mirror"));
     Ok(())
 }
 
 /// Applies all differences. A failure of one kind does not prevent the others.
-pub async fn sync(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
+pub async fn sync(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), MirrorError> {
     let settings = sync_settings(mirror, name, pair).await;
     let partitions = sync_partitions(mirror, name, pair).await;
     let starts = sync_log_starts(mirror, name, pair).await;
     settings.and(partitions).and(starts)
 }
 
-async fn sync_settings(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
+async fn sync_settings(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), MirrorError> {
     // Effective values are compared, because the clusters may have different defaults.
     let changes = copied_settings(mirror, &pair.source)
         .filter(|(name, _)| *name != PARTITIONER_SETTING)
-        .filter(|(name, (value, _))| {
+        .filter(|(name, setting)| {
             pair.target
-                .settings
-                .get(*name)
-                .is_some_and(|setting| setting.0 != *value)
+                .setting(name)
+                .is_some_and(|value| value != setting.value)
         })
-        .map(|(name, (value, _))| (name.as_str(), Some(value.as_str())));
+        .map(|(name, setting)| (name.as_str(), Some(setting.value.as_str())));
     let changes = Vec::from_iter(changes);
     if !changes.is_empty() {
         let mut client = mirror.target.client().await;
@@ -86,7 +83,7 @@ pub fn has_same_partitions(Pair { source, target }: &Pair) -> bool {
         && source.key_placement == target.key_placement
 }
 
-async fn sync_partitions(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
+async fn sync_partitions(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), MirrorError> {
     let source = &pair.source;
     let is_cutover_paused = source.slot_version >= 0 && source.slot_map.is_empty();
     if has_same_partitions(pair) || is_cutover_paused {
@@ -106,7 +103,7 @@ async fn sync_partitions(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(),
     let lacks_partitioner =
         |pair: &Pair| pair.source.key_placement != 0 && pair.target.key_placement == 0;
     if lacks_partitioner(pair) && mirror.plan().pairs.get(name).is_some_and(lacks_partitioner) {
-        return Err(Failure::new(
+        return Err(MirrorError::new(
             "the mirror lacks the partitioner of its source, so no records are copied; upgrade the target to feature level 10",
         ));
     }
@@ -115,8 +112,7 @@ async fn sync_partitions(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(),
 
 /// Whether the next key of the source can exclude a candidate partitioner. A single partition may have just been split.
 fn is_undecided(source: &Topic) -> bool {
-    let partitioner = source.settings.get(PARTITIONER_SETTING);
-    partitioner.is_some_and(|(value, _)| value == "auto") && source.key_placement.count_ones() > 1
+    source.setting(PARTITIONER_SETTING) == Some("auto") && source.key_placement.count_ones() > 1
 }
 
 /// The topics among `names` whose records must not be copied yet, because they may have excluded a candidate partitioner that
@@ -156,11 +152,11 @@ pub async fn unconfirmed<'a>(
 }
 
 /// Deletes what the source has deleted, unless the mirror has a retention of its own.
-async fn sync_log_starts(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
+async fn sync_log_starts(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), MirrorError> {
     let follows =
         ["retention.ms", "retention.bytes"].map(|setting| mirror.scope.settings.contains(setting));
-    let policy = pair.target.settings.get("cleanup.policy");
-    if follows.contains(&false) || policy.is_some_and(|policy| policy.0 == "compact") {
+
+    if follows.contains(&false) || pair.target.setting("cleanup.policy") == Some("compact") {
         return Ok(());
     }
     let mut leaders = BTreeMap::<&str, Vec<_>>::new();

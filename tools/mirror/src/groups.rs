@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use corelog_client::wire::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
-    DescribeShareGroupOffsetsRequest, DescribeShareOffsetsGroup, ErrorCode, FindCoordinatorRequest,
-    ListGroupsRequest, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    DescribeShareGroupOffsetsRequest, DescribeShareOffsetsGroup, ErrorCode, ListGroupsRequest,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequest, OffsetFetchRequestTopic, Uuid, WireString,
 };
 
-use super::Mirror;
-use super::cluster::{Cluster, Role, Topic, Topics, check};
-use crate::failure::Failure;
+use crate::Mirror;
+use crate::cluster::{Cluster, Role, Topic, Topics, check};
+use crate::error::MirrorError;
 
 /// Kafka's config resource type for groups, and its config source for defaults.
 const RESOURCE_GROUP: i8 = 32;
@@ -25,8 +25,24 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Maximum number of groups whose requests for all partitions are in memory at once.
 const STABLE_GROUPS_MAX: usize = 32;
 
-/// An offset and its metadata, by partition.
-type Offsets = BTreeMap<i32, (i64, String)>;
+/// A group's position in one partition.
+#[derive(Clone, Debug, PartialEq)]
+struct Position {
+    offset: i64,
+    metadata: String,
+}
+
+impl Position {
+    const fn at(offset: i64) -> Self {
+        Self {
+            offset,
+            metadata: String::new(),
+        }
+    }
+}
+
+/// The positions in one topic, by partition.
+type Offsets = BTreeMap<i32, Position>;
 
 /// The value of each setting, if it is explicit.
 type Settings = Vec<(String, Option<String>)>;
@@ -47,13 +63,22 @@ struct Group {
 
 /// What has been written to the target, and when, so that only changes are sent.
 #[derive(Debug, Default)]
-pub struct Copied(BTreeMap<String, (Group, Instant)>);
+pub struct Copied {
+    groups: BTreeMap<String, CopiedGroup>,
+}
+
+#[derive(Debug)]
+struct CopiedGroup {
+    group: Group,
+    /// When all of its offsets were last written.
+    since: Instant,
+}
 
 /// Copies the groups that read a topic of the current plan, and the settings of the groups that have no offsets.
 ///
 /// # Errors
 /// The first error. The other groups are still copied.
-pub async fn sync(mirror: &Mirror, copied: &mut Copied) -> Result<(), Failure> {
+pub async fn sync(mirror: &Mirror, copied: &mut Copied) -> Result<(), MirrorError> {
     let (groups, outcome) = read(mirror, &[]).await?;
     // Described last, so that few offsets have to be lowered.
     let targets = mirror.target.describe(&mirror.scope.topics).await?;
@@ -71,17 +96,17 @@ pub async fn sync(mirror: &Mirror, copied: &mut Copied) -> Result<(), Failure> {
 ///
 /// # Errors
 /// If an offset may be missing or is part of an open transaction, or a group would lose a message.
-pub async fn complete(mirror: &Mirror, names: &[String]) -> Result<(), Failure> {
+pub async fn complete(mirror: &Mirror, names: &[String]) -> Result<(), MirrorError> {
     let (described, targets) = mirror.describe().await?;
     let (mut sources, mut partitions) = (Sources::new(), Vec::new());
     for name in names {
         let (Some(Ok(source)), Some(Ok(target))) = (described.get(name), targets.get(name)) else {
-            return Err(Failure::new(format!(
+            return Err(MirrorError::new(format!(
                 "failed to describe topic {name} in both clusters"
             )));
         };
         if source.role == Role::Primary {
-            return Err(Failure::new(format!(
+            return Err(MirrorError::new(format!(
                 "another command has changed the role of topic {name}; see `corelog mirror status`"
             )));
         }
@@ -103,7 +128,7 @@ pub async fn complete(mirror: &Mirror, names: &[String]) -> Result<(), Failure> 
     for (name, group) in &groups {
         let mut topics = group.incomplete_topics.iter();
         if let Some(topic) = topics.find(|topic| sources.contains_key(topic.as_str())) {
-            return Err(Failure::new(format!(
+            return Err(MirrorError::new(format!(
                 "group {name} has a delayed or failed message that topic {topic} has deleted, so the target cannot deliver it; process the message, or accept its loss with --exclude-group {name}"
             )));
         }
@@ -118,32 +143,38 @@ async fn copy(
     sources: &Sources<'_>,
     targets: &Topics,
     copied: &mut Copied,
-) -> Result<(), Failure> {
+) -> Result<(), MirrorError> {
     let has_copy = sources.iter().any(
         |(name, (_, role))| matches!(targets.get(*name), Some(Ok(target)) if target.role == *role),
     );
-    let (mut earlier, mut outcome) = (std::mem::take(&mut copied.0), Ok(()));
+    let (mut earlier, mut outcome) = (std::mem::take(&mut copied.groups), Ok(()));
     for (name, group) in groups {
         // A group that has not started yet may read any topic.
         let is_new = group.offsets.is_empty();
         let group = match restrict(group, sources, targets) {
             Ok(group) => group,
             Err(cause) => {
-                outcome = outcome.and(Err(Failure::new(format!(
+                outcome = outcome.and(Err(MirrorError::new(format!(
                     "group {name} is not copied, because {cause}"
                 ))));
                 continue;
             }
         };
         let earlier = earlier.remove(&name);
-        let earlier = earlier.filter(|snapshot| snapshot.1.elapsed() < REFRESH_INTERVAL);
-        let (previous, since) = earlier.unwrap_or_else(|| (Group::default(), Instant::now()));
+        let earlier = earlier.filter(|snapshot| snapshot.since.elapsed() < REFRESH_INTERVAL);
+        let CopiedGroup {
+            group: previous,
+            since,
+        } = earlier.unwrap_or_else(|| CopiedGroup {
+            group: Group::default(),
+            since: Instant::now(),
+        });
         if group.offsets.is_empty() && !(is_new && has_copy) {
             continue;
         }
         let written = write(&mirror.target, &name, &group, &previous, sources).await;
         if written.is_ok() {
-            copied.0.insert(name, (group, since));
+            copied.groups.insert(name, CopiedGroup { group, since });
         }
         outcome = outcome.and(written);
     }
@@ -155,7 +186,7 @@ async fn copy(
 async fn read(
     mirror: &Mirror,
     stable: &[OffsetFetchRequestTopic],
-) -> Result<(BTreeMap<String, Group>, Result<(), Failure>), Failure> {
+) -> Result<(BTreeMap<String, Group>, Result<(), MirrorError>), MirrorError> {
     let source = &mirror.source;
     // The listings of the brokers omit a coordinator that has no leader, or that moves between them, without an error.
     let request = ListGroupsRequest {
@@ -176,7 +207,7 @@ async fn read(
     let (configured, missing): (Vec<_>, Vec<_>) =
         unread.partition(|group| group.group_type.is_empty());
     if let Some(group) = missing.first() {
-        outcome = outcome.and(Err(Failure::new(format!(
+        outcome = outcome.and(Err(MirrorError::new(format!(
             "group {} was deleted or has moved to another broker while it was read",
             group.group_id
         ))));
@@ -193,7 +224,7 @@ async fn read_configured(
     source: &Cluster,
     names: &[WireString],
     groups: &mut BTreeMap<String, Group>,
-) -> Result<(), Failure> {
+) -> Result<(), MirrorError> {
     if names.is_empty() {
         return Ok(());
     }
@@ -238,7 +269,7 @@ async fn read_broker(
     address: &str,
     stable: &[OffsetFetchRequestTopic],
     groups: &mut BTreeMap<String, Group>,
-) -> Result<(), Failure> {
+) -> Result<(), MirrorError> {
     let source = &mirror.source;
     let mut listed = source.call(address, &ListGroupsRequest::default()).await?;
     let mut outcome = check(|| "listing groups".into(), listed.error_code, &None);
@@ -251,7 +282,7 @@ async fn read_broker(
     let request = settings_request(listed.groups.iter().map(|group| &group.group_id));
     let configs = source.call(address, &request).await?.results.into_iter();
     let (share, consumer): (Vec<_>, Vec<_>) = (listed.groups.into_iter().zip(configs))
-        .partition(|group| group.0.group_type.eq_ignore_ascii_case("share"));
+        .partition(|(group, _)| group.group_type.eq_ignore_ascii_case("share"));
 
     // The partitions are named, because a request for all of them omits one whose first offset is still pending.
     let checked = if stable.is_empty() {
@@ -260,8 +291,8 @@ async fn read_broker(
         consumer.as_slice()
     };
     for checked in checked.chunks(STABLE_GROUPS_MAX) {
-        let requests = Vec::from_iter(checked.iter().map(|group| OffsetFetchRequest {
-            group_id: group.0.group_id.clone(),
+        let requests = Vec::from_iter(checked.iter().map(|(group, _)| OffsetFetchRequest {
+            group_id: group.group_id.clone(),
             topics: Some(stable.to_vec()),
             require_stable: true,
             ..OffsetFetchRequest::default()
@@ -277,7 +308,7 @@ async fn read_broker(
                 .chain([response.error_code])
             {
                 if code == ErrorCode::UNSTABLE_OFFSET_COMMIT {
-                    return Err(Failure::new(format!(
+                    return Err(MirrorError::new(format!(
                         "group {name} has offsets in an open transaction; see `corelog transaction list`"
                     )));
                 }
@@ -285,8 +316,8 @@ async fn read_broker(
             }
         }
     }
-    let requests = Vec::from_iter(consumer.iter().map(|group| OffsetFetchRequest {
-        group_id: group.0.group_id.clone(),
+    let requests = Vec::from_iter(consumer.iter().map(|(group, _)| OffsetFetchRequest {
+        group_id: group.group_id.clone(),
         topics: None,
         ..OffsetFetchRequest::default()
     }));
@@ -303,18 +334,26 @@ async fn read_broker(
                 let metadata = partition.metadata.as_deref().unwrap_or_default().to_owned();
                 offsets.insert(
                     partition.partition_index,
-                    (partition.committed_offset, metadata),
+                    Position {
+                        offset: partition.committed_offset,
+                        metadata,
+                    },
                 );
             }
         }
         positions.push((codes, group));
     }
-    let requests = Vec::from_iter(share.iter().map(|group| DescribeShareGroupOffsetsRequest {
-        groups: vec![DescribeShareOffsetsGroup {
-            group_id: group.0.group_id.clone(),
-            topics: None,
-        }],
-    }));
+    let requests =
+        Vec::from_iter(
+            share
+                .iter()
+                .map(|(group, _)| DescribeShareGroupOffsetsRequest {
+                    groups: vec![DescribeShareOffsetsGroup {
+                        group_id: group.group_id.clone(),
+                        topics: None,
+                    }],
+                }),
+        );
     for mut response in source.call_all(address, &requests).await? {
         let described = response.groups.pop().unwrap_or_default();
         let (mut codes, mut group) = (vec![described.error_code], Group::default());
@@ -334,7 +373,7 @@ async fn read_broker(
                 }
                 offsets.insert(
                     partition.partition_index,
-                    (partition.start_offset, String::new()),
+                    Position::at(partition.start_offset),
                 );
             }
         }
@@ -364,8 +403,8 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
         };
         let target = target.as_ref().map_err(|failure| failure.message.clone())?;
         // A share group has -1 for a partition without state. In a consumer group, a negative offset is a commit.
-        offsets.retain(|index, (offset, _)| {
-            (*offset >= 0 || !group.is_share) && (*index as usize) < target.partitions.len()
+        offsets.retain(|index, position| {
+            (position.offset >= 0 || !group.is_share) && (*index as usize) < target.partitions.len()
         });
         if target.role != *role || offsets.is_empty() {
             continue;
@@ -377,25 +416,25 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
                     .into(),
             );
         }
-        for (index, (offset, metadata)) in &mut offsets {
-            if *offset < 0 {
+        for (index, position) in &mut offsets {
+            if position.offset < 0 {
                 continue;
             }
             let is_switching = source.role == Role::Frozen;
             let partitions = source.partition(*index).zip(target.partition(*index));
             let (source, target) =
                 partitions.ok_or(format!("partition {index} of topic {name} has no leader"))?;
-            if (*offset).max(source.log.log_start_offset) < target.log.log_start_offset {
+            if position.offset.max(source.log.log_start_offset) < target.log.log_start_offset {
                 if !is_switching {
                     return Err(format!(
                         "the mirror of topic {name} has deleted records that it has not read; raise retention.bytes of the topic, or exclude the group"
                     ));
                 }
                 // The switchover verifies that these records have expired, or that their loss is accepted.
-                (*offset, *metadata) = (target.log.log_start_offset, String::new());
+                *position = Position::at(target.log.log_start_offset);
             }
-            if *offset > target.log.high_watermark {
-                (*offset, *metadata) = (target.log.high_watermark, String::new());
+            if position.offset > target.log.high_watermark {
+                *position = Position::at(target.log.high_watermark);
             }
         }
         group.offsets.insert((name, target.id), offsets);
@@ -410,13 +449,13 @@ async fn write(
     group: &Group,
     previous: &Group,
     sources: &Sources<'_>,
-) -> Result<(), Failure> {
+) -> Result<(), MirrorError> {
     let mut outcome = Ok(());
-    let has_settings = |group: &Group| group.settings.iter().any(|setting| setting.1.is_some());
+    let has_settings = |group: &Group| group.settings.iter().any(|(_, value)| value.is_some());
     if group.settings != previous.settings && (has_settings(group) || has_settings(previous)) {
         let settings = group.settings.iter();
         let settings =
-            Vec::from_iter(settings.map(|setting| (setting.0.as_str(), setting.1.as_deref())));
+            Vec::from_iter(settings.map(|(name, value)| (name.as_str(), value.as_deref())));
         outcome = target
             .client()
             .await
@@ -424,16 +463,15 @@ async fn write(
             .await;
     }
     let (mut commits, mut resets) = (Vec::new(), Vec::new());
-    for (key, offsets) in &group.offsets {
+    for (key @ (topic, _), offsets) in &group.offsets {
         let previous = previous.offsets.get(key);
-        let is_changed = |position: &(&i32, &(i64, String))| {
-            previous.and_then(|old| old.get(position.0)) != Some(position.1)
-        };
-        let changed = Vec::from_iter(offsets.iter().filter(is_changed));
+        let changed = Vec::from_iter(offsets.iter().filter(|&(index, position)| {
+            previous.and_then(|old| old.get(index)) != Some(position)
+        }));
         if changed.is_empty() {
             continue;
         }
-        let mirror_source = match sources.get(key.0.as_str()) {
+        let mirror_source = match sources.get(topic.as_str()) {
             Some((_, Role::Mirror(id))) => id.to_string(),
             _ => Uuid::ZERO.to_string(),
         };
@@ -443,10 +481,10 @@ async fn write(
                     .into_iter()
                     .map(|(index, position)| AlterShareOffsetsPartition {
                         partition_index: *index,
-                        start_offset: position.0,
+                        start_offset: position.offset,
                     });
             resets.push(AlterShareOffsetsTopic {
-                topic_name: key.0.as_str().into(),
+                topic_name: topic.as_str().into(),
                 partitions: partitions.collect(),
                 mirror_source: mirror_source.as_str().into(),
             });
@@ -457,12 +495,12 @@ async fn write(
                 .into_iter()
                 .map(|(index, position)| OffsetCommitRequestPartition {
                     partition_index: *index,
-                    committed_offset: position.0,
-                    committed_metadata: Some(position.1.as_str().into()),
+                    committed_offset: position.offset,
+                    committed_metadata: Some(position.metadata.as_str().into()),
                     ..OffsetCommitRequestPartition::default()
                 });
         commits.push(OffsetCommitRequestTopic {
-            name: key.0.as_str().into(),
+            name: topic.as_str().into(),
             partitions: partitions.collect(),
             mirror_source: mirror_source.as_str().into(),
             ..OffsetCommitRequestTopic::default()
@@ -477,9 +515,7 @@ async fn write(
             topics: commits,
             ..OffsetCommitRequest::default()
         };
-        let response = target
-            .call(&coordinator(target, name).await?, &request)
-            .await?;
+        let response = target.call_coordinator(name, &request).await?;
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
             // A target below feature level 9 rejects a negative offset, and keeps the previous one.
             if partition.error_code != ErrorCode::OFFSET_OUT_OF_RANGE {
@@ -492,9 +528,7 @@ async fn write(
             group_id: name.into(),
             topics: resets,
         };
-        let response = target
-            .call(&coordinator(target, name).await?, &request)
-            .await?;
+        let response = target.call_coordinator(name, &request).await?;
         check(operation, response.error_code, &response.error_message)?;
         for partition in response
             .responses
@@ -505,21 +539,4 @@ async fn write(
         }
     }
     Ok(outcome?)
-}
-
-/// The address of a group's coordinator.
-async fn coordinator(cluster: &Cluster, group: &str) -> Result<String, Failure> {
-    let request = FindCoordinatorRequest {
-        key: group.into(),
-        ..FindCoordinatorRequest::default()
-    };
-    let found = cluster.client().await.call(&request).await?;
-    let operation = || format!("finding the coordinator of group {group}");
-    check(operation, found.error_code, &found.error_message)?;
-    let address = corelog_client::core::BrokerAddress {
-        host: found.host.to_string(),
-        port: u16::try_from(found.port).unwrap_or(0),
-        rack: None,
-    };
-    Ok(address.host_port())
 }

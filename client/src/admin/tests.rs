@@ -1,0 +1,100 @@
+//! Runs the admin client against servers with scripted responses.
+#![allow(clippy::unwrap_used)]
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::thread::JoinHandle;
+
+use corelog_api::users;
+use serde_json::{Value, json};
+
+use super::*;
+
+/// Serves one request for each response. The thread returns the request lines.
+fn serve(responses: Vec<Value>) -> (String, JoinHandle<Vec<String>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let respond = move |body: Value| {
+        let (mut stream, _) = listener.accept().unwrap();
+        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+        let mut head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+        let status = body["status"].as_u64().unwrap_or(200);
+        let body = body.to_string();
+        let length = body.len();
+        write!(
+            stream,
+            "HTTP/1.1 {status} \r\nretry-after: 0\r\ncontent-length: {length}\r\n\r\n{body}"
+        )
+        .unwrap();
+        head.remove(0)
+    };
+    (
+        address,
+        thread::spawn(|| responses.into_iter().map(respond).collect()),
+    )
+}
+
+fn problem(status: u16, kind: &str) -> Value {
+    json!({ "type": kind, "title": "failed", "status": status, "kafka_code": -1, "retry": "later" })
+}
+
+fn user(name: &str) -> Value {
+    json!({ "name": name, "tenant": "shop", "role": "user", "mechanisms": [] })
+}
+
+#[test]
+fn call_skips_a_starting_broker() {
+    let (starting, _) = serve(vec![problem(503, "not_ready")]);
+    let (ready, _) = serve(vec![user("ada")]);
+    let admin = AdminClient::new(vec![starting, ready], AdminSettings::default());
+    assert_eq!(admin.call(&users::describe("ada")).unwrap().name, "ada");
+}
+
+#[test]
+fn call_retries_only_while_unavailable_or_throttled() {
+    let (address, _) = serve(vec![
+        problem(503, "not_leader"),
+        problem(429, "throttled"),
+        problem(404, "unknown_user"),
+    ]);
+    let admin = AdminClient::new(vec![address], AdminSettings::default());
+    let error = admin.call(&users::describe("ada")).unwrap_err();
+    assert!(matches!(error, AdminError::Rejected(problem) if problem.kind == "unknown_user"));
+}
+
+#[test]
+fn list_follows_page_tokens() {
+    let page =
+        |name, token: Option<&str>| json!({ "users": [user(name)], "next_page_token": token });
+    let (address, server) = serve(vec![
+        page("a", Some("a")),
+        page("b", Some("b")),
+        page("c", None),
+    ]);
+    let admin = AdminClient::new(vec![address], AdminSettings::default());
+    let users = admin.list(users::list()).unwrap();
+    assert_eq!(
+        Vec::from_iter(users.iter().map(|user| user.name.as_str())),
+        ["a", "b", "c"]
+    );
+    assert_eq!(
+        server.join().unwrap()[2],
+        "GET /v1/users?page_token=b HTTP/1.1"
+    );
+}
+
+#[test]
+fn credentials_are_not_sent_to_another_host_without_tls() {
+    let settings = AdminSettings {
+        login: Login::Password {
+            user: "ada".into(),
+            password: "secret".into(),
+        },
+        ..AdminSettings::default()
+    };
+    for address in ["192.0.2.1:8080", "localhost:80@site.example"] {
+        let admin = AdminClient::new(vec![address.into()], settings.clone());
+        let error = admin.call(&users::whoami()).unwrap_err();
+        assert!(matches!(error, AdminError::TlsRequired { .. }), "{error}");
+    }
+}

@@ -1,0 +1,319 @@
+//! The cluster: brokers, health, metrics and the placement of replicas.
+
+use serde::{Deserialize, Serialize};
+
+use crate::listing::listing;
+use crate::open::Open;
+use crate::operation::Operation;
+#[cfg(feature = "openapi")]
+use crate::schema;
+
+/// Describes the cluster and its brokers.
+pub fn describe() -> Operation<Cluster> {
+    Operation::get("/v1/cluster")
+}
+
+/// Checks the health of the cluster. An unavailable cluster returns the result with status 503.
+pub fn health() -> Operation<ClusterHealth> {
+    Operation::get("/v1/cluster/health")
+}
+
+/// Lists the replicas of all partitions.
+pub fn list_partitions() -> Operation<PlacementList> {
+    Operation::get("/v1/cluster/partitions")
+}
+
+/// Submits a change to the controller.
+pub fn change(change: &ClusterChange) -> Operation<()> {
+    Operation::post("/v1/cluster/changes", change)
+}
+
+/// Checks the liveness of a broker. It needs no credentials.
+pub fn live() -> Operation<Health> {
+    Operation::get("/health/live")
+}
+
+/// Checks the readiness of a broker. It needs no credentials.
+pub fn ready() -> Operation<Health> {
+    Operation::get("/health/ready")
+}
+
+/// Returns the metrics of a broker in the OpenMetrics text format.
+pub fn metrics() -> Operation<Vec<u8>> {
+    Operation::get_bytes("/metrics")
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Cluster {
+    pub cluster: String,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub controller_id: Option<u32>,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub feature_level: u32,
+    pub brokers: Vec<Broker>,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub recoveries: Vec<RecoveryRecord>,
+    #[serde(flatten)]
+    #[cfg_attr(feature = "openapi", schema(inline))]
+    pub partitions: PartitionCounts,
+}
+
+/// Cluster-wide partition counts by state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PartitionCounts {
+    /// Total number of partitions.
+    pub partitions: u64,
+    /// Partitions without a leader that can commit.
+    pub leaderless: u64,
+    /// Partitions with fewer in-sync replicas than their replication factor.
+    pub under_replicated: u64,
+    /// Replicas on brokers outside their tenant's pool.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub misplaced_replicas: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Broker {
+    pub id: u32,
+    pub zone: String,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub pool: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(value_type = BrokerState))]
+    pub state: Open<BrokerState>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub kafka: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub external_kafka: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub http: Option<String>,
+    pub cores: u16,
+    pub replicas: u32,
+    pub leader_count: u32,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub feature_level_max: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum BrokerState {
+    Up,
+    Down,
+    Unreachable,
+    Cordoned,
+    Draining,
+    Removed,
+}
+
+/// The audit record of a cluster recovery.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RecoveryRecord {
+    pub time_ms: u64,
+    pub operator: String,
+    pub reason: String,
+    pub previous_cluster: String,
+    pub cluster: String,
+    pub survivors: Vec<u32>,
+    pub lost_brokers: Vec<u32>,
+    pub metadata_index: u64,
+    pub unclean_partitions: u32,
+    pub offline_partitions: u32,
+}
+
+/// The body of `POST /v1/cluster/changes`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(tag = "change", rename_all = "snake_case", deny_unknown_fields)]
+pub enum ClusterChange {
+    /// Transfers the leadership of a partition to another broker.
+    MoveLeader {
+        /// The partition's topic.
+        #[cfg_attr(feature = "openapi", schema(value_type = schema::QualifiedTopicName))]
+        topic: String,
+        /// The partition number.
+        partition: u32,
+        /// The broker id of the new leader.
+        to: u32,
+    },
+    /// Moves a replica to another broker.
+    MoveReplica {
+        /// The partition's topic.
+        #[cfg_attr(feature = "openapi", schema(value_type = schema::QualifiedTopicName))]
+        topic: String,
+        /// The partition number.
+        partition: u32,
+        /// The source broker.
+        from: u32,
+        /// The destination broker.
+        to: u32,
+    },
+    /// Adds a replica to a partition.
+    AddReplica {
+        /// The partition's topic.
+        #[cfg_attr(feature = "openapi", schema(value_type = schema::QualifiedTopicName))]
+        topic: String,
+        /// The partition number.
+        partition: u32,
+        /// The broker that will host the replica.
+        to: u32,
+    },
+    /// Adds, moves, removes and reorders replicas until the partition has exactly these.
+    Reassign {
+        /// The partition's topic.
+        #[cfg_attr(feature = "openapi", schema(value_type = schema::QualifiedTopicName))]
+        topic: String,
+        /// The partition number.
+        partition: u32,
+        /// The target brokers, the preferred leader first.
+        #[cfg_attr(feature = "openapi", schema(max_items = 100))]
+        replicas: Vec<u32>,
+    },
+    /// Cancels pending moves whose new replicas are not voters yet.
+    CancelMoves {
+        /// The partition's topic.
+        #[cfg_attr(feature = "openapi", schema(value_type = schema::QualifiedTopicName))]
+        topic: String,
+        /// The partition number.
+        partition: u32,
+    },
+    /// Stops assigning new replicas and leaders to a broker.
+    Cordon {
+        /// The broker.
+        broker: u32,
+    },
+    /// Makes a broker eligible for replicas and leaders again.
+    Uncordon {
+        /// The broker.
+        broker: u32,
+    },
+    /// Dedicates a broker to the tenants of a pool. Replicas then move to match.
+    SetPool {
+        /// The broker.
+        broker: u32,
+        /// The pool, or null to share the broker among the tenants without one.
+        pool: Option<String>,
+    },
+    /// Moves all replicas and leaders off a broker.
+    Decommission {
+        /// The broker.
+        broker: u32,
+    },
+    /// Recovers a partition from its surviving replicas. Records may be lost.
+    UnsafeRecover {
+        /// The partition's topic.
+        #[cfg_attr(feature = "openapi", schema(value_type = schema::QualifiedTopicName))]
+        topic: String,
+        /// The partition number.
+        partition: u32,
+        /// The brokers with the surviving replicas. The brokers of all other replicas must be
+        /// offline.
+        #[cfg_attr(feature = "openapi", schema(max_items = 100))]
+        survivors: Vec<u32>,
+        /// The first offset whose loss is accepted.
+        accept_loss_from: u64,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum HealthStatus {
+    Healthy,
+    Degraded,
+    Unavailable,
+}
+
+/// The health of the cluster, as observed by one broker.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ClusterHealth {
+    #[cfg_attr(feature = "openapi", schema(value_type = HealthStatus))]
+    pub status: Open<HealthStatus>,
+    pub broker_id: u32,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub controller_id: Option<u32>,
+    pub problems: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PlacementList {
+    pub topics: Vec<TopicPlacement>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub next_page_token: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TopicPlacement {
+    /// Qualified with the tenant, except in the tenant `default`.
+    pub name: String,
+    /// Whether the broker manages the topic.
+    pub internal: bool,
+    /// Indexed by partition number.
+    pub partitions: Vec<PartitionPlacement>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PartitionPlacement {
+    /// The broker that leads the partition, or null if no leader can commit.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub leader: Option<u32>,
+    pub replicas: Vec<ReplicaPlacement>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReplicaPlacement {
+    pub broker: u32,
+    pub core: u16,
+    pub in_sync: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Health {
+    #[cfg_attr(feature = "openapi", schema(pattern = "^ok$"))]
+    pub status: String,
+}
+
+impl ClusterChange {
+    /// Returns the topic and number of the affected partition, if any.
+    pub fn partition(&self) -> Option<(&str, u32)> {
+        match self {
+            Self::MoveLeader {
+                topic, partition, ..
+            }
+            | Self::MoveReplica {
+                topic, partition, ..
+            }
+            | Self::AddReplica {
+                topic, partition, ..
+            }
+            | Self::Reassign {
+                topic, partition, ..
+            }
+            | Self::CancelMoves {
+                topic, partition, ..
+            }
+            | Self::UnsafeRecover {
+                topic, partition, ..
+            } => Some((topic, *partition)),
+            Self::Cordon { .. }
+            | Self::Uncordon { .. }
+            | Self::SetPool { .. }
+            | Self::Decommission { .. } => None,
+        }
+    }
+}
+
+listing!(PlacementList, topics: TopicPlacement, next_page_token);

@@ -1,0 +1,438 @@
+//! Groups: descriptions, membership, settings and offsets.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::field::settings;
+use crate::listing::listing;
+use crate::messages::Isolation;
+use crate::open::Open;
+use crate::operation::{Operation, group_path};
+use crate::problem::ItemProblem;
+#[cfg(feature = "openapi")]
+use crate::schema;
+use crate::share::{SourcePosition, Stall};
+use crate::verbatim::Verbatim;
+
+/// Lists the groups.
+pub fn list() -> Operation<GroupList<'static>> {
+    Operation::get("/v1/groups")
+}
+
+/// Describes the state, members and lag of a group.
+pub fn describe(group: &str) -> Operation<Group<'static>> {
+    Operation::get(group_path(group, ""))
+}
+
+/// Deletes an empty group.
+pub fn delete(group: &str) -> Operation<()> {
+    Operation::delete(group_path(group, ""))
+}
+
+/// Describes the settings of a group.
+pub fn describe_settings(group: &str) -> Operation<GroupSettingsResponse> {
+    Operation::get(group_path(group, "/settings"))
+}
+
+/// Changes the settings of a group, which need not exist yet.
+pub fn change_settings(
+    group: &str,
+    request: &ChangeGroupSettingsRequest,
+) -> Operation<GroupSettingsResponse> {
+    Operation::patch(group_path(group, "/settings"), request)
+}
+
+/// Commits offsets.
+pub fn commit(group: &str, request: &CommitRequest) -> Operation<CommitResponse<'static>> {
+    Operation::post(group_path(group, "/offsets:commit"), request)
+}
+
+/// Resets a group to an offset or a timestamp.
+pub fn reset(group: &str, request: &ResetRequest) -> Operation<ResetResponse<'static>> {
+    Operation::post(group_path(group, "/offsets:reset"), request)
+}
+
+/// Joins or rejoins a group.
+pub fn join(group: &str, request: &JoinRequest) -> Operation<JoinResponse> {
+    Operation::post(group_path(group, "/members:join"), request)
+}
+
+/// Renews a member's lease.
+pub fn heartbeat(group: &str, request: &HeartbeatRequest) -> Operation<()> {
+    Operation::post(group_path(group, "/members:heartbeat"), request)
+}
+
+/// Leaves a group.
+pub fn leave(group: &str, request: &LeaveRequest) -> Operation<()> {
+    Operation::post(group_path(group, "/members:leave"), request)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum GroupType {
+    Classic,
+    Consumer,
+    Share,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum GroupState {
+    Empty,
+    PreparingRebalance,
+    CompletingRebalance,
+    Assigning,
+    Reconciling,
+    Stable,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct GroupList<'a> {
+    pub groups: Vec<GroupSummary<'a>>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub next_page_token: Option<Cow<'a, str>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct GroupSummary<'a> {
+    pub group: Cow<'a, str>,
+    #[serde(rename = "type")]
+    #[cfg_attr(feature = "openapi", schema(value_type = GroupType, required))]
+    pub group_type: Option<Open<GroupType>>,
+    #[cfg_attr(feature = "openapi", schema(value_type = GroupState))]
+    pub state: Open<GroupState>,
+    pub protocol_type: Cow<'a, str>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Group<'a> {
+    pub group: Cow<'a, str>,
+    #[serde(rename = "type")]
+    #[cfg_attr(feature = "openapi", schema(value_type = GroupType, required))]
+    pub group_type: Option<Open<GroupType>>,
+    #[cfg_attr(feature = "openapi", schema(value_type = GroupState))]
+    pub state: Open<GroupState>,
+    pub generation: u32,
+    pub protocol_type: Cow<'a, str>,
+    pub protocol: Cow<'a, str>,
+    pub members: Vec<Member<'a>>,
+    pub lag_records: u64,
+    pub lag_bytes: u64,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub lag_ms: Option<u64>,
+    /// Records per second by which the lag shrinks. Negative if it grows.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub net_records_per_s: Option<f64>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub catch_up_ms: Option<u64>,
+    pub partitions: Vec<PartitionLag<'a>>,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub withheld: Cow<'a, [WithheldPartition]>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Member<'a> {
+    pub member_id: Cow<'a, str>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub instance_id: Option<Cow<'a, str>>,
+    pub client_id: Cow<'a, str>,
+    pub client_host: Cow<'a, str>,
+    /// Null if the member does not use the consumer protocol.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub assignment: Option<Vec<TopicAssignment>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TopicAssignment {
+    pub topic: String,
+    pub partitions: Vec<u32>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PartitionLag<'a> {
+    pub topic: Cow<'a, str>,
+    pub partition: u32,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub committed_offset: Option<u64>,
+    #[serde(flatten, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(inline))]
+    pub lag: Option<Lag>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<SharePartition>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub error: Option<ItemProblem>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Lag {
+    pub log_start_offset: u64,
+    pub high_watermark: u64,
+    pub lag_records: u64,
+    pub lag_bytes: u64,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub lag_ms: Option<u64>,
+    pub expired_records: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SharePartition {
+    /// Whether the group receives only the redriven dead letters of another group.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub shadow: bool,
+    pub leased: u64,
+    pub retrying: u64,
+    pub delayed: u64,
+    pub paused_keys: u64,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub held_keys: u64,
+    pub dead_letters_pending: u64,
+    pub source_cursor: u64,
+    #[cfg_attr(feature = "openapi", schema(required, value_type = Option<Stall>))]
+    pub stall: Option<Open<Stall>>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub waits_for: Option<SourcePosition>,
+    pub delivered: u64,
+    pub redelivered: u64,
+    pub acked: u64,
+    pub nacked: u64,
+    pub leases_expired: u64,
+    pub dead_lettered: u64,
+    pub skipped: u64,
+    pub expired: u64,
+    pub redriven: u64,
+}
+
+/// An added partition that a consumer group gets once it has finished the source up to the cutover offset.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct WithheldPartition {
+    pub topic: String,
+    pub partition: u32,
+    pub source: u32,
+    /// Null until the leader of the source has recorded it.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub cutover_offset: Option<u64>,
+    pub position: u64,
+}
+
+/// The body of `members:join`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct JoinRequest {
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<schema::TopicName>))]
+    pub topics: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::SessionTimeout>))]
+    pub session_timeout_ms: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::SessionTimeout>))]
+    pub rebalance_timeout_ms: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(min_length = 1))]
+    pub instance_id: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct JoinResponse {
+    pub member_id: String,
+    pub generation: u32,
+    pub lease_ms: u32,
+    pub assignment: Vec<TopicAssignment>,
+}
+
+/// The body of `members:heartbeat`. The response has no content.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct HeartbeatRequest {
+    #[cfg_attr(feature = "openapi", schema(min_length = 1))]
+    pub member_id: String,
+    pub generation: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instance_id: Option<String>,
+}
+
+/// The body of `members:leave`. The response has no content.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct LeaveRequest {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instance_id: Option<String>,
+}
+
+/// The body of `PATCH /v1/groups/{group}/settings`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ChangeGroupSettingsRequest {
+    /// Settings to change, by name. Null restores the default, or the topic's value.
+    #[serde(deserialize_with = "settings")]
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::GroupSettingChanges))]
+    pub settings: BTreeMap<String, Option<String>>,
+}
+
+/// The settings of a group.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct GroupSettingsResponse {
+    /// The group id.
+    pub group: String,
+    /// The explicitly set settings.
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::GroupSettings))]
+    pub settings: BTreeMap<String, String>,
+}
+
+/// The body of a commit.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct CommitRequest {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::TopicName>))]
+    pub topic: Option<String>,
+    pub offsets: Vec<OffsetEntry>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(min_length = 1))]
+    pub member_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instance_id: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct OffsetEntry {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::TopicName>))]
+    pub topic: Option<String>,
+    pub partition: u32,
+    pub offset: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<String>,
+    /// Ignored. Accepted so that the `next_offsets` of a fetch can be passed back unchanged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::Uint64>))]
+    pub high_watermark: Option<u64>,
+    /// Ignored, like `high_watermark`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::Uint64>))]
+    pub last_stable_offset: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct CommitResponse<'a> {
+    pub offsets: Vec<CommitResult<'a>>,
+    pub failed: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct CommitResult<'a> {
+    pub topic: Cow<'a, str>,
+    pub partition: u32,
+    pub offset: u64,
+    #[cfg_attr(feature = "openapi", schema(value_type = CommitStatus))]
+    pub status: Open<CommitStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub error: Option<ItemProblem>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum CommitStatus {
+    Stored,
+    Rejected,
+}
+
+/// The body of a reset.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ResetRequest {
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::TopicName))]
+    pub topic: String,
+    pub to: ResetTarget,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Isolation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<schema::PartitionIndex>>))]
+    pub partitions: Option<Vec<u32>>,
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The position to reset to: `"earliest"`, `"latest"`, `{"offset": N}` or `{"time_ms": N}`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ResetTarget {
+    /// The log start offset.
+    Earliest,
+    /// The high watermark.
+    Latest,
+    /// An explicit offset.
+    Offset(u64),
+    /// The first record at or after this timestamp, in milliseconds since the Unix epoch, or the
+    /// high watermark if there is none.
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::Uint64))]
+    TimeMs(u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ResetResponse<'a> {
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::TopicName))]
+    pub topic: Cow<'a, str>,
+    pub dry_run: bool,
+    pub offsets: Cow<'a, [ResetOffset]>,
+}
+
+/// The result of a reset or dry run for one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ResetOffset {
+    /// The partition.
+    pub partition: u32,
+    /// The previously committed offset.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub previous_offset: Option<u64>,
+    /// The new offset.
+    pub offset: u64,
+}
+
+listing!(GroupList<'static>, groups: GroupSummary<'static>, next_page_token);
+listing!(Group<'static>, partitions: PartitionLag<'static>);
+
+impl Verbatim<PartitionLag<'static>> {
+    /// The state of a share group, with its JSON.
+    pub fn verbatim_share(&self) -> Option<Verbatim<SharePartition>> {
+        Some(self.member("share", self.share.as_ref()?))
+    }
+}

@@ -1,0 +1,48 @@
+//! The requests and responses of the HTTP API (`docs/http.md`), shared by the broker and its clients.
+//!
+//! Each subject has a module with its types, and with a function for each route that returns an [`Operation`]. This
+//! crate performs no I/O. The admin client of `corelog-client` sends operations.
+//!
+//! Clients and brokers of different versions work together, because every type follows these rules:
+//!
+//! 1. A request rejects unknown fields and enum values, so that a broker never ignores a part of it.
+//! 2. A request omits the optional fields that are not set, which an older broker may not know.
+//! 3. A response ignores unknown fields, and its enums are [`Open`]. [`Verbatim`] keeps the unknown fields.
+//! 4. A field that is added to a response is an `Option` or has a default, because older brokers omit it.
+//!
+//! Large responses borrow their strings while a broker encodes them. A client decodes them with the lifetime `'static`.
+#![allow(
+    missing_docs,
+    reason = "the comments of types and fields are published in the OpenAPI document, and docs/http.md is the reference"
+)]
+
+pub mod acls;
+pub mod cluster;
+pub mod dead_letters;
+mod field;
+pub mod groups;
+mod listing;
+pub mod messages;
+mod open;
+mod operation;
+pub mod payloads;
+pub mod problem;
+pub mod publish;
+#[cfg(feature = "openapi")]
+pub mod schema;
+pub mod share;
+pub mod store;
+pub mod tenants;
+pub mod topics;
+pub mod transactions;
+pub mod users;
+mod verbatim;
+
+#[cfg(test)]
+mod tests;
+
+pub use field::{Field, Text};
+pub use listing::Listing;
+pub use open::Open;
+pub use operation::{Body, Operation, SIGNED_PATH_PREFIX};
+pub use verbatim::Verbatim;

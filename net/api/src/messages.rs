@@ -1,0 +1,240 @@
+//! Fetching and reading messages.
+//!
+//! A broker encodes messages directly from record batches, so it substitutes its own type for the `Messages` of a
+//! [`FetchResponse`].
+
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize};
+
+use crate::operation::{Operation, group_path, topic_path};
+use crate::payloads::PayloadLink;
+use crate::problem::ItemProblem;
+#[cfg(feature = "openapi")]
+use crate::schema;
+
+/// Fetches messages for a group.
+pub fn fetch(group: &str, request: &FetchRequest) -> Operation<FetchResponse<'static>> {
+    Operation::post(group_path(group, "/messages:fetch"), request)
+}
+
+/// Reads messages from given offsets, without a group.
+pub fn read(topic: &str, request: &ReadRequest) -> Operation<FetchResponse<'static>> {
+    Operation::post(topic_path(topic, "/messages:read"), request)
+}
+
+/// Reads one message.
+pub fn read_one(topic: &str, partition: u32, offset: u64) -> Operation<Message> {
+    Operation::get(topic_path(
+        topic,
+        &format!("/partitions/{partition}/messages/{offset}"),
+    ))
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Isolation {
+    #[default]
+    ReadUncommitted,
+    ReadCommitted,
+}
+
+/// The body of a fetch.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct FetchRequest {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::TopicName>))]
+    pub topic: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<schema::TopicName>>))]
+    pub topics: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_messages: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_wait_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<FetchFrom>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Isolation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::LeaseDuration>))]
+    pub lease_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(min_length = 1))]
+    pub worker_id: Option<String>,
+    #[serde(default)]
+    pub positions: Vec<Position>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(min_length = 1))]
+    pub member_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instance_id: Option<String>,
+}
+
+/// The body of a read without a group.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ReadRequest {
+    pub positions: Vec<Position>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_messages: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_wait_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Isolation>,
+}
+
+/// The start position for a partition without a committed offset.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum FetchFrom {
+    /// The log start offset.
+    #[default]
+    Earliest,
+    /// The high watermark, or the last stable offset for `read_committed`.
+    Latest,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Position {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::TopicName>))]
+    pub topic: Option<String>,
+    pub partition: u32,
+    pub offset: u64,
+    /// Ignored. Accepted so that the `next_offsets` of a fetch can be passed back unchanged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::Uint64>))]
+    pub high_watermark: Option<u64>,
+    /// Ignored, like `high_watermark`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::Uint64>))]
+    pub last_stable_offset: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(bound = ""))]
+pub struct FetchResponse<'a, Messages = Vec<Message>> {
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Message>))]
+    pub messages: Messages,
+    pub next_offsets: Vec<NextOffset<'a>>,
+    pub errors: Vec<PartitionError<'a>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct NextOffset<'a> {
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::TopicName))]
+    pub topic: Cow<'a, str>,
+    pub partition: u32,
+    pub offset: u64,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub high_watermark: Option<u64>,
+    /// Only for `read_committed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub last_stable_offset: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PartitionError<'a> {
+    pub topic: Cow<'a, str>,
+    pub partition: u32,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub log_start_offset: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub high_watermark: Option<u64>,
+    pub error: ItemProblem,
+}
+
+/// A record. Bytes that are not valid UTF-8 are returned in the corresponding `_base64` field.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Message {
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::TopicName))]
+    pub topic: String,
+    pub partition: u32,
+    pub offset: u64,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub timestamp_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::Base64))]
+    pub message_key_base64: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub message_id: Option<String>,
+    pub headers: Vec<Header>,
+    /// The number of headers after the first 65,536, which are not listed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub headers_omitted: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::Base64))]
+    pub payload_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub payload_ref: Option<PayloadLink>,
+    #[serde(flatten, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(inline))]
+    pub delivery: Option<Delivery>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Header {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::Base64))]
+    pub name_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::Base64))]
+    pub value_base64: Option<String>,
+}
+
+/// The fields that a share group adds to a message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Delivery {
+    pub receipt: String,
+    pub attempt: u32,
+    pub first_seen_ms: u64,
+    pub last_error: Option<LastError>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<Version>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct LastError {
+    pub error_class: String,
+    pub error: String,
+}
+
+/// Orders the messages of a key, by epoch and then by offset.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Version {
+    pub epoch: u64,
+    pub offset: u64,
+}

@@ -1,0 +1,84 @@
+//! Errors of requests and of their items.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::open::Open;
+#[cfg(feature = "openapi")]
+use crate::schema;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Retry {
+    Never,
+    AfterRefresh,
+    Later,
+}
+
+/// An error response.
+///
+/// Problem details (RFC 9457). `type` is a relative URI reference.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Problem {
+    #[serde(rename = "type")]
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::ProblemType))]
+    pub kind: Cow<'static, str>,
+    pub title: Cow<'static, str>,
+    #[cfg_attr(feature = "openapi", schema(minimum = 400, maximum = 599))]
+    pub status: u16,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub detail: String,
+    pub kafka_code: i16,
+    #[cfg_attr(feature = "openapi", schema(value_type = Retry))]
+    pub retry: Open<Retry>,
+    #[serde(flatten)]
+    #[cfg_attr(feature = "openapi", schema(schema_with = schema::inline::<schema::ProblemExtensions>))]
+    pub extensions: BTreeMap<String, serde_json::Value>,
+}
+
+impl Problem {
+    /// The detail, or the title if there is none.
+    pub fn message(&self) -> &str {
+        if self.detail.is_empty() {
+            &self.title
+        } else {
+            &self.detail
+        }
+    }
+}
+
+/// The error for one item (message or partition) of a request. Like `Problem`, but without a
+/// status.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ItemProblem {
+    #[serde(rename = "type")]
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::ItemProblemType))]
+    pub kind: Cow<'static, str>,
+    pub title: Cow<'static, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub detail: Option<String>,
+    pub kafka_code: i16,
+    #[cfg_attr(feature = "openapi", schema(value_type = Retry))]
+    pub retry: Open<Retry>,
+}
+
+/// The readable offset range of a partition, reported with out-of-range errors.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RetainedRange {
+    /// The topic.
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::TopicName))]
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+    /// The log start offset.
+    pub log_start_offset: u64,
+    /// The high watermark.
+    pub high_watermark: u64,
+}

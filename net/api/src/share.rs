@@ -1,0 +1,200 @@
+//! Share groups: acknowledgments and paused keys.
+
+use serde::{Deserialize, Serialize};
+
+use crate::field::Field;
+use crate::listing::listing;
+use crate::open::Open;
+use crate::operation::{Operation, group_path};
+use crate::problem::ItemProblem;
+#[cfg(feature = "openapi")]
+use crate::schema;
+
+/// Acknowledges leased messages.
+pub fn ack(group: &str, request: &AckRequest) -> Operation<SettleResponse> {
+    Operation::post(group_path(group, "/messages:ack"), request)
+}
+
+/// Reports that leased messages failed.
+pub fn nack(group: &str, request: &NackRequest) -> Operation<SettleResponse> {
+    Operation::post(group_path(group, "/messages:nack"), request)
+}
+
+/// Extends leases.
+pub fn extend(group: &str, request: &ExtendRequest) -> Operation<SettleResponse> {
+    Operation::post(group_path(group, "/messages:extend"), request)
+}
+
+/// Lists the keys that a failed message blocks.
+pub fn paused_keys(group: &str, topic: &str) -> Operation<PausedKeyList> {
+    Operation::get(group_path(group, "/paused-keys")).with_parameter("topic", topic)
+}
+
+/// Gives up the failed message that blocks a key or a partition.
+pub fn skip(group: &str, request: &SkipRequest<'_>) -> Operation<SkipResponse> {
+    Operation::post(group_path(group, "/keys:skip"), request)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ErrorClass {
+    Transient,
+    Permanent,
+    LeaseExpired,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Stall {
+    FailedMessage,
+    StateLimit,
+    DeadLetterRate,
+    DeadLetterTopic,
+    Unreadable,
+    Draining,
+}
+
+/// The body of `messages:ack`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct AckRequest {
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::Receipts))]
+    pub receipts: Vec<String>,
+}
+
+/// The body of `messages:nack`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct NackRequest {
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::Receipts))]
+    pub receipts: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_class: Option<NackClass>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum NackClass {
+    Transient,
+    Permanent,
+}
+
+/// The body of `messages:extend`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ExtendRequest {
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::Receipts))]
+    pub receipts: Vec<String>,
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::LeaseDuration))]
+    pub lease_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SettleResponse {
+    pub results: Vec<SettleResult>,
+    pub failed: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SettleResult {
+    #[cfg_attr(feature = "openapi", schema(value_type = SettleStatus))]
+    pub status: Open<SettleStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub error: Option<ItemProblem>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum SettleStatus {
+    Applied,
+    Duplicate,
+    Pending,
+    Rejected,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PausedKeyList {
+    pub paused: Vec<PausedKey>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub next_page_token: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PausedKey {
+    pub partition: u32,
+    pub offset: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub message_key: Option<Option<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::Base64))]
+    pub message_key_base64: Option<String>,
+    pub since_ms: u64,
+    pub attempts: u32,
+    #[cfg_attr(feature = "openapi", schema(required, value_type = Option<ErrorClass>))]
+    pub error_class: Option<Open<ErrorClass>>,
+    pub error: String,
+    pub waiting: u64,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub retry_at_ms: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub waits_for: Option<SourcePosition>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SourcePosition {
+    pub partition: u32,
+    pub offset: u64,
+}
+
+/// The body of `keys:skip`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SkipRequest<'a> {
+    /// The topic.
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::TopicName))]
+    pub topic: String,
+    #[serde(borrow, default, skip_serializing_if = "Field::is_absent")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub message_key: Field<'a>,
+    #[serde(borrow, default, skip_serializing_if = "Field::is_absent")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::Base64>))]
+    pub message_key_base64: Field<'a>,
+    /// Defaults to the partition to which a publish assigns the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u32>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SkipResponse {
+    pub skipped: Vec<SkippedMessage>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SkippedMessage {
+    pub partition: u32,
+    pub offset: u64,
+}
+
+listing!(PausedKeyList, paused: PausedKey, next_page_token);
+listing!(SkipResponse, skipped: SkippedMessage);

@@ -1,0 +1,94 @@
+//! Checks the compatibility rules of the crate.
+#![allow(clippy::unwrap_used)]
+
+use serde_json::{Value, json};
+
+use crate::cluster::BrokerState;
+use crate::dead_letters::{DeadLetterQuery, Selection};
+use crate::share::ErrorClass;
+use crate::users::{ChangeUserRequest, Role};
+use crate::{Field, Listing, Operation, cluster, dead_letters, topics, users};
+
+fn decode<T>(operation: &Operation<T>, body: &Value) -> T {
+    operation.decode(body.to_string().as_bytes()).unwrap()
+}
+
+#[test]
+fn response_of_newer_broker_keeps_unknown_fields_and_values() {
+    let user = json!({
+        "name": "ada", "tenant": "shop", "role": "auditor", "mechanisms": [], "locked": true,
+    });
+    let body = json!({ "users": [user], "next_page_token": "ada", "total": 2 });
+    let page = decode(&users::list().verbatim(), &body);
+    assert_eq!(page.next_page_token(), Some("ada"));
+    let users = page.verbatim_items();
+    assert_eq!(users[0].role.known(), None);
+    assert_eq!(users[0].role.to_string(), "auditor");
+    assert_eq!(json!(users), json!([user]));
+}
+
+#[test]
+fn response_of_older_broker_may_lack_added_fields() {
+    let broker = json!({
+        "id": 1, "zone": "a", "state": "up", "cores": 2, "replicas": 3, "leader_count": 3,
+    });
+    let mut body = json!({
+        "cluster": "c", "brokers": [broker], "partitions": 3, "leaderless": 0, "under_replicated": 1,
+    });
+    let status = decode(&cluster::describe(), &body);
+    assert_eq!(status.brokers[0].state, BrokerState::Up);
+    assert_eq!(status.brokers[0].state.to_string(), "up");
+    assert_eq!(status.partitions.under_replicated, 1);
+
+    // Every broker sends this field, so its absence must not look like a healthy cluster.
+    body.as_object_mut().unwrap().remove("under_replicated");
+    let text = body.to_string();
+    assert!(cluster::describe().decode(text.as_bytes()).is_err());
+}
+
+#[test]
+fn partition_of_older_broker_keeps_its_offsets() {
+    let partition = json!({
+        "partition": 0, "leader_epoch": 1, "log_start_offset": 2, "high_watermark": 7,
+        "log_end_offset": 7, "log_bytes": 100, "replicas": [],
+    });
+    let body = json!({
+        "name": "t", "id": "0", "partitions": 1, "durability": "one-disk", "settings": {},
+        "partition_states": [partition],
+    });
+    let topic = decode(&topics::describe("t"), &body);
+    let log = topic.partition_states[0].log.as_ref().unwrap();
+    assert_eq!((log.high_watermark, log.last_stable_offset), (7, None));
+}
+
+#[test]
+fn request_rejects_unknown_fields_and_values() {
+    let parse = |body| serde_json::from_str::<ChangeUserRequest<'_>>(body).is_ok();
+    assert!(parse(r#"{"role":"admin"}"#));
+    assert!(!parse(r#"{"role":"auditor"}"#));
+    assert!(!parse(r#"{"locked":true}"#));
+}
+
+#[test]
+fn request_omits_unset_fields_and_keeps_null() {
+    let encode = |role, password| json!(ChangeUserRequest { role, password });
+    assert_eq!(encode(None, Field::Null), json!({ "password": null }));
+    assert_eq!(
+        encode(Some(Role::Admin), Field::Absent),
+        json!({ "role": "admin" })
+    );
+}
+
+#[test]
+fn names_and_parameters_are_encoded() {
+    let query = DeadLetterQuery::from(Selection {
+        topic: "a&b".into(),
+        error_class: Some(ErrorClass::LeaseExpired),
+        ..Selection::default()
+    });
+    let operation = dead_letters::list("x/y", &query).with_parameter("page_token", "1-2");
+    assert_eq!(
+        operation.target(),
+        "/v1/groups/x%2Fy/dead-letters?topic=a%26b&error_class=lease_expired&page_token=1-2"
+    );
+}

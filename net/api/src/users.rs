@@ -1,0 +1,133 @@
+//! Users. The request types contain passwords and therefore do not implement `Debug`.
+
+use serde::de::{Deserializer, Error};
+use serde::{Deserialize, Serialize};
+
+use crate::field::Field;
+use crate::listing::listing;
+use crate::open::Open;
+use crate::operation::{Operation, resource_path};
+#[cfg(feature = "openapi")]
+use crate::schema;
+
+/// Describes the caller.
+pub fn whoami() -> Operation<Identity> {
+    Operation::get("/v1/whoami")
+}
+
+/// Lists the users.
+pub fn list() -> Operation<UserList> {
+    Operation::get("/v1/users")
+}
+
+/// Creates a user.
+pub fn create(request: &CreateUserRequest<'_>) -> Operation<User> {
+    Operation::post("/v1/users", request)
+}
+
+/// Describes a user.
+pub fn describe(user: &str) -> Operation<User> {
+    Operation::get(resource_path("/v1/users", user, ""))
+}
+
+/// Changes the role or password of a user.
+pub fn change(user: &str, request: &ChangeUserRequest<'_>) -> Operation<()> {
+    Operation::patch(resource_path("/v1/users", user, ""), request)
+}
+
+/// Deletes a user and its ACLs.
+pub fn delete(user: &str) -> Operation<()> {
+    Operation::delete(resource_path("/v1/users", user, ""))
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    User,
+    Admin,
+    Operator,
+    Monitor,
+}
+
+/// The body of `POST /v1/users`.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct CreateUserRequest<'a> {
+    /// The user name, which is unique in the cluster.
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::UserName))]
+    pub name: String,
+    /// The tenant. The default is that of the caller.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    /// The role. The default is user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<Role>,
+    /// Without a password, the user needs a token or a client certificate.
+    #[serde(
+        default,
+        borrow,
+        deserialize_with = "password",
+        skip_serializing_if = "Field::is_absent"
+    )]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub password: Field<'a>,
+}
+
+/// The body of `PATCH /v1/users/{user}`.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ChangeUserRequest<'a> {
+    /// The new role.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<Role>,
+    /// The new password. Null removes the password.
+    #[serde(
+        default,
+        borrow,
+        deserialize_with = "password",
+        skip_serializing_if = "Field::is_absent"
+    )]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub password: Field<'a>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct User {
+    pub name: String,
+    pub tenant: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = Role))]
+    pub role: Open<Role>,
+    /// The SCRAM mechanisms for which the user has a password.
+    pub mechanisms: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct UserList {
+    pub users: Vec<User>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub next_page_token: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Identity {
+    pub user: String,
+    pub tenant: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = Role))]
+    pub role: Open<Role>,
+    /// False for a client without credentials.
+    pub authenticated: bool,
+}
+
+/// Replaces serde's error, which would quote a password that is written as a number.
+fn password<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Field<'de>, D::Error> {
+    Field::deserialize(deserializer)
+        .map_err(|_| D::Error::custom("password must be a string or null"))
+}
+
+listing!(UserList, users: User, next_page_token);
