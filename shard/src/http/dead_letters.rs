@@ -87,7 +87,7 @@ pub(super) async fn create_redrive(
 fn preview_response(counts: RedriveCounts) -> HttpResponse {
     let preview = RedrivePreview {
         dry_run: true,
-        scope: RedriveScope::new(Some(counts.dead_letter_topic), &counts.ranges),
+        scope: redrive_scope(Some(counts.dead_letter_topic), &counts.ranges),
         matched: counts.matched,
         already_redriven: counts.already_redriven,
         eligible: counts.eligible,

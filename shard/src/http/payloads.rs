@@ -47,7 +47,7 @@ pub(super) async fn link(context: &RequestContext, messages: &mut [Message]) {
     for message in messages {
         if let Some(reference) = message.reference() {
             let url = urls.issue(&reference, &origin(context)).await.url;
-            message.payload_ref = Some(Box::new(PayloadLink::new(&reference, url)));
+            message.payload_ref = Some(Box::new(payload_link(&reference, url)));
         }
     }
 }
