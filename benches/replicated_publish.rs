@@ -171,8 +171,8 @@ impl Cluster {
         }
     }
 
-    fn apply_effects(&mut self, broker: u32, effects: Effects) {
-        for effect in effects {
+    fn apply_effects(&mut self, broker: u32, mut effects: Effects) {
+        for effect in effects.drain() {
             match effect {
                 Effect::Disk(IssuedRequest {
                     operation, request, ..

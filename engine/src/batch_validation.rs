@@ -35,8 +35,10 @@ use crate::metadata::{Setting, TimestampType, TopicSettings};
 use crate::mutations::{Rule, holds};
 use crate::producer::{BatchStart, batch_producer};
 use crate::rejection::Rejection;
-use crate::share::Message;
 use crate::time::Wall;
+
+/// The memory that a retry log needs for a parked message in addition to its record, in bytes.
+pub(crate) const PARKED_MESSAGE_BYTES: usize = 176;
 
 /// Maximum number of batches in one publish to one partition.
 pub const BATCHES_PER_PUBLISH_MAX: usize = 1_024;
@@ -249,7 +251,7 @@ impl<C> Encode<C> for VerifiedBatches {
             .bool(references.are_copies)?;
         encoder.array(references.payloads.len() as u64)?;
         (references.payloads.iter())
-            .try_for_each(|payload| crate::objects::reference::encode(payload, encoder, &mut ()))
+            .try_for_each(|payload| reference::encode(payload, encoder, &mut ()))
     }
 }
 
@@ -268,7 +270,7 @@ impl<C> Decode<'_, C> for VerifiedBatches {
         if has_references {
             let (are_copies, count) = (decoder.bool()?, decoder.array()?.unwrap_or(u64::MAX));
             crate::encoding::check_limit("reference count", count, UPLOADS_PER_BATCH_MAX as u64)?;
-            let payloads = (0..count).map(|_| crate::objects::reference::decode(decoder, &mut ()));
+            let payloads = (0..count).map(|_| reference::decode(decoder, &mut ()));
             let payloads = payloads.collect::<Result<_, _>>()?;
             references = Some(Box::new(References {
                 payloads,
@@ -644,8 +646,9 @@ impl BatchValidator {
             checker.observe(records.filter_map(|record| record.key));
         }
         let valid_ms = self.rules.timestamps_ms;
-        let too_early = Some(scan.min_timestamp_ms).filter(|ms| *ms < valid_ms.0);
-        let too_late = Some(scan.max_timestamp_ms).filter(|ms| *ms > valid_ms.1);
+        let (earliest_ms, latest_ms) = valid_ms;
+        let too_early = Some(scan.min_timestamp_ms).filter(|ms| *ms < earliest_ms);
+        let too_late = Some(scan.max_timestamp_ms).filter(|ms| *ms > latest_ms);
         if let Some(timestamp_ms) = too_early.or(too_late) {
             return Err(BatchError::TimestampRange {
                 timestamp_ms,
@@ -653,7 +656,7 @@ impl BatchValidator {
             }
             .into());
         }
-        let is_too_large = |bytes| bytes + size_of::<Message>() > COPY_BYTES_MAX;
+        let is_too_large = |bytes| bytes + PARKED_MESSAGE_BYTES > COPY_BYTES_MAX;
         let cannot_be_parked =
             scan.deliver_at_ms_max > 0 && corelog_batch::record_lengths(body).any(is_too_large);
         let is_too_late = scan.deliver_at_ms_max > self.rules.deliver_at_ms_max;
@@ -950,5 +953,29 @@ mod tests {
         for end in 1..single.len() {
             assert!(validate(single[..end].to_vec()).is_err());
         }
+    }
+}
+
+/// For `with`: a payload reference, in its text form.
+pub(crate) mod reference {
+    use minicbor::encode::{Error, Write};
+    use minicbor::{Decoder, Encoder};
+
+    use super::PayloadRef;
+
+    pub fn encode<C, W: Write>(
+        reference: &PayloadRef,
+        encoder: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), Error<W::Error>> {
+        encoder.str(&reference.upload_id())?.ok()
+    }
+
+    pub fn decode<C>(
+        decoder: &mut Decoder<'_>,
+        _: &mut C,
+    ) -> Result<PayloadRef, minicbor::decode::Error> {
+        PayloadRef::from_upload_id(decoder.str()?.as_bytes())
+            .ok_or_else(|| minicbor::decode::Error::message("malformed payload reference"))
     }
 }

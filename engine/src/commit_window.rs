@@ -12,8 +12,10 @@ use crate::time::Monotonic;
 const TRIAL_INTERVAL_MS: u64 = 1_000;
 /// The window is kept while at least one in this many publishes arrives in its second half.
 const LATE_ONE_IN: usize = 4;
-/// The credit with which a trial starts, and the most credit, in windows that fall short of [`LATE_ONE_IN`].
-const CREDIT: (u32, u32) = (2, 16);
+/// The credit with which a trial starts, in windows that fall short of [`LATE_ONE_IN`].
+const TRIAL_CREDIT: u32 = 2;
+/// The most credit that a window in use can save up.
+const CREDIT_MAX: u32 = 16;
 
 /// The commit window of one core.
 #[derive(Debug)]
@@ -44,7 +46,7 @@ impl CommitWindow {
     /// partitions receive small writes.
     pub fn open(&mut self, is_busy: bool, now: Monotonic) -> u64 {
         if is_busy && self.credit == 0 && now >= self.next_trial {
-            self.credit = CREDIT.0;
+            self.credit = TRIAL_CREDIT;
         }
         let width_us = if is_busy && self.credit > 0 {
             self.width_us
@@ -66,7 +68,7 @@ impl CommitWindow {
         let [early, late] = self.arrivals;
         if self.midpoint.take().is_some() {
             self.credit = if late * LATE_ONE_IN >= early + late {
-                (self.credit + 1).min(CREDIT.1)
+                (self.credit + 1).min(CREDIT_MAX)
             } else {
                 self.credit - 1
             };

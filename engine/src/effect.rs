@@ -3,15 +3,17 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use crate::context::{Acknowledgment, PartitionEffect};
 use crate::disk::{DiskLevel, DiskResult, OperationId};
-use crate::group::RebalanceEvent;
-use crate::ids::{BrokerId, CoreIndex, LogId, Offset, PartitionId, TenantId, TopicId};
-use crate::log::{DiskQueue, IssuedRequest, OperationIds};
+use crate::ids::{BrokerId, CoreIndex, LogId, PartitionId, TenantId, TopicId};
+use crate::log::IssuedRequest;
 use crate::metadata::MetadataRecord;
 use crate::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
-use crate::request::{Request, RequestId, RequestResult};
+use crate::request::{Request, RequestId, RequestResult, Response};
 use crate::store::{StoreId, StoreRequest, StoreResult};
 use crate::time::Wall;
+
+pub use crate::report::Report;
 
 /// Correlates an [`Effect::Call`] with its response. Unique on its core until the broker restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -148,74 +150,109 @@ pub enum Effect {
     Report(Report),
 }
 
-/// An event of interest to operators.
-#[derive(Clone, Debug)]
-pub enum Report {
-    /// A partition's log has stopped, for the given reason.
-    LogStopped(PartitionId, alloc::string::String),
-    /// Follows [`Report::LogStopped`] if recovery has found a loss that no other replica can repair.
-    DataLost(PartitionId, alloc::string::String),
-    /// The corrupt batch at this offset was repaired from another replica.
-    BatchRepaired(PartitionId, Offset),
-    /// A partition's producer snapshot was unusable for the given reason, and the producer table
-    /// was rebuilt from the log.
-    ProducersRebuilt(PartitionId, alloc::string::String),
-    /// A follower rejected a message from the log with this ID, for the given reason. Consecutive
-    /// rejections for the same reason are reported once.
-    PeerMessageRejected(PartitionId, LogId, &'static str),
-    /// The object at this path, which the partition's manifest refers to, is missing or corrupt.
-    ObjectLost(PartitionId, alloc::string::String),
-    /// The scrubber found corrupt or unreadable data, for the given reason.
-    ScrubFailed(PartitionId, alloc::string::String),
-    /// A compaction pass failed or skipped a batch, for the given reason.
-    CompactionFailed(PartitionId, alloc::string::String),
-    /// A partition of the topic with this name rejected a producer's partitioner. A core reports a topic at most once a minute.
-    PartitionerConflict(
-        PartitionId,
-        alloc::string::String,
-        crate::partitioner::PartitionerConflict,
-    ),
-    /// A consumer group started or completed a rebalance.
-    Rebalance(RebalanceEvent),
-    /// Recovery of a partition completed.
-    Recovered {
-        /// The partition.
-        partition: PartitionId,
-        /// Bytes read above the checkpoint.
-        scanned_bytes: u64,
-        /// Bytes truncated from the end of the log.
-        truncated_bytes: u64,
-    },
-}
-
 /// The effects of one step, in the order in which they were emitted.
-pub type Effects = Vec<Effect>;
-
-/// Adds the disk requests of logs to the effects of a step.
-#[derive(Debug)]
-pub(crate) struct EffectQueue<'a> {
-    pub operations: &'a mut OperationIds,
-    pub effects: &'a mut Effects,
+///
+/// Each effect stays where its layer wrote it until [`Effects::drain`], so those of the write path are not moved
+/// between buffers. The buffers keep their capacity.
+#[derive(Debug, Default)]
+pub struct Effects {
+    /// The effects of the partition layer, and a placeholder for each entry of `others`.
+    pub(crate) ordered: Vec<PartitionEffect>,
+    /// The effects of the higher layers.
+    pub(crate) others: Vec<Effect>,
 }
 
-impl DiskQueue for EffectQueue<'_> {
-    fn operations(&mut self) -> &mut OperationIds {
-        self.operations
+impl Effects {
+    /// Creates an empty list.
+    pub fn new() -> Self {
+        Self::default()
     }
 
-    fn emit(&mut self, issued: IssuedRequest) {
-        self.effects.push(Effect::Disk(issued));
+    /// The number of effects.
+    pub fn len(&self) -> usize {
+        self.ordered.len()
     }
 
-    fn take_from(
-        &mut self,
-        first: usize,
-        is_taken: &mut dyn FnMut(&OperationIds, &mut IssuedRequest) -> bool,
-    ) {
-        let taken = self.effects.extract_if(first.., |effect| match effect {
-            Effect::Disk(issued) => is_taken(self.operations, issued),
-            _ => false,
+    /// Whether there is no effect.
+    pub fn is_empty(&self) -> bool {
+        self.ordered.is_empty()
+    }
+
+    /// Keeps only the first `len` effects.
+    pub fn truncate(&mut self, len: usize) {
+        self.ordered.truncate(len);
+        let is_placeholder =
+            |effect: &&PartitionEffect| matches!(effect, PartitionEffect::Placeholder);
+        let placeholders = self.ordered.iter().filter(is_placeholder).count();
+        self.others.truncate(placeholders);
+    }
+
+    /// Removes all effects, and returns them in order.
+    #[inline]
+    pub fn drain(&mut self) -> impl Iterator<Item = Effect> {
+        let mut others = self.others.drain(..);
+        self.ordered.drain(..).map(move |effect| match effect {
+            PartitionEffect::Disk(issued) => Effect::Disk(issued),
+            PartitionEffect::Store { id, request } => Effect::Store { id, request },
+            PartitionEffect::Reply { id, response } => Effect::Reply {
+                id,
+                response: response.map(|acknowledgment| match acknowledgment {
+                    Acknowledgment::Published(published) => Response::Published(published),
+                    Acknowledgment::RecordsDeleted(start) => Response::RecordsDeleted(start),
+                }),
+            },
+            PartitionEffect::Propose(record) => Effect::Propose(record),
+            PartitionEffect::Send {
+                broker,
+                core,
+                message,
+            } => Effect::Send {
+                broker,
+                core,
+                message,
+            },
+            PartitionEffect::ReportToController(partition, log_id, report) => {
+                Effect::ReportToController(partition, log_id, report)
+            }
+            PartitionEffect::Report(report) => Effect::Report(report),
+            PartitionEffect::Placeholder => others.next().expect("a placeholder has no effect"),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rejection::Rejection;
+
+    #[test]
+    fn effects_of_all_layers_keep_their_order() {
+        let mut effects = Effects::new();
+        for number in 0..6 {
+            let (id, rejection) = (RequestId(number), Rejection::NotLeader);
+            if number % 2 == 0 {
+                effects.ordered.push(PartitionEffect::Reply {
+                    id,
+                    response: Err(rejection),
+                });
+            } else {
+                effects.ordered.push(PartitionEffect::Placeholder);
+                effects.others.push(Effect::Reply {
+                    id,
+                    response: Err(rejection),
+                });
+            }
+        }
+        effects.truncate(5);
+        assert_eq!(effects.others.len(), 2);
+        let numbers = effects.drain().map(|effect| match effect {
+            Effect::Reply {
+                id: RequestId(number),
+                ..
+            } => number,
+            _ => unreachable!(),
         });
-        taken.for_each(drop);
+        assert_eq!(Vec::from_iter(numbers), [0, 1, 2, 3, 4]);
+        assert!(effects.is_empty() && effects.others.is_empty());
     }
 }

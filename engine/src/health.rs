@@ -73,12 +73,19 @@ struct Member {
     health: BrokerHealth,
 }
 
+/// The latest response of a broker that called itself the controller.
+#[derive(Clone, Copy, Debug)]
+struct ControllerContact {
+    broker: BrokerId,
+    at: Monotonic,
+}
+
 /// Tracks the latest response of every broker.
 #[derive(Debug)]
 pub struct HealthTracker {
     local: BrokerId,
     members: BTreeMap<BrokerId, Member>,
-    controller: Option<(BrokerId, Monotonic)>,
+    controller: Option<ControllerContact>,
 }
 
 impl HealthTracker {
@@ -128,8 +135,11 @@ impl HealthTracker {
             Observation::Heartbeat {
                 is_controller: true,
             } => {
-                let previous = self.controller.replace((from, now));
-                previous.is_none_or(|(id, at)| id != from || !is_recent(at, now))
+                let previous = self.controller.replace(ControllerContact {
+                    broker: from,
+                    at: now,
+                });
+                previous.is_none_or(|contact| contact.broker != from || !is_recent(contact.at, now))
             }
             Observation::Health(health) => {
                 core::mem::replace(&mut member.health, health) != member.health
@@ -153,8 +163,10 @@ impl HealthTracker {
         let has_majority = view.reachable_voters >= commit_quorum(view.voters);
         view.controller = self
             .controller
-            .filter(|(id, at)| is_recent(*at, now) && (*id != self.local || has_majority))
-            .map(|(id, _)| id);
+            .filter(|contact| {
+                is_recent(contact.at, now) && (contact.broker != self.local || has_majority)
+            })
+            .map(|contact| contact.broker);
         for (&id, Member { health, .. }) in &self.members {
             // With a controller, the image is more recent than the last report of an unreachable broker.
             if view.controller.is_some() && view.unreachable.contains(&id) {

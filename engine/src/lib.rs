@@ -3,6 +3,9 @@
 //! The crate is `no_std` and has no access to clocks, files, sockets, threads, randomness or a
 //! runtime. Time, random ids and byte buffers are passed in as arguments, and I/O is requested
 //! through [`effect::Effect`]s. The simulator drives the same structs that run in production.
+//!
+//! The modules are declared in layers, from the lowest to the highest. A module uses only its own
+//! layer and those before it, and no two modules use each other.
 #![no_std]
 
 extern crate alloc;
@@ -17,29 +20,38 @@ use corelog_base::{pacer, partition_map};
 pub use corelog_log as log;
 pub use corelog_metadata::{self as metadata, tenant};
 
-pub mod lag;
-pub mod batch_validation;
-pub mod catalog;
+// Types and policies that need no partition.
 pub mod producer;
-pub mod controller;
-pub mod broker;
-pub mod failover;
-pub mod health;
+pub mod batch_validation;
 pub mod load;
+pub mod health;
+pub mod failover;
+pub mod lag;
 pub mod quota;
-pub mod request;
-pub mod operation;
+pub mod catalog;
+pub mod commit_window;
+pub mod store;
+mod report;
+
+// Partitions.
+pub mod partition;
+use partition::context;
+pub mod tier;
+
+// Coordinators and delivery. Each defines its own requests, and the calls that it makes.
+mod state_log;
 pub mod group;
 pub mod share;
-pub mod store;
-pub mod tier;
 pub mod objects;
-mod state_log;
 pub mod transaction;
+
+// The core, with the enums that list all its inputs and outputs, and the controller.
+pub mod request;
+pub mod operation;
 pub mod effect;
-pub mod commit_window;
-mod context;
-pub mod partition;
 pub mod core_state;
+pub mod controller;
+pub mod broker;
+
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@
 //! the traits here instead of matching on them. Unwrapping is fallible because the response may come
 //! from another broker.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -11,11 +12,19 @@ use bytes::Bytes;
 
 use crate::group::{GroupProgress, MemberHeartbeat, MemberStatus};
 use crate::ids::{Generation, LogId, Offset, PartitionId};
+use crate::objects::{
+    AdoptObject, FindObject, FinishUpload, ListObjects, ObjectAction, ObjectInfo, ObjectResponse,
+    OpenUpload, Session,
+};
+use crate::partition::query::QueryOperation;
 use crate::rejection::Rejection;
 use crate::request::{
     Commit, CommittedOffset, EpochEnd, FindEpochEnd, FindOffset, FoundOffset, GroupAction,
     GroupDescription, GroupResponse, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
     PartitionDescription, Request, Response, Sync,
+};
+use crate::transaction::{
+    ToCoordinator, TransactionOperation, TransactionRequest, TransactionalCommit, WriteMarker,
 };
 
 /// An idempotent request to the leader of one partition.
@@ -55,7 +64,7 @@ pub struct DescribeReplicas(pub PartitionId);
 pub struct DeleteRecords(pub PartitionId, pub Option<Offset>);
 
 macro_rules! partition_operations {
-    ($($name:ty => $variant:ident($response:ty), |$operation:ident| $request:expr;)*) => {$(
+    ($($name:ty => $variant:ident($response:ty), |$operation:pat_param| $request:expr;)*) => {$(
         impl PartitionOperation for $name {
             type Response = $response;
 
@@ -80,11 +89,91 @@ partition_operations! {
     FindEpochEnd => EpochEnd(Option<EpochEnd>),
         |find| (find.partition, Request::FindEpochEnd(find));
     DescribePartition => Partition(PartitionDescription),
-        |describe| (describe.0, Request::DescribePartition(describe.0));
+        |Self(partition)| (partition, Request::DescribePartition(partition));
     DescribeReplicas => Replicas(Vec<(LogId, Option<Offset>)>),
-        |describe| (describe.0, Request::DescribeReplicas(describe.0));
+        |Self(partition)| (partition, Request::DescribeReplicas(partition));
     DeleteRecords => RecordsDeleted(Offset),
-        |delete| (delete.0, Request::DeleteRecords(delete.0, delete.1));
+        |Self(partition, before)| (partition, Request::DeleteRecords(partition, before));
+}
+
+impl<T: QueryOperation> PartitionOperation for T {
+    type Response = T::Response;
+
+    fn into_request(self) -> (PartitionId, Request) {
+        let partition = self.partition();
+        (partition, Request::Query(partition, T::QUERY))
+    }
+
+    fn response(response: Response) -> Option<T::Response> {
+        match response {
+            Response::Query(response) => T::from_response(response),
+            _ => None,
+        }
+    }
+}
+
+impl<T: TransactionOperation> PartitionOperation for ToCoordinator<T> {
+    type Response = T::Response;
+
+    fn into_request(self) -> (PartitionId, Request) {
+        let request = Box::new(TransactionRequest {
+            tenant: self.tenant,
+            id: self.id,
+            action: self.operation.into_action(),
+        });
+        (
+            self.coordinator,
+            Request::Transaction(self.coordinator, request),
+        )
+    }
+
+    fn response(response: Response) -> Option<T::Response> {
+        match response {
+            Response::Transaction(response) => T::response(response),
+            _ => None,
+        }
+    }
+}
+
+impl PartitionOperation for WriteMarker {
+    type Response = ();
+
+    fn into_request(self) -> (PartitionId, Request) {
+        let Self(partition, marker) = self;
+        (partition, Request::Marker(partition, marker))
+    }
+
+    fn response(response: Response) -> Option<()> {
+        matches!(response, Response::Published(_)).then_some(())
+    }
+}
+
+macro_rules! object_operations {
+    ($($name:ty, $action:ident => $response:ty, $arm:pat => $value:expr;)*) => {$(
+        impl PartitionOperation for $name {
+            type Response = $response;
+
+            fn into_request(self) -> (PartitionId, Request) {
+                let catalog = self.catalog;
+                (catalog, Request::Object(catalog, Box::new(ObjectAction::$action(self))))
+            }
+
+            fn response(response: Response) -> Option<$response> {
+                match response {
+                    Response::Object($arm) => Some($value),
+                    _ => None,
+                }
+            }
+        }
+    )*};
+}
+
+object_operations! {
+    OpenUpload, Open => Session, ObjectResponse::Opened(session) => session;
+    FinishUpload, Finish => (), ObjectResponse::Done => ();
+    FindObject, Find => (), ObjectResponse::Done => ();
+    AdoptObject, Adopt => (), ObjectResponse::Done => ();
+    ListObjects, List => Vec<ObjectInfo>, ObjectResponse::Listed(objects) => objects;
 }
 
 /// See [`GroupAction::JoinIncrementally`].
@@ -172,22 +261,22 @@ group_operations! {
     Join => JoinOutcome, |join| GroupAction::Join(join),
         GroupResponse::Joined(joined) => JoinOutcome::Joined(joined),
         GroupResponse::MemberIdRequired(id) => JoinOutcome::MemberIdRequired(id);
-    JoinIncrementally => Joined, |join| GroupAction::JoinIncrementally(join.0),
+    JoinIncrementally => Joined, |Self(join)| GroupAction::JoinIncrementally(join),
         GroupResponse::Joined(joined) => joined;
     Sync => Synced, |sync| GroupAction::Sync(sync),
         GroupResponse::Synced { assignment, protocol_type, protocol } =>
             Synced { assignment, protocol_type, protocol };
-    Heartbeat => (), |heartbeat| GroupAction::Heartbeat(heartbeat.0),
+    Heartbeat => (), |Self(fence)| GroupAction::Heartbeat(fence),
         GroupResponse::Heartbeat => ();
     MemberHeartbeat => MemberStatus, |heartbeat| GroupAction::MemberHeartbeat(heartbeat.into()),
         GroupResponse::MemberStatus(status) => status;
     ClaimShareGroup => (), |_| GroupAction::ClaimShareGroup,
         GroupResponse::Claimed => ();
-    Leave => Vec<Result<(), Rejection>>, |leave| GroupAction::Leave(leave.0),
+    Leave => Vec<Result<(), Rejection>>, |Self(members)| GroupAction::Leave(members),
         GroupResponse::Left(results) => results;
     Commit => PartitionResults, |commit| GroupAction::Commit(commit),
         GroupResponse::Committed(results) => results;
-    crate::transaction::TransactionalCommit => PartitionResults, |commit| GroupAction::CommitInTransaction(commit.into()),
+    TransactionalCommit => PartitionResults, |commit| GroupAction::CommitInTransaction(commit.into()),
         GroupResponse::Committed(results) => results;
     OffsetFetch => Vec<CommittedOffset>, |fetch| GroupAction::FetchOffsets(fetch),
         GroupResponse::Offsets(offsets) => offsets;

@@ -7,14 +7,15 @@
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::fmt::Debug;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HEADER_BYTES, record_refs};
 
 use crate::context::Counters;
-use crate::ids::{LeaderEpoch, Offset, PartitionId, TenantId};
+use crate::ids::{LeaderEpoch, Offset, PartitionId, RequestId};
 use crate::metadata::Image;
-use crate::request::{Request, RequestId, RequestResult};
+use crate::rejection::Rejection;
 use crate::store::{StoreRequest, StoreResult, StoreSettings};
 use crate::time::{Monotonic, Now, Wall};
 
@@ -23,9 +24,9 @@ const BATCH_BYTES: usize = 256 << 10;
 
 /// An output of a [`StateMachine`]. A number is the token with which the result is returned.
 #[derive(Debug)]
-pub(crate) enum StateEffect {
-    Reply(RequestId, RequestResult),
-    Call(u64, PartitionId, Box<Request>),
+pub(crate) enum StateEffect<M: StateMachine> {
+    Reply(RequestId, Result<M::Response, Rejection>),
+    Call(u64, PartitionId, Box<M::Call>),
     Store(u64, StoreRequest),
     AdvanceLogStart(Offset),
     /// An effect that need not wait for a commit.
@@ -33,7 +34,7 @@ pub(crate) enum StateEffect {
 }
 
 /// The inputs and outputs of one call.
-pub(crate) struct StateContext<'a> {
+pub(crate) struct StateContext<'a, M: StateMachine> {
     pub log: PartitionId,
     pub epoch: LeaderEpoch,
     pub log_start: Offset,
@@ -45,16 +46,16 @@ pub(crate) struct StateContext<'a> {
     pub image: &'a Image,
     pub settings: &'a StoreSettings,
     pub counters: &'a mut Counters,
-    pub effects: &'a mut Vec<StateEffect>,
+    pub effects: &'a mut Vec<StateEffect<M>>,
     pub last_token: &'a mut u64,
 }
 
-impl StateContext<'_> {
-    pub fn reply(&mut self, id: RequestId, result: RequestResult) {
+impl<M: StateMachine> StateContext<'_, M> {
+    pub fn reply(&mut self, id: RequestId, result: Result<M::Response, Rejection>) {
         self.effects.push(StateEffect::Reply(id, result));
     }
 
-    pub fn call(&mut self, target: PartitionId, request: Request) -> u64 {
+    pub fn call(&mut self, target: PartitionId, request: M::Call) -> u64 {
         *self.last_token += 1;
         self.effects.push(StateEffect::Call(
             *self.last_token,
@@ -73,44 +74,48 @@ impl StateContext<'_> {
 }
 
 /// The state of one partition.
-pub(crate) trait StateMachine: core::fmt::Debug + Send {
+pub(crate) trait StateMachine: Debug + Sized {
+    /// A request to the machine.
+    type Request;
+    /// The response to a [`Self::Request`].
+    type Response: Debug;
+    /// A request of the machine to the leader of a partition.
+    type Call: Debug;
+    /// The response to a [`Self::Call`].
+    type CallResponse;
+
     /// Applies the next batch of the log. The error is the reason why it is invalid.
     fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String>;
 
     /// Resumes the work of the previous leader, once the whole log is replayed.
-    fn start(&mut self, _: &mut StateContext) {}
+    fn start(&mut self, _: &mut StateContext<Self>) {}
 
     /// The next batch of transitions to append.
     fn next_batch(&mut self, now: Now) -> Option<Bytes>;
 
-    fn handle(&mut self, id: RequestId, request: Request, cx: &mut StateContext);
+    fn handle(&mut self, id: RequestId, request: Self::Request, cx: &mut StateContext<Self>);
 
-    fn on_response(&mut self, token: u64, result: RequestResult, cx: &mut StateContext);
+    fn on_response(
+        &mut self,
+        token: u64,
+        result: Result<Self::CallResponse, Rejection>,
+        cx: &mut StateContext<Self>,
+    );
 
-    fn on_store(&mut self, _token: u64, _: StoreResult, _: &mut StateContext) {}
+    fn on_store(&mut self, _token: u64, _: StoreResult, _: &mut StateContext<Self>) {}
 
     /// When [`Self::tick`] is due.
     fn next_deadline(&self) -> Option<Monotonic> {
         None
     }
 
-    fn tick(&mut self, _: &mut StateContext) {}
+    fn tick(&mut self, _: &mut StateContext<Self>) {}
 
     /// Called once a second while the log is writable.
-    fn maintain(&mut self, cx: &mut StateContext);
+    fn maintain(&mut self, cx: &mut StateContext<Self>);
 
     /// Returns the requests that have no response yet.
     fn close(&mut self) -> Vec<RequestId>;
-
-    /// The size of each tenant's upload sessions and payloads, in bytes.
-    fn object_usage(&self) -> Vec<(TenantId, u64)> {
-        Vec::new()
-    }
-
-    /// The tenant and the age in milliseconds of each transaction that is not complete.
-    fn open_transactions(&self, _: Now) -> Vec<(TenantId, u64)> {
-        Vec::new()
-    }
 }
 
 /// Builds a batch from the next record values, if there are any.

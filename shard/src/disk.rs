@@ -167,13 +167,22 @@ impl Disk {
                 yield_now().await;
                 Ok(DiskReply::Done)
             }
+            DiskRequest::Release { partition } => {
+                self.release(&partition);
+                Ok(DiskReply::Done)
+            }
             DiskRequest::RemoveDirectory { partition } => {
-                self.open.borrow_mut().evict_partition(&partition);
-                self.directories
-                    .invalidate(&self.partition_directory(&partition));
+                self.release(&partition);
                 to_disk_result(directory::remove_all(&self.partition_directory(&partition)).await)
             }
         }
+    }
+
+    /// Closes the files of a partition, and forgets its directory.
+    fn release(&self, partition: &PartitionId) {
+        self.open.borrow_mut().evict_partition(partition);
+        self.directories
+            .invalidate(&self.partition_directory(partition));
     }
 
     fn partition_directory(&self, partition: &PartitionId) -> PathBuf {
@@ -203,7 +212,7 @@ impl Disk {
             files.filter_map(|entry| Some((LogFile::from_name(&entry.name)?, entry.length_bytes)));
         let mut log_files: Vec<(LogFile, u64)> = log_files.collect();
         log_files.sort_unstable();
-        // A log is listed when it opens, and when it moves to another core, which may then replace or remove its files.
+        // A log is listed when it opens. After a failure, its files may have been replaced in the meantime.
         self.directories
             .invalidate(&self.partition_directory(partition));
         for &(file, _) in &log_files {

@@ -283,7 +283,7 @@ impl Shard {
     }
 
     fn perform(self: &Rc<Self>, effects: &mut Effects) {
-        for effect in effects.drain(..) {
+        for effect in effects.drain() {
             match effect {
                 Effect::Disk(IssuedRequest {
                     operation,

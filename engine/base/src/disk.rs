@@ -256,6 +256,12 @@ pub enum DiskRequest {
         /// The partition.
         partition: PartitionId,
     },
+    /// Closes the files of a stopped log, so that another core can open it. The journal first cancels its records
+    /// of the partition. Returns [`DiskReply::Done`].
+    Release {
+        /// The partition.
+        partition: PartitionId,
+    },
     /// Performs no I/O and completes in a later reactor iteration. Long computations use it to let
     /// other tasks run. Returns [`DiskReply::Done`].
     Yield {
@@ -270,6 +276,7 @@ impl DiskRequest {
         match self {
             Self::List { partition }
             | Self::Remove { partition, .. }
+            | Self::Release { partition }
             | Self::Yield { partition }
             | Self::RemoveDirectory { partition } => *partition,
             Self::Create { file, .. }

@@ -328,6 +328,11 @@ pub struct Producer {
     pub epoch: ProducerEpoch,
 }
 
+/// Correlates a request with its response. Chosen by the caller, and unique on the target core.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[cbor(transparent)]
+pub struct RequestId(pub u64);
+
 /// A source of unique 16-byte ids: the operating system's RNG in a broker, or a seeded RNG in
 /// simulation.
 pub type RandomId<'a> = &'a mut dyn FnMut() -> [u8; 16];

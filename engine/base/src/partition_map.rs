@@ -84,14 +84,26 @@ impl<T> PartitionMap<T> {
         self.keys.iter().map(|id| (*id, &self.values[id]))
     }
 
-    /// Visits the first `count` entries in `range`. Returns the bound after the last one, unless the range has fewer.
+    /// Visits the entries in `range`, in the order of their ids.
     pub fn update(
         &mut self,
         range: impl RangeBounds<PartitionId>,
+        mut visit: impl FnMut(PartitionId, &mut T),
+    ) {
+        for id in self.keys.range(range) {
+            visit(*id, self.values.get_mut(id).expect("a key has no value"));
+        }
+    }
+
+    /// Visits at most `count` entries from `cursor` on. Returns the cursor of the next page, which starts over once
+    /// a page has fewer.
+    pub fn update_page(
+        &mut self,
+        cursor: Bound<PartitionId>,
         count: usize,
         mut visit: impl FnMut(PartitionId, &mut T),
     ) -> Bound<PartitionId> {
-        for (visited, id) in (1..).zip(self.keys.range(range)) {
+        for (visited, id) in (1..).zip(self.keys.range((cursor, Bound::Unbounded))) {
             visit(*id, self.values.get_mut(id).expect("a key has no value"));
             if visited == count {
                 return Bound::Excluded(*id);

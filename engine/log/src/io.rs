@@ -108,6 +108,7 @@ impl LogIo {
             DiskRequest::List { .. } => ("list", None),
             DiskRequest::Remove { .. } => ("remove files from", None),
             DiskRequest::RemoveDirectory { .. } => ("remove", None),
+            DiskRequest::Release { .. } => ("release", None),
             DiskRequest::Yield { .. } => ("search", None),
         };
         let id = queue.push(self.partition, request, task.is_background());

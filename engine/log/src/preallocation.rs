@@ -148,9 +148,8 @@ impl PreallocationBudget {
             .retain(|_, account| *account != Account::default());
         if now >= self.window_end {
             self.window_end = now.plus_ms(self.settings.window_ms);
-            self.accounts.update(.., usize::MAX, |_, account| {
-                account.appended = [0, account.appended[0]]
-            });
+            self.accounts
+                .update(.., |_, account| account.appended = [0, account.appended[0]]);
         }
         self.accounts.iter().map(|(id, _)| id).collect()
     }

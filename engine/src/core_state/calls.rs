@@ -1,31 +1,53 @@
-//! The requests that a subsystem has sent to partition leaders.
+//! The requests that the subsystems of a core have sent to partition leaders, and who receives each response.
 //!
 //! Invariant: a call ends exactly once, with a response, a timeout or the unloading of its sender.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::vec;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-
-use crate::context::Context;
-use crate::effect::{CallId, Effect};
-use crate::ids::{LeaderEpoch, Offset, PartitionId};
-use crate::limits::SCAN_READ_BYTES;
-use crate::partition::Replica;
-use crate::rejection::Rejection;
-use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
-use crate::share::CallToken;
+use super::held::QueueId;
+use crate::context::Environment;
+use crate::effect::CallId;
+use crate::group::Probe;
+use crate::ids::{LeaderEpoch, PartitionId};
+use crate::objects::Ticket;
 use crate::time::Monotonic;
 
-/// How long the read of a replay waits for a commit, in milliseconds.
-const REPLAY_WAIT_MS: u64 = 3_000;
+/// The owner of a call, with what it needs to continue after the response.
+#[derive(Debug)]
+pub(super) enum Caller {
+    /// The first write of the queue, which waits for its transaction coordinator.
+    Verification(QueueId),
+    /// The held publish with this ticket, which waits for the catalog.
+    Pin(QueueId, Ticket),
+    /// The group coordinator of this offsets partition.
+    Probe(PartitionId, Probe),
+    /// The leader of this compacted partition, which asks its retry logs for their cursors.
+    ShareCursor(PartitionId),
+    /// The loader or the state machine of an internal log.
+    Log(LogKind, PartitionId, Purpose),
+}
+
+/// The internal logs that are read through calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LogKind {
+    Catalog,
+    Transactions,
+    Retry,
+}
+
+/// Why an internal log has made a call.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Purpose {
+    /// A read of the log itself, for its loader.
+    Load,
+    /// A call of its state machine, which has chosen this token.
+    Machine(u64),
+}
 
 #[derive(Debug)]
-struct Call {
-    log: PartitionId,
-    token: CallToken,
+struct PendingCall {
+    caller: Caller,
     target: PartitionId,
     target_epoch: Option<LeaderEpoch>,
     deadline: Monotonic,
@@ -34,53 +56,44 @@ struct Call {
 /// The calls in progress on one core.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    pending: BTreeMap<CallId, Call>,
+    pending: BTreeMap<CallId, PendingCall>,
 }
 
 impl Calls {
-    pub fn send(
+    pub fn start(
         &mut self,
-        log: PartitionId,
-        token: CallToken,
+        id: CallId,
+        caller: Caller,
         target: PartitionId,
-        request: Box<Request>,
-        cx: &mut Context,
+        deadline: Monotonic,
+        env: &Environment,
     ) {
-        let id = cx.next_call_id();
-        let call = Call {
-            log,
-            token,
+        let call = PendingCall {
+            caller,
             target,
-            target_epoch: epoch_of(target, cx),
-            deadline: request.response_deadline(cx.now),
+            target_epoch: epoch_of(target, env),
+            deadline,
         };
         self.pending.insert(id, call);
-        cx.emit(Effect::Call {
-            id,
-            partition: target,
-            request,
-        });
     }
 
-    pub fn contains(&self, id: CallId) -> bool {
-        self.pending.contains_key(&id)
+    /// Ends a call and returns its owner, unless it has already ended.
+    pub fn finish(&mut self, id: CallId) -> Option<Caller> {
+        self.pending.remove(&id).map(|call| call.caller)
     }
 
-    /// Ends a call and returns its sender, unless it has already ended.
-    pub fn finish(&mut self, id: CallId) -> Option<(PartitionId, CallToken)> {
-        self.pending.remove(&id).map(|call| (call.log, call.token))
-    }
-
+    /// Ends the calls of an internal log that is unloaded.
     pub fn cancel_all_of(&mut self, log: PartitionId) {
-        self.pending.retain(|_, call| call.log != log);
+        self.pending
+            .retain(|_, call| !matches!(call.caller, Caller::Log(_, sender, _) if sender == log));
     }
 
     /// The calls that have timed out, or were sent to a former leader, which may never respond. At shutdown, all calls.
-    pub fn overdue(&self, cx: &Context) -> Vec<CallId> {
-        let is_overdue = |call: &Call| {
-            call.deadline <= cx.now
-                || cx.env.is_stopping
-                || epoch_of(call.target, cx) != call.target_epoch
+    pub fn overdue(&self, env: &Environment) -> Vec<CallId> {
+        let is_overdue = |call: &PendingCall| {
+            call.deadline <= env.now.monotonic
+                || env.is_stopping
+                || epoch_of(call.target, env) != call.target_epoch
         };
         self.pending
             .iter()
@@ -90,36 +103,6 @@ impl Calls {
     }
 }
 
-fn epoch_of(partition: PartitionId, cx: &Context) -> Option<LeaderEpoch> {
-    Some(cx.env.image.partition(partition)?.leader_epoch)
-}
-
-/// A read that waits for the commit of any batches that were appended before a reload.
-pub(super) fn replay_read(replica: &Replica, offset: Offset, now: Monotonic) -> Box<Request> {
-    let partition = FetchPartition {
-        partition: replica.partition(),
-        offset,
-        bytes_max: SCAN_READ_BYTES,
-        leader_epoch: Some(replica.epoch()),
-        last_fetched_epoch: None,
-    };
-    Box::new(Request::Fetch(Fetch {
-        partitions: vec![partition],
-        bytes_min: 1,
-        bytes_max: SCAN_READ_BYTES,
-        wait_until: now.plus_ms(REPLAY_WAIT_MS),
-        client_zone: None,
-        isolation: Default::default(),
-        reader: None,
-    }))
-}
-
-pub(super) fn fetched_batches(result: RequestResult) -> Result<Vec<Bytes>, Rejection> {
-    let Response::Fetched(mut partitions) = result? else {
-        return Err(Rejection::NotLeader);
-    };
-    let fetched = partitions.pop().ok_or(Rejection::NotLeader)?.result;
-    fetched
-        .map(|fetched| fetched.batches)
-        .map_err(|error| error.rejection)
+fn epoch_of(partition: PartitionId, env: &Environment) -> Option<LeaderEpoch> {
+    Some(env.image.partition(partition)?.leader_epoch)
 }

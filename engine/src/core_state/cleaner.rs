@@ -32,13 +32,20 @@ enum Turn {
     Resume(PartitionId),
 }
 
+/// The pass whose turn it is.
+#[derive(Debug)]
+struct Running {
+    pass: Box<Pass>,
+    /// Its work in this turn, in bytes.
+    work_bytes: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct Cleaner {
     queue: FairQueue<Turn>,
     queued: BTreeSet<PartitionId>,
     paused: BTreeMap<PartitionId, Box<Pass>>,
-    /// The running pass and its work in this turn, in bytes.
-    pass: Option<(Box<Pass>, u64)>,
+    running: Option<Running>,
     pacer: Pacer,
     /// Whether the next step waits only for the pacer.
     is_throttled: bool,
@@ -50,7 +57,7 @@ impl Default for Cleaner {
             queue: FairQueue::new(CREDIT_BYTES_MAX),
             queued: BTreeSet::new(),
             paused: BTreeMap::new(),
-            pass: None,
+            running: None,
             pacer: Pacer::default(),
             is_throttled: false,
         }
@@ -74,13 +81,16 @@ impl Cleaner {
     /// Takes the next step of the current pass, and continues with another pass when its turn ends.
     pub fn advance(&mut self, partitions: &mut Partitions, cx: &mut Context) {
         self.is_throttled = false;
-        while self.pass.is_some() || !self.queue.is_empty() {
+        while self.running.is_some() || !self.queue.is_empty() {
             if !self.pacer.is_ready(cx.now) {
                 self.is_throttled = true;
                 return;
             }
-            let Some((pass, work_bytes)) = &mut self.pass else {
-                self.pass = self.next_pass(partitions, cx).map(|pass| (pass, 0));
+            let Some(Running { pass, work_bytes }) = &mut self.running else {
+                self.running = self.next_pass(partitions, cx).map(|pass| Running {
+                    pass,
+                    work_bytes: 0,
+                });
                 continue;
             };
             let pauses = *work_bytes >= TURN_BYTES
@@ -126,8 +136,8 @@ impl Cleaner {
     }
 
     pub fn owns_read(&self, id: PartitionId, read: ReadId) -> bool {
-        let pass = self.pass.as_ref();
-        pass.is_some_and(|(pass, _)| pass.partition() == id && pass.owns_read(read))
+        let pass = self.running.as_ref().map(|running| &running.pass);
+        pass.is_some_and(|pass| pass.partition() == id && pass.owns_read(read))
     }
 
     pub fn on_read(
@@ -137,9 +147,9 @@ impl Cleaner {
         cx: &mut Context,
     ) {
         let bytes = self
-            .pass
+            .running
             .as_mut()
-            .map_or(0, |(pass, _)| pass.on_read(result, cx));
+            .map_or(0, |running| running.pass.on_read(result, cx));
         self.charge(bytes, cx);
         self.advance(partitions, cx);
     }
@@ -151,15 +161,17 @@ impl Cleaner {
 
     /// Takes the running pass if it belongs to this partition, and charges its tenant.
     fn end_turn(&mut self, id: PartitionId, cx: &Context) -> Option<Box<Pass>> {
-        let (pass, bytes) = self.pass.take_if(|(pass, _)| pass.partition() == id)?;
+        let Running { pass, work_bytes } = self
+            .running
+            .take_if(|running| running.pass.partition() == id)?;
         self.queue
-            .charge(cx.env.image.share_of_topic(id.topic), bytes);
+            .charge(cx.env.image.share_of_topic(id.topic), work_bytes);
         Some(pass)
     }
 
     fn charge(&mut self, bytes: usize, cx: &Context) {
-        if let Some((_, total)) = &mut self.pass {
-            *total += bytes as u64;
+        if let Some(running) = &mut self.running {
+            running.work_bytes += bytes as u64;
         }
         self.pacer
             .charge(bytes, cx.env.settings.compaction.bytes_per_s, cx.now);

@@ -6,7 +6,6 @@
 //!    the step in which that leadership ends.
 //! 2. A coordinator whose log is unreadable is unavailable. It never starts with empty state.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -15,13 +14,16 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec};
 
-use super::calls::Calls;
+use super::calls::Caller;
+use super::context::CoreContext;
+use super::envelope::Call;
+use super::loader::{LoadState, Loader, ReadError, Step};
 use crate::batch_validation::VerifiedBatches;
-use crate::context::{Context, Environment};
-use crate::effect::{CallId, Effect, Report};
+use crate::context::Environment;
+use crate::effect::Report;
 use crate::group::{
-    AppendToken, Coordinator, GroupEffect, GroupEffects, GroupLoad, GroupMetadata, GroupRecord,
-    Probe,
+    self, AppendToken, Coordinator, GroupEffect, GroupEffects, GroupLoad, GroupMetadata,
+    GroupRecord, Probe, ProbeRequest,
 };
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, SCAN_READ_BYTES};
@@ -30,7 +32,6 @@ use crate::metadata::{Applied, OFFSETS_TOPIC};
 use crate::partition::{Partitions, Replica, Waiter};
 use crate::rejection::Rejection;
 use crate::request::{GroupRequest, RequestId, RequestResult, Response};
-use crate::share::CallToken;
 use crate::tenant::Quota;
 use crate::time::{Monotonic, Now};
 
@@ -38,50 +39,46 @@ use crate::time::{Monotonic, Now};
 /// which the request has only once.
 const COMPRESSED_KEY_BYTES_MIN: usize = 16 << 10;
 
-/// The replay of one read ends with the batch that reaches this many decompressed bytes.
-const REPLAY_BYTES_MAX: usize = 4 * SCAN_READ_BYTES;
-
 /// The group coordinators of one core, by offsets partition.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Coordinators {
+    settings: group::Settings,
     states: BTreeMap<PartitionId, CoordinatorState>,
     /// The number of groups of each tenant on the other cores of the cluster.
     remote_groups: BTreeMap<TenantId, u64>,
     /// See [`GroupMetadata::version`].
     metadata_version: u64,
-    calls: Calls,
-    /// The probe of each call.
-    probes: BTreeMap<CallToken, Probe>,
-    last_probe: u64,
 }
 
 /// A group coordinator and its loading progress.
 #[derive(Debug)]
 struct CoordinatorState {
     coordinator: Coordinator,
-    status: Status,
+    loader: Loader,
     /// The in-flight read of the log.
     read: Option<ReadId>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Status {
-    /// The log has been replayed up to this offset.
-    Loading(Offset),
-    Active,
-    /// Loading failed with a disk error and will be retried.
-    AwaitingReload,
-    /// The log is corrupt or no longer accepts appends.
-    Failed,
+    /// Whether the last read failed with a disk error. Unlike corruption, that may end without a repair.
+    has_disk_error: bool,
+    /// Whether the log no longer accepts appends.
+    has_resigned: bool,
 }
 
 impl Coordinators {
+    pub fn new(settings: group::Settings) -> Self {
+        Self {
+            settings,
+            states: BTreeMap::new(),
+            remote_groups: BTreeMap::new(),
+            metadata_version: 0,
+        }
+    }
+
     pub fn handle(
         &mut self,
         id: RequestId,
         request: GroupRequest,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
         let (partition, env) = (request.coordinator, cx.env);
         let Some(state) = self.states.get(&partition) else {
@@ -102,9 +99,9 @@ impl Coordinators {
         {
             let local = self
                 .groups_by_tenant()
-                .filter(|usage| usage.0 == request.tenant());
+                .filter(|(tenant, _)| *tenant == request.tenant());
             let remote = self.remote_groups.get(&request.tenant()).unwrap_or(&0);
-            let used = remote.saturating_add(local.map(|usage| usage.1 as u64).sum());
+            let used = remote.saturating_add(local.map(|(_, groups)| groups as u64).sum());
             if used >= limit {
                 return Err(Rejection::quota_exceeded(Quota::Groups, limit, used));
             }
@@ -143,7 +140,7 @@ impl Coordinators {
         token: AppendToken,
         outcome: Result<Offset, Rejection>,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         let now = cx.env.now;
         if self.states.contains_key(&id) {
@@ -153,7 +150,7 @@ impl Coordinators {
         }
     }
 
-    pub fn tick(&mut self, partitions: &mut Partitions, cx: &mut Context) {
+    pub fn tick(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         let now = cx.env.now;
         let is_due = |wake| wake <= now.monotonic;
         for id in self.select(|state| state.coordinator.next_wake().is_some_and(is_due)) {
@@ -163,38 +160,29 @@ impl Coordinators {
         }
     }
 
-    /// Times out probes, and starts those that are due. Called once a second.
-    pub fn probe(&mut self, partitions: &mut Partitions, cx: &mut Context) {
-        for call in self.calls.overdue(cx) {
-            self.on_response(call, Err(Rejection::RequestTimedOut), partitions, cx);
-        }
+    /// Starts the probes that are due. Called once a second.
+    pub fn probe(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         let env = cx.env;
-        for id in self.select(|state| state.status == Status::Active) {
+        for id in self.select(CoordinatorState::is_active) {
             self.run(id, partitions, cx, |coordinator, effects| {
                 coordinator.plan_probes(&env.image, env.now, effects);
             });
         }
     }
 
-    pub fn owns_call(&self, call: CallId) -> bool {
-        self.calls.contains(call)
-    }
-
-    /// Passes the result of a probe to its coordinator.
-    pub fn on_response(
+    /// Passes the result of a probe to the coordinator of the offsets partition `id`.
+    pub fn on_probed(
         &mut self,
-        call: CallId,
+        id: PartitionId,
+        probe: &Probe,
         result: RequestResult,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
-        let env = cx.env;
-        if let Some((id, token)) = self.calls.finish(call)
-            && let Some(probe) = self.probes.remove(&token)
-            && self.states.contains_key(&id)
-        {
+        let (env, result) = (cx.env, ProbeRequest::result(result));
+        if self.states.contains_key(&id) {
             self.run(id, partitions, cx, |coordinator, effects| {
-                coordinator.complete_probe(&probe, result, &env.image, env.now, effects);
+                coordinator.complete_probe(probe, result, &env.image, env.now, effects);
             });
         }
     }
@@ -208,11 +196,10 @@ impl Coordinators {
 
     /// Cancels the request of a caller that has disconnected. A response is still required, because
     /// the forwarding core tracks the request until it gets one.
-    pub fn cancel(&mut self, id: RequestId, cx: &mut Context) {
+    pub fn cancel(&mut self, id: RequestId, cx: &mut CoreContext) {
         let mut states = self.states.values_mut();
         if states.any(|state| state.coordinator.cancel(id, cx.env.now)) {
-            let response = Err(Rejection::RequestTimedOut);
-            cx.emit(Effect::Reply { id, response });
+            cx.reply_uncounted(id, Err(Rejection::RequestTimedOut));
         }
     }
 
@@ -239,9 +226,14 @@ impl Coordinators {
     }
 
     /// Deletes the committed offsets of a deleted topic.
-    pub fn purge_topic(&mut self, topic: TopicId, partitions: &mut Partitions, cx: &mut Context) {
+    pub fn purge_topic(
+        &mut self,
+        topic: TopicId,
+        partitions: &mut Partitions,
+        cx: &mut CoreContext,
+    ) {
         let now = cx.env.now;
-        for id in self.select(|state| !state.is_loading()) {
+        for id in self.select(CoordinatorState::is_active) {
             self.run(id, partitions, cx, |coordinator, effects| {
                 coordinator.purge_topic(topic, now, effects);
             });
@@ -263,7 +255,7 @@ impl Coordinators {
         &mut self,
         partition: PartitionId,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
         operation: impl FnOnce(&mut Coordinator, &mut GroupEffects),
     ) {
         let others = self.states.iter().filter(|(id, _)| **id != partition);
@@ -316,16 +308,14 @@ impl Coordinators {
             }
         }
         for probe in coordinator.take_probes() {
-            self.last_probe += 1;
-            let (token, request) = (CallToken(self.last_probe), Box::new(probe.request(cx.now)));
-            self.calls
-                .send(partition, token, probe.partition(), request, cx);
-            self.probes.insert(token, probe);
+            let target = probe.partition();
+            let request = probe.request(cx.now).into_request(target);
+            cx.call(Caller::Probe(partition, probe), target, request);
         }
     }
 
     /// Creates a coordinator and replays its log, if this core leads the offsets partition `id`.
-    pub fn load(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
+    pub fn load(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut CoreContext) {
         let topic = cx.env.image.topic(id.topic);
         if topic.is_some_and(|topic| topic.internal && topic.name == OFFSETS_TOPIC)
             && !cx.env.is_stopping
@@ -335,17 +325,25 @@ impl Coordinators {
                 .filter(|replica| replica.is_ready_leader())
         {
             let state = CoordinatorState {
-                coordinator: Coordinator::new(cx.env.settings.group.clone(), cx.env.now),
-                status: Status::Loading(replica.log().start()),
+                coordinator: Coordinator::new(self.settings.clone(), cx.env.now),
+                loader: Loader::new(id, replica.log().start()),
                 read: None,
+                has_disk_error: false,
+                has_resigned: false,
             };
             self.states.insert(id, state);
             self.continue_load(id, partitions, cx);
         }
     }
 
-    fn continue_load(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
-        let (state, replica, env) = (self.state(id), partitions.expect_open(id), cx.env);
+    fn continue_load(
+        &mut self,
+        id: PartitionId,
+        partitions: &mut Partitions,
+        cx: &mut CoreContext,
+    ) {
+        let state = self.states.get_mut(&id).expect("unknown coordinator");
+        let replica = partitions.expect_open(id);
         // Recovered records are durable, and with a single voter they are therefore committed,
         // even before the metadata marks the log as initialized.
         let up_to = if replica.is_unreplicated() {
@@ -353,28 +351,35 @@ impl Coordinators {
         } else {
             replica.high_watermark()
         };
-        while let (Status::Loading(from), None) = (state.status, state.read) {
-            if from >= up_to {
-                state.status = Status::Active;
-                return self.run(id, partitions, cx, |coordinator, effects| {
-                    coordinator.finish_loading(env.now, effects);
-                    coordinator.release_deleted_tenants(
-                        |id| env.image.registry().tenant(id).is_none(),
-                        env.now,
-                    );
-                    // Topics may have been deleted while no coordinator was loaded.
-                    for topic in coordinator.topics() {
-                        if env.image.topic(topic).is_none() {
-                            coordinator.purge_topic(topic, env.now, effects);
-                        }
-                    }
-                });
-            }
-            match replica.store.read(from..up_to, SCAN_READ_BYTES, cx) {
-                ReadStatus::Pending(read) => state.read = Some(read),
-                ReadStatus::Ready(chunks) => state.on_read(id, Ok(chunks), cx),
+        while !state.has_resigned
+            && let Some(step) = state.loader.next_step(replica.log().start()..up_to)
+        {
+            match step {
+                Step::Read(from) => match replica.store.read(from..up_to, SCAN_READ_BYTES, cx) {
+                    ReadStatus::Pending(read) => state.read = Some(read),
+                    ReadStatus::Ready(chunks) => state.on_read(Ok(chunks), cx),
+                },
+                Step::Restart => {
+                    state.coordinator = Coordinator::new(self.settings.clone(), cx.env.now)
+                }
+                Step::Activate => return self.activate(id, partitions, cx),
             }
         }
+    }
+
+    fn activate(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut CoreContext) {
+        let env = cx.env;
+        self.run(id, partitions, cx, |coordinator, effects| {
+            coordinator.finish_loading(env.now, effects);
+            coordinator
+                .release_deleted_tenants(|id| env.image.registry().tenant(id).is_none(), env.now);
+            // Topics may have been deleted while no coordinator was loaded.
+            for topic in coordinator.topics() {
+                if env.image.topic(topic).is_none() {
+                    coordinator.purge_topic(topic, env.now, effects);
+                }
+            }
+        });
     }
 
     pub fn owns_read(&self, id: PartitionId, read: ReadId) -> bool {
@@ -388,48 +393,59 @@ impl Coordinators {
         id: PartitionId,
         result: Result<BatchChunks, LogError>,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
-        self.state(id).on_read(id, result, cx);
+        self.state(id).on_read(result, cx);
         self.continue_load(id, partitions, cx);
     }
 
-    /// Reloads coordinators whose loading failed with a disk error.
-    pub fn retry_loads(&mut self, partitions: &mut Partitions, cx: &mut Context) {
-        for id in self.select(|state| state.status == Status::AwaitingReload) {
+    /// Repeats the reads that have failed. Called once a second.
+    pub fn retry_loads(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
+        for id in self.select(|state| state.load_state() == Some(LoadState::Unreadable)) {
             if partitions.expect_open(id).log().phase() == LogPhase::Ready {
-                self.reload_if_failed(id, partitions, cx);
+                self.state(id).loader.resume();
+                self.continue_load(id, partitions, cx);
             }
         }
     }
 
-    /// Restarts loading from the beginning, because the log may have become readable.
-    pub fn reload_if_failed(
+    /// Continues or restarts a load that has failed, because the log may have become readable.
+    pub fn on_repaired(
         &mut self,
         id: PartitionId,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
-        if self.states.get(&id).is_some_and(|state| state.has_failed()) {
-            self.unload(id, cx);
-            self.load(id, partitions, cx);
+        let Some(state) = self.states.get_mut(&id) else {
+            return;
+        };
+        match state.load_state() {
+            Some(LoadState::Loading | LoadState::Loaded) => {}
+            Some(LoadState::Unreadable) => {
+                state.loader.resume();
+                self.continue_load(id, partitions, cx);
+            }
+            Some(LoadState::Invalid) | None => {
+                self.unload(id, cx);
+                self.load(id, partitions, cx);
+            }
         }
     }
 
     /// Drops the partition's coordinator, if it has one. It is reloaded if leadership returns.
-    pub fn unload(&mut self, id: PartitionId, cx: &mut Context) {
+    pub fn unload(&mut self, id: PartitionId, cx: &mut CoreContext) {
         self.resign(id, cx);
         self.states.remove(&id);
     }
 
     /// Fails the partition's coordinator, if it has one, because the replica can no longer append.
-    pub fn resign(&mut self, id: PartitionId, cx: &mut Context) {
+    pub fn resign(&mut self, id: PartitionId, cx: &mut CoreContext) {
         if let Some(state) = self.states.get_mut(&id) {
             state.resign(cx);
         }
     }
 
-    pub fn stop(&mut self, cx: &mut Context) {
+    pub fn stop(&mut self, cx: &mut CoreContext) {
         self.states.values_mut().for_each(|state| state.resign(cx));
     }
 
@@ -438,10 +454,14 @@ impl Coordinators {
         self.select(CoordinatorState::is_loading)
     }
 
-    /// Whether no coordinator is loading or waiting to be reloaded.
+    /// Whether no coordinator is loading, or waiting to repeat a read after a disk error.
     pub fn has_loaded(&self) -> bool {
         let mut states = self.states.values();
-        states.all(|state| matches!(state.status, Status::Active | Status::Failed))
+        states.all(|state| match state.load_state() {
+            Some(LoadState::Loading) => false,
+            Some(LoadState::Unreadable) => !state.has_disk_error,
+            Some(LoadState::Loaded | LoadState::Invalid) | None => true,
+        })
     }
 
     pub fn is_reading(&self) -> bool {
@@ -450,15 +470,24 @@ impl Coordinators {
 }
 
 impl CoordinatorState {
+    /// `None` once the coordinator has resigned.
+    fn load_state(&self) -> Option<LoadState> {
+        (!self.has_resigned).then(|| self.loader.state())
+    }
+
     fn is_loading(&self) -> bool {
-        matches!(self.status, Status::Loading(_))
+        self.load_state() == Some(LoadState::Loading)
+    }
+
+    fn is_active(&self) -> bool {
+        self.load_state() == Some(LoadState::Loaded)
     }
 
     fn has_failed(&self) -> bool {
-        matches!(self.status, Status::AwaitingReload | Status::Failed)
+        !self.is_loading() && !self.is_active()
     }
 
-    fn resign(&mut self, cx: &mut Context) {
+    fn resign(&mut self, cx: &mut CoreContext) {
         let mut effects = GroupEffects::new();
         self.coordinator.resign(&mut effects);
         for effect in effects {
@@ -466,75 +495,51 @@ impl CoordinatorState {
                 cx.reply(id, response.map(Response::Group));
             }
         }
-        self.status = Status::Failed;
+        self.has_resigned = true;
     }
 
-    fn on_read(
-        &mut self,
-        id: PartitionId,
-        result: Result<BatchChunks, LogError>,
-        cx: &mut Context,
-    ) {
+    fn on_read(&mut self, result: Result<BatchChunks, LogError>, cx: &mut CoreContext) {
         self.read = None;
-        let Status::Loading(from) = self.status else {
-            // The coordinator resigned during the read.
+        if self.has_resigned {
             return;
-        };
-        let on_failure = match result {
-            Err(LogError::Disk { .. }) => Status::AwaitingReload,
-            _ => Status::Failed,
-        };
-        let chunks = result.map_err(|error| error.to_string());
-        self.status = match chunks.and_then(|chunks| self.replay(chunks, from)) {
-            Ok(next) => Status::Loading(next),
-            Err(reason) => {
-                cx.counters.log_failures += 1;
-                cx.report(Report::LogStopped(id, reason));
-                on_failure
+        }
+        self.has_disk_error = matches!(result, Err(LogError::Disk { .. }));
+        let result = match result {
+            // The offsets are committed, so waiting would not produce them.
+            Ok(chunks) if chunks.is_empty() => {
+                Err("a read of the offsets log returned no batches".to_string())
             }
+            result => result.map_err(|error| error.to_string()),
         };
+        let (from, coordinator) = (self.loader.replayed().end, &mut self.coordinator);
+        let replay = |header: &BatchHeader, batch| replay_batch(coordinator, header, &batch, from);
+        self.loader
+            .on_read(result.map_err(ReadError::Unreadable), cx, replay);
     }
+}
 
-    /// Replays records at and above `from`, and returns the offset that follows the last one.
-    fn replay(&mut self, chunks: BatchChunks, from: Offset) -> Result<Offset, String> {
-        let mut next = from;
-        let mut replayed_bytes = 0;
-        for batch in chunks.into_iter().flat_map(corelog_batch::batches) {
-            let (header, bytes) = batch.map_err(|error| error.to_string())?;
-            let body = corelog_batch::decompress(&bytes, BATCH_DECOMPRESSED_BYTES_MAX)
-                .map_err(|error| error.to_string())?;
-            replayed_bytes += body.len();
-            next = self.replay_batch(&header, body, next)?;
-            if replayed_bytes >= REPLAY_BYTES_MAX {
-                break;
-            }
+/// Replays the records at and above `from`, and returns the decompressed size of the batch in bytes.
+fn replay_batch(
+    coordinator: &mut Coordinator,
+    header: &BatchHeader,
+    batch: &Bytes,
+    from: Offset,
+) -> Result<usize, String> {
+    let body = corelog_batch::decompress(batch, BATCH_DECOMPRESSED_BYTES_MAX)
+        .map_err(|error| error.to_string())?;
+    let body_bytes = body.len();
+    for record in corelog_batch::records(header, body) {
+        let record = record.map_err(|error| error.to_string())?;
+        // The log start may lie inside a batch.
+        if record.offset(header) < from.to_wire() {
+            continue;
         }
-        if next == from {
-            return Err("a read of the offsets log returned no batches".to_string());
-        }
-        Ok(next)
+        let Some(key) = &record.key else { continue };
+        coordinator
+            .replay(key, record.value.as_ref())
+            .map_err(|error| format!("{error:?}"))?;
     }
-
-    fn replay_batch(
-        &mut self,
-        header: &BatchHeader,
-        body: Bytes,
-        from: Offset,
-    ) -> Result<Offset, String> {
-        for record in corelog_batch::records(header, body) {
-            let record = record.map_err(|error| error.to_string())?;
-            // The log start may lie inside a batch.
-            if record.offset(header) < from.to_wire() {
-                continue;
-            }
-            let Some(key) = &record.key else { continue };
-            self.coordinator
-                .replay(key, record.value.as_ref())
-                .map_err(|error| format!("{error:?}"))?;
-        }
-        Offset::from_wire(header.next_offset())
-            .ok_or_else(|| String::from("a batch in the offsets log has a negative offset"))
-    }
+    Ok(body_bytes)
 }
 
 /// Returns the error for a partition that has no coordinator on this core.
@@ -556,7 +561,7 @@ fn append(
     replica: &mut Replica,
     token: AppendToken,
     records: &[GroupRecord],
-    cx: &mut Context,
+    cx: &mut CoreContext,
 ) -> Result<(), Rejection> {
     let batches = build_batch(records, cx.env.now).ok_or(Rejection::MessageTooLarge)?;
     replica.append_as_leader(batches, Waiter::Coordinator(token), Monotonic(u64::MAX), cx)

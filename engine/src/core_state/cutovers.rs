@@ -10,8 +10,7 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::context::Context;
-use crate::effect::Effect;
+use crate::context::{Context, PartitionEffect};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 use crate::log::LogPhase;
 use crate::metadata::placement::Verdict;
@@ -110,7 +109,7 @@ fn is_ready(replica: &Replica) -> bool {
 }
 
 fn propose(source: PartitionId, slot_epoch: u32, offset: Offset, cx: &mut Context) {
-    cx.emit(Effect::Propose(MetadataRecord::CutoverRecorded {
+    cx.emit(PartitionEffect::Propose(MetadataRecord::CutoverRecorded {
         source,
         slot_epoch,
         offset,

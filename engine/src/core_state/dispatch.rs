@@ -7,31 +7,38 @@
 
 use alloc::vec::Vec;
 
+use super::CoreSettings;
 use super::cache::Cache;
+use super::calls::{Caller, LogKind};
 use super::cleaner::Cleaner;
+use super::context::CoreContext;
 use super::coordinators::Coordinators;
 use super::cutovers::Cutovers;
 use super::fetch::{Fetches, Sources};
+use super::held::{Appenders, HeldWrites, OffsetCommit, Write};
 use super::lookups::Lookups;
-use super::pins::{Appenders, Pins};
+use super::pins::reference_bounds;
 use super::placements::{Placements, Released};
 use super::producers::ProducerAdmission;
 use super::scrubber::Scrubber;
 use super::share_cursors::ShareCursors;
 use super::shares::Shares;
 use super::state_logs::StateLogs;
-use super::verification::Verifications;
-use crate::context::{Context, Environment};
+use crate::context::Environment;
 use crate::effect::{CallId, Event};
 use crate::ids::PartitionId;
 use crate::limits::APPENDS_WAITING_MAX;
 use crate::log::{Journal, LogProgress};
 use crate::metadata::{Applied, FeatureLevel};
+use crate::objects::Catalog;
 use crate::partition::{PartitionEvent, Partitions, Replica, Scheduler, rejection_of};
 use crate::rejection::Rejection;
-use crate::request::{Request, RequestId, RequestResult, Response};
+use crate::request::{
+    GroupAction, GroupRequest, Publish, Request, RequestId, RequestResult, Response,
+};
 use crate::tier::Tier;
 use crate::time::Monotonic;
+use crate::transaction;
 
 /// Interval between deadline checks of pending publishes, in milliseconds.
 const TIMEOUT_CHECK_INTERVAL_MS: u64 = 100;
@@ -47,10 +54,10 @@ pub(super) struct Subsystems {
     pub cache: Cache,
     pub coordinators: Coordinators,
     pub shares: Shares,
-    pub state_logs: StateLogs,
-    pins: Pins,
+    pub catalogs: StateLogs<Catalog>,
+    pub transactions: StateLogs<transaction::Coordinator>,
     placements: Placements,
-    verifications: Verifications,
+    held: HeldWrites,
     tier: Tier,
     scrubber: Scrubber,
     cleaner: Cleaner,
@@ -64,24 +71,24 @@ pub(super) struct Subsystems {
 }
 
 impl Subsystems {
-    pub fn new(env: &Environment) -> Self {
+    pub fn new(settings: &CoreSettings, env: &Environment) -> Self {
         Self {
             partitions: Partitions::new(env),
             producers: ProducerAdmission::new(env.settings.producers),
             cache: Cache::default(),
-            coordinators: Coordinators::default(),
-            shares: Shares::new(&env.settings),
-            state_logs: StateLogs::default(),
-            pins: Pins::new(&env.settings),
-            placements: Placements::new(&env.settings),
-            verifications: Verifications::new(&env.settings),
+            coordinators: Coordinators::new(settings.group.clone()),
+            shares: Shares::new(settings),
+            catalogs: StateLogs::new(),
+            transactions: StateLogs::new(),
+            placements: Placements::new(settings),
+            held: HeldWrites::new(settings.memory_bytes),
             tier: Tier::new(&env.settings),
             scrubber: Scrubber::default(),
             cleaner: Cleaner::default(),
             share_cursors: ShareCursors::default(),
             cutovers: Cutovers::default(),
-            journal: Journal::new(env.settings.journal, env.settings.core),
-            fetches: Fetches::new(&env.settings),
+            journal: Journal::new(settings.journal, settings.core),
+            fetches: Fetches::new(settings),
             lookups: Lookups::default(),
             next_timeout_check: env.now.monotonic.plus_ms(TIMEOUT_CHECK_INTERVAL_MS),
             next_maintenance: env.now.monotonic.plus_ms(MAINTENANCE_INTERVAL_MS),
@@ -89,7 +96,7 @@ impl Subsystems {
     }
 
     /// Handles an event. `applied` is the change that it has made to the metadata image.
-    pub fn step(&mut self, event: Event, applied: Option<Applied>, cx: &mut Context) {
+    pub fn step(&mut self, event: Event, applied: Option<Applied>, cx: &mut CoreContext) {
         let mut first_log_effect = cx.disk_without_poll().effects.len();
         match (applied, event) {
             (Some(applied), _) => self.on_metadata(&applied, cx),
@@ -104,7 +111,7 @@ impl Subsystems {
     }
 
     /// Handles publishes and peer messages. Each replica that they affect advances once, after the last of them.
-    pub fn step_all(&mut self, events: impl Iterator<Item = Event>, cx: &mut Context) {
+    pub fn step_all(&mut self, events: impl Iterator<Item = Event>, cx: &mut CoreContext) {
         let first_log_effect = cx.disk_without_poll().effects.len();
         let mut peer_messages = 0_usize;
         for event in events {
@@ -122,21 +129,15 @@ impl Subsystems {
         self.finish_step(first_log_effect, cx);
     }
 
-    fn on_event(&mut self, event: Event, cx: &mut Context) {
+    fn on_event(&mut self, event: Event, cx: &mut CoreContext) {
         let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         match event {
-            Event::Request {
-                id,
-                request: Request::Publish(publish),
-            } if self.placements.concerns(&publish) => {
-                if let Some(released) = self.placements.admit(id, publish, partitions, cx) {
-                    self.on_placed(released, cx);
+            Event::Request { id, request } => {
+                if let Some(response) = self.on_request(id, request, cx).transpose() {
+                    cx.reply(id, response);
                 }
             }
-            Event::Request { id, request } => self.admit(id, request, cx),
-            Event::Response { id, result } if self.verifications.owns_call(id) => {
-                self.on_verified(id, result, cx)
-            }
+            Event::Response { id, result } => self.on_response(id, result, cx),
             Event::CompleteEarly(id) => {
                 self.coordinators.cancel(id, cx);
                 self.shares.complete_early(id, cx);
@@ -150,30 +151,8 @@ impl Subsystems {
                     cx,
                 );
             }
-            Event::Response { id, result } if self.state_logs.owns_call(id) => {
-                self.state_logs.on_response(id, result, partitions, cx)
-            }
-            Event::Response { id, result } if self.share_cursors.owns_call(id) => {
-                self.share_cursors.on_response(id, result, partitions, cx)
-            }
-            Event::Response { id, result } if self.coordinators.owns_call(id) => {
-                self.coordinators.on_response(id, result, partitions, cx)
-            }
-            Event::Response { id, result } => {
-                let producers = &mut self.producers;
-                self.pins.on_response(
-                    id,
-                    &result,
-                    &mut Appenders {
-                        producers,
-                        partitions,
-                    },
-                    cx,
-                );
-                self.shares.on_response(id, result, cx);
-            }
-            Event::Store { id, result } if self.state_logs.owns_store(id) => {
-                self.state_logs.on_store(id, result, partitions, cx)
+            Event::Store { id, result } if self.catalogs.owns_store(id) => {
+                self.catalogs.on_store(id, result, partitions, cx)
             }
             Event::Store { id, result } => {
                 tier.on_store(id, result, partitions, cx);
@@ -207,21 +186,14 @@ impl Subsystems {
                 );
                 self.coordinators.stop(cx);
                 self.shares.stop(cx);
-                self.state_logs.stop(cx);
+                self.catalogs.stop(cx);
+                self.transactions.stop(cx);
                 self.lookups.stop(cx);
-                let producers = &mut self.producers;
-                self.pins.maintain(
-                    &mut Appenders {
-                        producers,
-                        partitions,
-                    },
-                    cx,
-                );
-                partitions.stop(cx);
+                self.expire_calls(cx);
+                self.partitions.stop(cx);
                 self.release_placed(cx);
-                self.expire_verifications(cx);
             }
-            // Handled by `Environment::update` and by the journal.
+            // Handled by `CoreState::update_environment` and by the journal.
             Event::Metadata(_)
             | Event::MetadataCurrent(_)
             | Event::ControllerResponded(_)
@@ -229,67 +201,118 @@ impl Subsystems {
         }
     }
 
-    fn on_placed(&mut self, released: Released, cx: &mut Context) {
-        let request = Request::Publish(released.publish);
-        match released.rejection {
-            None => self.admit(released.id, request, cx),
-            Some(rejection) => self.reject(released.id, &request, rejection, cx),
+    /// Passes the result of a call to its owner. Ignores a call that has already ended.
+    fn on_response(&mut self, id: CallId, result: RequestResult, cx: &mut CoreContext) {
+        let Some(caller) = cx.calls.finish(id) else {
+            return;
+        };
+        let partitions = &mut self.partitions;
+        match caller {
+            Caller::Verification(queue) => {
+                let (held, to) = &mut self.held_writes();
+                held.on_verified(queue, result, to, cx);
+            }
+            Caller::Pin(queue, ticket) => {
+                let (held, to) = &mut self.held_writes();
+                held.on_pinned(queue, ticket, result, to, cx);
+            }
+            Caller::Probe(log, probe) => self
+                .coordinators
+                .on_probed(log, &probe, result, partitions, cx),
+            Caller::ShareCursor(source) => self
+                .share_cursors
+                .on_response(source, result, partitions, cx),
+            Caller::Log(LogKind::Catalog, log, purpose) => self
+                .catalogs
+                .on_response(log, purpose, result, partitions, cx),
+            Caller::Log(LogKind::Transactions, log, purpose) => self
+                .transactions
+                .on_response(log, purpose, result, partitions, cx),
+            Caller::Log(LogKind::Retry, log, purpose) => {
+                self.shares.on_response(log, purpose, result, cx)
+            }
         }
     }
 
-    fn release_placed(&mut self, cx: &mut Context) {
+    /// Times out calls, and the writes that wait for them. Called once a second, and at shutdown.
+    fn expire_calls(&mut self, cx: &mut CoreContext) {
+        for id in cx.calls.overdue(cx.env) {
+            self.on_response(id, Err(Rejection::RequestTimedOut), cx);
+        }
+        let (held, to) = &mut self.held_writes();
+        held.maintain(to, cx);
+    }
+
+    /// The held writes, and the subsystems to which they are released.
+    fn held_writes(&mut self) -> (&mut HeldWrites, Appenders<'_>) {
+        let appenders = Appenders {
+            producers: &mut self.producers,
+            coordinators: &mut self.coordinators,
+            partitions: &mut self.partitions,
+        };
+        (&mut self.held, appenders)
+    }
+
+    /// The entry of every publish. It waits for its topic's partitioner if necessary, and then for any confirmations.
+    fn on_publish(&mut self, id: RequestId, publish: Publish, cx: &mut CoreContext) {
+        if !self.placements.concerns(&publish) {
+            self.append_or_hold(id, publish, cx);
+        } else if let Some(released) = self.placements.admit(id, publish, &mut self.partitions, cx)
+        {
+            self.on_placed(released, cx);
+        }
+    }
+
+    fn on_placed(&mut self, released: Released, cx: &mut CoreContext) {
+        match released.rejection {
+            None => self.append_or_hold(released.id, released.publish, cx),
+            Some(rejection) => self
+                .producers
+                .reject(released.id, &released.publish, rejection, cx),
+        }
+    }
+
+    fn release_placed(&mut self, cx: &mut CoreContext) {
         for released in self.placements.release(&mut self.partitions, cx) {
             self.on_placed(released, cx);
             self.deliver_events(cx);
         }
     }
 
-    /// Serves a request, unless it is a transactional write that must wait for its coordinator.
-    fn admit(&mut self, id: RequestId, request: Request, cx: &mut Context) {
-        match self
-            .verifications
-            .admit(id, request, &mut self.partitions, cx)
-        {
-            Ok(None) => {}
-            Ok(Some(request)) => self.serve(id, request, cx),
-            Err((request, rejection)) => self.reject(id, &request, rejection, cx),
-        }
-    }
-
-    fn serve(&mut self, id: RequestId, request: Request, cx: &mut Context) {
-        if let Some(response) = self.on_request(id, request, cx).transpose() {
-            cx.reply(id, response);
-        }
-    }
-
-    fn reject(&mut self, id: RequestId, request: &Request, rejection: Rejection, cx: &mut Context) {
-        if let Request::Publish(publish) = request {
+    fn append_or_hold(&mut self, id: RequestId, publish: Publish, cx: &mut CoreContext) {
+        if self.held.must_hold(&publish, &self.partitions, cx.env) {
+            let (held, to) = &mut self.held_writes();
+            held.hold(id, Write::Publish(publish), to, cx);
+        } else {
             self.producers
-                .on_publish_rejected(publish, rejection, cx.now);
+                .publish(id, publish, &mut self.partitions, cx);
         }
-        cx.reply(id, Err(rejection));
     }
 
-    fn on_verified(&mut self, call: CallId, result: RequestResult, cx: &mut Context) {
-        let Some((result, mut held)) =
-            self.verifications
-                .on_response(call, result, &self.partitions)
-        else {
-            return;
-        };
-        match (held.pop_front(), result) {
-            (Some((id, request)), Ok(())) => self.serve(id, request, cx),
-            (Some((id, request)), Err(rejection)) => self.reject(id, &request, rejection, cx),
-            (None, _) => {}
+    /// Passes a request to its group coordinator, unless it must wait for a transaction coordinator.
+    fn on_group_request(
+        &mut self,
+        id: RequestId,
+        request: GroupRequest,
+        cx: &mut CoreContext,
+    ) -> Result<(), Rejection> {
+        let (coordinator, tenant) = (request.coordinator, request.tenant());
+        if let GroupAction::CommitInTransaction(commit) = request.action {
+            let write = Write::Commit(OffsetCommit {
+                coordinator,
+                tenant,
+                group: request.group,
+                commit,
+            });
+            let (held, to) = &mut self.held_writes();
+            held.hold(id, write, to, cx);
+            return Ok(());
         }
-        held.into_iter()
-            .for_each(|(id, request)| self.admit(id, request, cx));
-    }
-
-    fn expire_verifications(&mut self, cx: &mut Context) {
-        for call in self.verifications.overdue(cx) {
-            self.on_verified(call, Err(Rejection::RequestTimedOut), cx);
+        if let GroupAction::EndTransaction(marker) = &request.action {
+            self.held.on_group_marker(coordinator, marker);
         }
+        self.coordinators
+            .handle(id, request, &mut self.partitions, cx)
     }
 
     /// Returns `None` if a subsystem has accepted the request and is responsible for the response.
@@ -297,20 +320,12 @@ impl Subsystems {
         &mut self,
         id: RequestId,
         request: Request,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Result<Option<Response>, Rejection> {
         let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
-        let (producers, env) = (&mut self.producers, cx.env);
+        let env = cx.env;
         match request {
-            Request::Publish(publish) => self.pins.publish(
-                id,
-                publish,
-                &mut Appenders {
-                    producers,
-                    partitions,
-                },
-                cx,
-            )?,
+            Request::Publish(publish) => self.on_publish(id, publish, cx),
             Request::Fetch(fetch) => {
                 let sources = &mut Sources {
                     partitions,
@@ -328,26 +343,28 @@ impl Subsystems {
                 self.fetches.start_search(id, fetch, sources, cx)?;
             }
             Request::FindOffset(find) => self.lookups.start(id, find, partitions, tier, cx),
-            Request::Object(log, _) | Request::Transaction(log, _) => {
-                self.state_logs.handle(id, (log, request), partitions, cx)?
+            Request::Object(log, action) => {
+                self.catalogs.handle(id, log, *action, partitions, cx)?
             }
+            Request::Transaction(log, request) => self
+                .transactions
+                .handle(id, log, *request, partitions, cx)?,
             Request::Marker(partition, marker) => {
                 // A read-only log may not store the marker, which then cannot fence a write that is being held.
-                let producer = marker.producer.id;
                 if partitions.get(partition).is_some_and(Replica::is_read_only)
-                    && (self.verifications.holds(partition, producer)
-                        || self.pins.holds(partition, producer))
+                    && self.held.holds(partition, marker.producer.id)
                 {
                     return Err(Rejection::Overloaded);
                 }
                 self.producers
-                    .write_marker(id, (partition, marker), partitions, cx)?
+                    .write_marker(id, partition, marker, partitions, cx)?
             }
             Request::ReferenceBounds(partition) => {
-                let bounds = self.pins.bounds(partition, partitions, cx)?;
+                let oldest_ticket = self.held.oldest_ticket(partition);
+                let bounds = reference_bounds(partition, oldest_ticket, partitions, env)?;
                 return Ok(Some(Response::ReferenceBounds(bounds)));
             }
-            Request::Group(request) => self.coordinators.handle(id, request, partitions, cx)?,
+            Request::Group(request) => self.on_group_request(id, request, cx)?,
             Request::ShareFetch(fetch) => self.shares.fetch(id, fetch, partitions, cx)?,
             Request::Share(log, action) => self.shares.handle(id, log, action, partitions, cx)?,
             Request::DeleteRecords(partition, before) => {
@@ -374,7 +391,7 @@ impl Subsystems {
         Ok(None)
     }
 
-    fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
+    fn on_metadata(&mut self, applied: &Applied, cx: &mut CoreContext) {
         self.shares.on_metadata(cx);
         self.partitions.on_metadata(applied, cx);
         self.deliver_events(cx);
@@ -399,7 +416,7 @@ impl Subsystems {
     }
 
     /// Repeats the lookups and fetches that wait for the remote tier, if that is due.
-    fn retry_remote_reads(&mut self, cx: &mut Context) {
+    fn retry_remote_reads(&mut self, cx: &mut CoreContext) {
         let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         let Some(woken) = tier.cache.take_woken(cx.now) else {
             return;
@@ -416,7 +433,7 @@ impl Subsystems {
         tier.cache.pace(woken.len() + visits, cx.now);
     }
 
-    fn on_tick(&mut self, cx: &mut Context) {
+    fn on_tick(&mut self, cx: &mut CoreContext) {
         self.retry_remote_reads(cx);
         let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         partitions.fire_timers(cx);
@@ -430,7 +447,8 @@ impl Subsystems {
         );
         self.coordinators.tick(partitions, cx);
         self.shares.tick(partitions, cx);
-        self.state_logs.tick(partitions, cx);
+        self.catalogs.tick(partitions, cx);
+        self.transactions.tick(partitions, cx);
         self.scrubber.advance(partitions, cx);
         self.cleaner.advance(partitions, cx);
         self.lookups.advance_search(partitions, tier, cx);
@@ -449,31 +467,23 @@ impl Subsystems {
             self.next_maintenance = cx.now.plus_ms(MAINTENANCE_INTERVAL_MS);
             partitions.maintain_storage(cx);
             self.deliver_events(cx);
+            self.expire_calls(cx);
             self.coordinators.retry_loads(&mut self.partitions, cx);
             self.coordinators.probe(&mut self.partitions, cx);
             self.shares.maintain(&mut self.partitions, cx);
-            self.share_cursors.maintain(&mut self.partitions, cx);
             self.cutovers.maintain(&self.partitions, cx);
             self.placements.maintain(cx.now);
             self.release_placed(cx);
-            self.expire_verifications(cx);
             let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
             self.partitions.maintain_replicas(idle_before_ms, cx);
-            let (producers, partitions) = (&mut self.producers, &mut self.partitions);
-            self.tier.maintain(partitions, cx);
-            self.state_logs.maintain(partitions, cx);
-            self.pins.maintain(
-                &mut Appenders {
-                    producers,
-                    partitions,
-                },
-                cx,
-            );
+            self.tier.maintain(&mut self.partitions, cx);
+            self.catalogs.maintain(&mut self.partitions, cx);
+            self.transactions.maintain(&mut self.partitions, cx);
         }
     }
 
     /// Delivers disk completions, performs the scheduled work, and passes the logs' disk requests to the journal.
-    fn finish_step(&mut self, mut first: usize, cx: &mut Context) {
+    fn finish_step(&mut self, mut first: usize, cx: &mut CoreContext) {
         let (now, env) = (cx.now, cx.env);
         let is_enabled = !env.is_stopping && env.image.feature_level() >= FeatureLevel::SCALE;
         let is_shared = env.image.has_several_tenants();
@@ -491,13 +501,14 @@ impl Subsystems {
             (first, completion) = (queue.effects.len(), self.journal.next_completion(now));
             if completion.is_none() {
                 self.journal.advance(now, queue);
-                return cx.counters.journal = self.journal.counters();
+                cx.counters.journal = self.journal.counters();
+                return;
             }
         }
     }
 
     /// Performs the work that the step has scheduled, and any work that results from it.
-    fn run_until_idle(&mut self, cx: &mut Context) {
+    fn run_until_idle(&mut self, cx: &mut CoreContext) {
         self.deliver_events(cx);
         loop {
             if let Some(id) = cx.scheduler.next_poll() {
@@ -515,7 +526,7 @@ impl Subsystems {
 
     /// Collects log progress that needed no disk I/O, such as a lookup served from the index or a
     /// stop with nothing to write.
-    fn poll_log(&mut self, id: PartitionId, cx: &mut Context) {
+    fn poll_log(&mut self, id: PartitionId, cx: &mut CoreContext) {
         if let Some(replica) = self.partitions.get_mut(id) {
             self.producers.track(replica);
             let mut progress = Vec::new();
@@ -524,7 +535,12 @@ impl Subsystems {
         }
     }
 
-    fn on_log_progress(&mut self, id: PartitionId, progress: Vec<LogProgress>, cx: &mut Context) {
+    fn on_log_progress(
+        &mut self,
+        id: PartitionId,
+        progress: Vec<LogProgress>,
+        cx: &mut CoreContext,
+    ) {
         for item in progress {
             let is_write = matches!(item, LogProgress::DurableEnd(_));
             self.partitions.on_progress(id, item, cx);
@@ -536,7 +552,7 @@ impl Subsystems {
         }
     }
 
-    fn advance_replica(&mut self, id: PartitionId, cx: &mut Context) {
+    fn advance_replica(&mut self, id: PartitionId, cx: &mut CoreContext) {
         if self.partitions.get(id).is_none() {
             return self.partitions.report_lost_log(id, cx);
         }
@@ -547,14 +563,14 @@ impl Subsystems {
         }
     }
 
-    fn deliver_events(&mut self, cx: &mut Context) {
+    fn deliver_events(&mut self, cx: &mut CoreContext) {
         while let Some((id, event)) = cx.scheduler.next_event() {
             self.on_partition_event(id, event, cx);
         }
         self.partitions.open_queued(cx);
     }
 
-    fn on_partition_event(&mut self, id: PartitionId, event: PartitionEvent, cx: &mut Context) {
+    fn on_partition_event(&mut self, id: PartitionId, event: PartitionEvent, cx: &mut CoreContext) {
         if matches!(event, PartitionEvent::HighWatermark) {
             self.cutovers.on_high_watermark(id, &self.partitions, cx);
         }
@@ -564,7 +580,8 @@ impl Subsystems {
             cache,
             coordinators,
             shares,
-            state_logs,
+            catalogs,
+            transactions,
             tier,
             scrubber,
             cleaner,
@@ -593,7 +610,8 @@ impl Subsystems {
             }
             PartitionEvent::StateLogAppend(outcome) => {
                 shares.on_appended(id, outcome, partitions, cx);
-                state_logs.on_appended(id, outcome, partitions, cx);
+                catalogs.on_appended(id, outcome, partitions, cx);
+                transactions.on_appended(id, outcome, partitions, cx);
             }
             PartitionEvent::Read(read, result) => {
                 if fetches.owns_read(id, read) {
@@ -629,7 +647,8 @@ impl Subsystems {
             PartitionEvent::LeaderReady => {
                 coordinators.load(id, partitions, cx);
                 shares.load(id, partitions, cx.env);
-                state_logs.load(id, partitions, cx);
+                catalogs.load(id, partitions, cx);
+                transactions.load(id, partitions, cx);
                 tier.invalidate();
             }
             PartitionEvent::CompactionDue => {
@@ -639,10 +658,11 @@ impl Subsystems {
             PartitionEvent::ShareCursorNeeded => share_cursors.query(id, partitions, cx),
             PartitionEvent::RewriteAdvanced => cleaner.advance(partitions, cx),
             PartitionEvent::Rewritten => cache.readahead.on_rewritten(id, cx.memory),
-            PartitionEvent::Repaired => coordinators.reload_if_failed(id, partitions, cx),
+            PartitionEvent::Repaired => coordinators.on_repaired(id, partitions, cx),
             PartitionEvent::SteppedDown => {
                 shares.unload(id, Rejection::NotLeader, cx);
-                state_logs.unload(id, Rejection::NotLeader, cx);
+                catalogs.unload(id, Rejection::NotLeader, cx);
+                transactions.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
                 fetches.retry_parked(
                     id,
@@ -656,7 +676,8 @@ impl Subsystems {
             }
             PartitionEvent::LogFailed => {
                 shares.unload(id, Rejection::StorageError, cx);
-                state_logs.unload(id, Rejection::StorageError, cx);
+                catalogs.unload(id, Rejection::StorageError, cx);
+                transactions.unload(id, Rejection::StorageError, cx);
                 coordinators.resign(id, cx);
                 fetches.wake(
                     id,
@@ -670,7 +691,8 @@ impl Subsystems {
             }
             PartitionEvent::Closed => {
                 shares.unload(id, Rejection::NotLeader, cx);
-                state_logs.unload(id, Rejection::NotLeader, cx);
+                catalogs.unload(id, Rejection::NotLeader, cx);
+                transactions.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
                 producers.on_closed(id);
                 cache.on_closed(id, cx.memory);
@@ -698,7 +720,8 @@ impl Subsystems {
             self.fetches.next_deadline(),
             self.coordinators.next_deadline(),
             self.shares.next_deadline(),
-            self.state_logs.next_deadline(),
+            self.catalogs.next_deadline(),
+            self.transactions.next_deadline(),
             self.tier.next_deadline(),
             self.tier.cache.next_wake(),
             self.lookups.is_searching().then_some(now),

@@ -15,8 +15,10 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::CoreSettings;
 use super::cache::Cache;
-use crate::context::{Context, CoreSettings};
+use super::context::CoreContext;
+use super::readahead::ReservedRead;
 use crate::fairness::{Share, SharedLimit};
 use crate::ids::{PartitionId, TenantId};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
@@ -111,7 +113,7 @@ impl Fetches {
         id: RequestId,
         fetch: Fetch,
         sources: &mut Sources,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
         self.admit(id, fetch, Purpose::Batches, sources, cx)
     }
@@ -122,7 +124,7 @@ impl Fetches {
         id: RequestId,
         mut fetch: Fetch,
         sources: &mut Sources,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
         fetch.wait_until = cx.now;
         for requested in &mut fetch.partitions {
@@ -142,7 +144,7 @@ impl Fetches {
         fetch: Fetch,
         purpose: Purpose,
         sources: &mut Sources,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
         let topic = fetch.partitions.first().map(|first| first.partition.topic);
         let share = topic.map(|topic| cx.env.image.share_of_topic(topic));
@@ -171,7 +173,7 @@ impl Fetches {
     }
 
     /// Reads each partition once.
-    fn serve(&mut self, mut state: PendingFetch, sources: &mut Sources, cx: &mut Context) {
+    fn serve(&mut self, mut state: PendingFetch, sources: &mut Sources, cx: &mut CoreContext) {
         state.spare_bytes = state.fetch.bytes_max.min(FETCH_BYTES_MAX);
         (state.started_at, state.is_loading) = (cx.now, false);
         for index in 0..state.fetch.partitions.len() {
@@ -186,7 +188,7 @@ impl Fetches {
         state: &mut PendingFetch,
         index: usize,
         sources: &mut Sources,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Slot {
         let requested = state.fetch.partitions[index];
         let (partition, offset) = (requested.partition, requested.offset);
@@ -244,7 +246,7 @@ impl Fetches {
         }
         let bytes_max = bytes_max.min(DISK_READ_BYTES_MAX);
         let readahead = &mut sources.cache.readahead;
-        let Some(read) = readahead.take((partition, offset), bytes_max) else {
+        let Some(read) = readahead.take(partition, offset, bytes_max) else {
             return self.serve_from_disk(state, index, bytes_max, sources, cx);
         };
         let chunks = self.attach_read(state, index, bytes_max, read, cx)?;
@@ -258,7 +260,7 @@ impl Fetches {
         index: usize,
         bytes_max: usize,
         sources: &mut Sources,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Slot {
         let Sources {
             partitions, cache, ..
@@ -279,7 +281,16 @@ impl Fetches {
             return Some(Ok(store.fetched(BatchChunks::new())));
         }
         let status = store.read_committed(requested.offset, bytes_max, cx);
-        let chunks = self.attach_read(state, index, bytes_max, (status, reserved_bytes), cx)?;
+        let chunks = self.attach_read(
+            state,
+            index,
+            bytes_max,
+            ReservedRead {
+                status,
+                reserved_bytes,
+            },
+            cx,
+        )?;
         state.local_result(index, partitions.expect_open(requested.partition), chunks)
     }
 
@@ -289,9 +300,13 @@ impl Fetches {
         state: &mut PendingFetch,
         index: usize,
         bytes_max: usize,
-        (status, reserved_bytes): (ReadStatus<BatchChunks>, usize),
-        cx: &mut Context,
+        read: ReservedRead,
+        cx: &mut CoreContext,
     ) -> Option<BatchChunks> {
+        let ReservedRead {
+            status,
+            reserved_bytes,
+        } = read;
         cx.counters.disk_reads += 1;
         match status {
             ReadStatus::Ready(chunks) => {
@@ -325,7 +340,7 @@ impl Fetches {
         read: ReadId,
         result: Result<BatchChunks, LogError>,
         sources: &mut Sources,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         let read = self.reads.remove(&(partition, read)).expect("unknown read");
         let mut state = self.pending.remove(&read.fetch).expect("unknown fetch");
@@ -369,7 +384,7 @@ impl Fetches {
         &mut self,
         mut state: PendingFetch,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         if state.pending_reads == 0 {
             let is_due = cx.now >= state.fetch.wait_until;
@@ -400,7 +415,7 @@ impl Fetches {
     }
 
     /// Serves a parked fetch again.
-    fn retry(&mut self, id: RequestId, sources: &mut Sources, cx: &mut Context) {
+    fn retry(&mut self, id: RequestId, sources: &mut Sources, cx: &mut CoreContext) {
         let state = self.pending.remove(&id).expect("unknown fetch");
         let was_parked = self.deadlines.remove(&(state.deadline, id));
         assert!(was_parked, "retried a fetch that is not parked");
@@ -418,7 +433,7 @@ impl Fetches {
     }
 
     /// Retries the parked fetches whose minimum size the partition's new records may satisfy.
-    pub fn wake(&mut self, partition: PartitionId, sources: &mut Sources, cx: &mut Context) {
+    pub fn wake(&mut self, partition: PartitionId, sources: &mut Sources, cx: &mut CoreContext) {
         for id in self.parked_on(partition) {
             let state = self.pending.get_mut(&id).expect("unknown fetch");
             let replica = sources.partitions.get(partition);
@@ -434,7 +449,7 @@ impl Fetches {
         &mut self,
         partitions: &[PartitionId],
         sources: &mut Sources,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> usize {
         let (mut retried, mut visits) = (BTreeSet::new(), 0);
         for partition in partitions {
@@ -454,7 +469,7 @@ impl Fetches {
         &mut self,
         partition: PartitionId,
         sources: &mut Sources,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         for id in self.parked_on(partition) {
             self.retry(id, sources, cx);
@@ -462,7 +477,12 @@ impl Fetches {
     }
 
     /// Fails the parked fetches and in-flight reads of a closed replica.
-    pub fn on_closed(&mut self, partition: PartitionId, sources: &mut Sources, cx: &mut Context) {
+    pub fn on_closed(
+        &mut self,
+        partition: PartitionId,
+        sources: &mut Sources,
+        cx: &mut CoreContext,
+    ) {
         self.retry_parked(partition, sources, cx);
         self.parked.remove(&partition);
         let keys = (partition, ReadId(0))..=(partition, ReadId(u64::MAX));
@@ -472,7 +492,7 @@ impl Fetches {
     }
 
     /// Stops waiting for more data. Ignores requests that are not pending fetches.
-    pub fn complete_early(&mut self, id: RequestId, sources: &mut Sources, cx: &mut Context) {
+    pub fn complete_early(&mut self, id: RequestId, sources: &mut Sources, cx: &mut CoreContext) {
         if let Some(state) = self.pending.get_mut(&id) {
             state.complete_early = true;
             if state.pending_reads == 0 {
@@ -482,13 +502,13 @@ impl Fetches {
     }
 
     /// Completes all fetches early at shutdown.
-    pub fn stop(&mut self, sources: &mut Sources, cx: &mut Context) {
+    pub fn stop(&mut self, sources: &mut Sources, cx: &mut CoreContext) {
         for id in Vec::from_iter(self.pending.keys().copied()) {
             self.complete_early(id, sources, cx);
         }
     }
 
-    pub fn expire(&mut self, sources: &mut Sources, cx: &mut Context) {
+    pub fn expire(&mut self, sources: &mut Sources, cx: &mut CoreContext) {
         while let Some(&(deadline, id)) = self.deadlines.first()
             && deadline <= cx.now
         {
@@ -575,9 +595,10 @@ impl PendingFetch {
         self.available_bytes >= bytes_min
     }
 
-    fn respond(self, cx: &mut Context) {
+    fn respond(self, cx: &mut CoreContext) {
         cx.counters.fetches += 1;
-        cx.counters.fetch_latencies.record(self.started_at, cx.now);
+        let now = cx.now;
+        cx.counters.fetch_latencies.record(self.started_at, now);
         cx.counters.bytes_out += self.response_bytes() as u64;
         let slots = self.fetch.partitions.iter().zip(self.slots);
         let parts = slots.map(|(requested, slot)| FetchedPartition {
@@ -587,7 +608,7 @@ impl PendingFetch {
         cx.reply(self.id, Ok(Response::Fetched(parts.collect())));
     }
 
-    fn respond_to_search(self, partitions: &mut Partitions, cx: &mut Context) {
+    fn respond_to_search(self, partitions: &mut Partitions, cx: &mut CoreContext) {
         let isolation = self.fetch.isolation;
         let (mut scanner, mut found) = (Scanner::new(isolation), Vec::new());
         for (requested, slot) in self.fetch.partitions.iter().zip(self.slots) {

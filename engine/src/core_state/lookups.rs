@@ -6,6 +6,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use super::context::CoreContext;
 use crate::context::Context;
 use crate::fairness::{FairQueue, Share, SharedLimit};
 use crate::ids::{Offset, PartitionId};
@@ -21,9 +22,9 @@ use crate::tier::{Miss, Searches, Tier};
 #[derive(Debug)]
 pub(super) struct Lookups {
     in_flight: BTreeMap<(PartitionId, ReadId), Lookup>,
-    queued: FairQueue<(Share, RequestId, FindOffset)>,
+    queued: FairQueue<Waiting>,
     /// The lookups that wait for a load from the remote tier, or for `searches`. They count toward `queue_limit`.
-    remote: BTreeMap<PartitionId, Vec<(Share, RequestId, FindOffset)>>,
+    remote: BTreeMap<PartitionId, Vec<Waiting>>,
     searches: Searches,
     queue_limit: SharedLimit,
 }
@@ -38,6 +39,14 @@ impl Default for Lookups {
             queue_limit: SharedLimit::new(LOOKUPS_WAITING_MAX),
         }
     }
+}
+
+/// A lookup that has a place in one of the queues.
+#[derive(Debug)]
+struct Waiting {
+    share: Share,
+    id: RequestId,
+    request: FindOffset,
 }
 
 #[derive(Debug)]
@@ -56,7 +65,7 @@ impl Lookups {
         request: FindOffset,
         partitions: &mut Partitions,
         tier: &mut Tier,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         if let Some(result) = self.find(id, request, partitions, tier, cx).transpose() {
             cx.reply(id, result.map(Response::OffsetFound));
@@ -70,7 +79,7 @@ impl Lookups {
         request: FindOffset,
         partitions: &mut Partitions,
         tier: &mut Tier,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Result<Option<FoundOffset>, Rejection> {
         let by_time = matches!(
             request.query,
@@ -78,7 +87,8 @@ impl Lookups {
         );
         if by_time && self.in_flight.len() >= CONCURRENT_LOOKUPS_MAX {
             let share = self.reserve(request.partition, cx)?;
-            self.queued.push_back(share.tenant, (share, id, request));
+            self.queued
+                .push_back(share.tenant, Waiting { share, id, request });
             return Ok(None);
         }
         let partition = request.partition;
@@ -143,7 +153,7 @@ impl Lookups {
                     self.remote
                         .entry(partition)
                         .or_default()
-                        .push((share, id, request));
+                        .push(Waiting { share, id, request });
                     return Ok(None);
                 }
             };
@@ -183,9 +193,9 @@ impl Lookups {
         partition: PartitionId,
         partitions: &mut Partitions,
         tier: &mut Tier,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
-        for (share, id, request) in self.remote.remove(&partition).unwrap_or_default() {
+        for Waiting { share, id, request } in self.remote.remove(&partition).unwrap_or_default() {
             self.queue_limit.release(share.tenant, 1);
             self.start(id, request, partitions, tier, cx);
         }
@@ -201,7 +211,7 @@ impl Lookups {
         &mut self,
         partitions: &mut Partitions,
         tier: &mut Tier,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         if let Some(finished) = self.searches.advance() {
             let mut waiting = Vec::from_iter(self.remote.keys().copied());
@@ -217,8 +227,8 @@ impl Lookups {
     }
 
     /// Fails the lookups that wait for the remote tier, so that a shutdown does not.
-    pub fn stop(&mut self, cx: &mut Context) {
-        for (share, id, _) in core::mem::take(&mut self.remote).into_values().flatten() {
+    pub fn stop(&mut self, cx: &mut CoreContext) {
+        for Waiting { share, id, .. } in core::mem::take(&mut self.remote).into_values().flatten() {
             self.queue_limit.release(share.tenant, 1);
             cx.reply(id, Err(Rejection::NotLeader));
         }
@@ -232,7 +242,7 @@ impl Lookups {
         result: Result<Option<FoundRecord>, Rejection>,
         partitions: &mut Partitions,
         tier: &mut Tier,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         let Some(lookup) = self.in_flight.remove(&(partition, read)) else {
             cx.counters.stray_completions += 1;
@@ -241,7 +251,7 @@ impl Lookups {
         let result = result.and_then(|found| lookup.result(found));
         cx.reply(lookup.id, result.map(Response::OffsetFound));
         while self.in_flight.len() < CONCURRENT_LOOKUPS_MAX
-            && let Some((share, id, request)) = self.queued.pop()
+            && let Some(Waiting { share, id, request }) = self.queued.pop()
         {
             self.queued.charge(share, 1);
             self.queue_limit.release(share.tenant, 1);
@@ -255,9 +265,9 @@ impl Lookups {
         partition: PartitionId,
         partitions: &mut Partitions,
         tier: &mut Tier,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
-        while let Some(&(_, read)) = self.in_flight.keys().find(|key| key.0 == partition) {
+        while let Some(&(_, read)) = self.in_flight.keys().find(|(id, _)| *id == partition) {
             let error = Err(Rejection::UnknownTopicOrPartition);
             self.complete(partition, read, error, partitions, tier, cx);
         }

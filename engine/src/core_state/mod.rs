@@ -12,8 +12,9 @@
 //! | [`coordinators`] | The group coordinators of the offsets partitions that this core leads. |
 //! | [`shares`] | The delivery state of the retry logs that this core leads. |
 //! | [`state_logs`] | The object catalogs and transaction coordinators that this core leads. |
-//! | [`verification`] | Transactional writes that wait for their coordinator. |
-//! | [`pins`] | Publishes that wait for the pins of their payloads. |
+//! | [`placements`] | Publishes that wait until the partitioner of their topic is decided. |
+//! | [`held`] | Writes that wait for their transaction coordinator or for the pins of their payloads. |
+//! | [`calls`] | The requests that subsystems have sent to partition leaders, by owner. |
 //! | [`crate::tier`] | Uploads, sweeps and the cache of remote reads. |
 //! | [`cleaner`] | The compaction pass in progress, and the partitions that wait for one. |
 //! | [`scrubber`] | The position of the background check of closed segments. |
@@ -28,16 +29,21 @@
 mod cache;
 mod calls;
 mod cleaner;
+mod context;
 mod coordinators;
 mod cutovers;
 mod dispatch;
+mod envelope;
 mod fetch;
+mod held;
+mod loader;
 mod lookups;
 mod pins;
 mod placements;
 mod producers;
 mod readahead;
 mod scrubber;
+mod settings;
 mod share_cursors;
 mod shares;
 mod state_logs;
@@ -51,10 +57,11 @@ use crate::context::{Environment, Resources};
 use crate::disk::DiskLevel;
 use crate::effect::{Effects, Event};
 use crate::health::BrokerHealth;
-use crate::ids::{PartitionId, TopicId};
-use crate::load::{BrokerLoad, FollowerLoad, Traffic};
+use crate::ids::{PartitionId, TenantId, TopicId};
+use crate::load::{BrokerLoad, ReplicaLoad, ReportedRole, Traffic};
 use crate::log::LogFloors;
-use crate::metadata::Image;
+use crate::metadata::{Applied, Image};
+use crate::objects::Catalog;
 use crate::partition::Replica;
 use crate::quota::UsageTable;
 use crate::rejection::Rejection;
@@ -62,15 +69,19 @@ use crate::request::PartitionDescription;
 use crate::share::ShareStatus;
 use crate::tenant::Quota;
 use crate::time::{Monotonic, Now};
+use calls::Calls;
+use context::CoreContext;
 use dispatch::Subsystems;
 
-pub use crate::context::{CoreSettings, Counters, LATENCY_BOUNDS_US, LatencyHistogram};
+pub use crate::context::{Counters, LATENCY_BOUNDS_US, LatencyHistogram};
+pub use settings::CoreSettings;
 
 /// The state machine of one core: its replicas, group coordinators and pending requests.
 #[derive(Debug)]
 pub struct CoreState {
     env: Environment,
     resources: Resources,
+    calls: Calls,
     subsystems: Subsystems,
 }
 
@@ -89,7 +100,7 @@ impl CoreState {
             "the metadata image does not contain this broker incarnation"
         );
         let env = Environment {
-            settings,
+            settings: settings.shared(),
             image,
             now,
             disk_level: DiskLevel::Normal,
@@ -99,21 +110,22 @@ impl CoreState {
             is_stopping: false,
         };
         let mut resources = Resources::new(&env.settings);
-        let mut subsystems = Subsystems::new(&env);
+        let mut subsystems = Subsystems::new(&settings, &env);
         subsystems
             .partitions
-            .open_queued(&mut resources.context(&env, effects));
+            .open_queued(&mut resources.context(&env, &mut effects.ordered));
         Self {
             env,
             resources,
+            calls: Calls::default(),
             subsystems,
         }
     }
 
     /// Processes one event and appends its effects. `now.monotonic` must never decrease.
     pub fn step(&mut self, event: Event, now: Now, effects: &mut Effects) {
-        let applied = self.env.update(&event, now);
-        let cx = &mut self.resources.context(&self.env, effects);
+        let applied = self.update_environment(&event, now);
+        let cx = &mut CoreContext::new(&self.env, &mut self.resources, &mut self.calls, effects);
         self.subsystems.step(event, applied, cx);
     }
 
@@ -129,8 +141,27 @@ impl CoreState {
         effects: &mut Effects,
     ) {
         self.env.now = now;
-        let cx = &mut self.resources.context(&self.env, effects);
+        let cx = &mut CoreContext::new(&self.env, &mut self.resources, &mut self.calls, effects);
         self.subsystems.step_all(events, cx);
+    }
+
+    /// Starts a step. Returns the change to the metadata image, if `event` made one.
+    fn update_environment(&mut self, event: &Event, now: Now) -> Option<Applied> {
+        let env = &mut self.env;
+        env.now = now;
+        match event {
+            // A record that conflicts with an earlier one is a no-op on every broker.
+            Event::Metadata(record) => return env.image.apply(record).ok(),
+            Event::ControllerResponded(wall) => {
+                env.controller_responded_at = now.monotonic;
+                env.controller_time = Some(*wall);
+            }
+            Event::MetadataCurrent(at) => env.metadata_current_at = *at,
+            Event::DiskLevel(level) => env.disk_level = *level,
+            Event::Stop => env.is_stopping = true,
+            _ => {}
+        }
+        None
     }
 
     /// Whether many logs were receiving small writes at the last step.
@@ -208,23 +239,25 @@ impl CoreState {
 
     /// The write load of this core.
     pub fn load(&self) -> BrokerLoad {
-        let followers = self.replicas().filter(|replica| {
-            let topic = self.image().topic(replica.partition().topic);
-            replica.check_leader().is_err() && topic.is_some_and(|topic| !topic.internal)
-        });
-        let followers = followers.map(|replica| FollowerLoad {
+        let active = self.replicas().filter(|replica| replica.write_load() > 0);
+        BrokerLoad::of_core(active.map(|replica| ReplicaLoad {
             partition: replica.partition(),
-            load: replica.store.meter.load(),
-            bytes: replica.log().bytes(),
-        });
-        BrokerLoad::of_core(self.replicas().map(|replica| {
-            let (id, load) = (replica.partition(), replica.store.meter.load());
-            let is_led = load > 0
-                && replica.check_leader().is_ok()
-                && self.image().subscription(id.topic).is_none();
-            (id, load, is_led)
+            load: replica.write_load(),
+            role: self.reported_role(replica),
         }))
-        .with_followers(followers)
+    }
+
+    fn reported_role(&self, replica: &Replica) -> ReportedRole {
+        let (image, topic) = (self.image(), replica.partition().topic);
+        let is_leader = replica.check_leader().is_ok();
+        if is_leader && image.subscription(topic).is_none() {
+            ReportedRole::Leader
+        } else if !is_leader && image.topic(topic).is_some_and(|topic| !topic.internal) {
+            let bytes = replica.log().bytes();
+            ReportedRole::Follower { bytes }
+        } else {
+            ReportedRole::Other
+        }
     }
 
     /// The topic and the traffic per second of each hot key in the partitions that this core leads.
@@ -334,13 +367,14 @@ impl CoreState {
     }
 
     /// The size of sessions and payloads in the catalog partitions that this core leads, in bytes. A tenant may repeat.
-    pub fn object_usage(&self) -> impl Iterator<Item = (crate::ids::TenantId, u64)> {
-        self.subsystems.state_logs.usage()
+    pub fn object_usage(&self) -> impl Iterator<Item = (TenantId, u64)> {
+        self.subsystems.catalogs.machines().flat_map(Catalog::usage)
     }
 
     /// The tenant and the age in milliseconds of each incomplete transaction that this core coordinates.
-    pub fn open_transactions(&self) -> impl Iterator<Item = (crate::ids::TenantId, u64)> {
-        self.subsystems.state_logs.open_transactions(self.env.now)
+    pub fn open_transactions(&self) -> impl Iterator<Item = (TenantId, u64)> {
+        let coordinators = self.subsystems.transactions.machines();
+        coordinators.flat_map(|coordinator| coordinator.open_transactions(self.env.now))
     }
 
     /// The core's counters.

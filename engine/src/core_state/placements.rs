@@ -1,6 +1,8 @@
 //! Holds a publish until its topic's candidate partitioners are narrowed to those that agree with its keys
 //! ([`crate::metadata::placement`]), and reports the producers that agree with none.
 //!
+//! Unlike a write in [`super::held`], such a publish makes no call, and holds back all producers of its partition.
+//!
 //! Invariants:
 //! 1. A publish never overtakes a held one of the same partition. If the first times out, those behind it fail too.
 //! 2. Holding decides nothing. The keys are checked again right before the append.
@@ -8,9 +10,10 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use super::CoreSettings;
 use super::cutovers::judge_keys;
-use crate::context::{Context, CoreSettings};
-use crate::effect::{Effect, Report};
+use crate::context::{Context, PartitionEffect};
+use crate::effect::Report;
 use crate::fairness::SharedLimit;
 use crate::ids::{PartitionId, TenantId, TopicId};
 use crate::log::VerifiedBatch;
@@ -163,7 +166,7 @@ impl Placements {
             Verdict::Narrow(remaining) => {
                 let tag = topic.tag();
                 if self.proposed.insert(topic.id, tag) != Some(tag) {
-                    cx.emit(Effect::Propose(topic.narrowing(remaining)));
+                    cx.emit(PartitionEffect::Propose(topic.narrowing(remaining)));
                 }
                 true
             }
@@ -189,7 +192,7 @@ impl Placements {
         if *next_report <= cx.now {
             *next_report = cx.now.plus_ms(REPORT_INTERVAL_MS);
             let report = Report::PartitionerConflict(partition, topic_name.into(), conflict);
-            cx.emit(Effect::Report(report));
+            cx.report(report);
         }
     }
 }

@@ -28,14 +28,14 @@ impl ProducerAdmission {
         }
     }
 
-    /// Admits and appends a publish. The replica responds once the records are committed.
+    /// Admits and appends a publish, or rejects it. The replica responds once the records are committed.
     pub fn publish(
         &mut self,
         id: RequestId,
         publish: Publish,
         partitions: &mut Partitions,
         cx: &mut Context,
-    ) -> Result<(), Rejection> {
+    ) {
         let (partition, start) = (publish.partition, publish.batches.start());
         let waiter = if publish.ignores_min_insync {
             Waiter::Request(id)
@@ -48,10 +48,12 @@ impl ProducerAdmission {
             replica.complete_committed(cx);
             Ok(())
         });
-        if let (Some(start), Err(rejection)) = (start, result) {
-            self.on_rejected(partition, start, rejection, cx.now);
+        if let Err(rejection) = result {
+            if let Some(start) = start {
+                self.on_rejected(partition, start, rejection, cx.now);
+            }
+            cx.acknowledge(id, Err(rejection));
         }
-        result
     }
 
     fn admit<'a>(
@@ -167,11 +169,18 @@ impl ProducerAdmission {
         }
     }
 
-    /// Like [`Self::on_rejected`], for a publish that was rejected before its admission.
-    pub fn on_publish_rejected(&mut self, publish: &Publish, rejection: Rejection, now: Monotonic) {
+    /// Rejects a publish before its admission.
+    pub fn reject(
+        &mut self,
+        id: RequestId,
+        publish: &Publish,
+        rejection: Rejection,
+        cx: &mut Context,
+    ) {
         if let Some(start) = publish.batches.start() {
-            self.on_rejected(publish.partition, start, rejection, now);
+            self.on_rejected(publish.partition, start, rejection, cx.now);
         }
+        cx.acknowledge(id, Err(rejection));
     }
 
     /// Evicts idle producers, on leaders and followers, while memory for producer state is short.
@@ -192,7 +201,8 @@ impl ProducerAdmission {
     pub fn write_marker(
         &self,
         id: RequestId,
-        (partition, marker): (PartitionId, Marker),
+        partition: PartitionId,
+        marker: Marker,
         partitions: &mut Partitions,
         cx: &mut Context,
     ) -> Result<(), Rejection> {

@@ -39,8 +39,19 @@ impl Entry {
     }
 }
 
-/// A partition and the start offset of a read.
-type Key = (PartitionId, Offset);
+/// Where a read starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    partition: PartitionId,
+    offset: Offset,
+}
+
+/// A read, and the part of the core's memory budget that its owner must release.
+#[derive(Debug)]
+pub(super) struct ReservedRead {
+    pub status: ReadStatus<BatchChunks>,
+    pub reserved_bytes: usize,
+}
 
 /// The readahead entries of one core.
 #[derive(Debug, Default)]
@@ -49,15 +60,21 @@ pub(super) struct Readahead {
 }
 
 impl Readahead {
-    /// Claims an entry that fits in `bytes_max`. Returns the read and its reserved bytes, both of
-    /// which the caller now owns.
-    pub fn take(&mut self, key: Key, bytes_max: usize) -> Option<(ReadStatus<BatchChunks>, usize)> {
+    /// Claims the entry that starts at `offset`, if it fits in `bytes_max`.
+    pub fn take(
+        &mut self,
+        partition: PartitionId,
+        offset: Offset,
+        bytes_max: usize,
+    ) -> Option<ReservedRead> {
+        let key = Key { partition, offset };
         if self.entries.get(&key)?.bytes_max > bytes_max {
             return None;
         }
-        self.entries
-            .remove(&key)
-            .map(|entry| (entry.status, entry.bytes_max))
+        self.entries.remove(&key).map(|entry| ReservedRead {
+            status: entry.status,
+            reserved_bytes: entry.bytes_max,
+        })
     }
 
     /// Reads the range that follows `served`, if it is not cached and the budget allows.
@@ -71,7 +88,11 @@ impl Readahead {
         let Some(next) = end_offset(served).filter(|_| !cx.env.is_stopping) else {
             return;
         };
-        let (key, high_watermark) = ((replica.partition(), next), replica.high_watermark());
+        let key = Key {
+            partition: replica.partition(),
+            offset: next,
+        };
+        let high_watermark = replica.high_watermark();
         let is_useful = replica.store.can_read_committed(next)
             && replica.read_tail(next, 1, high_watermark).is_none()
             && !self.entries.contains_key(&key);
@@ -98,7 +119,9 @@ impl Readahead {
 
     pub fn owns_read(&self, partition: PartitionId, read: ReadId) -> bool {
         let mut entries = self.entries.iter();
-        entries.any(|(key, entry)| key.0 == partition && entry.status == ReadStatus::Pending(read))
+        entries.any(|(key, entry)| {
+            key.partition == partition && entry.status == ReadStatus::Pending(read)
+        })
     }
 
     /// Handles a completed readahead. Errors are dropped, since a fetch of the range will hit and
@@ -112,7 +135,9 @@ impl Readahead {
     ) {
         let mut entries = self.entries.iter_mut();
         let (&key, entry) = entries
-            .find(|(key, entry)| key.0 == partition && entry.status == ReadStatus::Pending(read))
+            .find(|(key, entry)| {
+                key.partition == partition && entry.status == ReadStatus::Pending(read)
+            })
             .expect("unknown readahead");
         match result {
             Ok(chunks) if !chunks.is_empty() => entry.status = ReadStatus::Ready(chunks),
@@ -128,12 +153,14 @@ impl Readahead {
 
     /// Drops the completed entries of a log whose segments were replaced. A read in flight returns the new batches.
     pub fn on_rewritten(&mut self, partition: PartitionId, memory: &mut Memory) {
-        self.evict_if(memory, |key, entry| key.0 == partition && entry.is_ready());
+        self.evict_if(memory, |key, entry| {
+            key.partition == partition && entry.is_ready()
+        });
     }
 
     /// Drops all entries of a closed replica, which no longer reports completed reads.
     pub fn on_closed(&mut self, partition: PartitionId, memory: &mut Memory) {
-        self.evict_if(memory, |key, _| key.0 == partition);
+        self.evict_if(memory, |key, _| key.partition == partition);
     }
 
     /// Evicts the oldest completed entry. Returns `false` if there is none.

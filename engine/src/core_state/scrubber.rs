@@ -21,12 +21,35 @@ const FIRST_PASS_MS: u64 = 600_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Scrubber {
-    /// The next offset to read, during a pass.
-    cursor: Option<(PartitionId, Offset)>,
-    /// The end of the segment that is being read.
-    reading: Option<(ReadId, Offset)>,
+    /// `None` between passes.
+    cursor: Option<Cursor>,
+    reading: Option<Reading>,
     next_pass: Option<Monotonic>,
     pacer: Pacer,
+}
+
+/// The next offset to read.
+#[derive(Clone, Copy, Debug)]
+struct Cursor {
+    partition: PartitionId,
+    offset: Offset,
+}
+
+impl Cursor {
+    fn start_of(partition: PartitionId) -> Self {
+        Self {
+            partition,
+            offset: Offset::ZERO,
+        }
+    }
+}
+
+/// The read in flight.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    read: ReadId,
+    /// The end of the segment that is being read.
+    end: Offset,
 }
 
 impl Scrubber {
@@ -49,7 +72,7 @@ impl Scrubber {
             let random = usize::from(cx.env.settings.incarnation.0[0]);
             let skipped = usize::from(is_first) * partitions.iter().len() * random / 256;
             let first = partitions.iter().nth(skipped);
-            self.cursor = first.map(|replica| (replica.partition(), Offset::ZERO));
+            self.cursor = first.map(|replica| Cursor::start_of(replica.partition()));
             let interval_ms = if skipped > 0 {
                 0
             } else {
@@ -59,7 +82,10 @@ impl Scrubber {
         }
         while self.reading.is_none()
             && self.pacer.is_ready(cx.now)
-            && let Some((id, offset)) = self.cursor
+            && let Some(Cursor {
+                partition: id,
+                offset,
+            }) = self.cursor
         {
             self.pacer
                 .charge(VISIT_BYTES, settings.scrub_bytes_per_s, cx.now);
@@ -71,7 +97,7 @@ impl Scrubber {
                 return self.pacer.charge(1, 1, cx.now);
             }
             if self.read(id, offset, partitions, cx).is_none() {
-                self.cursor = partitions.after(id).map(|next| (next, Offset::ZERO));
+                self.cursor = partitions.after(id).map(Cursor::start_of);
             }
         }
     }
@@ -94,23 +120,27 @@ impl Scrubber {
         let ReadStatus::Pending(read) = replica.store.read(offset..end, SCAN_READ_BYTES, cx) else {
             return None;
         };
-        (self.cursor, self.reading) = (Some((id, offset)), Some((read, end)));
+        self.cursor = Some(Cursor {
+            partition: id,
+            offset,
+        });
+        self.reading = Some(Reading { read, end });
         Some(())
     }
 
     pub fn owns_read(&self, id: PartitionId, read: ReadId) -> bool {
-        self.cursor.is_some_and(|cursor| cursor.0 == id)
-            && self.reading.is_some_and(|reading| reading.0 == read)
+        self.cursor.is_some_and(|cursor| cursor.partition == id)
+            && self.reading.is_some_and(|reading| reading.read == read)
     }
 
     /// After an error, the pass continues with the next segment, because a repair checks the rest of this one.
     pub fn on_read(&mut self, result: Result<BatchChunks, LogError>, cx: &mut Context) {
-        let (Some((id, cursor)), Some((_, end))) = (&mut self.cursor, self.reading.take()) else {
+        let (Some(cursor), Some(reading)) = (&mut self.cursor, self.reading.take()) else {
             return;
         };
         if let Err(error @ (LogError::Corruption(_) | LogError::Disk { .. })) = &result {
             cx.counters.store.scrub_errors += 1;
-            cx.report(Report::ScrubFailed(*id, error.to_string()));
+            cx.report(Report::ScrubFailed(cursor.partition, error.to_string()));
         }
         let chunks = result.unwrap_or_default();
         let bytes = chunks.iter().map(|chunk| chunk.len()).sum();
@@ -120,14 +150,15 @@ impl Scrubber {
             .into_iter()
             .flat_map(corelog_batch::batches);
         let last = batches.map_while(Result::ok).last();
-        *cursor = (last.and_then(|batch| Offset::from_wire(batch.0.next_offset()))).unwrap_or(end);
+        let next = last.and_then(|(header, _)| Offset::from_wire(header.next_offset()));
+        cursor.offset = next.unwrap_or(reading.end);
         cx.counters.store.bytes_scrubbed += bytes as u64;
         let rate = cx.env.settings.store.scrub_bytes_per_s;
         self.pacer.charge(bytes, rate, cx.now);
     }
 
     pub fn on_closed(&mut self, id: PartitionId) {
-        if self.cursor.is_some_and(|cursor| cursor.0 == id) {
+        if self.cursor.is_some_and(|cursor| cursor.partition == id) {
             self.reading = None;
         }
     }

@@ -5,24 +5,20 @@
 //! 1. A partition has at most one query in progress.
 //! 2. A cursor is reported only if every retry log of the partition has responded.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::calls::Calls;
-use crate::context::Context;
-use crate::effect::CallId;
+use super::calls::Caller;
+use super::context::CoreContext;
 use crate::ids::{Offset, PartitionId};
 use crate::partition::Partitions;
-use crate::rejection::Rejection;
 use crate::request::{Request, RequestResult, Response};
-use crate::share::{CallToken, ShareAction, ShareResponse};
+use crate::share::{ShareAction, ShareResponse};
 
 /// The queries of the partitions that one core leads.
 #[derive(Debug, Default)]
 pub(super) struct ShareCursors {
     rounds: BTreeMap<PartitionId, Round>,
-    calls: Calls,
 }
 
 /// Queries the retry logs of one partition in turn.
@@ -34,7 +30,12 @@ struct Round {
 
 impl ShareCursors {
     /// Starts a round for `source`, unless one is in progress.
-    pub fn query(&mut self, source: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
+    pub fn query(
+        &mut self,
+        source: PartitionId,
+        partitions: &mut Partitions,
+        cx: &mut CoreContext,
+    ) {
         if !self.rounds.contains_key(&source) {
             let round = Round {
                 remaining: cx.env.image.share_logs_of(source).collect(),
@@ -44,19 +45,15 @@ impl ShareCursors {
         }
     }
 
-    pub fn owns_call(&self, call: CallId) -> bool {
-        self.calls.contains(call)
-    }
-
+    /// Continues the round of `source`, or ends it after an error.
     pub fn on_response(
         &mut self,
-        call: CallId,
+        source: PartitionId,
         result: RequestResult,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
-        if let Some((source, _)) = self.calls.finish(call)
-            && let Some(mut round) = self.rounds.remove(&source)
+        if let Some(mut round) = self.rounds.remove(&source)
             && let Ok(Response::Share(response)) = result
             && let ShareResponse::Status(status) = *response
         {
@@ -65,19 +62,12 @@ impl ShareCursors {
         }
     }
 
-    /// Ends the rounds whose query has timed out.
-    pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut Context) {
-        for call in self.calls.overdue(cx) {
-            self.on_response(call, Err(Rejection::RequestTimedOut), partitions, cx);
-        }
-    }
-
     fn advance(
         &mut self,
         source: PartitionId,
         mut round: Round,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         let Some(replica) = partitions.get_mut(source) else {
             return;
@@ -88,8 +78,11 @@ impl ShareCursors {
         let Some(log) = round.remaining.pop() else {
             return replica.set_share_cursor(round.lowest);
         };
-        let request = Box::new(Request::Share(log, ShareAction::Describe));
-        self.calls.send(source, CallToken(0), log, request, cx);
+        cx.call(
+            Caller::ShareCursor(source),
+            log,
+            Request::Share(log, ShareAction::Describe),
+        );
         self.rounds.insert(source, round);
     }
 }

@@ -1,87 +1,143 @@
 //! Runs a [`StateMachine`] for each partition of the object catalog and of the transaction topic that this core leads.
 //!
 //! Invariants:
-//! 1. A machine serves requests only after its entire log is committed and replayed. An unreadable log is unavailable.
+//! 1. A machine serves requests only after its entire log is committed and replayed ([`super::loader`]).
 //! 2. No response, call or store request leaves before the transitions that precede it are committed.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use super::calls::{Calls, fetched_batches, replay_read};
+use super::calls::{Caller, LogKind, Purpose};
+use super::context::CoreContext;
+use super::envelope::Call;
+use super::loader::{self, Loader, ReadError, Step};
 use super::writer::{COMMIT_TIMEOUT_MS, Writer};
-use crate::context::{Context, Environment};
-use crate::effect::{CallId, Report};
-use crate::ids::{Offset, PartitionId, TenantId};
-use crate::objects::{Catalog, ObjectAction};
+use crate::context::Environment;
+use crate::ids::{Offset, PartitionId, TopicId};
+use crate::metadata::Image;
+use crate::objects::{Catalog, ObjectAction, ObjectResponse};
 use crate::partition::{Partitions, Replica};
 use crate::rejection::Rejection;
-use crate::request::{Request, RequestId, RequestResult};
-use crate::share::CallToken;
+use crate::request::{RequestId, RequestResult, Response};
 use crate::state_log::{StateContext, StateEffect, StateMachine};
 use crate::store::{StoreId, StoreResult};
-use crate::time::{Monotonic, Now};
-use crate::transaction::{Coordinator, TransactionAction};
+use crate::time::Monotonic;
+use crate::transaction::{Coordinator, TransactionAction, TransactionRequest, TransactionResponse};
 
-/// The state logs of one core.
-#[derive(Debug, Default)]
-pub(super) struct StateLogs {
-    logs: BTreeMap<PartitionId, StateLog>,
-    calls: Calls,
-    requests: BTreeMap<StoreId, (PartitionId, u64)>,
+/// What the core must know to run a [`StateMachine`].
+pub(super) trait Hosted: StateMachine<Call: Call<Response = Self::CallResponse>> {
+    const KIND: LogKind;
+
+    /// The topic with the machine's logs, once it is created.
+    fn topic(image: &Image) -> Option<TopicId>;
+
+    /// A machine with empty state.
+    fn create(env: &Environment) -> Self;
+
+    /// Whether the request can be served while the log lacks replicas for a write.
+    fn is_read_only(request: &Self::Request) -> bool;
+
+    fn envelope(response: Self::Response) -> Response;
+}
+
+impl Hosted for Catalog {
+    const KIND: LogKind = LogKind::Catalog;
+
+    fn topic(image: &Image) -> Option<TopicId> {
+        image.objects_topic().map(|topic| topic.id)
+    }
+
+    fn create(env: &Environment) -> Self {
+        Self::new(&env.settings.store)
+    }
+
+    fn is_read_only(action: &ObjectAction) -> bool {
+        matches!(action, ObjectAction::Find(_))
+    }
+
+    fn envelope(response: ObjectResponse) -> Response {
+        Response::Object(response)
+    }
+}
+
+impl Hosted for Coordinator {
+    const KIND: LogKind = LogKind::Transactions;
+
+    fn topic(image: &Image) -> Option<TopicId> {
+        image.transactions_topic().map(|topic| topic.id)
+    }
+
+    fn create(_: &Environment) -> Self {
+        Self::new()
+    }
+
+    fn is_read_only(request: &TransactionRequest) -> bool {
+        matches!(
+            request.action,
+            TransactionAction::Describe | TransactionAction::List(_)
+        )
+    }
+
+    fn envelope(response: TransactionResponse) -> Response {
+        Response::Transaction(response)
+    }
+}
+
+/// The logs of one kind of machine on one core.
+#[derive(Debug)]
+pub(super) struct StateLogs<M: Hosted> {
+    logs: BTreeMap<PartitionId, StateLog<M>>,
+    store_requests: BTreeMap<StoreId, StoreSender>,
     /// Tokens are never reused, so a reloaded machine ignores the results for its predecessor.
     last_token: u64,
 }
 
 #[derive(Debug)]
-struct StateLog {
-    phase: Phase,
-    machine: Box<dyn StateMachine>,
-    writer: Writer<StateEffect>,
+struct StateLog<M: Hosted> {
+    loader: Loader,
+    machine: M,
+    writer: Writer<StateEffect<M>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    /// The read from this offset is due.
-    Replaying(Offset),
-    Reading(Offset),
-    Active,
-    /// The log has intact batches that this build cannot apply.
-    Invalid,
+/// The machine that has sent a request to the object store.
+#[derive(Debug)]
+struct StoreSender {
+    log: PartitionId,
+    token: u64,
 }
 
-impl StateLogs {
-    /// Starts the replay if `id` is a state log that this core leads.
-    pub fn load(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
-        let is_catalog = cx.env.image.objects_topic().map(|topic| topic.id) == Some(id.topic);
+impl<M: Hosted> StateLogs<M> {
+    pub fn new() -> Self {
+        Self {
+            logs: BTreeMap::new(),
+            store_requests: BTreeMap::new(),
+            last_token: 0,
+        }
+    }
+
+    /// Starts the replay if `id` is a log of this machine that this core leads.
+    pub fn load(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut CoreContext) {
         let is_usable =
             |replica: &&Replica| replica.is_ready_leader() && !replica.store.has_failed();
-        let is_coordinator =
-            cx.env.image.transactions_topic().map(|topic| topic.id) == Some(id.topic);
-        if (is_catalog || is_coordinator)
+        if M::topic(&cx.env.image) == Some(id.topic)
             && !cx.env.is_stopping
             && let Some(replica) = partitions.get(id).filter(is_usable)
         {
             self.logs.entry(id).or_insert_with(|| StateLog {
-                phase: Phase::Replaying(replica.log().start()),
-                machine: if is_catalog {
-                    Box::new(Catalog::new(&cx.env.settings.store))
-                } else {
-                    Box::new(Coordinator::new())
-                },
+                loader: Loader::new(id, replica.log().start()),
+                machine: M::create(cx.env),
                 writer: Writer::new(replica.log().end()),
             });
-            self.replay_next(id, partitions, cx);
+            self.continue_load(id, partitions, cx);
         }
     }
 
     /// Drops a machine. Its uncommitted transitions may still be committed later.
-    pub fn unload(&mut self, id: PartitionId, rejection: Rejection, cx: &mut Context) {
+    pub fn unload(&mut self, id: PartitionId, rejection: Rejection, cx: &mut CoreContext) {
         let Some(mut log) = self.logs.remove(&id) else {
             return;
         };
-        self.calls.cancel_all_of(id);
+        cx.calls.cancel_all_of(id);
         let replies = log
             .writer
             .into_withheld()
@@ -94,43 +150,42 @@ impl StateLogs {
         }
     }
 
-    pub fn stop(&mut self, cx: &mut Context) {
+    pub fn stop(&mut self, cx: &mut CoreContext) {
         while let Some((&id, _)) = self.logs.first_key_value() {
             self.unload(id, Rejection::NotLeader, cx);
         }
     }
 
-    fn replay_next(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
-        if let Some((log, replica)) = self.logs.get_mut(&id).zip(partitions.get(id))
-            && let Phase::Replaying(next) = log.phase
+    fn continue_load(
+        &mut self,
+        id: PartitionId,
+        partitions: &mut Partitions,
+        cx: &mut CoreContext,
+    ) {
+        let Some((log, replica)) = self.logs.get_mut(&id).zip(partitions.get(id)) else {
+            return;
+        };
+        while let Some(step) = log
+            .loader
+            .next_step(replica.log().start()..replica.log().end())
         {
-            log.phase = Phase::Active;
-            if next < replica.log().end() {
-                log.phase = Phase::Reading(next);
-                let read = replay_read(replica, next, cx.now);
-                self.calls.send(id, CallToken(0), id, read, cx);
+            match step {
+                Step::Read(from) => loader::fetch(M::KIND, replica, from, cx),
+                Step::Restart => log.machine = M::create(cx.env),
+                Step::Activate => return self.run(id, partitions, cx, M::start),
             }
-            self.run(id, partitions, cx, |machine, cx| machine.start(cx));
         }
     }
 
     pub fn handle(
         &mut self,
         request_id: RequestId,
-        (id, request): (PartitionId, Request),
+        id: PartitionId,
+        request: M::Request,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
-        // Consumers must be able to read payloads while the catalog lacks replicas for a write.
-        let writes = match &request {
-            Request::Object(_, action) => !matches!(**action, ObjectAction::Find(_)),
-            Request::Transaction(_, transaction) => !matches!(
-                transaction.action,
-                TransactionAction::Describe | TransactionAction::List(_)
-            ),
-            _ => true,
-        };
-        self.check_active(id, writes, partitions, cx.env)?;
+        self.check_active(id, !M::is_read_only(&request), partitions, cx.env)?;
         self.run(id, partitions, cx, |machine, cx| {
             machine.handle(request_id, request, cx)
         });
@@ -149,12 +204,11 @@ impl StateLogs {
             leader.check_writable(env)?;
         }
         let log = self.logs.get(&id).ok_or(Rejection::NotLeader)?;
-        match log.phase {
-            Phase::Active if log.writer.is_full() => Err(Rejection::Overloaded),
-            Phase::Active => Ok(()),
-            Phase::Invalid => Err(Rejection::StorageError),
-            _ => Err(Rejection::CoordinatorLoading),
+        log.loader.check_loaded()?;
+        if log.writer.is_full() {
+            return Err(Rejection::Overloaded);
         }
+        Ok(())
     }
 
     /// Calls an active machine, appends its transitions and releases the effects that are committed.
@@ -162,13 +216,10 @@ impl StateLogs {
         &mut self,
         id: PartitionId,
         partitions: &mut Partitions,
-        cx: &mut Context,
-        operation: impl FnOnce(&mut dyn StateMachine, &mut StateContext),
+        cx: &mut CoreContext,
+        operation: impl FnOnce(&mut M, &mut StateContext<M>),
     ) {
-        let log = self
-            .logs
-            .get_mut(&id)
-            .filter(|log| log.phase == Phase::Active);
+        let log = self.logs.get_mut(&id).filter(|log| log.loader.is_loaded());
         let Some((log, replica)) = log.zip(partitions.get_mut(id)) else {
             return;
         };
@@ -186,7 +237,7 @@ impl StateLogs {
             effects: &mut effects,
             last_token: &mut self.last_token,
         };
-        operation(log.machine.as_mut(), context);
+        operation(&mut log.machine, context);
         while let Some(batch) = log.machine.next_batch(cx.env.now) {
             log.writer.append(batch, cx.now);
         }
@@ -203,13 +254,15 @@ impl StateLogs {
             .chain(core::iter::from_fn(|| log.writer.release()))
         {
             match effect {
-                StateEffect::Reply(request, result) => cx.reply(request, result),
+                StateEffect::Reply(request, result) => cx.reply(request, result.map(M::envelope)),
                 StateEffect::Immediate(_) => unreachable!("an immediate effect is nested"),
-                StateEffect::Call(token, target, request) => {
-                    self.calls.send(id, CallToken(token), target, request, cx)
+                StateEffect::Call(token, target, call) => {
+                    let caller = Caller::Log(M::KIND, id, Purpose::Machine(token));
+                    cx.call(caller, target, call.into_request(target))
                 }
                 StateEffect::Store(token, request) => {
-                    self.requests.insert(cx.store(request), (id, token));
+                    let sender = StoreSender { log: id, token };
+                    self.store_requests.insert(cx.store(request), sender);
                 }
                 StateEffect::AdvanceLogStart(offset) => {
                     let offset = offset.min(replica.high_watermark());
@@ -225,7 +278,7 @@ impl StateLogs {
         id: PartitionId,
         outcome: Result<Offset, Rejection>,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         match (self.logs.get_mut(&id), outcome) {
             (None, _) => {}
@@ -240,59 +293,33 @@ impl StateLogs {
         }
     }
 
-    pub fn owns_call(&self, call: CallId) -> bool {
-        self.calls.contains(call)
-    }
-
+    /// Handles the response to a call of the log `id`.
     pub fn on_response(
         &mut self,
-        call: CallId,
+        id: PartitionId,
+        purpose: Purpose,
         result: RequestResult,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
-        let Some((id, CallToken(token))) = self.calls.finish(call) else {
-            return;
-        };
-        let Some((log, Phase::Reading(from))) = self.logs.get_mut(&id).map(|log| {
-            let phase = log.phase;
-            (log, phase)
-        }) else {
-            return self.run(id, partitions, cx, |machine, cx| {
-                machine.on_response(token, result, cx)
-            });
-        };
-        log.phase = Phase::Replaying(from);
-        let chunks = match fetched_batches(result) {
-            Ok(chunks) if !chunks.is_empty() => chunks,
-            // A truncation that an earlier leader requested has overtaken the replay.
-            Err(error @ Rejection::OffsetOutOfRange(_)) => {
-                return self.on_appended(id, Err(error), partitions, cx);
-            }
-            // The next maintenance pass repeats the read.
-            _ => return,
-        };
-        for batch in chunks.into_iter().flat_map(corelog_batch::batches) {
-            let replayed = batch
-                .map_err(|error| error.to_string())
-                .and_then(|(header, bytes)| {
-                    log.machine.replay(&header, &bytes)?;
-                    Ok(Offset::from_wire(header.next_offset()).unwrap_or_default())
+        match (purpose, self.logs.get_mut(&id)) {
+            (_, None) => {}
+            (Purpose::Load, Some(log)) => {
+                let chunks = loader::fetched_batches(result).map_err(ReadError::from);
+                log.loader.on_read(chunks, cx, |header, batch| {
+                    log.machine.replay(header, &batch)?;
+                    Ok(batch.len())
                 });
-            match replayed {
-                Ok(next) => log.phase = Phase::Replaying(next),
-                Err(reason) => {
-                    log.phase = Phase::Invalid;
-                    cx.counters.log_failures += 1;
-                    return cx.report(Report::LogStopped(id, reason));
-                }
+                self.continue_load(id, partitions, cx);
             }
+            (Purpose::Machine(token), Some(_)) => self.run(id, partitions, cx, |machine, cx| {
+                machine.on_response(token, M::Call::result(result), cx)
+            }),
         }
-        self.replay_next(id, partitions, cx);
     }
 
     pub fn owns_store(&self, id: StoreId) -> bool {
-        self.requests.contains_key(&id)
+        self.store_requests.contains_key(&id)
     }
 
     pub fn on_store(
@@ -300,25 +327,25 @@ impl StateLogs {
         request: StoreId,
         result: StoreResult,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
-        if let Some((id, token)) = self.requests.remove(&request) {
-            self.run(id, partitions, cx, |machine, cx| {
+        if let Some(StoreSender { log, token }) = self.store_requests.remove(&request) {
+            self.run(log, partitions, cx, |machine, cx| {
                 machine.on_store(token, result, cx)
             });
         }
     }
 
-    /// Times out calls and appends, and maintains the machines. Called once a second.
-    pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut Context) {
-        for call in self.calls.overdue(cx) {
-            self.on_response(call, Err(Rejection::RequestTimedOut), partitions, cx);
-        }
+    /// Times out appends, repeats failed reads and maintains the machines. Called once a second.
+    pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         for id in Vec::from_iter(self.logs.keys().copied()) {
             if self.logs[&id].writer.stalled_ms(cx.now) > COMMIT_TIMEOUT_MS {
                 self.on_appended(id, Err(Rejection::RequestTimedOut), partitions, cx);
             }
-            self.replay_next(id, partitions, cx);
+            if let Some(log) = self.logs.get_mut(&id) {
+                log.loader.resume();
+            }
+            self.continue_load(id, partitions, cx);
             let is_active = self.check_active(id, true, partitions, cx.env).is_ok();
             self.run(id, partitions, cx, |machine, cx| {
                 if is_active {
@@ -328,18 +355,9 @@ impl StateLogs {
         }
     }
 
-    /// The size of sessions and payloads in bytes, once for each catalog and tenant.
-    pub fn usage(&self) -> impl Iterator<Item = (TenantId, u64)> {
-        self.logs
-            .values()
-            .flat_map(|log| log.machine.object_usage())
-    }
-
-    /// See [`StateMachine::open_transactions`].
-    pub fn open_transactions(&self, now: Now) -> impl Iterator<Item = (TenantId, u64)> {
-        self.logs
-            .values()
-            .flat_map(move |log| log.machine.open_transactions(now))
+    /// The machines, including those that are loading.
+    pub fn machines(&self) -> impl Iterator<Item = &M> {
+        self.logs.values().map(|log| &log.machine)
     }
 
     pub fn next_deadline(&self) -> Option<Monotonic> {
@@ -349,12 +367,12 @@ impl StateLogs {
             .min()
     }
 
-    pub fn tick(&mut self, partitions: &mut Partitions, cx: &mut Context) {
+    pub fn tick(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         let due = self
             .logs
             .iter()
-            .filter(|log| log.1.machine.next_deadline().is_some_and(|at| at <= cx.now));
-        for id in Vec::from_iter(due.map(|log| *log.0)) {
+            .filter(|(_, log)| log.machine.next_deadline().is_some_and(|at| at <= cx.now));
+        for id in Vec::from_iter(due.map(|(id, _)| *id)) {
             self.run(id, partitions, cx, |machine, cx| machine.tick(cx));
         }
     }

@@ -28,15 +28,34 @@ const PENDING_MAX: usize = 4_096;
 pub(super) struct Writer<T> {
     end: Offset,
     committed: Offset,
-    /// Batches that the replica has not accepted yet, with their first offsets.
-    queued: VecDeque<(Offset, VerifiedBatches)>,
-    /// The end offset and size of each uncommitted batch.
-    uncommitted: VecDeque<(Offset, usize)>,
+    queued: VecDeque<Queued>,
+    uncommitted: VecDeque<Uncommitted>,
     uncommitted_bytes: usize,
     /// When the oldest uncommitted batch became the oldest.
     waiting_since: Option<Monotonic>,
     unflushed: Vec<T>,
-    withheld: VecDeque<(Offset, T)>,
+    withheld: VecDeque<Withheld<T>>,
+}
+
+/// A batch that the replica has not accepted yet.
+#[derive(Debug)]
+struct Queued {
+    first: Offset,
+    batches: VerifiedBatches,
+}
+
+/// A batch that is queued or appended, but not committed.
+#[derive(Debug)]
+struct Uncommitted {
+    end: Offset,
+    bytes: usize,
+}
+
+/// An output that waits until the log is committed up to `end`.
+#[derive(Debug)]
+struct Withheld<T> {
+    end: Offset,
+    output: T,
 }
 
 impl<T> Writer<T> {
@@ -58,10 +77,13 @@ impl<T> Writer<T> {
         let (first, bytes) = (self.end, batch.len());
         let batches = VerifiedBatches::from_internal(batch);
         self.end = first.plus(batches.record_count());
-        self.uncommitted.push_back((self.end, bytes));
+        self.uncommitted.push_back(Uncommitted {
+            end: self.end,
+            bytes,
+        });
         self.uncommitted_bytes += bytes;
         self.waiting_since.get_or_insert(now);
-        self.queued.push_back((first, batches));
+        self.queued.push_back(Queued { first, batches });
     }
 
     pub fn withhold(&mut self, output: T) {
@@ -71,8 +93,11 @@ impl<T> Writer<T> {
     /// Passes the batches to the replica. A rejection leaves the log unchanged, so the next flush retries.
     pub fn flush(&mut self, replica: &mut Replica, cx: &mut Context) {
         self.withheld
-            .extend(self.unflushed.drain(..).map(|output| (self.end, output)));
-        while let Some((first, batches)) = self.queued.front() {
+            .extend(self.unflushed.drain(..).map(|output| Withheld {
+                end: self.end,
+                output,
+            }));
+        while let Some(Queued { first, batches }) = self.queued.front() {
             let end = replica.log().end();
             if replica
                 .append_as_leader(batches.clone(), Waiter::StateLog, Monotonic(u64::MAX), cx)
@@ -87,8 +112,8 @@ impl<T> Writer<T> {
 
     pub fn on_committed(&mut self, end: Offset, now: Monotonic) {
         self.committed = self.committed.max(end);
-        while let Some((_, bytes)) = self.uncommitted.pop_front_if(|append| append.0 <= end) {
-            self.uncommitted_bytes -= bytes;
+        while let Some(batch) = self.uncommitted.pop_front_if(|batch| batch.end <= end) {
+            self.uncommitted_bytes -= batch.bytes;
         }
         self.waiting_since = self.uncommitted.front().map(|_| now);
     }
@@ -97,14 +122,14 @@ impl<T> Writer<T> {
     pub fn release(&mut self) -> Option<T> {
         let released = self
             .withheld
-            .pop_front_if(|output| output.0 <= self.committed);
-        released.map(|(_, output)| output)
+            .pop_front_if(|withheld| withheld.end <= self.committed);
+        released.map(|withheld| withheld.output)
     }
 
     pub fn into_withheld(self) -> impl Iterator<Item = T> {
         self.withheld
             .into_iter()
-            .map(|(_, output)| output)
+            .map(|withheld| withheld.output)
             .chain(self.unflushed)
     }
 

@@ -12,10 +12,10 @@ use super::incremental::topic_entries;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::state::Group;
-use crate::ids::Generation;
+use crate::group::request::{GroupResponse, LeavingMember, MemberFence, Sync};
+use crate::ids::{Generation, RequestId};
 use crate::limits::{GROUP_TOPIC_ENTRIES_MAX, MEMBER_BLOB_BYTES_MAX};
 use crate::rejection::Rejection;
-use crate::request::{GroupResponse, LeavingMember, MemberFence, RequestId, Sync};
 
 impl Group {
     /// Handles a SyncGroup request.

@@ -3,8 +3,9 @@
 use super::pending::{Change, Context, PendingAppend};
 use super::settings::RETRY_MS;
 use super::state::Group;
+use crate::group::request::GroupResponse;
+use crate::ids::RequestId;
 use crate::rejection::Rejection;
-use crate::request::{GroupResponse, RequestId};
 use crate::time::Now;
 
 impl Group {

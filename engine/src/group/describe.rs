@@ -4,9 +4,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::state::Group;
+use crate::group::request::{GroupDescription, GroupListing, GroupState, MemberDescription};
 use crate::ids::Generation;
 use crate::metadata::GroupType;
-use crate::request::{GroupDescription, GroupListing, GroupState, MemberDescription};
 
 /// The description of a group that does not exist.
 pub(super) fn dead_group() -> GroupDescription {

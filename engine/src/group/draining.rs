@@ -18,10 +18,10 @@ use super::incremental::{decode_assignment, replace_partitions, subscribed_topic
 use super::pending::Context;
 use super::rebalance::Phase;
 use super::state::{Group, Member};
+use crate::group::request::{CommittedOffset, GroupAction};
 use crate::ids::{Offset, PartitionId, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::{GroupType, Image, Topic};
-use crate::request::{CommittedOffset, GroupAction};
 
 /// Partition indexes by topic.
 pub(super) type Withheld = BTreeMap<TopicId, BTreeSet<u32>>;

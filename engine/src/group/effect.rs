@@ -1,17 +1,15 @@
 //! The effects that a coordinator emits.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::ids::{Generation, Offset, TenantId};
+use crate::group::request::GroupResponse;
+use crate::ids::Offset;
+use crate::ids::RequestId;
+pub use crate::partition::AppendToken;
 use crate::rejection::Rejection;
-use crate::request::{GroupResponse, RequestId};
-
-/// Identifies one append of a coordinator. Appends must reach the log in increasing token order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct AppendToken(pub u64);
+pub use crate::report::RebalanceEvent;
 
 /// A record of the coordinator's own partition of the offsets topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,21 +51,6 @@ pub enum GroupEffect {
     Rebalance(RebalanceEvent),
     /// Count a member that was removed after its session timeout or rebalance timeout.
     MemberEvicted,
-}
-
-/// The start or the completion of a rebalance.
-#[derive(Clone, Debug)]
-pub struct RebalanceEvent {
-    /// The group's tenant.
-    pub tenant: TenantId,
-    /// The group id.
-    pub group: String,
-    /// The old generation at the start, the new one at completion.
-    pub generation: Generation,
-    /// The number of members.
-    pub members: usize,
-    /// The cause of a rebalance that starts; `None` at completion.
-    pub reason: Option<&'static str>,
 }
 
 /// The effects of one call, in the order in which they were emitted.

@@ -10,9 +10,10 @@ use super::rebalance::Phase;
 use super::record::{INCREMENTAL_HEADER, RecordedGroup};
 use super::settings::{NAME_BYTES_MAX, PROTOCOLS_MAX};
 use super::state::{Group, Member};
+use crate::group::request::{GroupResponse, Join};
+use crate::ids::RequestId;
 use crate::limits::MEMBER_BLOB_BYTES_MAX;
 use crate::rejection::{GroupLimit, Rejection};
-use crate::request::{GroupResponse, Join, RequestId};
 
 /// Validates the fields of a join request, independently of the group's state.
 pub(super) fn validate_join(join: &Join, settings: &Settings) -> Result<(), Rejection> {

@@ -39,6 +39,7 @@ mod protocol;
 mod rebalance;
 mod record;
 mod replay;
+pub mod request;
 mod settings;
 mod snapshot;
 mod start_record;
@@ -57,7 +58,7 @@ use bytes::Bytes;
 pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord, RebalanceEvent};
 pub use incremental::{GroupMetadata, Pattern};
 pub use load::GroupLoad;
-pub use progress::{GroupProgress, Probe, WithheldPartition};
+pub use progress::{GroupProgress, Probe, ProbeRequest, ProbeResponse, WithheldPartition};
 pub use protocol::{MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
 pub use settings::{HTTP_USER_DATA_PREFIX, Settings};
@@ -72,10 +73,10 @@ pub(crate) use self::settings::NAME_BYTES_MAX;
 use self::settings::{LISTED_BYTES_MAX, RETRY_MS, WAKES_PER_TICK_MAX};
 use self::snapshot::SnapshotSchedule;
 use self::state::Group;
-use crate::ids::{Offset, TenantId, TopicId};
+use crate::group::request::{GroupAction, GroupRequest, GroupResponse};
+use crate::ids::{Offset, RequestId, TenantId, TopicId};
 use crate::metadata::Image;
 use crate::rejection::Rejection;
-use crate::request::{GroupAction, GroupRequest, GroupResponse, RequestId, RequestResult};
 use crate::time::{Monotonic, Now};
 
 /// A round of probes ends once its groups have this many partitions in grown topics. The next round continues there.
@@ -332,7 +333,7 @@ impl Coordinator {
     pub fn complete_probe(
         &mut self,
         probe: &Probe,
-        result: RequestResult,
+        result: Result<ProbeResponse, Rejection>,
         image: &Image,
         now: Now,
         out: &mut GroupEffects,

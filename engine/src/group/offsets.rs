@@ -13,13 +13,13 @@ use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{Key, StoredOffset};
 use super::state::Group;
-use crate::ids::{Generation, PartitionId, PartitionIndex, TopicId};
+use crate::group::request::{
+    Commit, CommittedOffset, GroupResponse, MemberFence, OffsetFetch, OffsetToCommit,
+};
+use crate::ids::{Generation, PartitionId, PartitionIndex, RequestId, TopicId};
 use crate::limits::{GROUP_OFFSET_METADATA_BYTES_MAX, OFFSET_METADATA_BYTES_MAX};
 use crate::metadata::Image;
 use crate::rejection::Rejection;
-use crate::request::{
-    Commit, CommittedOffset, GroupResponse, MemberFence, OffsetFetch, OffsetToCommit, RequestId,
-};
 
 /// What a group may still store.
 pub(super) struct OffsetCapacity {

@@ -17,9 +17,9 @@ use super::id::GroupId;
 use super::transactions::OffsetChanges;
 use super::{AppendToken, GroupEffect, GroupEffects, GroupRecord, Settings};
 use crate::fairness::{Share, SharedLimit};
-use crate::ids::{Generation, PartitionId, TenantId, TopicId};
+use crate::group::request::{GroupResponse, Join};
+use crate::ids::{Generation, PartitionId, RequestId, TenantId, TopicId};
 use crate::rejection::Rejection;
-use crate::request::{GroupResponse, Join, RequestId};
 use crate::time::Now;
 
 /// The state change to apply when an append is committed.

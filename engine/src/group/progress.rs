@@ -30,15 +30,14 @@ use super::rebalance::Phase;
 use super::record::StoredOffset;
 use super::start_record::StartRecord;
 use super::state::Group;
+use crate::group::request::OffsetToCommit;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::metadata::{FeatureLevel, Image, Isolation, OffsetQuery, Topic};
 use crate::mutations::{Rule, holds};
 use crate::partition::gaps::{NextRecord, search_read};
-use crate::partition::query::{Query, QueryResponse};
+use crate::partition::operation::{Fetch, FetchPartition, FindOffset, FoundOffset};
 use crate::partition::readers::{ReaderId, RecentStarts};
-use crate::request::{
-    FetchPartition, FindOffset, OffsetToCommit, Request, RequestResult, Response,
-};
+use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
 const PROBES_IN_FLIGHT_MAX: usize = 16;
@@ -174,6 +173,28 @@ pub(super) struct Positions<'a> {
     pub progress: &'a Progress,
 }
 
+/// The request of a [`Probe`] to the leader of its partition.
+#[derive(Debug)]
+pub enum ProbeRequest {
+    /// Looks up the end of the log.
+    FindOffset(FindOffset),
+    /// Asks where clients have recently started to read.
+    DescribeReaders,
+    /// Searches for the next record.
+    FindRecords(Fetch),
+}
+
+/// The response to a [`ProbeRequest`].
+#[derive(Debug)]
+pub enum ProbeResponse {
+    /// Response to [`ProbeRequest::FindOffset`].
+    OffsetFound(FoundOffset),
+    /// Response to [`ProbeRequest::DescribeReaders`].
+    Readers(RecentStarts),
+    /// Response to [`ProbeRequest::FindRecords`].
+    RecordsFound(Vec<NextRecord>),
+}
+
 impl Probe {
     /// The partition whose leader must receive the request.
     pub fn partition(&self) -> PartitionId {
@@ -181,17 +202,17 @@ impl Probe {
     }
 
     /// The request, whose result goes to [`super::Coordinator::complete_probe`].
-    pub fn request(&self, now: Monotonic) -> Request {
+    pub fn request(&self, now: Monotonic) -> ProbeRequest {
         let (partition, isolation) = (self.partition, Isolation::ReadCommitted);
         match self.question {
-            Question::End => Request::FindOffset(FindOffset {
+            Question::End => ProbeRequest::FindOffset(FindOffset {
                 partition,
                 query: OffsetQuery::Latest,
                 leader_epoch: None,
                 isolation,
                 reader: None,
             }),
-            Question::Clock | Question::Start => Request::Query(partition, Query::DescribeReaders),
+            Question::Clock | Question::Start => ProbeRequest::DescribeReaders,
             Question::NextRecord { from, .. } => {
                 let requested = FetchPartition {
                     partition,
@@ -200,7 +221,7 @@ impl Probe {
                     leader_epoch: None,
                     last_fetched_epoch: None,
                 };
-                Request::FindRecords(search_read(vec![requested], isolation, now))
+                ProbeRequest::FindRecords(search_read(vec![requested], isolation, now))
             }
         }
     }
@@ -591,7 +612,7 @@ impl Group {
     pub(super) fn on_probe(
         &mut self,
         probe: &Probe,
-        result: RequestResult,
+        result: Result<ProbeResponse, Rejection>,
         image: &Image,
         now: Monotonic,
     ) {
@@ -599,12 +620,12 @@ impl Group {
         // The group may have been deleted and created again.
         progress.in_flight = progress.in_flight.saturating_sub(1);
         match (probe.question, result) {
-            (Question::End, Ok(Response::OffsetFound(found))) => {
+            (Question::End, Ok(ProbeResponse::OffsetFound(found))) => {
                 if let Some(added) = progress.added.get_mut(&id) {
                     added.end = added.end.or(found.offset);
                 }
             }
-            (Question::Clock, Ok(Response::Query(QueryResponse::DescribeReaders(recent)))) => {
+            (Question::Clock, Ok(ProbeResponse::Readers(recent))) => {
                 if let Some(Start::Unknown { first_response, .. }) = progress.starts.get_mut(&id)
                     && first_response.is_none()
                     && holds(Rule::StartTimedByLeader)
@@ -615,10 +636,10 @@ impl Group {
                     });
                 }
             }
-            (Question::Start, Ok(Response::Query(QueryResponse::DescribeReaders(recent)))) => {
+            (Question::Start, Ok(ProbeResponse::Readers(recent))) => {
                 self.on_reader_starts(id, &recent, image, now);
             }
-            (Question::NextRecord { from, cutover }, Ok(Response::RecordsFound(found))) => {
+            (Question::NextRecord { from, cutover }, Ok(ProbeResponse::RecordsFound(found))) => {
                 if let Some(next) = found.first() {
                     progress.on_scanned(from..cutover, *next, now);
                 }

@@ -28,9 +28,9 @@ use super::pending::{Change, Context};
 use super::record::{Key, encode_generation};
 use super::settings::{GENERATION_BLOCK, RETRY_MS};
 use super::state::{Group, Member};
-use crate::ids::Generation;
+use crate::group::request::{GroupResponse, Joined, JoinedMember};
+use crate::ids::{Generation, RequestId};
 use crate::rejection::Rejection;
-use crate::request::{GroupResponse, Joined, JoinedMember, RequestId};
 use crate::time::Monotonic;
 
 /// The rebalance phase of a group.

@@ -23,9 +23,9 @@ use super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
 use super::settings::{NAME_BYTES_MAX, RECORD_BYTES_PER_MS};
 use super::transactions::PendingOffsets;
 use super::{AppendToken, GroupRecord};
-use crate::ids::{Generation, PartitionId};
+use crate::group::request::{GroupState, Join, MemberFence};
+use crate::ids::{Generation, PartitionId, RequestId};
 use crate::rejection::Rejection;
-use crate::request::{GroupState, Join, MemberFence, RequestId};
 use crate::time::Monotonic;
 
 /// Estimated fixed memory of a group, a member and an offset, in bytes, excluding strings and

@@ -22,11 +22,11 @@ use super::offsets::{keep_last, to_stored_offset};
 use super::pending::{Change, Context};
 use super::record::{Key, PendingOffset, StoredOffset};
 use super::state::Group;
-use crate::ids::{PartitionId, ProducerId, TopicId};
+use crate::group::request::{GroupResponse, MemberFence, TransactionalCommit};
+use crate::ids::{PartitionId, ProducerId, RequestId, TopicId};
 use crate::mutations::{Rule, holds};
+use crate::producer::{Marker, Outcome};
 use crate::rejection::Rejection;
-use crate::request::{GroupResponse, MemberFence, RequestId};
-use crate::transaction::{Marker, Outcome, TransactionalCommit};
 
 pub(super) type PendingKey = (PartitionId, ProducerId);
 

@@ -188,30 +188,64 @@ pub struct FollowerLoad {
     pub bytes: u64,
 }
 
+/// The contribution of one replica to a [`BrokerLoad`].
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaLoad {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The load per second.
+    pub load: u64,
+    /// How the controller could move the load.
+    pub role: ReportedRole,
+}
+
+/// The role of a replica in a [`BrokerLoad`].
+#[derive(Clone, Copy, Debug)]
+pub enum ReportedRole {
+    /// A leader that counts toward [`BrokerLoad::led`].
+    Leader,
+    /// A follower that could move to another core or broker.
+    Follower {
+        /// The size of the local log, in bytes.
+        bytes: u64,
+    },
+    /// A replica that only adds to the load of its core.
+    Other,
+}
+
 impl BrokerLoad {
-    /// The report of one core, from the partition and load of each replica, and whether it counts as led.
-    pub fn of_core(replicas: impl Iterator<Item = (PartitionId, u64, bool)>) -> Self {
+    /// The report of one core. Idle replicas may be omitted.
+    pub fn of_core(replicas: impl Iterator<Item = ReplicaLoad>) -> Self {
         let (mut report, mut total) = (Self::default(), 0_u64);
-        for (id, load, is_led) in replicas {
+        for ReplicaLoad {
+            partition,
+            load,
+            role,
+        } in replicas
+        {
             total = total.saturating_add(load);
             report.replica_max = report.replica_max.max(load);
-            if is_led {
-                report.led = report.led.saturating_add(load);
-                let entry = (load >= REPORTED_LOAD_MIN).then_some((id, load));
-                report.leaders.extend(entry);
+            let is_worth_a_move = load >= REPORTED_LOAD_MIN;
+            match role {
+                ReportedRole::Leader => {
+                    report.led = report.led.saturating_add(load);
+                    report
+                        .leaders
+                        .extend(is_worth_a_move.then_some((partition, load)));
+                }
+                ReportedRole::Follower { bytes } if is_worth_a_move => {
+                    report.followers.push(FollowerLoad {
+                        partition,
+                        load,
+                        bytes,
+                    });
+                }
+                ReportedRole::Follower { .. } | ReportedRole::Other => {}
             }
         }
         report.cores.push(total);
         report.keep_busiest();
         report
-    }
-
-    /// Adds those of a core's followers that are worth a move.
-    pub fn with_followers(mut self, followers: impl Iterator<Item = FollowerLoad>) -> Self {
-        self.followers
-            .extend(followers.filter(|follower| follower.load >= REPORTED_LOAD_MIN));
-        self.keep_busiest();
-        self
     }
 
     /// Adds the report of the next core.

@@ -153,10 +153,19 @@ fn report_lists_the_busiest_leaders_and_bounds_the_others() {
         topic: TopicId([1; 16]),
         partition: PartitionIndex(index),
     };
-    let mut report =
-        BrokerLoad::of_core([(id(900), 5, true), (id(901), 70_000, false)].into_iter());
+    let replica = |index, load, role| ReplicaLoad {
+        partition: id(index),
+        load,
+        role,
+    };
+    let replicas = [
+        replica(900, 5, ReportedRole::Leader),
+        replica(901, 70_000, ReportedRole::Other),
+    ];
+    let mut report = BrokerLoad::of_core(replicas.into_iter());
     assert_eq!((report.led, report.of_leader(id(900))), (5, 0));
-    let busy = (0..300).map(|index| (id(index), 10_000 + u64::from(index), true));
+    let busy =
+        (0..300).map(|index| replica(index, 10_000 + u64::from(index), ReportedRole::Leader));
     report.append(BrokerLoad::of_core(busy));
     assert_eq!(report.cores, [70_005, report.led - 5]);
     assert_eq!(report.leaders.len(), LEADERS_REPORTED_MAX);

@@ -9,18 +9,18 @@ use bytes::Bytes;
 use corelog_batch::BatchHeader;
 use corelog_batch::payload::is_valid_encryption;
 
+use super::calls::{CallResponse, CallResult, CatalogCall};
 use super::collector::{Collector, may_have_lost_pins};
 use super::table::{Object, Pin, Table};
 use super::{
     AdoptObject, FindObject, FinishUpload, ObjectAction, ObjectId, ObjectInfo, ObjectResponse,
-    ObjectState, OpenUpload, PAYLOAD_BYTES_MAX, PayloadRef, PinObject, Session, SettlePin, Ticket,
-    issuing_epoch, new_id, payload_path,
+    ObjectState, OpenUpload, PAYLOAD_BYTES_MAX, PayloadRef, PinObject, Session, SettlePin,
+    StateContext, Ticket, issuing_epoch, new_id, payload_path,
 };
-use crate::ids::{LeaderEpoch, Offset, TenantId, TopicId};
+use crate::ids::{LeaderEpoch, Offset, RequestId, TenantId, TopicId};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::request::{Request, RequestId, RequestResult, Response};
-use crate::state_log::{StateContext, StateEffect, StateMachine};
+use crate::state_log::{StateEffect, StateMachine};
 use crate::store::{
     PATHS_MAX, StoreError, StoreRequest, StoreResponse, StoreResult, StoreSettings,
 };
@@ -56,9 +56,19 @@ impl Catalog {
             confirmations: BTreeMap::new(),
         }
     }
+
+    /// The size of each tenant's upload sessions and payloads, in bytes.
+    pub fn usage(&self) -> impl Iterator<Item = (TenantId, u64)> {
+        self.table.bytes_by_tenant()
+    }
 }
 
 impl StateMachine for Catalog {
+    type Request = ObjectAction;
+    type Response = ObjectResponse;
+    type Call = CatalogCall;
+    type CallResponse = CallResponse;
+
     fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
         self.table.replay(header, batch)
     }
@@ -67,25 +77,18 @@ impl StateMachine for Catalog {
         self.table.next_batch(now.wall.0)
     }
 
-    fn object_usage(&self) -> Vec<(TenantId, u64)> {
-        self.table.bytes_by_tenant().collect()
-    }
-
     fn close(&mut self) -> Vec<RequestId> {
         self.confirmations.values().map(|(id, _)| *id).collect()
     }
 
-    fn handle(&mut self, id: RequestId, request: Request, cx: &mut StateContext) {
-        let Request::Object(_, action) = request else {
-            return cx.reply(id, Err(Rejection::InvalidRequest));
-        };
+    fn handle(&mut self, id: RequestId, action: ObjectAction, cx: &mut StateContext) {
         let done = |()| ObjectResponse::Done;
-        let response = match *action {
+        let response = match action {
             ObjectAction::Open(open) => self.open(open, cx).map(ObjectResponse::Opened),
             ObjectAction::Finish(finish) => self.finish(&finish, cx).map(done),
             ObjectAction::Find(find) => match self.find(&find, cx) {
                 Ok(()) => {
-                    let found = StateEffect::Reply(id, Ok(Response::Object(ObjectResponse::Done)));
+                    let found = StateEffect::Reply(id, Ok(ObjectResponse::Done));
                     return cx.effects.push(StateEffect::Immediate(Box::new(found)));
                 }
                 Err(rejection) => Err(rejection),
@@ -113,7 +116,7 @@ impl StateMachine for Catalog {
                 _ => self.pin(&pin, cx).map(done),
             },
         };
-        cx.reply(id, response.map(Response::Object));
+        cx.reply(id, response);
     }
 
     fn on_store(&mut self, token: u64, result: StoreResult, cx: &mut StateContext) {
@@ -127,10 +130,10 @@ impl StateMachine for Catalog {
             Err(StoreError::Unavailable) => Err(Rejection::ObjectStoreUnavailable),
         };
         let response = result.map(|()| ObjectResponse::Done);
-        cx.reply(id, response.map(Response::Object));
+        cx.reply(id, response);
     }
 
-    fn on_response(&mut self, token: u64, result: RequestResult, cx: &mut StateContext) {
+    fn on_response(&mut self, token: u64, result: CallResult, cx: &mut StateContext) {
         self.collector
             .on_response(token, result, &mut self.table, cx);
     }

@@ -8,14 +8,17 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::calls::{CallResponse, CallResult, CatalogCall};
 use super::probes::Probes;
 use super::table::{Object, Pin, Table};
-use super::{ObjectId, ObjectState, ReferenceBounds, issuing_epoch, payload_path, payload_prefix};
+use super::{
+    ObjectId, ObjectState, ReferenceBounds, StateContext, issuing_epoch, payload_path,
+    payload_prefix,
+};
 use crate::ids::{Offset, PartitionId};
 use crate::mutations::{Rule, holds};
-use crate::request::{Request, RequestResult, Response};
 use crate::share::{ShareAction, ShareResponse};
-use crate::state_log::{StateContext, StateEffect};
+use crate::state_log::StateEffect;
 use crate::store::{PATHS_MAX, StoreRequest, StoreResponse, StoreResult};
 use crate::time::Monotonic;
 
@@ -213,7 +216,7 @@ impl Collector {
             && let Some(partition) = self.unpolled.pop_first()
         {
             if !self.polls.values().any(|polled| *polled == partition) {
-                let token = cx.call(partition, Request::ReferenceBounds(partition));
+                let token = cx.call(partition, CatalogCall::ReferenceBounds);
                 self.polls.insert(token, partition);
             }
         }
@@ -223,12 +226,12 @@ impl Collector {
     pub fn on_response(
         &mut self,
         token: u64,
-        result: RequestResult,
+        result: CallResult,
         table: &mut Table,
         cx: &mut StateContext,
     ) {
         if let Some(partition) = self.polls.remove(&token) {
-            if let (Ok(Response::ReferenceBounds(new)), Some((bounds, _))) =
+            if let (Ok(CallResponse::ReferenceBounds(new)), Some((bounds, _))) =
                 (result, self.bounds.get_mut(&partition))
             {
                 *bounds = Some(new);
@@ -307,9 +310,9 @@ impl Check {
     }
 
     /// A retry log that does not respond may hold every object.
-    fn on_response(&mut self, token: u64, result: RequestResult) {
+    fn on_response(&mut self, token: u64, result: CallResult) {
         let held = match result {
-            Ok(Response::Share(response)) => match *response {
+            Ok(CallResponse::Share(response)) => match *response {
                 ShareResponse::Held(held) => held,
                 _ => Vec::new(),
             },
@@ -326,7 +329,7 @@ impl Check {
             && let Some((log, questions)) = self.unsent.pop_first()
         {
             let (indexes, ranges) = questions.into_iter().unzip();
-            let token = cx.call(log, Request::Share(log, ShareAction::FindHeld(ranges)));
+            let token = cx.call(log, CatalogCall::Share(ShareAction::FindHeld(ranges)));
             self.calls.insert(token, indexes);
         }
         if !self.calls.is_empty() {

@@ -11,6 +11,7 @@
 //!    after the grace period. The decision is committed first, and no pin is accepted after it.
 //! 4. Every other object is deleted eventually, unless the catalog has lost committed entries since it was created.
 
+mod calls;
 mod catalog;
 mod collector;
 mod operation;
@@ -22,6 +23,7 @@ use alloc::string::String;
 
 pub use corelog_batch::payload::{ObjectId, PAYLOAD_BYTES_MAX, PayloadRef};
 
+pub(crate) use self::calls::{CallResponse, CatalogCall};
 pub(crate) use self::catalog::Catalog;
 pub use self::operation::{
     AdoptObject, CompactionBounds, FindObject, FinishUpload, ListObjects, ObjectAction, ObjectInfo,
@@ -30,6 +32,8 @@ pub use self::operation::{
 };
 use crate::ids::{LeaderEpoch, PartitionId, PartitionIndex, TenantId};
 use crate::metadata::Image;
+
+type StateContext<'a> = crate::state_log::StateContext<'a, Catalog>;
 
 /// The number of partitions of the catalog.
 pub const CATALOG_PARTITIONS: u32 = 8;
@@ -73,30 +77,6 @@ fn issuing_epoch(id: ObjectId, catalog: PartitionId) -> Option<LeaderEpoch> {
     let [_, _, _, _, a, b, c, d, ..] = id.0;
     let is_own = id.0[..4] == new_id(catalog, LeaderEpoch::ZERO, 0).0[..4];
     is_own.then_some(LeaderEpoch(u32::from_be_bytes([a, b, c, d])))
-}
-
-/// For `with`: a reference, in its text form.
-pub(crate) mod reference {
-    use minicbor::encode::{Error, Write};
-    use minicbor::{Decoder, Encoder};
-
-    use super::PayloadRef;
-
-    pub fn encode<C, W: Write>(
-        reference: &PayloadRef,
-        encoder: &mut Encoder<W>,
-        _: &mut C,
-    ) -> Result<(), Error<W::Error>> {
-        encoder.str(&reference.upload_id())?.ok()
-    }
-
-    pub fn decode<C>(
-        decoder: &mut Decoder<'_>,
-        _: &mut C,
-    ) -> Result<PayloadRef, minicbor::decode::Error> {
-        PayloadRef::from_upload_id(decoder.str()?.as_bytes())
-            .ok_or_else(|| minicbor::decode::Error::message("malformed payload reference"))
-    }
 }
 
 /// For `with`: an object id.

@@ -1,16 +1,14 @@
 //! The requests to a partition of the catalog, and their responses.
 
-use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_batch::payload::{ObjectId, PayloadRef};
 use minicbor::{Decode, Encode};
 
-use super::{object_id, reference};
+use super::object_id;
+use crate::batch_validation::reference;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, TenantId, TopicId};
-use crate::operation::PartitionOperation;
-use crate::request::{Request, Response};
 
 /// An operation on a partition of the catalog.
 #[derive(Clone, Debug, Encode, Decode)]
@@ -264,32 +262,4 @@ pub struct CompactionBounds {
     /// A record that is missing from the leader's log is missing from every log that is compacted up to this offset.
     #[n(1)]
     pub reach: Offset,
-}
-
-macro_rules! object_operations {
-    ($($name:ty, $action:ident => $response:ty, $arm:pat => $value:expr;)*) => {$(
-        impl PartitionOperation for $name {
-            type Response = $response;
-
-            fn into_request(self) -> (PartitionId, Request) {
-                let catalog = self.catalog;
-                (catalog, Request::Object(catalog, Box::new(ObjectAction::$action(self))))
-            }
-
-            fn response(response: Response) -> Option<$response> {
-                match response {
-                    Response::Object($arm) => Some($value),
-                    _ => None,
-                }
-            }
-        }
-    )*};
-}
-
-object_operations! {
-    OpenUpload, Open => Session, ObjectResponse::Opened(session) => session;
-    FinishUpload, Finish => (), ObjectResponse::Done => ();
-    FindObject, Find => (), ObjectResponse::Done => ();
-    AdoptObject, Adopt => (), ObjectResponse::Done => ();
-    ListObjects, List => Vec<ObjectInfo>, ObjectResponse::Listed(objects) => objects;
 }

@@ -15,12 +15,12 @@ use core::ops::{Bound, Range};
 use bytes::Bytes;
 use corelog_batch::{batches, decompress, record_refs};
 
+use super::calls::{CallResponse, CallResult, CatalogCall};
 use super::table::Pin;
-use super::{ObjectId, PayloadRef, ReferenceBounds};
+use super::{ObjectId, PayloadRef, ReferenceBounds, StateContext};
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::metadata::Isolation;
-use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
-use crate::state_log::StateContext;
+use crate::partition::operation::{Fetch, FetchPartition};
 
 const READS_PER_S: usize = 64;
 /// The size of a read, and the decompressed size after which its remaining batches are ignored.
@@ -139,7 +139,7 @@ impl Probes {
             reader: None,
         };
         self.call = Some((
-            cx.call(key.0, Request::Fetch(fetch)),
+            cx.call(key.0, CatalogCall::Fetch(fetch)),
             Step::Read(probe.horizon, probe.epoch),
         ));
         self.last = Some(key);
@@ -151,12 +151,12 @@ impl Probes {
     }
 
     /// After an error, the probe is repeated in the next round.
-    pub fn on_response(&mut self, result: RequestResult, cx: &mut StateContext) {
+    pub fn on_response(&mut self, result: CallResult, cx: &mut StateContext) {
         let Some(((_, step), key)) = self.call.take().zip(self.last) else {
             return;
         };
         match (self.probes.get_mut(&key), step, result) {
-            (Some(probe), Step::Read(horizon, epoch), Ok(Response::Fetched(mut parts))) => {
+            (Some(probe), Step::Read(horizon, epoch), Ok(CallResponse::Fetched(mut parts))) => {
                 let chunks = parts
                     .pop()
                     .and_then(|part| part.result.ok())
@@ -165,14 +165,14 @@ impl Probes {
                     scan(&chunks.unwrap_or_default(), key.1, probe.unchecked.clone());
                 if end > probe.unchecked.start {
                     self.call = Some((
-                        cx.call(key.0, Request::ReferenceBounds(key.0)),
+                        cx.call(key.0, CatalogCall::ReferenceBounds),
                         Step::Confirm(end, epoch),
                     ));
                 } else if is_found {
                     probe.found_at = Some(horizon);
                 }
             }
-            (Some(probe), Step::Confirm(end, epoch), Ok(Response::ReferenceBounds(bounds))) => {
+            (Some(probe), Step::Confirm(end, epoch), Ok(CallResponse::ReferenceBounds(bounds))) => {
                 if let Some(compaction) = bounds
                     .compaction
                     .filter(|_| bounds.oldest_ticket.epoch == epoch)
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
     use crate::ids::{PartitionIndex, TopicId};
     use crate::objects::{CompactionBounds, Ticket};
-    use crate::request::{Fetched, FetchedPartition};
+    use crate::partition::operation::{Fetched, FetchedPartition};
 
     fn bounds(epoch: u32, horizon: u64) -> ReferenceBounds {
         let (epoch, horizon, reach) = (LeaderEpoch(epoch), Offset(horizon), Offset(20));
@@ -292,14 +292,14 @@ mod tests {
             probes.maintain(cx);
             let result = Ok(fetched.clone());
             probes.on_response(
-                Ok(Response::Fetched(vec![FetchedPartition {
+                Ok(CallResponse::Fetched(vec![FetchedPartition {
                     partition,
                     result,
                 }])),
                 cx,
             );
             probes.on_response(
-                Ok(Response::ReferenceBounds(bounds(confirming_epoch, 10))),
+                Ok(CallResponse::ReferenceBounds(bounds(confirming_epoch, 10))),
                 cx,
             );
             assert!(!probes.is_removed(id, &pin, &bounds(2, 19)));

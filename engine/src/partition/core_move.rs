@@ -11,9 +11,8 @@
 //! 3. A released log is never opened again by the old core in this incarnation, unless a later record moves it back.
 
 use super::Replica;
-use crate::context::Context;
+use crate::context::{Context, PartitionEffect};
 use crate::disk::{DiskRequest, OperationId};
-use crate::effect::Effect;
 use crate::ids::{CoreIndex, PartitionId};
 use crate::log::{DiskQueue, LogPhase};
 use crate::metadata::record::CoreMoved;
@@ -63,22 +62,23 @@ impl CoreMove {
         let (partition, settings) = (self.partition, &cx.env.settings);
         match self.phase {
             Phase::Stopping if replica.store.log.phase() == LogPhase::Stopped => {
-                // A listing waits for the journal to cancel its records, and closes the core's files.
-                let request = DiskRequest::List { partition };
+                let request = DiskRequest::Release { partition };
                 let queue: &mut dyn DiskQueue = cx.disk_without_poll();
                 self.phase = Phase::Releasing(queue.push(partition, request, false));
             }
-            Phase::Released => cx.emit(Effect::Propose(MetadataRecord::CoreMoved(CoreMoved {
-                partition,
-                log_id: replica.store.log.log_id(),
-                to: self.to,
-                incarnation: settings.incarnation,
-                sequence: cx
-                    .env
-                    .image
-                    .broker(settings.broker)
-                    .and_then(|broker| broker.last_core_move),
-            }))),
+            Phase::Released => cx.emit(PartitionEffect::Propose(MetadataRecord::CoreMoved(
+                CoreMoved {
+                    partition,
+                    log_id: replica.store.log.log_id(),
+                    to: self.to,
+                    incarnation: settings.incarnation,
+                    sequence: cx
+                        .env
+                        .image
+                        .broker(settings.broker)
+                        .and_then(|broker| broker.last_core_move),
+                },
+            ))),
             Phase::Stopping | Phase::Releasing(_) => {}
         }
     }

@@ -13,11 +13,10 @@ use alloc::vec::Vec;
 use super::Role;
 use super::protocol::progress::FollowerProgress;
 use super::store::Store;
-use crate::context::Context;
-use crate::ids::Offset;
+use crate::context::{Acknowledgment, Context};
+use crate::ids::{Offset, RequestId};
 use crate::limits::DELETION_WAIT_MS;
 use crate::rejection::Rejection;
-use crate::request::{RequestId, Response};
 use crate::time::Monotonic;
 
 /// A request that waits for the replicas' log start offsets to reach `start`.
@@ -32,9 +31,9 @@ struct PendingDeletion {
 }
 
 impl PendingDeletion {
-    pub fn complete(self, result: Result<Response, Rejection>, cx: &mut Context) {
+    pub fn complete(self, result: Result<Acknowledgment, Rejection>, cx: &mut Context) {
         cx.scheduler.on_deletion_completed();
-        cx.reply(self.id, result);
+        cx.acknowledge(self.id, result);
     }
 }
 
@@ -99,7 +98,7 @@ impl Deletions {
                 None => matches!(role, Role::Unreplicated),
             };
             if deletion.announced_at.is_some_and(voters_responded) {
-                deletion.complete(Ok(Response::RecordsDeleted(start)), cx);
+                deletion.complete(Ok(Acknowledgment::RecordsDeleted(start)), cx);
             } else if deletion.deadline <= cx.now {
                 deletion.complete(Err(Rejection::RequestTimedOut), cx);
             } else {

@@ -7,8 +7,8 @@
 
 use super::store::Store;
 use crate::ids::{LeaderEpoch, Offset};
+use crate::partition::operation::EpochEnd;
 use crate::rejection::Rejection;
-use crate::request::EpochEnd;
 
 /// The part of a log's epoch history that is needed to look up one epoch.
 #[derive(Clone, Copy, Debug)]

@@ -18,7 +18,7 @@ use minicbor::{Decode, Encode};
 
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::metadata::Isolation;
-use crate::request::{Fetch, FetchPartition, Fetched};
+use crate::partition::operation::{Fetch, FetchPartition, Fetched};
 use crate::time::Monotonic;
 
 /// Maximum number of bytes that one search reads from all its partitions. Only its first batch may be larger.
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
     use crate::ids::{PartitionIndex, TopicId};
     use crate::metadata::Isolation::{ReadCommitted, ReadUncommitted};
-    use crate::transaction::aborted_in;
+    use crate::producer::aborted_in;
 
     /// Scans one batch per character, from offset 5 of a log that ends at 9: a record, an aborted record or a marker.
     fn scan(kinds: &str) -> NextRecord {

@@ -1,9 +1,5 @@
 //! The lifecycle of a replica's log: recovery, I/O completions, maintenance, failure and shutdown.
 
-use crate::context::{Context, Environment};
-use crate::ids::IncarnationId;
-use crate::log::{BatchChunks, LogError, LogPhase, LogProgress, ReadId, Recovered};
-use crate::rejection::Rejection;
 use alloc::string::ToString;
 
 use super::compaction::send_copy;
@@ -11,7 +7,11 @@ use super::peer_reads::PeerRead;
 use super::repair::send_repair;
 use super::sender::Sender;
 use super::{PartitionEvent, Replica, Role, rejection_of};
-use crate::effect::Report;
+use crate::context::{Context, Environment};
+use crate::ids::IncarnationId;
+use crate::log::{BatchChunks, LogError, LogPhase, LogProgress, ReadId, Recovered};
+use crate::rejection::Rejection;
+use crate::report::Report;
 
 impl Replica {
     /// Handles the progress that concerns only this replica.

@@ -14,9 +14,9 @@ use minicbor::{Decode, Encode};
 use super::Replica;
 use crate::batch_validation::{MIRRORED_SPAN_MAX, VerifiedBatches};
 use crate::ids::TopicId;
+use crate::partition::operation::PartitionDescription;
 use crate::producer::SequenceCheck;
 use crate::rejection::Rejection;
-use crate::request::PartitionDescription;
 
 /// The offsets of a partition, with the source that its leader had applied when it read them.
 #[derive(Clone, Copy, Debug, Encode, Decode)]

@@ -11,7 +11,8 @@
 //!
 //! Only this module can borrow the log mutably. A replica cannot access other
 //! replicas or subsystems, and announces the changes that concern them as a `PartitionEvent`.
-//! `Partitions` owns the replicas, and opens, replaces and removes them.
+//! `Partitions` owns the replicas, and opens, replaces and removes them. [`operation`] has the requests
+//! that they serve, and `context` the resources that they share with the layers above.
 //!
 //! Invariants:
 //! 1. The high watermark decreases only after `unsafe-recover`. On a follower it is at most the
@@ -22,6 +23,7 @@
 //! 4. The partition of an open replica is in the metadata image.
 
 pub mod compaction;
+pub(crate) mod context;
 mod core_move;
 mod deferred;
 mod delete_records;
@@ -32,6 +34,7 @@ pub mod gaps;
 mod leader;
 mod lifecycle;
 pub mod mirror;
+pub mod operation;
 mod peer_reads;
 mod produce;
 pub mod protocol;
@@ -70,14 +73,15 @@ use crate::ids::{IncarnationId, LeaderEpoch, Offset, PartitionId};
 use crate::log::{BatchChunks, Log, LogError, LogSettings};
 use crate::metadata::{Setting, TopicSettings};
 use crate::mutations::{Rule, holds};
+use crate::partition::operation::PartitionDescription;
 use crate::producer::{ProducerTable, SnapshotFormat};
 use crate::rejection::Rejection;
-use crate::request::PartitionDescription;
 use crate::time::Monotonic;
 
 pub(crate) use deferred::DeferredLeaders;
 pub(crate) use peer_reads::PeerReadThrottle;
 pub(crate) use produce::Waiter;
+pub use scheduler::AppendToken;
 pub(crate) use scheduler::{PartitionEvent, Scheduler};
 pub(crate) use table::Partitions;
 

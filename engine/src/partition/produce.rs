@@ -10,15 +10,15 @@ use super::leader::LeaderState;
 use super::store::Store;
 use super::{PartitionEvent, Role};
 use crate::batch_validation::VerifiedBatches;
-use crate::context::{Context, Environment};
-use crate::group::AppendToken;
-use crate::ids::{Offset, PartitionId, TopicId};
+use crate::context::{Acknowledgment, Context, Environment};
+use crate::ids::{Offset, PartitionId, RequestId, TopicId};
 use crate::limits::{PUBLISHES_WAITING_PER_PARTITION_MAX, STAGED_BYTES_PER_PARTITION_MAX};
 use crate::metadata::{Durability, Setting, TimestampType, TopicSettings};
 use crate::mutations::{Rule, holds};
+use crate::partition::AppendToken;
+use crate::partition::operation::Published;
 use crate::producer::{BatchMetadata, BatchStart, SequenceCheck};
 use crate::rejection::{Rejection, ReplicaCount};
-use crate::request::{Published, RequestId, Response};
 use crate::time::Monotonic;
 
 /// The recipient of a publish's result.
@@ -68,13 +68,13 @@ impl PendingPublish {
                         cx.counters
                             .publish_latencies
                             .record(self.accepted_at, cx.now);
-                        Ok(Response::Published(self.published))
+                        Ok(Acknowledgment::Published(self.published))
                     }
                     // Other replicas may still commit the batch.
                     Err(Rejection::NotLeader) => Err(Rejection::NotEnoughReplicasAfterAppend),
                     Err(rejection) => Err(rejection),
                 };
-                cx.reply(id, response);
+                cx.acknowledge(id, response);
             }
             Waiter::StateLog => cx.scheduler.notify(
                 partition,

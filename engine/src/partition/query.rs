@@ -1,7 +1,7 @@
 //! Read-only operations that a partition's leader evaluates from memory.
 //!
 //! One row of the table at the end of this file defines a query completely: its
-//! [`PartitionOperation`], its encoding between brokers and its evaluation. The core checks
+//! [`QueryOperation`], its encoding between brokers and its evaluation. The core checks
 //! leadership and the leases first.
 
 use alloc::vec::Vec;
@@ -10,18 +10,31 @@ use minicbor::{Decode, Encode};
 
 use super::Replica;
 use crate::ids::PartitionId;
-use crate::operation::PartitionOperation;
 use crate::producer::ActiveProducer;
-use crate::request::{Request, Response};
 use crate::tenant::TopicAccess;
 use crate::time::Monotonic;
+
+/// A [`Query`] of one partition, paired with its own response type.
+pub trait QueryOperation {
+    /// The result of the query.
+    type Response;
+
+    /// The kind of the query.
+    const QUERY: Query;
+
+    /// The target partition.
+    fn partition(&self) -> PartitionId;
+
+    /// Unwraps the response, or returns `None` if it belongs to another kind of query.
+    fn from_response(response: QueryResponse) -> Option<Self::Response>;
+}
 
 macro_rules! queries {
     ($(
         $(#[$doc:meta])*
         $name:ident = $number:tt => $response:ty, $access:ident, |$leader:ident $(, $now:ident)?| $body:expr;
     )*) => {
-        /// The kind of a [`Request::Query`].
+        /// The kind of a query.
         #[derive(Clone, Copy, Debug, Encode, Decode)]
         pub enum Query {
             $($(#[$doc])* #[n($number)] $name,)*
@@ -57,16 +70,18 @@ macro_rules! queries {
             #[derive(Debug)]
             pub struct $name(pub PartitionId);
 
-            impl PartitionOperation for $name {
+            impl QueryOperation for $name {
                 type Response = $response;
 
-                fn into_request(self) -> (PartitionId, Request) {
-                    (self.0, Request::Query(self.0, Query::$name))
+                const QUERY: Query = Query::$name;
+
+                fn partition(&self) -> PartitionId {
+                    self.0
                 }
 
-                fn response(response: Response) -> Option<$response> {
+                fn from_response(response: QueryResponse) -> Option<$response> {
                     match response {
-                        Response::Query(QueryResponse::$name(response)) => Some(response),
+                        QueryResponse::$name(response) => Some(response),
                         _ => None,
                     }
                 }
@@ -81,7 +96,7 @@ queries! {
     DescribeProducers = 0 => Vec<ActiveProducer>, Read,
         |leader| leader.producers().active().collect();
     /// The transactions that have no marker yet, ordered by producer id (KIP-664).
-    DescribeOpenTransactions = 1 => Vec<crate::transaction::OpenTransaction>, Read,
+    DescribeOpenTransactions = 1 => Vec<crate::producer::OpenTransaction>, Read,
         |leader| leader.producers().transactions().open().collect();
     /// The hot keys of the last measurement window, the hottest first. Requires feature level 6.
     DescribeHotKeys = 2 => Vec<crate::load::HotKey>, Read,

@@ -19,8 +19,8 @@ use crate::health::DegradedPartition;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset};
 use crate::load::Traffic;
 use crate::log::{BatchChunks, DiskQueue, FoundRecord, LogPhase, ReadStatus, TimeQuery};
+use crate::partition::operation::{EpochEnd, FetchPartition, FetchRejection, Fetched};
 use crate::rejection::Rejection;
-use crate::request::{EpochEnd, FetchPartition, FetchRejection, Fetched};
 use crate::time::Monotonic;
 
 /// A partition counts as having consumers for this long after a read, in milliseconds.

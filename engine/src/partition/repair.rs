@@ -16,9 +16,9 @@ use super::peer_reads::{PeerRead, PeerReads};
 use super::protocol::PeerBody;
 use super::store::Store;
 use crate::context::Context;
-use crate::effect::Report;
 use crate::ids::{LogId, Offset};
 use crate::log::{BatchChunks, ReadStatus};
+use crate::report::Report;
 use crate::time::Monotonic;
 
 /// Maximum number of retries for one corrupt batch, so that it does not block other repairs.

@@ -4,10 +4,10 @@ use alloc::vec::Vec;
 
 use super::protocol::ReplicaReport;
 use super::store::Store;
-use crate::context::Context;
-use crate::effect::{Effect, Report};
+use crate::context::{Context, PartitionEffect};
 use crate::ids::LogId;
 use crate::metadata::MetadataRecord;
+use crate::report::Report;
 use crate::time::Monotonic;
 
 /// Tracks what a replica has reported, to retry reports and to suppress duplicates.
@@ -35,7 +35,11 @@ impl Reporter {
                 Some((_, sent_at)) => *sent_at = cx.now,
                 None => self.sent_reports.push((report.clone(), cx.now)),
             }
-            cx.emit(Effect::ReportToController(id, store.log.log_id(), report));
+            cx.emit(PartitionEffect::ReportToController(
+                id,
+                store.log.log_id(),
+                report,
+            ));
         }
     }
 
@@ -47,7 +51,7 @@ impl Reporter {
             return;
         }
         self.init_proposed_at = Some(cx.now);
-        cx.emit(Effect::Propose(MetadataRecord::LogInitialized {
+        cx.emit(PartitionEffect::Propose(MetadataRecord::LogInitialized {
             partition: store.partition,
             log_id: store.log.log_id(),
             creator: store.log.creator(),

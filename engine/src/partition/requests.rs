@@ -4,11 +4,11 @@ use super::produce::Waiter;
 use super::{PartitionEvent, Replica};
 use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment};
-use crate::ids::Offset;
+use crate::ids::{Offset, RequestId};
 use crate::log::LogPhase;
 use crate::mutations::{Rule, holds};
+use crate::partition::operation::Publish;
 use crate::rejection::Rejection;
-use crate::request::{Publish, RequestId};
 use crate::time::Monotonic;
 
 impl Replica {

@@ -2,12 +2,15 @@
 
 use alloc::collections::{BTreeSet, VecDeque};
 
-use crate::group::AppendToken;
 use crate::ids::{Offset, PartitionId};
 use crate::log::{BatchChunks, FoundRecord, LogError, ReadId};
 use crate::producer::BatchStart;
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
+
+/// Identifies one append of a group coordinator. Appends must reach the log in increasing token order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct AppendToken(pub u64);
 
 /// A change in a replica that concerns other subsystems of the core. Events are delivered in
 /// order, within the same step, but the replica may have changed again by then.

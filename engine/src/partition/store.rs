@@ -15,9 +15,8 @@ use super::tail_cache::TailCache;
 use super::tiering::Tiering;
 use super::{NOT_IN_METADATA, PartitionEvent, encode_producers};
 use crate::batch_validation::VerifiedBatches;
-use crate::context::{Context, Environment, Memory};
+use crate::context::{Context, Environment, Memory, PartitionEffect};
 use crate::disk::{DiskResult, OperationId};
-use crate::effect::Effect;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::load::{LoadMeter, Traffic};
 use crate::log::{
@@ -25,9 +24,8 @@ use crate::log::{
 };
 use crate::metadata::{Leadership, Partition, RemoteLog, TimestampType};
 use crate::mutations::{Rule, holds};
-use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
+use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat, TransactionTable};
 use crate::time::Monotonic;
-use crate::transaction::TransactionTable;
 
 /// The highest offset below which this log was known to be committed, and the epoch in which that
 /// was learned.
@@ -138,7 +136,7 @@ impl Store {
     /// Sends a message to another replica of the partition, if that replica is in the metadata.
     pub(super) fn send(&self, to: LogId, body: PeerBody, cx: &mut Context) {
         if let Some(recipient) = self.metadata(cx.env).replica_of(to) {
-            cx.emit(Effect::Send {
+            cx.emit(PartitionEffect::Send {
                 broker: recipient.broker,
                 core: recipient.core,
                 message: PeerMessage {

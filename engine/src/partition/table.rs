@@ -21,16 +21,15 @@ use super::Replica;
 use super::core_move::CoreMove;
 use super::protocol::{ControlRequest, ReplicaReport};
 use super::reopen::FailedLogs;
-use crate::context::{Context, Environment};
+use crate::context::{Context, Environment, PartitionEffect};
 use crate::disk::{DiskResult, OperationId};
-use crate::effect::{Effect, Report};
-use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
+use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, RequestId, TopicId};
 use crate::limits::{CONCURRENT_RECOVERIES_MAX, DELETIONS_WAITING_MAX};
 use crate::log::{LogError, LogPhase, LogProgress, PreallocationBudget};
 use crate::metadata::Applied;
 use crate::partition_map::PartitionMap;
 use crate::rejection::Rejection;
-use crate::request::RequestId;
+use crate::report::Report;
 
 /// Maximum number of logs in one maintenance pass.
 const MAINTENANCE_LOGS_MAX: usize = 256;
@@ -200,9 +199,8 @@ impl Partitions {
                 self.queue_from(*first, cx.env);
                 if super::deferred::has_cutover(first.topic, cx.env) {
                     let sources = partitions_of(first.topic);
-                    self.replicas.update(sources, usize::MAX, |_, replica| {
-                        replica.start_if_deferred(cx)
-                    });
+                    self.replicas
+                        .update(sources, |_, replica| replica.start_if_deferred(cx));
                 }
             }
             Applied::TopicDeleted(topic) => self.remove_topic(topic.id, cx),
@@ -259,14 +257,12 @@ impl Partitions {
 
     fn apply_topic_settings(&mut self, topic: TopicId, env: &Environment) {
         let topic = env.image.topic(topic).expect("unknown topic");
-        self.replicas
-            .update(partitions_of(topic.id), usize::MAX, |_, replica| {
-                let settings =
-                    super::log_settings(&topic.settings, topic.internal, &env.settings.log);
-                replica.store.log.set_settings(settings);
-                replica.publishes.configure(&topic.settings);
-                replica.store.refresh_tiering(env);
-            });
+        self.replicas.update(partitions_of(topic.id), |_, replica| {
+            let settings = super::log_settings(&topic.settings, topic.internal, &env.settings.log);
+            replica.store.log.set_settings(settings);
+            replica.publishes.configure(&topic.settings);
+            replica.store.refresh_tiering(env);
+        });
     }
 
     fn remove_topic(&mut self, topic: TopicId, cx: &mut Context) {
@@ -493,7 +489,7 @@ impl Partitions {
         } else if !self.removing.contains_key(&id) || self.retained.contains(&id) {
             // The log cannot reappear: its removal is durable, or its recovery fails again.
             let report = ReplicaReport::LogLost { log_id };
-            cx.emit(Effect::ReportToController(id, log_id, report));
+            cx.emit(PartitionEffect::ReportToController(id, log_id, report));
             let retry_ms = cx.env.settings.replication.report_retry_ms;
             cx.scheduler.arm_timer(id, cx.now.plus_ms(retry_ms));
         }
@@ -556,16 +552,17 @@ impl Partitions {
 
     /// Runs [`Replica::maintain`] on a bounded number of replicas, round-robin.
     pub fn maintain_replicas(&mut self, idle_before_ms: u64, cx: &mut Context) {
-        let range = (self.maintenance_cursor, Bound::Unbounded);
         let maintain = |_, replica: &mut Box<Replica>| replica.maintain(idle_before_ms, cx);
-        self.maintenance_cursor = self.replicas.update(range, MAINTENANCE_LOGS_MAX, maintain);
+        self.maintenance_cursor =
+            self.replicas
+                .update_page(self.maintenance_cursor, MAINTENANCE_LOGS_MAX, maintain);
     }
 
     /// Starts a clean shutdown of all logs.
     pub fn stop(&mut self, cx: &mut Context) {
         self.to_open.clear();
         self.replicas
-            .update(.., usize::MAX, |_, replica| replica.store.stop(cx));
+            .update(.., |_, replica| replica.store.stop(cx));
     }
 
     pub fn set_preallocation_limit(&mut self, bytes: u64) {

@@ -4,16 +4,15 @@ use bytes::Bytes;
 
 use super::store::Store;
 use super::{Replica, Role, encode_producers};
-use crate::context::{Context, Environment};
+use crate::context::{Context, Environment, PartitionEffect};
 use crate::disk::DiskLevel;
-use crate::effect::Effect;
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::limits::RetentionLimits;
 use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog, Setting};
 use crate::mutations::{Rule, holds};
+use crate::partition::operation::RemoteDescription;
 use crate::producer::SnapshotFormat;
 use crate::rejection::Rejection;
-use crate::request::RemoteDescription;
 use crate::time::Now;
 
 /// The interval at which a proposal of a log start offset is repeated, in milliseconds.
@@ -115,7 +114,7 @@ impl Store {
         let (proposed, retry_at) = self.proposed_start;
         if start > proposed || cx.now >= retry_at {
             self.proposed_start = (start, cx.now.plus_ms(PROPOSAL_RETRY_MS));
-            cx.emit(Effect::Propose(MetadataRecord::RemoteLogChanged {
+            cx.emit(PartitionEffect::Propose(MetadataRecord::RemoteLogChanged {
                 partition: self.partition,
                 epoch: self.epoch,
                 change: RemoteChange::Start(start, self.epoch_before(start)),

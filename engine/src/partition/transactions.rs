@@ -6,14 +6,13 @@ use super::Replica;
 use super::produce::Waiter;
 use super::store::Store;
 use crate::batch_validation::VerifiedBatches;
-use crate::context::Context;
-use crate::ids::{Offset, Producer};
+use crate::context::{Acknowledgment, Context};
+use crate::ids::{Offset, Producer, RequestId};
 use crate::metadata::Isolation;
 use crate::mutations::{Rule, holds};
-use crate::producer::SequenceCheck;
+use crate::partition::operation::{Fetched, Publish, Published};
+use crate::producer::{Marker, Outcome, SequenceCheck, aborted_in};
 use crate::rejection::Rejection;
-use crate::request::{Fetched, Publish, Published, RequestId, Response};
-use crate::transaction::{Marker, Outcome, aborted_in};
 
 /// How long a marker waits for its commit, in milliseconds. The coordinator then repeats it.
 const MARKER_TIMEOUT_MS: u64 = 5_000;
@@ -172,7 +171,7 @@ impl Replica {
                 durability: self.publishes.durability(),
                 is_duplicate: true,
             };
-            cx.reply(id, Ok(Response::Published(published)));
+            cx.acknowledge(id, Ok(Acknowledgment::Published(published)));
             return Ok(());
         }
         match (marker.serial, marker.outcome, open_epoch) {

@@ -19,8 +19,10 @@
 
 mod budget;
 mod eviction;
+mod markers;
 mod rejections;
 mod snapshot;
+mod transactions;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use core::cmp::Ordering;
@@ -30,15 +32,19 @@ use corelog_batch::BatchHeader;
 use crate::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::PRODUCER_BATCHES;
 use crate::rejection::{Rejection, StaleEpoch};
-use crate::transaction::TransactionTable;
 
 /// Maximum length of the tracked contiguous sequence range: a quarter of the sequence space, which
 /// wraps.
 const CONTIGUOUS_SEQUENCES_MAX: u32 = 0x2000_0000;
 
 pub use budget::{ENTRY_BYTES, ProducerBudget, ProducerLimits};
+pub use markers::{
+    ABORTED_MAX, AbortedTransaction, Marker, OpenTransaction, Outcome, Protocol, TransactionRef,
+    aborted_in,
+};
 pub use rejections::{BatchStart, ConnectionOrder, REJECTION_TTL_MS, RejectedBatches, Submission};
 pub use snapshot::{SNAPSHOT_BYTES_MAX, SnapshotError, SnapshotFormat};
+pub use transactions::TransactionTable;
 
 /// The metadata of an appended batch, used to detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

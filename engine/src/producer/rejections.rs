@@ -180,7 +180,7 @@ impl<P: Ord + Clone> Default for ConnectionOrder<P> {
 pub struct Submission {
     start: Option<BatchStart>,
     received_at: Monotonic,
-    /// The value for [`crate::request::Publish::follows_rejected`].
+    /// The value for [`crate::partition::operation::Publish::follows_rejected`].
     pub follows_rejected: bool,
 }
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::{BatchMetadata, CONTIGUOUS_SEQUENCES_MAX, OlderBatches, ProducerState, ProducerTable};
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::{PRODUCER_BATCHES, PRODUCERS_PER_PARTITION_MAX};
-use crate::transaction::TransactionTable;
+use crate::producer::TransactionTable;
 
 const MAGIC: [u8; 4] = *b"clpr";
 const HEADER_BYTES: usize = 4 + 2 + 4;

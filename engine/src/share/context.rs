@@ -1,13 +1,15 @@
 //! The inputs and outputs of a [`super::SharePartition`].
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{RetryPolicy, Subscription, WorkerId};
+use super::{RetryPolicy, ShareAction, ShareResponse, Subscription, WorkerId};
 use crate::ids::{Offset, PartitionId};
 use crate::metadata::Image;
-use crate::request::Request;
+use crate::partition::operation::{Fetch, FetchedPartition, PartitionDescription, Publish};
+use crate::rejection::Rejection;
 use crate::time::Now;
 
 /// The limits of share groups on one core.
@@ -134,6 +136,35 @@ impl ShareContext<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallToken(pub u64);
 
+/// A request of a share partition to the leader of a partition.
+#[derive(Clone, Debug)]
+pub enum ShareCall {
+    /// Reads the source, a dead-letter topic or the retry log itself.
+    Fetch(Fetch),
+    /// Publishes dead letters.
+    Publish(Publish),
+    /// Asks for the offsets of the source.
+    DescribePartition,
+    /// An operation on another retry log of the group.
+    Share(ShareAction),
+}
+
+/// The response to a [`ShareCall`].
+#[derive(Clone, Debug)]
+pub enum CallResponse {
+    /// Response to [`ShareCall::Fetch`].
+    Fetched(Vec<FetchedPartition>),
+    /// Response to [`ShareCall::Publish`].
+    Published,
+    /// Response to [`ShareCall::DescribePartition`].
+    Partition(PartitionDescription),
+    /// Response to [`ShareCall::Share`].
+    Share(Box<ShareResponse>),
+}
+
+/// The response to a [`ShareCall`], or its error.
+pub type CallResult = Result<CallResponse, Rejection>;
+
 /// An action that a share partition requests.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a step holds only a few effects")]
@@ -144,7 +175,7 @@ pub enum ShareEffect {
     /// Sends a request to the leader of a partition. Exactly one response follows, possibly an error.
     /// A publish, or a request to the retry log itself, first waits until all earlier transitions
     /// are committed.
-    Call(CallToken, PartitionId, Request),
+    Call(CallToken, PartitionId, ShareCall),
     /// Deletes the retry log below this offset, once all earlier transitions are committed.
     AdvanceLogStart(Offset),
     /// Creates the default dead-letter topic. There is no response, and the request may be lost.

@@ -177,6 +177,9 @@ pub struct Message {
     pub history: History,
 }
 
+// Validation accepts a delayed message only if a retry log can park it.
+const _: () = assert!(size_of::<Message>() <= crate::batch_validation::PARKED_MESSAGE_BYTES);
+
 impl Message {
     /// A message without history, which shares the memory of the record's batch.
     pub fn from_record(header: &BatchHeader, record: Record) -> Self {

@@ -9,8 +9,8 @@ use super::{
     SessionId, Settled, Settlement, ShareAction, ShareResponse, ShareStatus, Stall,
 };
 use crate::ids::Offset;
+use crate::partition::operation::PartitionDescription;
 use crate::rejection::Rejection;
-use crate::request::PartitionDescription;
 
 /// A request to the leader of a retry log.
 pub trait ShareOperation {

@@ -20,12 +20,12 @@ use bytes::Bytes;
 use super::format::{
     Block, Extent, Kind, METADATA_BYTES_MAX, Manifest, ObjectName, SegmentIndex, decode,
 };
-use crate::context::{Context, CoreSettings};
-use crate::effect::Report;
+use crate::context::{Context, SharedSettings};
 use crate::fairness::SharedLimit;
 use crate::ids::{PartitionId, TenantId};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::rejection::Rejection;
+use crate::report::Report;
 use crate::store::{StoreError, StoreId, StoreRequest, StoreResponse, StoreResult};
 use crate::time::Monotonic;
 
@@ -109,7 +109,7 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub fn new(settings: &CoreSettings) -> Self {
+    pub fn new(settings: &SharedSettings) -> Self {
         let block_bytes_max = settings.store.cache_bytes.min(settings.memory_bytes / 4);
         Self {
             entries: BTreeMap::new(),

@@ -13,8 +13,7 @@ use alloc::vec;
 use bytes::Bytes;
 
 use super::format::{deletion_marker, topic_prefix};
-use crate::context::Context;
-use crate::effect::Effect;
+use crate::context::{Context, PartitionEffect};
 use crate::ids::{CoreIndex, TopicId};
 use crate::metadata::MetadataRecord;
 use crate::store::{PATHS_MAX, StoreId, StoreRequest, StoreResponse, StoreResult};
@@ -101,7 +100,9 @@ impl Purger {
                 purge.next_listing = purge.grace_end
             }
             Ok(StoreResponse::Listed(_)) => {
-                cx.emit(Effect::Propose(MetadataRecord::RemoteTopicPurged(topic)));
+                cx.emit(PartitionEffect::Propose(MetadataRecord::RemoteTopicPurged(
+                    topic,
+                )));
                 purge.next_listing = cx.now.plus_ms(RETRY_MS);
             }
             Ok(_) => {}

@@ -12,8 +12,8 @@ use crate::context::Context;
 use crate::ids::{Offset, PartitionId};
 use crate::log::{BatchChunks, FoundRecord, TimeQuery};
 use crate::metadata::{Isolation, RemoteLog};
+use crate::producer::{AbortedTransaction, aborted_in};
 use crate::rejection::Rejection;
-use crate::transaction::{AbortedTransaction, aborted_in};
 
 /// The number of blocks that are loaded ahead of a fetch.
 const PREFETCH_BLOCKS: usize = 8;

@@ -15,8 +15,7 @@ use super::purge::Purger;
 use super::state::StateSchedule;
 use super::sweep::Sweeps;
 use super::upload::Upload;
-use crate::context::{Context, CoreSettings};
-use crate::effect::Effect;
+use crate::context::{Context, PartitionEffect, SharedSettings};
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::log::{BatchChunks, LogPhase, ReadId};
 use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog};
@@ -74,7 +73,7 @@ struct Leadership {
 }
 
 impl Tier {
-    pub fn new(settings: &CoreSettings) -> Self {
+    pub fn new(settings: &SharedSettings) -> Self {
         Self {
             cache: Cache::new(settings),
             led: BTreeMap::new(),
@@ -475,7 +474,7 @@ impl Leadership {
             .filter(|proposal| proposal.2 <= cx.now)
         {
             *due = cx.now.plus_ms(PROPOSAL_RETRY_MS);
-            cx.emit(Effect::Propose(MetadataRecord::RemoteLogChanged {
+            cx.emit(PartitionEffect::Propose(MetadataRecord::RemoteLogChanged {
                 partition: id,
                 epoch: self.epoch,
                 change: RemoteChange::Replace(*version, *next),

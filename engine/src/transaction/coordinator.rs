@@ -16,14 +16,15 @@ use super::journal::{Journal, Key, Transaction};
 use super::{
     AddParticipants, EndTransaction, InitProducer, LISTED_MAX, Marker, Outcome, PARTICIPANTS_MAX,
     Participant, Protocol, TIMEOUT_MS_MAX, TransactionAction, TransactionDescription,
-    TransactionResponse, is_valid_id, needs_unused_id,
+    TransactionRequest, TransactionResponse, is_valid_id, needs_unused_id,
 };
 use crate::group::NAME_BYTES_MAX;
-use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TransactionSerial};
+use crate::ids::{
+    Offset, Producer, ProducerEpoch, ProducerId, RequestId, TenantId, TransactionSerial,
+};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::request::{GroupAction, GroupRequest, Request, RequestId, RequestResult, Response};
-use crate::state_log::{StateContext, StateEffect, StateMachine};
+use crate::state_log::{self, StateEffect, StateMachine};
 use crate::time::{Monotonic, Now};
 
 /// An id is removed after this long without a change, in milliseconds (Kafka's `transactional.id.expiration.ms`).
@@ -38,6 +39,17 @@ const MARKER_RETRY_MS: u64 = 50;
 const MARKERS_MAX: usize = 128;
 /// Maximum number of ids that one maintenance pass visits.
 const SWEPT_MAX: usize = 2_048;
+
+type StateContext<'a> = state_log::StateContext<'a, Coordinator>;
+
+/// A marker for one participant.
+#[derive(Debug)]
+pub(crate) struct MarkerCall {
+    pub marker: Marker,
+    pub tenant: TenantId,
+    /// The group, unless the participant is the partition itself.
+    pub group: Option<String>,
+}
 
 /// The transactional ids of one partition of the coordinators' topic.
 #[derive(Debug)]
@@ -85,6 +97,23 @@ impl Coordinator {
         }
     }
 
+    /// The tenant and the age in milliseconds of each transaction that is not complete.
+    pub fn open_transactions(&self, now: Now) -> Vec<(TenantId, u64)> {
+        let age = |key: &Key| {
+            Some((
+                key.0,
+                now.wall
+                    .0
+                    .saturating_sub(self.journal.get(key)?.started_ms?),
+            ))
+        };
+        self.deadlines
+            .keys()
+            .chain(self.endings.keys())
+            .filter_map(age)
+            .collect()
+    }
+
     fn serve(
         &mut self,
         id: RequestId,
@@ -130,7 +159,7 @@ impl Coordinator {
         if needs_confirmation {
             self.journal.confirm();
         }
-        cx.reply(id, result.map(Response::Transaction));
+        cx.reply(id, result);
     }
 
     fn init(&mut self, key: &Key, init: &InitProducer, cx: &mut StateContext) -> Handled {
@@ -398,14 +427,10 @@ impl Coordinator {
         while ending.in_flight < MARKERS_MAX
             && let Some(participant) = ending.unsent.pop()
         {
-            let request = match participant.group.clone() {
-                None => Request::Marker(participant.partition, marker),
-                Some(group) => Request::Group(GroupRequest {
-                    coordinator: participant.partition,
-                    group,
-                    action: GroupAction::EndTransaction(marker),
-                    tenant: Some(key.0),
-                }),
+            let request = MarkerCall {
+                marker,
+                tenant: key.0,
+                group: participant.group.clone(),
             };
             ending.in_flight += 1;
             let token = cx.call(participant.partition, request);
@@ -479,6 +504,11 @@ impl Coordinator {
 }
 
 impl StateMachine for Coordinator {
+    type Request = TransactionRequest;
+    type Response = TransactionResponse;
+    type Call = MarkerCall;
+    type CallResponse = ();
+
     fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
         self.journal.replay(header, batch)
     }
@@ -508,10 +538,7 @@ impl StateMachine for Coordinator {
         self.journal.next_batch(now.wall.0)
     }
 
-    fn handle(&mut self, id: RequestId, request: Request, cx: &mut StateContext) {
-        let Request::Transaction(_, request) = request else {
-            return cx.reply(id, Err(Rejection::InvalidRequest));
-        };
+    fn handle(&mut self, id: RequestId, request: TransactionRequest, cx: &mut StateContext) {
         // The sweep would take the tenant for deleted, although this core's metadata may only be behind.
         if cx.image.registry().tenant(request.tenant).is_none() {
             return cx.reply(id, Err(Rejection::CoordinatorLoading));
@@ -520,7 +547,7 @@ impl StateMachine for Coordinator {
         self.serve(id, &(request.tenant, request.id), request.action, until, cx);
     }
 
-    fn on_response(&mut self, token: u64, result: RequestResult, cx: &mut StateContext) {
+    fn on_response(&mut self, token: u64, result: Result<(), Rejection>, cx: &mut StateContext) {
         let Some((key, participant)) = self.markers.remove(&token) else {
             return;
         };
@@ -606,22 +633,6 @@ impl StateMachine for Coordinator {
             .values()
             .flat_map(|ending| &ending.held)
             .map(|request| request.0)
-            .collect()
-    }
-
-    fn open_transactions(&self, now: Now) -> Vec<(crate::ids::TenantId, u64)> {
-        let age = |key: &Key| {
-            Some((
-                key.0,
-                now.wall
-                    .0
-                    .saturating_sub(self.journal.get(key)?.started_ms?),
-            ))
-        };
-        self.deadlines
-            .keys()
-            .chain(self.endings.keys())
-            .filter_map(age)
             .collect()
     }
 }

@@ -15,21 +15,19 @@
 mod coordinator;
 mod journal;
 mod operation;
-mod table;
 
-use alloc::vec::Vec;
 use core::num::NonZeroU32;
 
-use bytes::Bytes;
-use corelog_batch::transaction::EndMarker;
-
-pub(crate) use self::coordinator::Coordinator;
+pub(crate) use self::coordinator::{Coordinator, MarkerCall};
 pub use self::operation::*;
-pub use self::table::TransactionTable;
-use crate::ids::{
-    Offset, PartitionId, PartitionIndex, Producer, ProducerEpoch, ProducerId, TenantId,
-};
+pub use crate::context::TransactionCounters;
+pub use crate::group::request::TransactionalCommit;
+use crate::ids::{PartitionId, PartitionIndex, Producer, ProducerEpoch, TenantId};
 use crate::metadata::Image;
+pub use crate::producer::{
+    ABORTED_MAX, AbortedTransaction, Marker, OpenTransaction, Outcome, Protocol, TransactionRef,
+    TransactionTable, aborted_in,
+};
 
 /// The number of partitions of the coordinators' topic.
 pub const COORDINATOR_PARTITIONS: u32 = 16;
@@ -42,30 +40,6 @@ pub const TIMEOUT_MS_MAX: u32 = 3_600_000;
 pub const PARTICIPANTS_MAX: usize = 10_000;
 /// Maximum number of ids in the response to [`ListTransactions`].
 pub const LISTED_MAX: usize = 1_000;
-/// A partition with this many aborted ranges in its local log accepts no new transaction.
-pub const ABORTED_MAX: usize = 250_000;
-
-/// The transaction counters of one core.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TransactionCounters {
-    /// Transactions that this core's coordinators have decided to commit.
-    pub committed: u64,
-    /// Transactions that they have decided to abort, for any reason.
-    pub aborted: u64,
-    /// Transactions aborted by their timeout.
-    pub timed_out: u64,
-    /// Transactions aborted because a new producer took over their id.
-    pub fenced: u64,
-    /// Transactional ids removed after seven idle days.
-    pub ids_expired: u64,
-    /// Markers that a participant did not acknowledge, and that are sent again.
-    pub marker_retries: u64,
-    /// Markers appended to the partitions that this core leads.
-    pub markers: u64,
-    /// Markers that those partitions already had.
-    pub duplicate_markers: u64,
-}
-
 /// Whether `id` can be a transactional id.
 pub fn is_valid_id(id: &str) -> bool {
     (1..=ID_BYTES_MAX).contains(&id.len())
@@ -84,40 +58,4 @@ pub fn coordinator_of(image: &Image, tenant: TenantId, id: &str) -> Option<Parti
 /// Whether the producer's successor gets a new id. The last epochs are reserved for fencing.
 pub fn needs_unused_id(producer: Producer) -> bool {
     producer.epoch.get() >= ProducerEpoch::MAX.get() - 2
-}
-
-/// Lists the aborted transactions of a fetch response. Deriving the list from the batches keeps it consistent with them,
-/// whichever markers compaction or retention has removed.
-pub fn aborted_in(
-    chunks: &[Bytes],
-    is_aborted: impl Fn(ProducerId, Offset) -> bool,
-) -> Vec<AbortedTransaction> {
-    let (mut aborted, mut started) = (Vec::new(), alloc::collections::BTreeSet::new());
-    for (header, batch) in chunks
-        .iter()
-        .cloned()
-        .flat_map(corelog_batch::batches)
-        .flatten()
-    {
-        let producer = ProducerId(header.producer_id as u64);
-        let first_offset = Offset::from_wire(header.base_offset).unwrap_or_default();
-        if EndMarker::parse(&header, &batch).is_some() {
-            started.remove(&producer);
-        } else if has_transactional_records(&header)
-            && started.insert(producer)
-            && is_aborted(producer, first_offset)
-        {
-            aborted.push(AbortedTransaction {
-                producer,
-                first_offset,
-            });
-        }
-    }
-    aborted
-}
-
-fn has_transactional_records(header: &corelog_batch::BatchHeader) -> bool {
-    header.attributes.is_transactional()
-        && !header.attributes.is_control()
-        && header.record_count > 0
 }

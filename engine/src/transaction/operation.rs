@@ -1,47 +1,12 @@
 //! The requests of the transaction protocol, and their responses.
 
-use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{Offset, PartitionId, Producer, ProducerId, TenantId, TransactionSerial};
-use crate::operation::PartitionOperation;
-use crate::request::{Commit, Request, Response};
-
-/// The two forms of Kafka's transaction protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Protocol {
-    /// The producer adds partitions and groups explicitly, and keeps its epoch (KIP-98).
-    #[n(0)]
-    V1,
-    /// The first write adds its partition or group, and each transaction has an epoch of its own (KIP-890).
-    #[n(1)]
-    V2,
-}
-
-/// How a transaction ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Outcome {
-    /// Its records and offsets are discarded.
-    #[n(0)]
-    Abort,
-    /// Its records and offsets take effect.
-    #[n(1)]
-    Commit,
-}
-
-/// Names the transaction of a write. The tenant is that of the topic or group.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct TransactionRef {
-    /// The transactional id.
-    #[n(0)]
-    pub id: String,
-    /// The protocol of the request.
-    #[n(1)]
-    pub protocol: Protocol,
-}
+use crate::ids::{PartitionId, Producer, ProducerId, TenantId, TransactionSerial};
+use crate::producer::{Marker, Outcome, Protocol};
 
 /// A log that a transaction writes to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -52,20 +17,6 @@ pub struct Participant {
     /// The group whose offsets the transaction commits.
     #[n(1)]
     pub group: Option<String>,
-}
-
-/// The end of a transaction in one participant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Marker {
-    /// The producer.
-    #[n(0)]
-    pub producer: Producer,
-    /// The transaction. `None` aborts any open transaction of the producer, on an administrator's request.
-    #[n(1)]
-    pub serial: Option<TransactionSerial>,
-    /// The outcome.
-    #[n(2)]
-    pub outcome: Outcome,
 }
 
 /// A request to a transaction coordinator.
@@ -290,80 +241,6 @@ pub struct ToCoordinator<T> {
     pub operation: T,
 }
 
-impl<T: TransactionOperation> PartitionOperation for ToCoordinator<T> {
-    type Response = T::Response;
-
-    fn into_request(self) -> (PartitionId, Request) {
-        let request = Box::new(TransactionRequest {
-            tenant: self.tenant,
-            id: self.id,
-            action: self.operation.into_action(),
-        });
-        (
-            self.coordinator,
-            Request::Transaction(self.coordinator, request),
-        )
-    }
-
-    fn response(response: Response) -> Option<T::Response> {
-        match response {
-            Response::Transaction(response) => T::response(response),
-            _ => None,
-        }
-    }
-}
-
 /// Writes a marker to a partition, and completes when it is committed.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteMarker(pub PartitionId, pub Marker);
-
-impl PartitionOperation for WriteMarker {
-    type Response = ();
-
-    fn into_request(self) -> (PartitionId, Request) {
-        (self.0, Request::Marker(self.0, self.1))
-    }
-
-    fn response(response: Response) -> Option<()> {
-        matches!(response, Response::Published(_)).then_some(())
-    }
-}
-
-/// Commits offsets as part of a transaction (TxnOffsetCommit). They take effect with its commit.
-#[derive(Clone, Debug, Encode, Decode)]
-pub struct TransactionalCommit {
-    /// The transaction.
-    #[n(0)]
-    pub transaction: TransactionRef,
-    /// The producer.
-    #[n(1)]
-    pub producer: Producer,
-    /// The offsets, and the member that fences them (KIP-447).
-    #[n(2)]
-    pub commit: Commit,
-    /// Set by the group's core once the transaction coordinator has confirmed the transaction.
-    #[cbor(skip)]
-    pub serial: Option<TransactionSerial>,
-}
-
-/// A transaction that has records in a partition and no marker yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct OpenTransaction {
-    /// The producer.
-    #[n(0)]
-    pub producer: Producer,
-    /// The offset of its first record.
-    #[n(1)]
-    pub first_offset: Offset,
-}
-
-/// In a fetch response, the producer's records from this offset to its next marker are aborted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct AbortedTransaction {
-    /// The producer.
-    #[n(0)]
-    pub producer: ProducerId,
-    /// The base offset of the transaction's first batch in the response.
-    #[n(1)]
-    pub first_offset: Offset,
-}

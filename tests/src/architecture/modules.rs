@@ -30,11 +30,6 @@ const KNOWN_CYCLES: &[(&str, &str)] = &[
         "apply apply_error features image placement producers record recovery remote_log \
          settings share slots snapshot subscriptions votes",
     ),
-    (
-        "engine/src/",
-        "batch_validation context effect group load objects operation partition producer \
-         request share state_log transaction",
-    ),
     ("net/src/", "auth http kafka"),
     (
         "net/wire/src/",

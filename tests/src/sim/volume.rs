@@ -32,7 +32,9 @@ impl DiskFaults {
         match request {
             DiskRequest::Read { .. } => rng.one_in(self.failed_read_one_in),
             // A failed directory listing implies a broken machine, which is not simulated.
-            DiskRequest::List { .. } | DiskRequest::Yield { .. } => false,
+            DiskRequest::List { .. } | DiskRequest::Release { .. } | DiskRequest::Yield { .. } => {
+                false
+            }
             _ => rng.one_in(self.failed_one_in),
         }
     }

@@ -738,7 +738,7 @@ impl Journal {
         self.is_writing_header = false;
         self.headers += 1;
         let mut retired = Vec::new();
-        self.partitions.update(.., usize::MAX, |id, partition| {
+        self.partitions.update(.., |id, partition| {
             let generation = partition
                 .generation
                 .take_if(|generation| *generation < self.generation);

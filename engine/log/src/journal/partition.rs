@@ -149,6 +149,8 @@ impl JournaledPartition {
         match request {
             // Recovery starts with a listing, and determines the log end again.
             DiskRequest::List { .. } | DiskRequest::RemoveDirectory { .. } => true,
+            // Another core writes to the log next.
+            DiskRequest::Release { .. } => true,
             DiskRequest::Truncate { file, .. } | DiskRequest::Replace { file, .. } => {
                 is_recorded(&file.file)
             }

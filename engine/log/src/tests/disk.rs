@@ -363,7 +363,7 @@ impl Disk {
             }
             DiskRequest::Remove { files, .. } => self.remove_files(|name| files.contains(name)),
             DiskRequest::RemoveDirectory { .. } => self.files = None,
-            DiskRequest::Yield { .. } => {}
+            DiskRequest::Release { .. } | DiskRequest::Yield { .. } => {}
         }
         Ok(DiskReply::Done)
     }

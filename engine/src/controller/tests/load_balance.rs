@@ -7,7 +7,7 @@ use super::world::World;
 use crate::controller::{ControllerEvent, TopicDefaults, TopicRequest, create_topic};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, PartitionId};
-use crate::load::{BrokerLoad, ClusterLoad, FollowerLoad};
+use crate::load::{BrokerLoad, ClusterLoad, FollowerLoad, ReplicaLoad, ReportedRole};
 use crate::metadata::MetadataRecord;
 use crate::partition::protocol::ControlRequest;
 use crate::tenant::DEFAULT_TENANT;
@@ -52,7 +52,15 @@ fn run(
         let reports = world.running.keys().map(|&broker| {
             let replicas = ids.iter().enumerate().map(|(index, &id)| {
                 let is_led = world.leader(id) == Some(broker);
-                (id, load(index) * noise[index] / 100, is_led)
+                ReplicaLoad {
+                    partition: id,
+                    load: load(index) * noise[index] / 100,
+                    role: if is_led {
+                        ReportedRole::Leader
+                    } else {
+                        ReportedRole::Other
+                    },
+                }
             });
             (broker, BrokerLoad::of_core(replicas))
         });
@@ -190,7 +198,12 @@ fn saturated_broker_gets_no_further_leaders() {
             } else {
                 10 * MB
             };
-            (broker, BrokerLoad::of_core(led.map(|id| (*id, load, true))))
+            let leaders = led.map(|&partition| ReplicaLoad {
+                partition,
+                load,
+                role: ReportedRole::Leader,
+            });
+            (broker, BrokerLoad::of_core(leaders))
         });
         world.step(0, ControllerEvent::Load(reports.into()));
         world.run(5_000);

@@ -23,8 +23,15 @@ pub(super) struct ContentLimit {
     logs: usize,
     total: usize,
     by_tenant: BTreeMap<TenantId, usize>,
-    /// The exempt log, and the number of passes since its exemption began.
-    exempt: Option<(PartitionId, u32)>,
+    exempt: Option<Exemption>,
+}
+
+/// The log to which the limit does not apply.
+#[derive(Clone, Copy, Debug)]
+struct Exemption {
+    log: PartitionId,
+    /// The number of maintenance passes since the exemption began.
+    passes: u32,
 }
 
 impl ContentLimit {
@@ -47,7 +54,7 @@ impl ContentLimit {
         if of_tenant + new > 0 {
             self.by_tenant.insert(tenant, of_tenant + new);
         }
-        if others <= self.limit || self.exempt.is_some_and(|exempt| exempt.0 == log) {
+        if others <= self.limit || self.exempt.is_some_and(|exempt| exempt.log == log) {
             usize::MAX
         } else {
             (self.limit / tenants)
@@ -64,16 +71,19 @@ impl ContentLimit {
         is_loading: impl FnOnce(PartitionId) -> bool,
     ) {
         self.logs = if logs == 0 { usize::MAX } else { logs };
-        if let Some((log, passes)) = &mut self.exempt {
+        if let Some(Exemption { log, passes }) = &mut self.exempt {
             *passes = passes.saturating_add(1);
             if *passes < EXEMPT_PASSES_MAX && is_loading(*log) {
                 return;
             }
         }
-        let current = self.exempt.map(|exempt| exempt.0);
+        let current = self.exempt.map(|exempt| exempt.log);
         let later = waiting.clone().filter(|log| Some(*log) > current);
         if let Some(next) = later.chain(waiting).next() {
-            self.exempt = Some((next, 0));
+            self.exempt = Some(Exemption {
+                log: next,
+                passes: 0,
+            });
         }
     }
 }

@@ -8,6 +8,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::context::Context;
+use crate::core_state::context::CoreContext;
 use crate::fairness::SharedLimit;
 use crate::ids::{PartitionId, TenantId};
 use crate::limits::FETCH_WAIT_MS_MAX;
@@ -32,6 +33,14 @@ struct Waiting {
     awaited: Option<PartitionId>,
 }
 
+/// A response that waits for the commit of its leases.
+#[derive(Debug)]
+struct Committing {
+    logs: Vec<ShareFetched>,
+    /// The number of uncommitted leases.
+    leases: usize,
+}
+
 /// The pending share fetches of one core.
 #[derive(Debug)]
 pub(super) struct ShareFetches {
@@ -44,8 +53,7 @@ pub(super) struct ShareFetches {
     arrivals: u64,
     /// Counts the entries of `by_log`.
     limit: SharedLimit,
-    /// Responses, with the number of their uncommitted leases.
-    committing: BTreeMap<RequestId, (Vec<ShareFetched>, usize)>,
+    committing: BTreeMap<RequestId, Committing>,
 }
 
 impl ShareFetches {
@@ -151,7 +159,7 @@ impl ShareFetches {
         id: RequestId,
         logs: Vec<ShareFetched>,
         leases: usize,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         if let Some(fetch) = self.waiting.remove(&id) {
             self.deadlines.remove(&(fetch.deadline, id));
@@ -162,7 +170,7 @@ impl ShareFetches {
             }
         }
         if leases > 0 {
-            self.committing.insert(id, (logs, leases));
+            self.committing.insert(id, Committing { logs, leases });
             return;
         }
         for rejection in logs
@@ -180,9 +188,10 @@ impl ShareFetches {
         id: RequestId,
         log: PartitionId,
         outcome: Result<(), Rejection>,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
-        let (mut logs, leases) = self.committing.remove(&id).expect("a lease has no fetch");
+        let Committing { mut logs, leases } =
+            self.committing.remove(&id).expect("a lease has no fetch");
         if let Err(rejection) = outcome {
             logs.iter_mut()
                 .filter(|fetched| fetched.log == log)

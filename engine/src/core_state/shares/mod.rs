@@ -22,9 +22,10 @@ use self::content::ContentLimit;
 use self::fetches::ShareFetches;
 use self::retry_log::RetryLog;
 use self::storage::StorageAllowance;
-use super::calls::Calls;
-use crate::context::{Context, CoreSettings, Environment};
-use crate::effect::CallId;
+use super::CoreSettings;
+use super::calls::Purpose;
+use super::context::CoreContext;
+use crate::context::Environment;
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
 use crate::limits::LEASE_MS;
@@ -32,8 +33,8 @@ use crate::partition::Partitions;
 use crate::rejection::Rejection;
 use crate::request::{RequestId, RequestResult};
 use crate::share::{
-    Availability, Content, Leased, Recipient, ShareAction, ShareFetch, ShareFetched, ShareStatus,
-    WorkerId,
+    Availability, Content, Leased, Recipient, ShareAction, ShareFetch, ShareFetched, ShareSettings,
+    ShareStatus, WorkerId,
 };
 use crate::time::Monotonic;
 
@@ -43,9 +44,9 @@ const SERVE_AGAIN_MS: u64 = 2;
 /// The retry logs of one core, and the requests that wait for them.
 #[derive(Debug)]
 pub(super) struct Shares {
+    settings: ShareSettings,
     logs: Logs,
     fetches: ShareFetches,
-    calls: Calls,
     timers: BTreeSet<(Monotonic, PartitionId)>,
     armed: BTreeMap<PartitionId, Monotonic>,
     memory: SharedLimit,
@@ -257,9 +258,9 @@ impl Logs {
 impl Shares {
     pub fn new(settings: &CoreSettings) -> Self {
         Self {
+            settings: settings.share.clone(),
             logs: Logs::default(),
             fetches: ShareFetches::new(settings.fetches_waiting_max),
-            calls: Calls::default(),
             timers: BTreeSet::new(),
             armed: BTreeMap::new(),
             memory: SharedLimit::new(settings.share.memory_bytes),
@@ -279,7 +280,7 @@ impl Shares {
         log: PartitionId,
         action: ShareAction,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
         let state = match action {
             ShareAction::Describe
@@ -299,7 +300,7 @@ impl Shares {
         id: RequestId,
         fetch: ShareFetch,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
         match fetch.lease {
             Some(lease) if !LEASE_MS.contains(&lease.lease_ms) => {
@@ -323,7 +324,7 @@ impl Shares {
         &mut self,
         id: RequestId,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> bool {
         let pass = self
             .fetches
@@ -332,7 +333,7 @@ impl Shares {
         pass.is_none_or(|pass| self.finish_pass(id, pass, cx))
     }
 
-    fn finish_pass(&mut self, id: RequestId, pass: Pass, cx: &mut Context) -> bool {
+    fn finish_pass(&mut self, id: RequestId, pass: Pass, cx: &mut CoreContext) -> bool {
         let is_complete = pass.is_final || !self.fetches.keeps_waiting(id, pass.reading, cx.now);
         if is_complete {
             self.fetches.complete(id, pass.logs, pass.leases, cx);
@@ -341,17 +342,22 @@ impl Shares {
     }
 
     /// Completes a waiting fetch without messages.
-    pub fn complete_early(&mut self, id: RequestId, cx: &mut Context) {
+    pub fn complete_early(&mut self, id: RequestId, cx: &mut CoreContext) {
         if self.fetches.request(id).is_some() {
             self.fetches.complete(id, Vec::new(), 0, cx);
         }
     }
 
-    pub fn on_response(&mut self, call: CallId, result: RequestResult, cx: &mut Context) {
-        if let Some((id, token)) = self.calls.finish(call)
-            && let Some(log) = self.logs.loaded.get_mut(&id)
-        {
-            log.on_response(token, result, cx);
+    /// Handles the response to a call of the retry log `id`.
+    pub fn on_response(
+        &mut self,
+        id: PartitionId,
+        purpose: Purpose,
+        result: RequestResult,
+        cx: &mut CoreContext,
+    ) {
+        if let Some(log) = self.logs.loaded.get_mut(&id) {
+            log.on_response(purpose, result, cx);
             self.logs.changed.insert(id);
         }
     }
@@ -362,7 +368,7 @@ impl Shares {
         id: PartitionId,
         outcome: Result<Offset, Rejection>,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         match (self.logs.loaded.get_mut(&id), outcome) {
             (None, _) => {}
@@ -378,7 +384,7 @@ impl Shares {
     }
 
     /// Polls and flushes one changed log. Returns false if there is none.
-    pub fn advance_next(&mut self, partitions: &mut Partitions, cx: &mut Context) -> bool {
+    pub fn advance_next(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) -> bool {
         let Some(id) = self.logs.changed.pop_first() else {
             return false;
         };
@@ -390,7 +396,7 @@ impl Shares {
             self.poll(id, partitions, cx);
         }
         if let Some((log, replica)) = self.logs.loaded.get_mut(&id).zip(partitions.get_mut(id)) {
-            for fetch in log.flush(replica, &mut self.calls, &mut self.storage, cx) {
+            for fetch in log.flush(replica, &mut self.storage, cx) {
                 self.fetches.on_lease(fetch, id, Ok(()), cx);
             }
             log.charge(&mut self.memory, &mut self.content);
@@ -418,15 +424,20 @@ impl Shares {
         true
     }
 
-    fn poll(&mut self, id: PartitionId, partitions: &Partitions, cx: &mut Context) {
+    fn poll(&mut self, id: PartitionId, partitions: &Partitions, cx: &mut CoreContext) {
         if let Some((log, replica)) = self.logs.loaded.get_mut(&id).zip(partitions.get(id)) {
             log.charge(&mut self.memory, &mut self.content);
-            log.poll(replica, &mut self.calls, &self.storage, cx);
+            log.poll(replica, &self.storage, cx);
         }
     }
 
     /// Wakes at most one fetch per available message, since the others would find nothing to lease.
-    fn serve_waiting(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
+    fn serve_waiting(
+        &mut self,
+        id: PartitionId,
+        partitions: &mut Partitions,
+        cx: &mut CoreContext,
+    ) {
         let log = self.logs.loaded.get(&id);
         if log.is_some_and(RetryLog::distinguishes_workers) {
             return self.serve_each_worker(id, partitions, cx);
@@ -455,7 +466,7 @@ impl Shares {
         &mut self,
         id: PartitionId,
         partitions: &mut Partitions,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) {
         let overdue = self.fetches.overdue_for(id);
         for fetch in Vec::from_iter(self.fetches.waiting_for(id)) {
@@ -489,7 +500,7 @@ impl Shares {
             .min()
     }
 
-    pub fn tick(&mut self, partitions: &mut Partitions, cx: &mut Context) {
+    pub fn tick(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         let due = self.timers.iter().take_while(|(due, _)| *due <= cx.now);
         self.logs.changed.extend(due.map(|(_, id)| *id));
         while let Some((_, fetch)) = self
@@ -501,11 +512,8 @@ impl Shares {
         }
     }
 
-    /// Times out calls and requests, and polls every log. Called once a second.
-    pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut Context) {
-        for call in self.calls.overdue(cx) {
-            self.on_response(call, Err(Rejection::RequestTimedOut), cx);
-        }
+    /// Times out requests, and polls every log. Called once a second.
+    pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         self.logs.remove_ended_claims();
         let logs = self.logs.loaded.iter_mut();
         let failed: Vec<_> = logs
@@ -517,16 +525,16 @@ impl Shares {
         let logs = &self.logs.loaded;
         let waiting = logs
             .iter()
-            .filter(|log| log.1.content() == Content::AwaitingMemory);
+            .filter(|(_, log)| log.content() == Content::AwaitingMemory);
         self.content
-            .rotate(logs.len(), waiting.map(|log| *log.0), |id| {
+            .rotate(logs.len(), waiting.map(|(id, _)| *id), |id| {
                 logs.get(&id)
                     .is_some_and(|log| log.content() == Content::Loading)
             });
         self.logs.changed.extend(logs.keys());
     }
 
-    pub fn on_metadata(&mut self, cx: &mut Context) {
+    pub fn on_metadata(&mut self, cx: &mut CoreContext) {
         self.logs
             .loaded
             .values_mut()
@@ -552,15 +560,15 @@ impl Shares {
             self.logs
                 .loaded
                 .entry(id)
-                .or_insert_with(|| RetryLog::new(replica, tenant));
+                .or_insert_with(|| RetryLog::new(replica, tenant, self.settings.clone()));
             self.logs.changed.insert(id);
         }
     }
 
     /// Drops the state of a retry log. Its uncommitted transitions may still be committed later.
-    pub fn unload(&mut self, id: PartitionId, rejection: Rejection, cx: &mut Context) {
+    pub fn unload(&mut self, id: PartitionId, rejection: Rejection, cx: &mut CoreContext) {
         if let Some(log) = self.logs.loaded.remove(&id) {
-            self.calls.cancel_all_of(id);
+            cx.calls.cancel_all_of(id);
             self.arm(id, None);
             for fetch in log.close(rejection, &mut self.memory, &mut self.content, cx) {
                 self.fetches.on_lease(fetch, id, Err(rejection), cx);
@@ -569,7 +577,7 @@ impl Shares {
         }
     }
 
-    pub fn stop(&mut self, cx: &mut Context) {
+    pub fn stop(&mut self, cx: &mut CoreContext) {
         while let Some((&id, _)) = self.logs.loaded.first_key_value() {
             self.unload(id, Rejection::NotLeader, cx);
         }

@@ -1,34 +1,32 @@
 //! One retry log that this core leads: its share partition, the replay and the pending outputs.
 //!
-//! Invariants:
-//! 1. The share partition serves requests only after the entire log is committed and replayed.
-//! 2. An unreadable log is unavailable. It never starts with empty state.
+//! Invariant: the share partition serves requests only after the entire log is committed and replayed
+//! ([`crate::core_state::loader`]).
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-
-use bytes::Bytes;
 
 use super::content::ContentLimit;
 use super::nacks::Nacks;
 use super::storage::StorageAllowance;
-use crate::context::{Context, Environment};
-use crate::core_state::calls::{Calls, fetched_batches, replay_read};
+use crate::context::Environment;
+use crate::core_state::calls::{Caller, LogKind, Purpose};
+use crate::core_state::context::CoreContext;
+use crate::core_state::envelope::Call;
+use crate::core_state::loader::{self, LoadState, Loader, ReadError, Step};
 use crate::core_state::writer::{COMMIT_TIMEOUT_MS, Writer};
 use crate::disk::DiskLevel;
-use crate::effect::{Effect, Report};
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId};
 use crate::mutations::{Rule, holds};
 use crate::partition::Replica;
 use crate::rejection::Rejection;
-use crate::request::{Request, RequestId, RequestResult, Response};
+use crate::request::{RequestId, RequestResult, Response};
 use crate::share::{
     Availability, CallToken, Content, LeaseRequest, Leased, Recipient, RetryPolicy, Settled,
-    ShareAction, ShareContext, ShareEffect, SharePartition, ShareResponse, ShareStatus, Stall,
-    WorkerId,
+    ShareAction, ShareCall, ShareContext, ShareEffect, SharePartition, ShareResponse,
+    ShareSettings, ShareStatus, Stall, WorkerId,
 };
 use crate::time::Monotonic;
 
@@ -38,17 +36,12 @@ const LOAD_WAIT_MS: u64 = 3_000;
 /// Maximum number of requests that wait for the replay.
 const DEFERRED_MAX: usize = 64;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    /// The log is replayed up to this offset, and the next read is due.
-    Replaying(Offset),
-    /// A read from this offset is in progress.
-    Reading(Offset),
-    /// The read from this offset failed, and is repeated after the next maintenance pass.
-    ReadFailed(Offset, Rejection),
-    Active,
-    /// The log has intact batches that this build cannot apply.
-    Invalid,
+/// A request that waits for the replay.
+#[derive(Debug)]
+struct Deferred {
+    id: RequestId,
+    action: ShareAction,
+    deadline: Monotonic,
 }
 
 /// An output that depends on uncommitted transitions.
@@ -57,7 +50,7 @@ enum Output {
     Reply(RequestId, RequestResult),
     /// This log's part of a fetch.
     Lease(RequestId),
-    Call(CallToken, PartitionId, Box<Request>),
+    Call(CallToken, PartitionId, Box<ShareCall>),
     AdvanceLogStart(Offset),
 }
 
@@ -66,16 +59,15 @@ enum Output {
 pub(super) struct RetryLog {
     id: PartitionId,
     tenant: TenantId,
-    phase: Phase,
-    /// The offset at which the replay started.
-    start: Offset,
+    settings: ShareSettings,
+    loader: Loader,
     /// Created by the first call, which has the context.
     partition: Option<SharePartition>,
     /// Cleared when the metadata changes.
     policy: Option<RetryPolicy>,
     effects: Vec<ShareEffect>,
     writer: Writer<Output>,
-    deferred: VecDeque<(Monotonic, RequestId, ShareAction)>,
+    deferred: VecDeque<Deferred>,
     nacks: Nacks,
     charged_bytes: usize,
     memory_bytes_max: usize,
@@ -86,12 +78,12 @@ pub(super) struct RetryLog {
 }
 
 impl RetryLog {
-    pub fn new(replica: &Replica, tenant: TenantId) -> Self {
+    pub fn new(replica: &Replica, tenant: TenantId, settings: ShareSettings) -> Self {
         Self {
             id: replica.partition(),
             tenant,
-            phase: Phase::Replaying(replica.log().start()),
-            start: replica.log().start(),
+            settings,
+            loader: Loader::new(replica.partition(), replica.log().start()),
             partition: None,
             policy: None,
             effects: Vec::new(),
@@ -121,7 +113,7 @@ impl RetryLog {
         }
         let cx = &mut ShareContext {
             now: env.now,
-            settings: &env.settings.share,
+            settings: &self.settings,
             image: &env.image,
             subscription: env.image.subscription(self.id.topic)?,
             policy: self.policy.as_ref()?,
@@ -180,14 +172,11 @@ impl RetryLog {
     }
 
     fn check_active(&self) -> Result<(), Rejection> {
-        match self.phase {
-            Phase::Active if self.writer.is_full() => Err(Rejection::Overloaded),
-            Phase::Active => Ok(()),
-            Phase::Invalid | Phase::ReadFailed(_, Rejection::StorageError) => {
-                Err(Rejection::StorageError)
-            }
-            _ => Err(Rejection::CoordinatorLoading),
+        self.loader.check_loaded()?;
+        if self.writer.is_full() {
+            return Err(Rejection::Overloaded);
         }
+        Ok(())
     }
 
     pub fn availability(
@@ -217,12 +206,15 @@ impl RetryLog {
         Some(leased)
     }
 
-    pub fn handle(&mut self, id: RequestId, action: ShareAction, cx: &mut Context) {
+    pub fn handle(&mut self, id: RequestId, action: ShareAction, cx: &mut CoreContext) {
         match self.check_active() {
             Err(Rejection::CoordinatorLoading) if self.deferred.len() < DEFERRED_MAX => {
-                return self
-                    .deferred
-                    .push_back((cx.now.plus_ms(LOAD_WAIT_MS), id, action));
+                let deadline = cx.now.plus_ms(LOAD_WAIT_MS);
+                return self.deferred.push_back(Deferred {
+                    id,
+                    action,
+                    deadline,
+                });
             }
             Err(rejection) => return cx.reply(id, Err(rejection)),
             Ok(())
@@ -264,7 +256,7 @@ impl RetryLog {
         self.writer.withhold(Output::Reply(id, response));
     }
 
-    fn respond_to_nacks(&mut self, cx: &mut Context) {
+    fn respond_to_nacks(&mut self, cx: &mut CoreContext) {
         let Some(partition) = &self.partition else {
             return;
         };
@@ -280,76 +272,64 @@ impl RetryLog {
         }
     }
 
-    pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &mut Context) {
-        let Phase::Reading(from) = self.phase else {
-            self.run(cx.env, |partition, cx| {
-                partition.on_response(token, result, cx)
-            });
-            return;
-        };
-        self.phase = match fetched_batches(result).map(|chunks| self.replay(chunks, from, cx.env)) {
-            Ok(Ok(next)) => Phase::Replaying(next),
-            Ok(Err(reason)) => self.invalid(reason, cx),
-            Err(rejection) => Phase::ReadFailed(from, rejection),
-        };
-    }
-
-    fn replay(
-        &mut self,
-        chunks: Vec<Bytes>,
-        mut next: Offset,
-        env: &Environment,
-    ) -> Result<Offset, String> {
-        for batch in chunks.into_iter().flat_map(corelog_batch::batches) {
-            let (header, bytes) = batch.map_err(|error| error.to_string())?;
-            self.run(env, |partition, cx| partition.replay(&bytes, cx))
-                .transpose()?;
-            next = Offset::from_wire(header.next_offset())
-                .ok_or("a batch in the retry log has a negative offset")?;
+    /// Handles the response to a call of this log.
+    pub fn on_response(&mut self, purpose: Purpose, result: RequestResult, cx: &mut CoreContext) {
+        match purpose {
+            Purpose::Load => self.on_read(result, cx),
+            Purpose::Machine(token) => {
+                self.run(cx.env, |partition, cx| {
+                    partition.on_response(CallToken(token), ShareCall::result(result), cx)
+                });
+            }
         }
-        Ok(next)
     }
 
-    fn invalid(&mut self, reason: String, cx: &mut Context) -> Phase {
-        cx.counters.log_failures += 1;
-        cx.report(Report::LogStopped(self.id, reason));
+    fn on_read(&mut self, result: RequestResult, cx: &mut CoreContext) {
+        // A call of the share partition borrows all of `self`, but does not use the loader.
+        let (env, mut loader) = (cx.env, self.loader);
+        let chunks = loader::fetched_batches(result).map_err(ReadError::from);
+        loader.on_read(chunks, cx, |_, batch| {
+            self.run(env, |partition, cx| partition.replay(&batch, cx))
+                .transpose()?;
+            Ok(batch.len())
+        });
+        self.loader = loader;
+        if loader.state() == LoadState::Invalid {
+            self.discard_state();
+        }
+    }
+
+    fn discard_state(&mut self) {
         self.partition = None;
         self.effects.clear();
-        Phase::Invalid
     }
 
     /// Continues the replay, or lets the share partition perform its due work.
-    pub fn poll(
-        &mut self,
-        replica: &Replica,
-        calls: &mut Calls,
-        storage: &StorageAllowance,
-        cx: &mut Context,
-    ) {
+    pub fn poll(&mut self, replica: &Replica, storage: &StorageAllowance, cx: &mut CoreContext) {
         self.is_over_quota = storage.is_spent(self.tenant);
-        if let Phase::Replaying(next) = self.phase {
-            let log = self.start..replica.log().end();
-            if next < log.end {
-                self.phase = Phase::Reading(next);
-                return calls.send(
-                    self.id,
-                    CallToken(0),
-                    self.id,
-                    replay_read(replica, next, cx.now),
-                    cx,
-                );
-            }
-            self.phase = match self.run(cx.env, |partition, cx| partition.activate(log, cx)) {
-                Some(Err(reason)) => self.invalid(reason, cx),
-                _ => Phase::Active,
-            };
-            for (_, id, action) in core::mem::take(&mut self.deferred) {
-                self.handle(id, action, cx);
+        let offsets = replica.log().start()..replica.log().end();
+        while let Some(step) = self.loader.next_step(offsets.clone()) {
+            match step {
+                Step::Read(from) => loader::fetch(LogKind::Retry, replica, from, cx),
+                Step::Restart => self.discard_state(),
+                Step::Activate => self.activate(offsets.end, cx),
             }
         }
-        if self.phase == Phase::Active {
+        if self.loader.is_loaded() {
             self.run(cx.env, SharePartition::poll);
             self.respond_to_nacks(cx);
+        }
+    }
+
+    /// Ends the replay of a log that ends at `end`, and serves the requests that have waited for it.
+    fn activate(&mut self, end: Offset, cx: &mut CoreContext) {
+        let log = self.loader.replayed().start..end;
+        if let Some(Err(reason)) = self.run(cx.env, |partition, cx| partition.activate(log, cx)) {
+            self.loader.invalidate(reason, cx);
+            self.discard_state();
+        }
+        for deferred in core::mem::take(&mut self.deferred) {
+            self.handle(deferred.id, deferred.action, cx);
         }
     }
 
@@ -358,12 +338,11 @@ impl RetryLog {
     pub fn flush(
         &mut self,
         replica: &mut Replica,
-        calls: &mut Calls,
         storage: &mut StorageAllowance,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Vec<RequestId> {
         let mut fetches = Vec::new();
-        if self.phase != Phase::Active {
+        if !self.loader.is_loaded() {
             return fetches;
         }
         for effect in self.effects.drain(..) {
@@ -373,20 +352,18 @@ impl RetryLog {
                     self.writer.append(batch, cx.now);
                 }
                 ShareEffect::Call(token, target, request)
-                    if target == self.id || matches!(request, Request::Publish(_)) =>
+                    if target == self.id || matches!(request, ShareCall::Publish(_)) =>
                 {
                     self.writer
                         .withhold(Output::Call(token, target, Box::new(request)));
                 }
                 ShareEffect::Call(token, target, request) => {
-                    calls.send(self.id, token, target, Box::new(request), cx)
+                    send(self.id, token, target, request, cx)
                 }
                 ShareEffect::AdvanceLogStart(offset) => {
                     self.writer.withhold(Output::AdvanceLogStart(offset))
                 }
-                ShareEffect::CreateDeadLetterTopic => {
-                    cx.emit(Effect::CreateDeadLetterTopic(self.id.topic))
-                }
+                ShareEffect::CreateDeadLetterTopic => cx.create_dead_letter_topic(self.id.topic),
             }
         }
         self.writer.flush(replica, cx);
@@ -394,9 +371,7 @@ impl RetryLog {
             match output {
                 Output::Reply(id, response) => cx.reply(id, response),
                 Output::Lease(fetch) => fetches.push(fetch),
-                Output::Call(token, target, request) => {
-                    calls.send(self.id, token, target, request, cx)
-                }
+                Output::Call(token, target, request) => send(self.id, token, target, *request, cx),
                 Output::AdvanceLogStart(offset) => replica
                     .store
                     .delete_before(offset.min(replica.high_watermark()), cx),
@@ -413,20 +388,16 @@ impl RetryLog {
     ///
     /// # Errors
     /// The error for the pending requests, if the log must be loaded again.
-    pub fn maintain(&mut self, cx: &mut Context) -> Result<(), Rejection> {
-        while let Some((_, id, _)) = self.deferred.pop_front_if(|deferred| deferred.0 <= cx.now) {
-            cx.reply(id, Err(Rejection::CoordinatorLoading));
+    pub fn maintain(&mut self, cx: &mut CoreContext) -> Result<(), Rejection> {
+        while let Some(expired) = self
+            .deferred
+            .pop_front_if(|deferred| deferred.deadline <= cx.now)
+        {
+            cx.reply(expired.id, Err(Rejection::CoordinatorLoading));
         }
-        match self.phase {
-            // A deletion that an earlier leader requested has overtaken the replay.
-            Phase::ReadFailed(_, Rejection::OffsetOutOfRange(_)) => {
-                return Err(Rejection::CoordinatorLoading);
-            }
-            Phase::ReadFailed(from, _) => self.phase = Phase::Replaying(from),
-            _ if self.writer.stalled_ms(cx.now) > COMMIT_TIMEOUT_MS => {
-                return Err(Rejection::RequestTimedOut);
-            }
-            _ => {}
+        self.loader.resume();
+        if self.writer.stalled_ms(cx.now) > COMMIT_TIMEOUT_MS {
+            return Err(Rejection::RequestTimedOut);
         }
         Ok(())
     }
@@ -437,7 +408,7 @@ impl RetryLog {
         rejection: Rejection,
         memory: &mut SharedLimit,
         content: &mut ContentLimit,
-        cx: &mut Context,
+        cx: &mut CoreContext,
     ) -> Vec<RequestId> {
         content.update(self.id, self.tenant, self.content_bytes, 0);
         memory.release(self.tenant, self.charged_bytes);
@@ -449,7 +420,7 @@ impl RetryLog {
                 Output::Call(..) | Output::AdvanceLogStart(_) => {}
             }
         }
-        let deferred = self.deferred.into_iter().map(|(_, id, _)| id);
+        let deferred = self.deferred.into_iter().map(|deferred| deferred.id);
         for id in deferred.chain(self.nacks.into_requests()) {
             cx.reply(id, Err(rejection));
         }
@@ -457,9 +428,7 @@ impl RetryLog {
     }
 
     fn active(&self) -> Option<&SharePartition> {
-        self.partition
-            .as_ref()
-            .filter(|_| self.phase == Phase::Active)
+        self.partition.as_ref().filter(|_| self.loader.is_loaded())
     }
 
     pub fn next_wake(&self) -> Option<Monotonic> {
@@ -476,4 +445,16 @@ impl RetryLog {
             _ => self.active().map(SharePartition::status),
         }
     }
+}
+
+/// Sends a call of the share partition of the retry log `log`.
+fn send(
+    log: PartitionId,
+    CallToken(token): CallToken,
+    target: PartitionId,
+    call: ShareCall,
+    cx: &mut CoreContext,
+) {
+    let caller = Caller::Log(LogKind::Retry, log, Purpose::Machine(token));
+    cx.call(caller, target, call.into_request(target));
 }

@@ -270,8 +270,8 @@ impl Cluster {
         self.apply_effects(broker, effects);
     }
 
-    fn apply_effects(&mut self, broker: u32, effects: Effects) {
-        for effect in effects {
+    fn apply_effects(&mut self, broker: u32, mut effects: Effects) {
+        for effect in effects.drain() {
             let node = self.nodes.get_mut(&broker).unwrap();
             match effect {
                 Effect::Disk(issued) => {

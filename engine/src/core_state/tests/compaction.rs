@@ -9,7 +9,7 @@ use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec};
 use super::cluster::{Cluster, orders};
 use super::harness::ORDERS;
 use crate::batch_validation::VerifiedBatches;
-use crate::context::CoreSettings;
+use crate::core_state::CoreSettings;
 use crate::disk::LogFile;
 use crate::effect::Event;
 use crate::ids::Offset;

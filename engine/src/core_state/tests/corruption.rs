@@ -221,6 +221,23 @@ fn corrupt_offsets_partition_disables_only_its_coordinator() {
 }
 
 #[test]
+fn group_coordinator_is_unavailable_until_a_failed_read_succeeds() {
+    let (mut broker, log) = (Broker::new(), partition(OFFSETS, 0));
+    broker.commit_offset(0, partition(BILLS, 0)).unwrap();
+    broker.restart_with_failed_read(log);
+    assert_eq!(broker.committed(0), Err(Rejection::CoordinatorUnavailable));
+    assert!(broker.core.is_ready() && !broker.core.has_reopened());
+
+    broker.fail_next_read(log);
+    broker.advance_ms(1_000);
+    assert_eq!(broker.committed(0), Err(Rejection::CoordinatorUnavailable));
+
+    broker.advance_ms(1_000);
+    assert_eq!(broker.committed(0).unwrap(), [BILLS]);
+    assert_eq!(broker.core.counters().log_failures, 1);
+}
+
+#[test]
 fn offsets_of_topic_deleted_during_downtime_are_purged_on_load() {
     let mut broker = Broker::new();
     for topic in [ORDERS, BILLS] {

@@ -10,7 +10,7 @@ use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions};
 use crate::batch_validation::VerifiedBatches;
 use crate::controller::{BrokerStart, initialize_log, start_broker};
 use crate::core_state::{CoreSettings, CoreState};
-use crate::disk::{LogFile, OperationId};
+use crate::disk::{DiskError, DiskRequest, LogFile, OperationId};
 use crate::effect::{CallId, Effect, Effects, Event, Report};
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, PartitionIndex, TopicId,
@@ -97,7 +97,7 @@ impl Broker {
                 settings.clone(),
                 image.clone(),
                 Now::default(),
-                &mut Vec::new(),
+                &mut Effects::new(),
             ),
             disks: BTreeMap::new(),
             reports: Vec::new(),
@@ -191,6 +191,23 @@ impl Broker {
         self.restart(while_down);
     }
 
+    /// Restarts the broker, and fails the first read of `log` after its recovery.
+    pub fn restart_with_failed_read(&mut self, log: PartitionId) {
+        self.begin_restart(|_| {});
+        let is_recovered = |report: &Report| matches!(report, Report::Recovered { partition, .. } if *partition == log);
+        while !self.reports.iter().any(is_recovered) {
+            assert!(self.run_once());
+        }
+        self.fail_next_read(log);
+        self.run();
+    }
+
+    pub fn fail_next_read(&mut self, log: PartitionId) {
+        let is_read = |request: &DiskRequest| matches!(request, DiskRequest::Read { .. });
+        self.disks.get_mut(&log).unwrap().fail_next =
+            Some((is_read, DiskError::Failed("EIO".into())));
+    }
+
     pub fn now(&self) -> Now {
         Now {
             monotonic: Monotonic(self.now_ms * 1_000),
@@ -204,8 +221,8 @@ impl Broker {
         self.apply_effects(effects);
     }
 
-    fn apply_effects(&mut self, effects: Effects) {
-        for effect in effects {
+    fn apply_effects(&mut self, mut effects: Effects) {
+        for effect in effects.drain() {
             match effect {
                 Effect::Disk(issued) => {
                     let owner = issued.request.partition();
@@ -516,7 +533,7 @@ impl Broker {
     ) -> Result<Vec<(BatchHeader, Bytes)>, Rejection> {
         let id = self.send_fetch(from, offset, bytes_max);
         self.run();
-        let chunks = crate::core_state::calls::fetched_batches(self.take_response(id).unwrap())?;
+        let chunks = crate::core_state::loader::fetched_batches(self.take_response(id).unwrap())?;
         Ok(chunks
             .into_iter()
             .flat_map(corelog_batch::batches)

@@ -1,16 +1,19 @@
 //! Large payloads on one broker, with a store in memory.
 
+use std::boxed::Box;
 use std::string::String;
+use std::vec::Vec;
 
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, headers};
 
-use super::harness::{BILLS, Broker, ORDERS, partition};
+use super::harness::{BILLS, Broker, ORDERS, partition, publish_request};
 use crate::batch_validation::{BatchValidator, Progress, PublishRules, VerifiedBatches};
-use crate::ids::{Offset, PartitionId, TenantId};
+use crate::ids::{Offset, PartitionId, ProducerId, TenantId};
 use crate::objects::{OpenUpload, PayloadRef, catalog_for, payload_path};
 use crate::operation::PartitionOperation;
 use crate::rejection::Rejection;
-use crate::request::Request;
+use crate::request::{Request, Response};
+use crate::transaction::{InitProducer, Protocol, ToCoordinator, TransactionRef, coordinator_of};
 
 const LOG: PartitionId = partition(ORDERS, 0);
 const TTL_MS: u64 = 3_000;
@@ -295,4 +298,58 @@ fn payload_is_deleted_after_compaction_has_removed_its_last_reference() {
     broker.publish_batches(LOG, replacement).unwrap();
     broker.advance_ms(5 * GRACE_MS);
     assert_eq!(stored(&broker), [false, false, true]);
+}
+
+#[test]
+fn publishes_keep_their_order_through_verification_and_pins() {
+    let mut broker = broker();
+    broker.create_coordinators();
+    let (tenant, id) = (TenantId::ZERO, "billing");
+    let init = ToCoordinator {
+        coordinator: coordinator_of(broker.core.image(), tenant, id).unwrap(),
+        tenant,
+        id: id.into(),
+        operation: InitProducer {
+            timeout_ms: 5_000,
+            current: None,
+            unused_id: ProducerId(7),
+            is_exclusive: false,
+        },
+    };
+    let (_, request) = init.into_request();
+    broker.call(request).unwrap();
+    let upload = open(&mut broker, 1);
+    put(&mut broker, &upload);
+
+    // The first publish needs both confirmations, the second none, and the third a pin.
+    let mut requests = Vec::new();
+    for (sequence, header) in (0..).zip([headers::UPLOAD_ID, "plain", headers::UPLOAD_ID]) {
+        let options = BatchOptions {
+            producer_id: 7,
+            producer_epoch: 0,
+            base_sequence: sequence,
+            transactional: true,
+            ..BatchOptions::default()
+        };
+        let batches = validate_with(options, header, &upload.upload_id()).unwrap();
+        let mut publish = publish_request(LOG, batches);
+        publish.transaction = Some(Box::new(TransactionRef {
+            id: id.into(),
+            protocol: Protocol::V2,
+        }));
+        requests.push(broker.send(Request::Publish(publish)));
+    }
+    assert_eq!(
+        broker.core.describe(LOG).unwrap().log_end_offset,
+        Offset::ZERO
+    );
+    broker.run();
+    for (offset, request) in (0..).zip(requests) {
+        match broker.take_response(request) {
+            Some(Ok(Response::Published(published))) => {
+                assert_eq!(published.first_offset, Offset(offset))
+            }
+            other => panic!("{other:?}"),
+        }
+    }
 }

@@ -281,6 +281,24 @@ fn only_committed_records_are_visible_after_any_restart() {
 }
 
 #[test]
+fn coordinator_is_unavailable_until_a_failed_read_succeeds() {
+    let mut broker = broker();
+    let producer = init(&mut broker, None).unwrap();
+    let log = coordinator_of(broker.core.image(), TenantId::ZERO, ID).unwrap();
+    broker.restart_with_failed_read(log);
+    // A coordinator without its state would issue the first epoch again.
+    assert_eq!(init(&mut broker, None), Err(Rejection::StorageError));
+
+    broker.fail_next_read(log);
+    broker.advance_ms(1_000);
+    assert_eq!(init(&mut broker, None), Err(Rejection::StorageError));
+
+    broker.advance_ms(1_000);
+    assert!(init(&mut broker, None).unwrap().epoch > producer.epoch);
+    assert_eq!(broker.core.counters().log_failures, 1);
+}
+
+#[test]
 fn commit_is_atomic_whenever_the_broker_crashes() {
     for steps in 0..12 {
         let mut broker = broker();

@@ -14,10 +14,11 @@ use super::member::{PendingJoin, Profile, Protocol};
 use super::subscription::Scope;
 use super::{IncrementalGroup, Partitions};
 use crate::group::pending::Context;
+use crate::group::request::{GroupResponse, Join, Joined, LeavingMember, MemberFence};
 use crate::group::state;
+use crate::ids::RequestId;
 use crate::metadata::GroupType;
 use crate::rejection::Rejection;
-use crate::request::{GroupResponse, Join, Joined, LeavingMember, MemberFence, RequestId};
 use crate::time::Monotonic;
 
 pub(super) const PROTOCOL_TYPE: &str = GroupType::Consumer.name();

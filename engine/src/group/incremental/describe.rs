@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use super::consumer_protocol::{encode_assignment, encode_subscription};
 use super::member::{Member, Protocol, by_topic};
 use super::{IncrementalGroup, Partitions, partition_count};
+use crate::group::request::{GroupDescription, MemberDescription};
 use crate::group::{MemberDetails, TopicAssignment};
-use crate::request::{GroupDescription, MemberDescription};
 
 /// Kafka's name for the assignor of share groups.
 const SHARE_ASSIGNOR: &str = "simple";

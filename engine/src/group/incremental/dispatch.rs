@@ -8,10 +8,11 @@ use super::subscription::{GroupMetadata, Scope};
 use crate::group::MemberHeartbeat;
 use crate::group::pending::Context;
 use crate::group::progress::Positions;
+use crate::group::request::{GroupAction, GroupResponse, Join};
 use crate::group::state::Group;
+use crate::ids::RequestId;
 use crate::metadata::GroupType;
 use crate::rejection::{GroupLimit, Rejection};
-use crate::request::{GroupAction, GroupResponse, Join, RequestId};
 
 impl Group {
     /// Handles a membership request of a consumer or share group. Returns any other request that is valid

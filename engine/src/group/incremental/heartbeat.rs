@@ -7,13 +7,13 @@ use super::member::{Member, Profile, Protocol};
 use super::subscription::{PatternScan, Scope, validate_pattern};
 use super::{IncrementalGroup, Partitions};
 use crate::group::pending::Context;
+use crate::group::request::GroupResponse;
 use crate::group::settings::{HEARTBEAT_INTERVAL_MS, NAME_BYTES_MAX, RECONCILING_INTERVAL_MS};
 use crate::group::state::truncate_name;
 use crate::group::{MemberHeartbeat, MemberStatus};
-use crate::ids::Generation;
+use crate::ids::{Generation, RequestId};
 use crate::metadata::GroupType;
 use crate::rejection::Rejection;
-use crate::request::{GroupResponse, RequestId};
 
 /// Validates the fields of a heartbeat, independently of the group's state.
 pub(in crate::group) fn validate_heartbeat(request: &MemberHeartbeat) -> Result<(), Rejection> {

@@ -11,8 +11,7 @@ use super::Partitions;
 use super::assignor::Assignor;
 use super::subscription::PatternScan;
 use crate::encoding::byte_strings;
-use crate::ids::Generation;
-use crate::request::RequestId;
+use crate::ids::{Generation, RequestId};
 use crate::time::Monotonic;
 
 /// Estimated fixed memory of a member, and of each of its topics and protocols, in bytes.

@@ -13,11 +13,11 @@ use super::member::{ENTRY_BYTES, Member, PendingJoin, Profile, Protocol};
 use super::subscription::Scope;
 use crate::group::pending::Context;
 use crate::group::record::{RecordedGroup, RecordedMember};
+use crate::group::request::GroupState;
 use crate::group::settings::{GROUP_PARTITIONS_MAX, HTTP_USER_DATA_PREFIX};
 use crate::group::state::Group;
 use crate::metadata::GroupType;
 use crate::rejection::{GroupLimit, Rejection};
-use crate::request::GroupState;
 
 impl IncrementalGroup {
     /// Builds the equivalent of a classic group, which is not modified.

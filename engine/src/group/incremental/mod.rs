@@ -46,10 +46,10 @@ use self::subscription::{Scope, Topics};
 use super::GroupEffect;
 use super::pending::Context;
 use super::settings::{ASSIGNMENT_ITEMS_PER_MS, GROUP_PARTITIONS_MAX};
-use crate::ids::{Generation, PartitionId};
+use crate::group::request::{GroupState, MemberFence};
+use crate::ids::{Generation, PartitionId, RequestId};
 use crate::metadata::GroupType;
 use crate::rejection::{GroupLimit, Rejection};
-use crate::request::{GroupState, MemberFence, RequestId};
 use crate::time::Monotonic;
 
 /// Estimated memory of a partition of a consumer group, in bytes.

@@ -16,11 +16,12 @@ use crate::group::ReplayError;
 use crate::group::pending::{Change, Context};
 use crate::group::rebalance::Phase;
 use crate::group::record::{INCREMENTAL_HEADER, RecordedGroup};
+use crate::group::request::{GroupResponse, GroupState};
 use crate::group::settings::{RECORD_BYTES_PER_MS, RETRY_MS};
 use crate::group::state::Group;
+use crate::ids::RequestId;
 use crate::metadata::GroupType;
 use crate::rejection::Rejection;
-use crate::request::{GroupResponse, GroupState, RequestId};
 use crate::time::Monotonic;
 
 /// Maximum estimated memory of a group's withheld responses, in bytes. One response may exceed it.

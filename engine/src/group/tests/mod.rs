@@ -16,20 +16,19 @@ mod tenants;
 mod transactions;
 
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
 use bytes::Bytes;
 
 use super::*;
-use crate::ids::{Generation, Offset, PartitionId, PartitionIndex, TenantId};
-use crate::metadata::Image;
-use crate::request::{
+use crate::group::request::{
     Commit, GroupDescription, GroupState, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
     OffsetToCommit, Sync,
 };
+use crate::ids::{Generation, Offset, PartitionId, PartitionIndex, TenantId};
+use crate::metadata::Image;
 use crate::time::Wall;
 
 type GroupResult = Result<GroupResponse, Rejection>;

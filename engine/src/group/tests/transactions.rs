@@ -5,8 +5,9 @@ use alloc::boxed::Box;
 use proptest::prelude::*;
 
 use super::*;
+use crate::group::request::TransactionalCommit;
 use crate::ids::{Producer, ProducerEpoch, ProducerId, TransactionSerial};
-use crate::transaction::{Marker, Outcome, Protocol, TransactionRef, TransactionalCommit};
+use crate::producer::{Marker, Outcome, Protocol, TransactionRef};
 
 /// A producer id and a serial.
 type Transaction = (u64, u64);

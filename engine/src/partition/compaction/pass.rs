@@ -24,7 +24,6 @@ use corelog_batch::{BatchHeader, Batches, RecordRef};
 
 use super::key_map::KeyMap;
 use crate::context::Context;
-use crate::effect::Report;
 use crate::ids::{Offset, PartitionId, ProducerId};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COMPACTION_IO_BYTES};
 use crate::log::{
@@ -35,6 +34,7 @@ use crate::mutations::{Rule, holds};
 use crate::partition::store::Store;
 use crate::partition::{PartitionEvent, Replica};
 use crate::producer::batch_producer;
+use crate::report::Report;
 
 /// The work of one step, in bytes. A publish waits for several steps, and each key in one is a cache miss.
 const STEP_BYTES: isize = 12 << 10;

@@ -17,7 +17,6 @@ use corelog_batch::{BatchHeader, Batches};
 
 use super::pass::has_transaction;
 use crate::context::Context;
-use crate::effect::Report;
 use crate::ids::{LogId, Offset, ProducerId};
 use crate::limits::SCAN_READ_BYTES;
 use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus, RewriteStatus};
@@ -26,6 +25,7 @@ use crate::partition::protocol::PeerBody;
 use crate::partition::protocol::validation::StoredBatch;
 use crate::partition::store::Store;
 use crate::partition::{PartitionEvent, Replica};
+use crate::report::Report;
 
 /// The rewrite of one corrupt segment.
 #[derive(Debug)]

@@ -29,9 +29,11 @@ use crate::metadata::Topic;
 use crate::metadata::placement::KeyRule;
 use crate::metadata::slots::{KeyCheck, KeyRouting};
 use crate::mutations::{Rule, holds};
+use crate::partition::operation::Publish;
 use crate::rejection::Rejection;
-use crate::request::{Publish, Request, RequestResult, Response};
-use crate::share::{CallToken, Message, ShareContext, ShareEffect};
+use crate::share::{
+    CallResponse, CallResult, CallToken, Message, ShareCall, ShareContext, ShareEffect,
+};
 use crate::time::Monotonic;
 
 /// Maximum size of a batch with several dead letters, in bytes.
@@ -198,7 +200,7 @@ impl Outbox {
     pub fn poll(&mut self, cx: &mut ShareContext) {
         self.end_backoff(cx);
         if let Phase::Encoded(partition, batch, key_check) = &self.phase {
-            let publish = Request::Publish(Publish {
+            let publish = ShareCall::Publish(Publish {
                 partition: *partition,
                 batches: VerifiedBatches::from_internal(batch.clone()).with_references(),
                 leader_epoch: None,
@@ -218,11 +220,11 @@ impl Outbox {
     /// Processes the result of the publish. Returns an entry if the intent has ended.
     pub fn on_response(
         &mut self,
-        result: RequestResult,
+        result: CallResult,
         cx: &mut ShareContext,
     ) -> Option<OutboxEntry> {
         match result {
-            Ok(Response::Published(_)) | Err(Rejection::DuplicateSequence) => {
+            Ok(CallResponse::Published) | Err(Rejection::DuplicateSequence) => {
                 let count = core::mem::take(&mut self.state.intended);
                 self.state.sequence = self.state.sequence.plus(count);
                 self.state.next_failure = self.state.next_failure.saturating_add(count.into());

@@ -17,11 +17,11 @@ use super::peers::Peers;
 use super::sequence_set::SequenceSet;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::mutations::{Rule, holds};
+use crate::partition::operation::{Fetch, FetchPartition};
 use crate::rejection::Rejection;
-use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
 use crate::share::{
-    CallToken, Message, NotRedriven, Redrive, RedriveId, RedriveProgress, RedriveState,
-    ShareAction, ShareContext, ShareEffect, ShareResponse,
+    CallResponse, CallResult, CallToken, Message, NotRedriven, Redrive, RedriveId, RedriveProgress,
+    RedriveState, ShareAction, ShareCall, ShareContext, ShareEffect, ShareResponse,
 };
 use crate::time::Monotonic;
 
@@ -293,17 +293,17 @@ impl Redrives {
         };
         let partition = peers.start_query(log.partition, partitions);
         let peer = PartitionId { partition, ..log };
-        let request = Request::Share(peer, ShareAction::Describe);
+        let request = ShareCall::Share(ShareAction::Describe);
         cx.effects
             .push(ShareEffect::Call(Self::PEER_TOKEN, peer, request));
         self.is_asking = true;
     }
 
     /// Processes the status of another log.
-    pub fn on_peer_response(&mut self, result: &RequestResult, cx: &ShareContext) {
+    pub fn on_peer_response(&mut self, result: &CallResult, cx: &ShareContext) {
         self.is_asking = false;
         let mut progress: &[RedriveProgress] = &[];
-        if let Ok(Response::Share(response)) = result
+        if let Ok(CallResponse::Share(response)) = result
             && let ShareResponse::Status(status) = &**response
         {
             progress = &status.redrives;
@@ -346,13 +346,13 @@ impl Redrives {
         cx.effects.push(ShareEffect::Call(
             Self::TOKEN,
             partition,
-            Request::Fetch(fetch),
+            ShareCall::Fetch(fetch),
         ));
         Some(id)
     }
 
     /// Processes the result of a read.
-    pub fn on_response(&mut self, result: RequestResult, cx: &mut ShareContext) {
+    pub fn on_response(&mut self, result: CallResult, cx: &mut ShareContext) {
         let Some(id) = self.reading.take() else {
             return;
         };
@@ -367,12 +367,7 @@ impl Redrives {
     }
 
     /// Buffers the matching dead letters of a read. Returns its end offset, if it made progress.
-    fn buffer(
-        &mut self,
-        id: RedriveId,
-        result: RequestResult,
-        cx: &ShareContext,
-    ) -> Option<Offset> {
+    fn buffer(&mut self, id: RedriveId, result: CallResult, cx: &ShareContext) -> Option<Offset> {
         let (scan, cursor) = (self.scans.get_mut(&id)?, self.state.cursors.get_mut(&id)?);
         let redrive = running(id, cx)?;
         let secret = if redrive.origin == self.log.topic {
@@ -380,7 +375,7 @@ impl Redrives {
         } else {
             cx.image.subscription(redrive.origin)?.secret
         };
-        let Ok(Response::Fetched(mut partitions)) = result else {
+        let Ok(CallResponse::Fetched(mut partitions)) = result else {
             return None;
         };
         let unread = cursor.offset..cursor.range(redrive).1;

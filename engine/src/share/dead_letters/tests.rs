@@ -17,16 +17,14 @@ use crate::encoding::{decode, encode};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 use crate::metadata::Image;
+use crate::partition::operation::{FetchRejection, Fetched, FetchedPartition, Publish};
 use crate::producer::{ProducerTable, SequenceCheck, SnapshotFormat};
 use crate::rejection::Rejection;
-use crate::request::{
-    FetchRejection, Fetched, FetchedPartition, Publish, Request, RequestResult, Response,
-};
 use crate::share::message::messages;
 use crate::share::{
-    Contract, DeadLetterFilter, DeliveryEncoder, ErrorClass, Message, Redrive, RedriveId,
-    RedriveProgress, RedriveState, RetryPolicy, ShareContext, ShareEffect, ShareResponse,
-    ShareSettings, ShareStatus, Subscription, SubscriptionKind,
+    CallResponse, CallResult, Contract, DeadLetterFilter, DeliveryEncoder, ErrorClass, Message,
+    Redrive, RedriveId, RedriveProgress, RedriveState, RetryPolicy, ShareCall, ShareContext,
+    ShareEffect, ShareResponse, ShareSettings, ShareStatus, Subscription, SubscriptionKind,
 };
 use crate::tests::metadata::{apply_all, create, image_with_broker, request, sequential_ids};
 use crate::time::Now;
@@ -133,12 +131,12 @@ impl World {
         );
         self.after(0, |cx| outbox.poll(cx));
         match self.effects.pop() {
-            Some(ShareEffect::Call(_, _, Request::Publish(publish))) => (intent, publish),
+            Some(ShareEffect::Call(_, _, ShareCall::Publish(publish))) => (intent, publish),
             other => panic!("{other:?}"),
         }
     }
 
-    fn store(&mut self, publish: &Publish) -> RequestResult {
+    fn store(&mut self, publish: &Publish) -> CallResult {
         let log = self.topics.entry(publish.partition.topic).or_default();
         let header = publish.batches.batches()[0].header;
         match log.producers.check(&header) {
@@ -217,7 +215,7 @@ impl World {
                 }
                 entries.extend(redrives.poll(cx));
             });
-            if let Some(ShareEffect::Call(_, peer, Request::Share(..))) = self.effects.last() {
+            if let Some(ShareEffect::Call(_, peer, ShareCall::Share(..))) = self.effects.last() {
                 assert_ne!(*peer, self.log);
                 let status = ShareStatus {
                     redrives: vec![RedriveProgress {
@@ -226,11 +224,12 @@ impl World {
                     }],
                     ..ShareStatus::default()
                 };
-                let response = Response::Share(Box::new(ShareResponse::Status(status)));
+                let response = CallResponse::Share(Box::new(ShareResponse::Status(status)));
                 self.effects.pop();
                 self.after(0, |cx| redrives.on_peer_response(&Ok(response), cx));
             }
-            if let Some(ShareEffect::Call(_, partition, Request::Fetch(fetch))) = self.effects.pop()
+            if let Some(ShareEffect::Call(_, partition, ShareCall::Fetch(fetch))) =
+                self.effects.pop()
             {
                 let (log, offset) = (&self.topics[&partition.topic], fetch.partitions[0].offset);
                 let batches = log
@@ -257,7 +256,7 @@ impl World {
                         aborted: Vec::new(),
                     })
                 };
-                let response = Response::Fetched(vec![FetchedPartition { partition, result }]);
+                let response = CallResponse::Fetched(vec![FetchedPartition { partition, result }]);
                 self.after(0, |cx| redrives.on_response(Ok(response), cx));
             }
         }

@@ -16,8 +16,7 @@ use super::state::State;
 use super::window::Origin;
 use crate::ids::PartitionId;
 use crate::metadata::Isolation;
-use crate::request::RequestResult;
-use crate::share::{CallToken, ShareContext};
+use crate::share::{CallResult, CallToken, ShareContext};
 use crate::time::Monotonic;
 
 const READ_BYTES_MIN: usize = 4 << 10;
@@ -121,7 +120,7 @@ impl Buffers {
         }
     }
 
-    pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &ShareContext) {
+    pub fn on_response(&mut self, token: CallToken, result: CallResult, cx: &ShareContext) {
         match self
             .loaders
             .iter_mut()

@@ -8,9 +8,8 @@ use super::journal::read_entries;
 use super::parked::CopyRef;
 use super::reads::Reader;
 use crate::ids::PartitionId;
-use crate::request::RequestResult;
 use crate::share::message::Message;
-use crate::share::{CallToken, ShareContext};
+use crate::share::{CallResult, CallToken, ShareContext};
 
 /// Copies that are at most this many log offsets apart share a read.
 const MERGE_DISTANCE: u64 = 64;
@@ -128,7 +127,7 @@ impl Copies {
             .for_each(Reader::clear_failure);
     }
 
-    pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &ShareContext) {
+    pub fn on_response(&mut self, token: CallToken, result: CallResult, cx: &ShareContext) {
         let Some(reader) = self.readers.iter_mut().find(|reader| reader.owns(token)) else {
             return;
         };

@@ -30,10 +30,10 @@ use super::state::State;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
-use crate::request::{Request, RequestResult, Response};
 use crate::share::{
-    CallToken, Contract, ErrorClass, KeyQuery, PausedKey, ShareAction, ShareContext, ShareEffect,
-    ShareResponse, SourcePosition, SubscriptionKind, UnfinishedKeys,
+    CallResponse, CallResult, CallToken, Contract, ErrorClass, KeyQuery, PausedKey, ShareAction,
+    ShareCall, ShareContext, ShareEffect, ShareResponse, SourcePosition, SubscriptionKind,
+    UnfinishedKeys,
 };
 use crate::time::Monotonic;
 
@@ -229,7 +229,7 @@ impl Draining {
         self.continue_round(round, state, cx);
     }
 
-    pub fn on_response(&mut self, result: RequestResult, state: &mut State, cx: &mut ShareContext) {
+    pub fn on_response(&mut self, result: CallResult, state: &mut State, cx: &mut ShareContext) {
         let Some(mut round) = self.round.take().filter(|round| !round.is_outdated) else {
             return;
         };
@@ -272,7 +272,7 @@ impl Draining {
             partition: source.partition,
             ..self.log
         };
-        let request = Request::Share(target, action);
+        let request = ShareCall::Share(action);
         cx.effects
             .push(ShareEffect::Call(Self::TOKEN, target, request));
         self.round = Some(round);
@@ -463,8 +463,8 @@ fn upcoming_keys(mut offset: u64, source: &SourceCache, cx: &ShareContext) -> BT
 }
 
 /// Returns `None` if the response does not allow the round to continue.
-fn reported_keys(result: RequestResult) -> Option<UnfinishedKeys> {
-    let Ok(Response::Share(response)) = result else {
+fn reported_keys(result: CallResult) -> Option<UnfinishedKeys> {
+    let Ok(CallResponse::Share(response)) = result else {
         return None;
     };
     match *response {

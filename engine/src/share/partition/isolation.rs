@@ -27,9 +27,9 @@ use super::reservation_round::{Fingerprint, Round, Tokens, UNAVAILABLE_WAIT_MS};
 use super::state::State;
 use crate::ids::PartitionId;
 use crate::mutations::{Rule, holds};
-use crate::request::RequestResult;
 use crate::share::{
-    CallToken, SessionId, ShareContext, ShareResponse, WorkerId, WorkerReservation, WorkerState,
+    CallResult, CallToken, SessionId, ShareContext, ShareResponse, WorkerId, WorkerReservation,
+    WorkerState,
 };
 use crate::time::Monotonic;
 
@@ -282,7 +282,7 @@ impl Isolation {
         }
     }
 
-    pub fn on_response(&mut self, token: CallToken, result: &RequestResult, cx: &ShareContext) {
+    pub fn on_response(&mut self, token: CallToken, result: &CallResult, cx: &ShareContext) {
         if let Some(round) = &mut self.round {
             round.on_response(token, result, cx);
         }

@@ -38,10 +38,9 @@ mod draining;
 #[cfg(test)]
 mod tests;
 
-use alloc::format;
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 use core::ops::Range;
 
 use bytes::Bytes;
@@ -68,7 +67,7 @@ use crate::ids::{Offset, PartitionId};
 use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::request::RequestResult;
+use crate::share::CallResult;
 use crate::time::Monotonic;
 
 /// The work that an activity may still do in this call, in bytes processed.
@@ -416,7 +415,7 @@ impl SharePartition {
     }
 
     /// Processes the response to a call.
-    pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &mut ShareContext) {
+    pub fn on_response(&mut self, token: CallToken, result: CallResult, cx: &mut ShareContext) {
         let state = &mut self.state;
         if token == Outbox::TOKEN {
             if let Some(entry) = self.outbox.on_response(result, cx) {

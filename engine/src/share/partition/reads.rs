@@ -8,8 +8,8 @@ use corelog_batch::transaction::Visibility;
 
 use crate::ids::{Offset, PartitionId};
 use crate::metadata::Isolation;
-use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
-use crate::share::{CallToken, ShareContext, ShareEffect};
+use crate::partition::operation::{Fetch, FetchPartition};
+use crate::share::{CallResponse, CallResult, CallToken, ShareCall, ShareContext, ShareEffect};
 use crate::time::Monotonic;
 
 /// A sequence of reads, of which one is in flight at a time.
@@ -128,11 +128,11 @@ impl Reader {
         cx.effects.push(ShareEffect::Call(
             self.token,
             partition,
-            Request::Fetch(fetch),
+            ShareCall::Fetch(fetch),
         ));
     }
 
-    pub fn on_response(&mut self, result: RequestResult, cx: &ShareContext) -> ReadResult {
+    pub fn on_response(&mut self, result: CallResult, cx: &ShareContext) -> ReadResult {
         let Some(Read {
             offset, wait_until, ..
         }) = self.in_flight.take()
@@ -141,7 +141,7 @@ impl Reader {
         };
         let now = cx.now.monotonic;
         let part = match result {
-            Ok(Response::Fetched(mut parts)) => parts.pop().map(|part| part.result),
+            Ok(CallResponse::Fetched(mut parts)) => parts.pop().map(|part| part.result),
             _ => None,
         };
         (self.is_failing, self.end_seen) = (false, None);

@@ -9,10 +9,9 @@ use alloc::vec::Vec;
 
 use super::admission::keyed_hash;
 use crate::ids::PartitionId;
-use crate::request::{Request, RequestResult, Response};
 use crate::share::{
-    CallToken, ShareAction, ShareContext, ShareEffect, ShareResponse, WorkerReservation,
-    WorkerState,
+    CallResponse, CallResult, CallToken, ShareAction, ShareCall, ShareContext, ShareEffect,
+    ShareResponse, WorkerReservation, WorkerState,
 };
 use crate::time::Monotonic;
 
@@ -120,7 +119,7 @@ impl Round {
             && let Some(log) = self.remaining.pop()
         {
             let token = tokens.issue();
-            let request = Request::Share(log, ShareAction::Reserve(claimant, self.reservation));
+            let request = ShareCall::Share(ShareAction::Reserve(claimant, self.reservation));
             cx.effects.push(ShareEffect::Call(token, log, request));
             self.in_flight.insert(token, log);
             highest = Some(log);
@@ -128,11 +127,11 @@ impl Round {
         highest
     }
 
-    pub fn on_response(&mut self, token: CallToken, result: &RequestResult, cx: &ShareContext) {
+    pub fn on_response(&mut self, token: CallToken, result: &CallResult, cx: &ShareContext) {
         let Some(log) = self.in_flight.remove(&token) else {
             return;
         };
-        if let Ok(Response::Share(response)) = result
+        if let Ok(CallResponse::Share(response)) = result
             && let ShareResponse::Reserved(worker_state, id) = **response
         {
             self.deadline = cx.now.monotonic.plus_ms(UNAVAILABLE_WAIT_MS);

@@ -17,8 +17,7 @@ use super::parked::CopyRef;
 use super::reads::Reader;
 use super::state::State;
 use crate::ids::Offset;
-use crate::request::RequestResult;
-use crate::share::{ShareContext, ShareEffect};
+use crate::share::{CallResult, ShareContext, ShareEffect};
 
 #[derive(Debug)]
 pub(super) struct Snapshots {
@@ -170,7 +169,7 @@ impl Snapshots {
     }
 
     /// Carries the live copies in a part of the log forward.
-    pub fn on_response(&mut self, result: RequestResult, state: &mut State, cx: &mut ShareContext) {
+    pub fn on_response(&mut self, result: CallResult, state: &mut State, cx: &mut ShareContext) {
         let read = self.reader.on_response(result, cx);
         let Some(Snapshot { copies, .. }) = &mut self.running else {
             return;

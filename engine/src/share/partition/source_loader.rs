@@ -11,8 +11,7 @@ use super::Budget;
 use super::reads::Reader;
 use super::source_batch::BatchDecoder;
 use super::source_cache::{Extent, SourceCache};
-use crate::request::RequestResult;
-use crate::share::ShareContext;
+use crate::share::{CallResult, ShareContext};
 
 #[derive(Debug)]
 pub(super) struct SourceLoader {
@@ -74,12 +73,7 @@ impl SourceLoader {
         }
     }
 
-    pub fn on_response(
-        &mut self,
-        result: RequestResult,
-        cache: &mut SourceCache,
-        cx: &ShareContext,
-    ) {
+    pub fn on_response(&mut self, result: CallResult, cache: &mut SourceCache, cx: &ShareContext) {
         let read = self.reader.on_response(result, cx);
         cache.log_start = cache.log_start.max(read.log_start);
         if !read.batches.is_empty() {

@@ -16,9 +16,10 @@ use super::state::State;
 use crate::ids::PartitionId;
 use crate::limits::COPY_BYTES_MAX;
 use crate::mutations::{Rule, holds};
-use crate::request::{Request, RequestResult, Response};
 use crate::share::message::Message;
-use crate::share::{CallToken, ShareContext, ShareEffect, SubscriptionKind};
+use crate::share::{
+    CallResponse, CallResult, CallToken, ShareCall, ShareContext, ShareEffect, SubscriptionKind,
+};
 use crate::time::Monotonic;
 
 /// The interval between checks of the source while messages are leased, in milliseconds.
@@ -87,7 +88,7 @@ impl SourceWatch {
             && cx.now.monotonic >= self.next_wake(state).unwrap_or(idle_check)
         {
             (self.checked_at, self.is_querying) = (cx.now.monotonic, true);
-            let request = Request::DescribePartition(self.source);
+            let request = ShareCall::DescribePartition;
             cx.effects
                 .push(ShareEffect::Call(Self::TOKEN, self.source, request));
         }
@@ -97,13 +98,13 @@ impl SourceWatch {
 
     pub fn on_response(
         &mut self,
-        result: &RequestResult,
+        result: &CallResult,
         state: &State,
         source: &mut SourceCache,
         cx: &ShareContext,
     ) {
         self.is_querying = false;
-        if let Ok(Response::Partition(described)) = result
+        if let Ok(CallResponse::Partition(described)) = result
             && holds(Rule::IdleExpiryCounted)
         {
             source.log_start = source.log_start.max(described.log_start_offset.0);

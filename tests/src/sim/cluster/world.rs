@@ -483,7 +483,7 @@ impl World {
         core: usize,
         mut effects: Effects,
     ) -> CheckResult {
-        for effect in effects.drain(..) {
+        for effect in effects.drain() {
             self.apply_effect(id, core, effect)?;
         }
         self.effects = effects;

@@ -1,8 +1,7 @@
 //! The retry logs of a topic that doubles its partitions. Partition `p` of `n` is the source of partition `p + n`.
 
 use super::*;
-use crate::request::{Request, Response};
-use crate::share::SourcePosition;
+use crate::share::{CallResponse, ShareCall, SourcePosition};
 
 /// Long enough for several rounds of queries, and shorter than a lease.
 const ROUNDS_MS: u64 = 1_000;
@@ -53,12 +52,12 @@ impl Topic {
             let world = &mut self.partitions[index];
             world.availability();
             world.run();
-            let mut queries = world
-                .calls
-                .extract_if(.., |(_, _, request)| matches!(request, Request::Share(..)));
+            let mut queries = world.calls.extract_if(.., |(_, _, request)| {
+                matches!(request, ShareCall::Share(..))
+            });
             let query = queries.next();
             drop(queries);
-            let Some((token, target, Request::Share(_, action))) = query else {
+            let Some((token, target, ShareCall::Share(action))) = query else {
                 return;
             };
             let source = target.partition.0 as usize;
@@ -67,7 +66,7 @@ impl Topic {
             } else {
                 self.partitions[source].handle(action)
             };
-            let result = result.map(|response| Response::Share(response.into()));
+            let result = result.map(|response| CallResponse::Share(response.into()));
             self.partitions[index].call(|partition, cx| partition.on_response(token, result, cx));
         }
     }

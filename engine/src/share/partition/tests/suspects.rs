@@ -1,7 +1,8 @@
 use super::*;
 use crate::ids::{PartitionIndex, TopicId};
-use crate::request::{Request, Response};
-use crate::share::{SessionEnd, SessionId, WorkerReservation, WorkerState};
+use crate::share::{
+    CallResponse, SessionEnd, SessionId, ShareCall, WorkerReservation, WorkerState,
+};
 
 const WORKER: WorkerId = WorkerId(1);
 
@@ -47,15 +48,15 @@ fn respond_once(
     world: &mut World,
     respond: impl Fn(u32) -> Option<ShareResponse>,
 ) -> Vec<Option<WorkerReservation>> {
-    let is_reservation = |call: &mut (_, _, Request)| matches!(call.2, Request::Share(..));
+    let is_reservation = |call: &mut (_, _, ShareCall)| matches!(call.2, ShareCall::Share(..));
     let mut requests = Vec::new();
     for (token, log, request) in Vec::from_iter(world.calls.extract_if(.., is_reservation)) {
-        let Request::Share(_, ShareAction::Reserve(_, reservation)) = request else {
+        let ShareCall::Share(ShareAction::Reserve(_, reservation)) = request else {
             panic!("{request:?}");
         };
         requests.push(reservation);
         if let Some(response) = respond(log.partition.get()) {
-            let result = Ok(Response::Share(response.into()));
+            let result = Ok(CallResponse::Share(response.into()));
             world.call(|partition, cx| partition.on_response(token, result, cx));
         }
     }

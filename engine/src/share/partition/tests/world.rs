@@ -11,16 +11,17 @@ use crate::controller::{TopicChange, TopicDefaults, change_topic};
 use crate::disk::DiskLevel;
 use crate::ids::PartitionIndex;
 use crate::metadata::Image;
-use crate::request::{
-    Fetch, FetchRejection, Fetched, FetchedPartition, PartitionDescription, Request, Response,
+use crate::partition::operation::{
+    Fetch, FetchRejection, Fetched, FetchedPartition, PartitionDescription,
 };
+use crate::producer::aborted_in;
 use crate::share::message::messages;
 use crate::share::{
-    DeadLetter, Redrive, RedriveId, RedriveState, RetryPolicy, SessionId, ShareEffect, Subscription,
+    CallResponse, DeadLetter, Redrive, RedriveId, RedriveState, RetryPolicy, SessionId, ShareCall,
+    ShareEffect, Subscription,
 };
 use crate::tests::metadata::{apply_all, create, image_with_broker, request, sequential_ids};
 use crate::time::{Now, Wall};
-use crate::transaction::aborted_in;
 
 #[derive(Default)]
 pub struct Log {
@@ -47,7 +48,7 @@ impl Log {
     }
 
     /// Returns `None` while the fetch waits.
-    fn fetch(&self, fetch: &Fetch, now: Monotonic) -> Option<RequestResult> {
+    fn fetch(&self, fetch: &Fetch, now: Monotonic) -> Option<CallResult> {
         let (part, mut bytes) = (fetch.partitions[0], 0);
         let is_committed = !fetch.isolation.is_uncommitted();
         let unstable = self.open_from.filter(|_| is_committed);
@@ -81,7 +82,7 @@ impl Log {
                 last_stable_offset: self.open_from.map(Offset),
             })
         };
-        Some(Ok(Response::Fetched(vec![FetchedPartition {
+        Some(Ok(CallResponse::Fetched(vec![FetchedPartition {
             partition: part.partition,
             result,
         }])))
@@ -130,7 +131,7 @@ pub struct World {
     pub source: Log,
     pub log: Log,
     pub publish_error: Option<Rejection>,
-    pub calls: Vec<(CallToken, PartitionId, Request)>,
+    pub calls: Vec<(CallToken, PartitionId, ShareCall)>,
     pub peak_memory_bytes: usize,
     pub log_id: PartitionId,
     image: Image,
@@ -330,16 +331,16 @@ impl World {
     }
 
     /// Executes a call. Returns `None` while it waits.
-    pub fn execute(&mut self, target: PartitionId, request: &Request) -> Option<RequestResult> {
+    pub fn execute(&mut self, target: PartitionId, request: &ShareCall) -> Option<CallResult> {
         let now = self.now.monotonic;
         match request {
-            Request::Fetch(fetch) if target == self.log_id => self.log.fetch(fetch, now),
-            Request::Fetch(fetch) if target.topic == self.subscription.source => {
+            ShareCall::Fetch(fetch) if target == self.log_id => self.log.fetch(fetch, now),
+            ShareCall::Fetch(fetch) if target.topic == self.subscription.source => {
                 self.source.fetch(fetch, now)
             }
-            Request::Fetch(fetch) => self.dead_letters.fetch(fetch, now),
-            Request::Publish(_) if self.publish_error.is_some() => self.publish_error.map(Err),
-            Request::Publish(publish) => {
+            ShareCall::Fetch(fetch) => self.dead_letters.fetch(fetch, now),
+            ShareCall::Publish(_) if self.publish_error.is_some() => self.publish_error.map(Err),
+            ShareCall::Publish(publish) => {
                 let header = publish.batches.batches()[0].header;
                 match self.published.insert(
                     (header.producer_id, header.base_sequence),
@@ -352,18 +353,19 @@ impl World {
                 Some(Err(Rejection::DuplicateSequence))
             }
             // The test passes it to the retry log of another partition.
-            Request::Share(..) => None,
-            Request::DescribePartition(_) => Some(Ok(Response::Partition(PartitionDescription {
-                leader_epoch: Default::default(),
-                log_start_offset: Offset(self.source.start),
-                high_watermark: Offset(self.source.end),
-                log_end_offset: Offset(self.source.end),
-                log_bytes: 0,
-                remote: None,
-                last_stable_offset: None,
-                compaction: None,
-            }))),
-            other => panic!("unexpected call {other:?}"),
+            ShareCall::Share(..) => None,
+            ShareCall::DescribePartition => {
+                Some(Ok(CallResponse::Partition(PartitionDescription {
+                    leader_epoch: Default::default(),
+                    log_start_offset: Offset(self.source.start),
+                    high_watermark: Offset(self.source.end),
+                    log_end_offset: Offset(self.source.end),
+                    log_bytes: 0,
+                    remote: None,
+                    last_stable_offset: None,
+                    compaction: None,
+                })))
+            }
         }
     }
 

@@ -1,29 +1,33 @@
-//! The inputs and resources that all subsystems of a core share during a step.
+//! The inputs and resources that the replicas of a core share during a step, with each other and with the layers above.
 
 mod counters;
+mod effect;
 mod latency;
 mod settings;
 
+use alloc::vec::Vec;
+
 use crate::admission::ByteBudget;
 use crate::disk::DiskLevel;
-use crate::effect::{CallId, Effect, EffectQueue, Effects, Event, Report};
-use crate::ids::{BrokerId, PartitionId};
+use crate::ids::{BrokerId, PartitionId, RequestId};
 use crate::log::OperationIds;
-use crate::metadata::{Applied, Image};
+use crate::metadata::Image;
 use crate::pacer::Pacer;
 use crate::partition::{DeferredLeaders, PeerReadThrottle, Scheduler};
-use crate::request::{RequestId, RequestResult};
+use crate::rejection::Rejection;
+use crate::report::Report;
 use crate::store::{StoreId, StoreRequest};
 use crate::time::{Monotonic, Now, Wall};
 
-pub use counters::Counters;
+pub use counters::{Counters, TransactionCounters};
+pub(crate) use effect::{Acknowledgment, EffectQueue, PartitionEffect};
 pub use latency::{LATENCY_BOUNDS_US, LatencyHistogram};
-pub use settings::CoreSettings;
+pub(crate) use settings::SharedSettings;
 
 /// The core's view of the broker and the cluster. Subsystems can only read it.
 #[derive(Debug)]
 pub(crate) struct Environment {
-    pub settings: CoreSettings,
+    pub settings: SharedSettings,
     pub image: Image,
     /// The time of the current or last step.
     pub now: Now,
@@ -37,24 +41,6 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    /// Starts a step. Returns the change to the metadata image, if `event` made one.
-    pub fn update(&mut self, event: &Event, now: Now) -> Option<Applied> {
-        self.now = now;
-        match event {
-            // A record that conflicts with an earlier one is a no-op on every broker.
-            Event::Metadata(record) => return self.image.apply(record).ok(),
-            Event::ControllerResponded(wall) => {
-                self.controller_responded_at = now.monotonic;
-                self.controller_time = Some(*wall);
-            }
-            Event::MetadataCurrent(at) => self.metadata_current_at = *at,
-            Event::DiskLevel(level) => self.disk_level = *level,
-            Event::Stop => self.is_stopping = true,
-            _ => {}
-        }
-        None
-    }
-
     /// The earliest contact time that still counts toward the leader lease.
     pub fn lease_window_start(&self) -> Monotonic {
         let lease_ms = self.settings.replication.leader_lease_ms;
@@ -110,7 +96,7 @@ pub(crate) struct Resources {
 }
 
 impl Resources {
-    pub fn new(settings: &CoreSettings) -> Self {
+    pub fn new(settings: &SharedSettings) -> Self {
         Self {
             memory: Memory {
                 budget: ByteBudget::new(settings.memory_bytes),
@@ -129,7 +115,7 @@ impl Resources {
     pub fn context<'a>(
         &'a mut self,
         env: &'a Environment,
-        effects: &'a mut Effects,
+        effects: &'a mut Vec<PartitionEffect>,
     ) -> Context<'a> {
         Context {
             env,
@@ -178,32 +164,33 @@ impl<'a> Context<'a> {
         &mut self.queue
     }
 
-    pub fn emit(&mut self, effect: Effect) {
+    pub fn emit(&mut self, effect: PartitionEffect) {
         self.queue.effects.push(effect);
     }
 
-    pub fn next_call_id(&mut self) -> CallId {
+    /// A number that identifies a call or a store request on this core.
+    pub fn next_id(&mut self) -> u64 {
         *self.last_id += 1;
-        CallId(*self.last_id)
+        *self.last_id
     }
 
     /// Sends a request to the object store.
     pub fn store(&mut self, request: StoreRequest) -> StoreId {
-        let id = StoreId(self.next_call_id().0);
-        self.emit(Effect::Store { id, request });
+        let id = StoreId(self.next_id());
+        self.emit(PartitionEffect::Store { id, request });
         id
     }
 
     /// Logs an event for the operator.
     pub fn report(&mut self, report: Report) {
-        self.emit(Effect::Report(report));
+        self.emit(PartitionEffect::Report(report));
     }
 
-    /// Responds to a request, and counts the response if it is an error.
-    pub fn reply(&mut self, id: RequestId, response: RequestResult) {
+    /// Responds to a write, and counts the response if it is an error.
+    pub fn acknowledge(&mut self, id: RequestId, response: Result<Acknowledgment, Rejection>) {
         if let Err(rejection) = &response {
             self.counters.record_rejection(*rejection);
         }
-        self.emit(Effect::Reply { id, response });
+        self.emit(PartitionEffect::Reply { id, response });
     }
 }

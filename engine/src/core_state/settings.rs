@@ -1,5 +1,6 @@
 //! The configuration of one core.
 
+use crate::context::SharedSettings;
 use crate::group;
 use crate::ids::{BrokerId, CoreIndex, IncarnationId};
 use crate::limits::FETCHES_WAITING_PER_CORE_MAX;
@@ -68,6 +69,24 @@ impl CoreSettings {
             producer_expiry_ms: 7 * 24 * 3_600_000,
             producers: ProducerLimits::default(),
             replication: ReplicationSettings::default(),
+        }
+    }
+
+    pub(super) fn shared(&self) -> SharedSettings {
+        SharedSettings {
+            broker: self.broker,
+            core: self.core,
+            incarnation: self.incarnation,
+            memory_bytes: self.memory_bytes,
+            tail_cache_bytes: self.tail_cache_bytes,
+            preallocation: self.preallocation,
+            log: self.log,
+            floors: self.floors.clone(),
+            store: self.store,
+            compaction: self.compaction,
+            producer_expiry_ms: self.producer_expiry_ms,
+            producers: self.producers,
+            replication: self.replication,
         }
     }
 }

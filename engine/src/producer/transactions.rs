@@ -14,7 +14,7 @@ use corelog_batch::BatchHeader;
 use corelog_batch::transaction::EndMarker;
 use minicbor::{Decode, Encode};
 
-use super::{ABORTED_MAX, OpenTransaction, has_transactional_records};
+use super::markers::{ABORTED_MAX, OpenTransaction, has_transactional_records};
 use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TransactionSerial};
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
 use crate::mutations::{Rule, holds};

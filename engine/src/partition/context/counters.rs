@@ -76,7 +76,7 @@ pub struct Counters {
     /// The counters of tiered storage, large payloads and the scrubber.
     pub store: crate::store::StoreCounters,
     /// The counters of transactions.
-    pub transactions: crate::transaction::TransactionCounters,
+    pub transactions: TransactionCounters,
     /// Time from accepting a client's publish to acknowledging it.
     pub publish_latencies: LatencyHistogram,
     /// Time from the start of a fetch, or its last wakeup, to its response.
@@ -135,4 +135,25 @@ impl Counters {
     pub fn record_rejection(&mut self, rejection: Rejection) {
         self.rejections[rejection.index()] += 1;
     }
+}
+
+/// The transaction counters of one core.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TransactionCounters {
+    /// Transactions that this core's coordinators have decided to commit.
+    pub committed: u64,
+    /// Transactions that they have decided to abort, for any reason.
+    pub aborted: u64,
+    /// Transactions aborted by their timeout.
+    pub timed_out: u64,
+    /// Transactions aborted because a new producer took over their id.
+    pub fenced: u64,
+    /// Transactional ids removed after seven idle days.
+    pub ids_expired: u64,
+    /// Markers that a participant did not acknowledge, and that are sent again.
+    pub marker_retries: u64,
+    /// Markers appended to the partitions that this core leads.
+    pub markers: u64,
+    /// Markers that those partitions already had.
+    pub duplicate_markers: u64,
 }

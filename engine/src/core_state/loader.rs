@@ -1,0 +1,270 @@
+//! Replays an internal log into the state of its leader: an offsets partition, a retry log, a partition of the object
+//! catalog or of the transaction topic.
+//!
+//! The [`Loader`] decides what to read and what a failure means, and its owner performs the reads. A group coordinator
+//! reads its replica directly, because a broker is not ready until it has loaded. The other logs can be numerous, so they
+//! use a [`fetch`], which is bounded by the memory budget and waits for uncommitted batches.
+//!
+//! Invariants:
+//! 1. A log is loaded only after every batch from its start to its end has been applied, once and in order.
+//! 2. An unreadable log is unavailable, and never counts as empty or as shorter. Its read is repeated until it succeeds.
+//! 3. If a deletion overtakes the replay, the state is discarded and the replay starts again.
+
+use alloc::string::{String, ToString};
+use alloc::vec;
+use core::ops::Range;
+
+use bytes::Bytes;
+use corelog_batch::BatchHeader;
+
+use super::calls::{Caller, LogKind, Purpose};
+use super::context::CoreContext;
+use crate::context::Context;
+use crate::effect::Report;
+use crate::ids::{Offset, PartitionId};
+use crate::limits::SCAN_READ_BYTES;
+use crate::log::BatchChunks;
+use crate::partition::Replica;
+use crate::rejection::Rejection;
+use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
+
+/// How long a fetch waits for a commit, in milliseconds.
+const FETCH_WAIT_MS: u64 = 3_000;
+
+/// The replay of one read ends with the batch that reaches this many decompressed bytes.
+const REPLAY_BYTES_MAX: usize = 4 * SCAN_READ_BYTES;
+
+/// The progress of the replay of one log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Loader {
+    log: PartitionId,
+    /// The offset at which the replay started.
+    start: Offset,
+    /// The first offset that has not been applied.
+    next: Offset,
+    state: LoadState,
+    read: Read,
+}
+
+/// Whether a log can serve requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LoadState {
+    Loading,
+    /// A read has failed with a disk error or corruption, and none has succeeded since.
+    Unreadable,
+    /// The log has intact batches that this build cannot apply.
+    Invalid,
+    Loaded,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Read {
+    Due,
+    InFlight,
+    /// The last read made no progress. The next waits for [`Loader::resume`].
+    Paused,
+}
+
+/// What the owner of a [`Loader`] must do next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Read from this offset, and pass the result to [`Loader::on_read`].
+    Read(Offset),
+    /// Discard the state that has been built, and ask for the next step.
+    Restart,
+    /// Start serving requests.
+    Activate,
+}
+
+/// Why a read returned no batches.
+#[derive(Debug)]
+pub(super) enum ReadError {
+    /// The read did not reach the log, as after a timeout or during an election.
+    Unavailable,
+    /// The disk failed or the data is corrupt, for this reason.
+    Unreadable(String),
+}
+
+impl From<Rejection> for ReadError {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::StorageError => Self::Unreadable(
+                "a read failed while the log was being loaded; it is repeated every second".into(),
+            ),
+            _ => Self::Unavailable,
+        }
+    }
+}
+
+impl Loader {
+    /// Starts the replay of a log at its start offset.
+    pub fn new(log: PartitionId, start: Offset) -> Self {
+        Self {
+            log,
+            start,
+            next: start,
+            state: LoadState::Loading,
+            read: Read::Due,
+        }
+    }
+
+    pub fn state(&self) -> LoadState {
+        self.state
+    }
+
+    pub fn is_loaded(&self) -> bool {
+        self.state == LoadState::Loaded
+    }
+
+    /// The error for a request, unless the log is loaded.
+    pub fn check_loaded(&self) -> Result<(), Rejection> {
+        match self.state {
+            LoadState::Loaded => Ok(()),
+            LoadState::Loading => Err(Rejection::CoordinatorLoading),
+            LoadState::Unreadable | LoadState::Invalid => Err(Rejection::StorageError),
+        }
+    }
+
+    /// The offsets that have been applied.
+    pub fn replayed(&self) -> Range<Offset> {
+        self.start..self.next
+    }
+
+    /// The next step for a log that now has these offsets, or `None` if there is nothing to do.
+    pub fn next_step(&mut self, offsets: Range<Offset>) -> Option<Step> {
+        let has_ended = matches!(self.state, LoadState::Loaded | LoadState::Invalid);
+        if has_ended || self.read == Read::InFlight {
+            return None;
+        }
+        if self.next >= offsets.end {
+            self.state = LoadState::Loaded;
+            return Some(Step::Activate);
+        }
+        // An earlier leader has requested the deletion.
+        if self.next < offsets.start {
+            *self = Self::new(self.log, offsets.start);
+            return Some(Step::Restart);
+        }
+        if self.read == Read::Paused {
+            return None;
+        }
+        self.read = Read::InFlight;
+        Some(Step::Read(self.next))
+    }
+
+    /// Completes a [`Step::Read`], and passes each batch to `apply`. That returns the decompressed size of the batch in
+    /// bytes, or the reason why it is invalid.
+    pub fn on_read(
+        &mut self,
+        result: Result<BatchChunks, ReadError>,
+        cx: &mut Context,
+        apply: impl FnMut(&BatchHeader, Bytes) -> Result<usize, String>,
+    ) {
+        let from = self.next;
+        match result.map(|chunks| self.replay(chunks, apply)) {
+            Ok(Ok(())) if self.next > from => self.state = LoadState::Loading,
+            Ok(Ok(())) | Err(ReadError::Unavailable) => {}
+            Ok(Err(reason)) => self.invalidate(reason, cx),
+            Err(ReadError::Unreadable(reason)) => self.fail(LoadState::Unreadable, reason, cx),
+        }
+        self.read = if self.next > from {
+            Read::Due
+        } else {
+            Read::Paused
+        };
+    }
+
+    fn replay(
+        &mut self,
+        chunks: BatchChunks,
+        mut apply: impl FnMut(&BatchHeader, Bytes) -> Result<usize, String>,
+    ) -> Result<(), String> {
+        let mut replayed_bytes = 0;
+        for batch in chunks.into_iter().flat_map(corelog_batch::batches) {
+            let (header, bytes) = batch.map_err(|error| error.to_string())?;
+            replayed_bytes += apply(&header, bytes)?;
+            self.next = Offset::from_wire(header.next_offset())
+                .ok_or("a batch of an internal log has a negative offset")?;
+            if replayed_bytes >= REPLAY_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the log unavailable, because its content cannot be applied.
+    pub fn invalidate(&mut self, reason: String, cx: &mut Context) {
+        self.fail(LoadState::Invalid, reason, cx);
+    }
+
+    /// Reports a failure, unless it repeats the previous one.
+    fn fail(&mut self, state: LoadState, reason: String, cx: &mut Context) {
+        if core::mem::replace(&mut self.state, state) != state {
+            cx.counters.log_failures += 1;
+            cx.report(Report::LogStopped(self.log, reason));
+        }
+    }
+
+    /// Lets the next step repeat a read that made no progress. Called once a second.
+    pub fn resume(&mut self) {
+        if self.read == Read::Paused {
+            self.read = Read::Due;
+        }
+    }
+}
+
+/// Performs a [`Step::Read`] with a call. It waits for the commit of any batches that were appended before a reload.
+pub(super) fn fetch(kind: LogKind, replica: &Replica, offset: Offset, cx: &mut CoreContext) {
+    let log = replica.partition();
+    let partition = FetchPartition {
+        partition: log,
+        offset,
+        bytes_max: SCAN_READ_BYTES,
+        leader_epoch: Some(replica.epoch()),
+        last_fetched_epoch: None,
+    };
+    let request = Request::Fetch(Fetch {
+        partitions: vec![partition],
+        bytes_min: 1,
+        bytes_max: SCAN_READ_BYTES,
+        wait_until: cx.now.plus_ms(FETCH_WAIT_MS),
+        client_zone: None,
+        isolation: Default::default(),
+        reader: None,
+    });
+    cx.call(Caller::Log(kind, log, Purpose::Load), log, request);
+}
+
+/// The batches in the response to a [`fetch`].
+pub(super) fn fetched_batches(result: RequestResult) -> Result<BatchChunks, Rejection> {
+    let Response::Fetched(mut partitions) = result? else {
+        return Err(Rejection::NotLeader);
+    };
+    let fetched = partitions.pop().ok_or(Rejection::NotLeader)?.result;
+    fetched
+        .map(|fetched| fetched.batches)
+        .map_err(|error| error.rejection)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{PartitionIndex, TopicId};
+
+    #[test]
+    fn replay_that_a_deletion_overtakes_starts_again() {
+        let log = PartitionId {
+            topic: TopicId([1; 16]),
+            partition: PartitionIndex(0),
+        };
+        let mut loader = Loader::new(log, Offset(2));
+        let offsets = Offset(5)..Offset(9);
+        assert_eq!(loader.next_step(offsets.clone()), Some(Step::Restart));
+        assert_eq!(
+            loader.next_step(offsets.clone()),
+            Some(Step::Read(Offset(5)))
+        );
+        assert_eq!(loader.next_step(offsets), None);
+        assert_eq!(loader.check_loaded(), Err(Rejection::CoordinatorLoading));
+    }
+}

@@ -1,0 +1,523 @@
+//! The requests to a group coordinator, and their responses.
+//!
+//! Brokers forward them to peers that may run the previous version, so changes must follow the rules of
+//! [`crate::encoding`].
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use minicbor::{Decode, Encode};
+
+use super::{GroupProgress, MemberDetails, MemberHeartbeat, MemberStatus};
+use crate::encoding::byte_strings;
+use crate::ids::{
+    Generation, GroupOffset, LeaderEpoch, PartitionId, Producer, TenantId, TransactionSerial,
+};
+use crate::metadata::{FeatureLevel, GroupType};
+use crate::producer::{Marker, TransactionRef};
+use crate::rejection::Rejection;
+
+/// A group request, sent to the core that owns the group's partition of the offsets topic.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct GroupRequest {
+    /// The partition of the offsets topic that stores the group.
+    #[n(0)]
+    pub coordinator: PartitionId,
+    /// The group id. Empty only for a listing.
+    #[n(1)]
+    pub group: String,
+    /// The operation.
+    #[n(2)]
+    pub action: GroupAction,
+    /// The group's tenant. `None`, which builds without tenants send, is the tenant `default`.
+    #[n(3)]
+    pub tenant: Option<TenantId>,
+}
+
+impl GroupRequest {
+    /// The group's tenant.
+    pub fn tenant(&self) -> TenantId {
+        self.tenant.unwrap_or_default()
+    }
+}
+
+/// A group operation.
+#[derive(Clone, Debug, Encode, Decode)]
+pub enum GroupAction {
+    /// Join or rejoin the group. Waits for the other members.
+    #[n(0)]
+    Join(#[n(0)] Join),
+    /// Receive the assignment, which the group leader provides in its own sync. Waits for the
+    /// leader.
+    #[n(1)]
+    Sync(#[n(0)] Sync),
+    /// Renew the member's session.
+    #[n(2)]
+    Heartbeat(#[n(0)] MemberFence),
+    /// Remove members from the group.
+    #[n(3)]
+    Leave(#[n(0)] Vec<LeavingMember>),
+    /// Commit offsets.
+    #[n(4)]
+    Commit(#[n(0)] Commit),
+    /// Read committed offsets.
+    #[n(5)]
+    FetchOffsets(#[n(0)] OffsetFetch),
+    /// Describe the group's state and members.
+    #[n(6)]
+    Describe,
+    /// List the tenant's groups in this coordinator partition.
+    #[n(7)]
+    List,
+    /// Remove an empty group and its offsets.
+    #[n(8)]
+    Delete,
+    /// Delete committed offsets of an empty group.
+    #[n(9)]
+    DeleteOffsets(#[n(0)] Vec<PartitionId>),
+    /// Delete committed offsets. The caller has verified that no member of the given generation
+    /// subscribes to their topics.
+    #[n(10)]
+    DeleteUnsubscribedOffsets(#[n(0)] Generation, #[n(1)] Vec<PartitionId>),
+    /// List the groups of all tenants in this coordinator partition. Never forwarded.
+    #[n(11)]
+    ListAll,
+    /// Join, stay in or leave a consumer group (KIP-848) or a share group (KIP-932).
+    #[n(12)]
+    MemberHeartbeat(#[n(0)] alloc::boxed::Box<MemberHeartbeat>),
+    /// Create a share group, unless it exists.
+    #[n(13)]
+    ClaimShareGroup,
+    /// Like [`Self::Join`], for an HTTP member. Converts a classic group to a consumer group if possible.
+    #[n(14)]
+    JoinIncrementally(#[n(0)] Join),
+    /// Commit offsets as part of a transaction. The response is that of [`Self::Commit`].
+    #[n(15)]
+    CommitInTransaction(#[n(0)] alloc::boxed::Box<TransactionalCommit>),
+    /// Apply or discard the offsets of a transaction. Only for brokers.
+    #[n(16)]
+    EndTransaction(#[n(0)] Marker),
+    /// Like [`Self::List`], for a bounded number of the groups that follow this id, in order. The
+    /// response is empty only if none follows.
+    #[n(17)]
+    ListAfter(#[n(0)] String),
+    /// Describe the added partitions that are withheld from the group.
+    #[n(18)]
+    DescribeProgress,
+}
+
+impl GroupAction {
+    /// Whether the action applies to the coordinator instead of one group.
+    pub const fn is_listing(&self) -> bool {
+        matches!(self, Self::List | Self::ListAfter(_) | Self::ListAll)
+    }
+
+    /// The feature level that every coordinator needs to replay the action's records, if there is one.
+    pub fn min_feature_level(&self) -> Option<FeatureLevel> {
+        match self {
+            Self::MemberHeartbeat(_) | Self::ClaimShareGroup | Self::JoinIncrementally(_) => {
+                Some(FeatureLevel::DELIVERY)
+            }
+            Self::ListAfter(_) => Some(FeatureLevel::HARDENING),
+            Self::DescribeProgress => Some(FeatureLevel::KEY_ORDER),
+            Self::Commit(commit) if commit.has_negative_offset() => Some(FeatureLevel::HARDENING),
+            Self::CommitInTransaction(request) if request.commit.has_negative_offset() => {
+                Some(FeatureLevel::HARDENING)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A JoinGroup request.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct Join {
+    /// Empty for a member that has no id yet.
+    #[n(0)]
+    pub member_id: String,
+    /// The id to assign if the member is new. The caller generates it randomly.
+    #[n(1)]
+    pub new_member_id: String,
+    /// The group instance id of a static member, which is stable across restarts (KIP-345).
+    #[n(2)]
+    pub instance_id: Option<String>,
+    /// Whether a new member must rejoin with its assigned id (KIP-394; JoinGroup version 4 and
+    /// later).
+    #[n(3)]
+    pub member_id_required: bool,
+    /// The member is removed if it sends no heartbeat for this long.
+    #[n(4)]
+    pub session_timeout_ms: u32,
+    /// How long a rebalance waits for the member to rejoin.
+    #[n(5)]
+    pub rebalance_timeout_ms: u32,
+    /// The protocol type, such as "consumer".
+    #[n(6)]
+    pub protocol_type: String,
+    /// The supported protocols with their metadata, in order of preference.
+    #[cbor(n(7), with = "byte_strings")]
+    pub protocols: Vec<(String, Bytes)>,
+    /// The client id. Used only in group descriptions.
+    #[n(8)]
+    pub client_id: String,
+    /// The client host. Used only in group descriptions.
+    #[n(9)]
+    pub client_host: String,
+}
+
+/// A SyncGroup request.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct Sync {
+    /// The requesting member.
+    #[n(0)]
+    pub fence: MemberFence,
+    /// If given, must match the group's.
+    #[n(1)]
+    pub protocol_type: Option<String>,
+    /// If given, must match the group's.
+    #[n(2)]
+    pub protocol: Option<String>,
+    /// From the leader: an assignment for each member.
+    #[cbor(n(3), with = "byte_strings")]
+    pub assignments: Vec<(String, Bytes)>,
+}
+
+/// Identifies a member and its generation, so that stale members can be fenced.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct MemberFence {
+    /// The generation.
+    #[n(0)]
+    pub generation: Generation,
+    /// The member id.
+    #[n(1)]
+    pub member_id: String,
+    /// The group instance id of a static member.
+    #[n(2)]
+    pub instance_id: Option<String>,
+}
+
+/// A member in a LeaveGroup request.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LeavingMember {
+    /// The member id. May be empty for a static member.
+    #[n(0)]
+    pub member_id: String,
+    /// The group instance id of a static member.
+    #[n(1)]
+    pub instance_id: Option<String>,
+}
+
+/// An OffsetCommit request.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct Commit {
+    /// The committing member. `None` for an admin client or a standalone consumer, which may commit
+    /// only while the group is empty. An empty group ignores a member with [`Generation::NONE`].
+    #[n(0)]
+    pub fence: Option<MemberFence>,
+    /// The offsets to commit.
+    #[n(1)]
+    pub offsets: Vec<OffsetToCommit>,
+}
+
+impl Commit {
+    /// Whether the caller claims no generation, and may therefore commit to an empty group. A consumer of the KIP-848
+    /// protocol chooses its own member id, and sends it even if it never joins.
+    pub fn is_standalone(&self) -> bool {
+        self.fence
+            .as_ref()
+            .is_none_or(|fence| fence.generation == Generation::NONE)
+    }
+
+    fn has_negative_offset(&self) -> bool {
+        let mut offsets = self.offsets.iter();
+        offsets.any(|entry| entry.offset.position().is_none())
+    }
+}
+
+/// Commits offsets as part of a transaction (TxnOffsetCommit). They take effect with its commit.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct TransactionalCommit {
+    /// The transaction.
+    #[n(0)]
+    pub transaction: TransactionRef,
+    /// The producer.
+    #[n(1)]
+    pub producer: Producer,
+    /// The offsets, and the member that fences them (KIP-447).
+    #[n(2)]
+    pub commit: Commit,
+    /// Set by the group's core once the transaction coordinator has confirmed the transaction.
+    #[cbor(skip)]
+    pub serial: Option<TransactionSerial>,
+}
+
+/// The offset to commit for one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct OffsetToCommit {
+    /// The partition.
+    #[n(0)]
+    pub partition: PartitionId,
+    /// The next offset to process.
+    #[n(1)]
+    pub offset: GroupOffset,
+    /// The epoch of the last processed record, if known.
+    #[n(2)]
+    pub leader_epoch: Option<LeaderEpoch>,
+    /// Opaque client metadata.
+    #[n(3)]
+    pub metadata: String,
+}
+
+/// An OffsetFetch request.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct OffsetFetch {
+    /// The requesting member, if provided.
+    #[n(0)]
+    pub fence: Option<MemberFence>,
+    /// The partitions to read, or `None` for all partitions with committed offsets.
+    #[n(1)]
+    pub partitions: Option<Vec<PartitionId>>,
+    /// Whether the request fails while a transaction may change one of the offsets (KIP-447).
+    #[cbor(n(2), skip_if = "is_false")]
+    pub requires_stable: bool,
+}
+
+fn is_false(value: &bool) -> bool {
+    !value
+}
+
+/// The response to a [`GroupAction`].
+#[derive(Clone, Debug, Encode, Decode)]
+pub enum GroupResponse {
+    /// Response to [`GroupAction::Join`].
+    #[n(0)]
+    Joined(#[n(0)] Joined),
+    /// The client must rejoin with this member id ([`Rejection::MemberIdRequired`]).
+    #[n(1)]
+    MemberIdRequired(#[n(0)] String),
+    /// Response to [`GroupAction::Sync`].
+    #[n(2)]
+    Synced {
+        /// The member's assignment.
+        #[cbor(n(0), with = "byte_strings")]
+        assignment: Bytes,
+        /// The group's protocol type.
+        #[n(1)]
+        protocol_type: String,
+        /// The chosen protocol.
+        #[n(2)]
+        protocol: String,
+    },
+    /// Response to [`GroupAction::Heartbeat`].
+    #[n(3)]
+    Heartbeat,
+    /// Response to [`GroupAction::Leave`], with one result per member.
+    #[n(4)]
+    Left(#[n(0)] Vec<Result<(), Rejection>>),
+    /// Response to [`GroupAction::Commit`], with one result per partition.
+    #[n(5)]
+    Committed(#[n(0)] Vec<(PartitionId, Result<(), Rejection>)>),
+    /// Response to [`GroupAction::FetchOffsets`]. Partitions without a committed offset are
+    /// omitted.
+    #[n(6)]
+    Offsets(#[n(0)] Vec<CommittedOffset>),
+    /// Response to [`GroupAction::Describe`]. An unknown group is `Dead` and has no members.
+    #[n(7)]
+    Described(#[n(0)] GroupDescription),
+    /// Response to [`GroupAction::List`] or [`GroupAction::ListAfter`].
+    #[n(8)]
+    Listed(#[n(0)] Vec<GroupListing>),
+    /// Response to [`GroupAction::Delete`].
+    #[n(9)]
+    Deleted,
+    /// Response to an offset deletion, with one result per partition.
+    #[n(10)]
+    OffsetsDeleted(#[n(0)] Vec<(PartitionId, Result<(), Rejection>)>),
+    /// Response to [`GroupAction::ListAll`].
+    #[n(11)]
+    ListedAll(#[n(0)] Vec<(TenantId, String)>),
+    /// Response to [`GroupAction::MemberHeartbeat`].
+    #[n(12)]
+    MemberStatus(#[n(0)] MemberStatus),
+    /// Response to [`GroupAction::ClaimShareGroup`].
+    #[n(13)]
+    Claimed,
+    /// Response to [`GroupAction::EndTransaction`].
+    #[n(14)]
+    TransactionEnded,
+    /// Response to [`GroupAction::DescribeProgress`].
+    #[n(15)]
+    Progress(#[n(0)] GroupProgress),
+}
+
+/// A successful JoinGroup response.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Joined {
+    /// The new generation.
+    #[n(0)]
+    pub generation: Generation,
+    /// The group's protocol type.
+    #[n(1)]
+    pub protocol_type: String,
+    /// The chosen protocol.
+    #[n(2)]
+    pub protocol: String,
+    /// The member id of the group leader, which computes the assignment.
+    #[n(3)]
+    pub leader: String,
+    /// The caller's member id.
+    #[n(4)]
+    pub member_id: String,
+    /// All members with their metadata. Empty unless the caller is the leader.
+    #[n(5)]
+    pub members: Vec<JoinedMember>,
+    /// Whether the leader is a restarted static member that must not compute a new assignment
+    /// (KIP-814).
+    #[n(6)]
+    pub skip_assignment: bool,
+}
+
+/// A member in the group leader's JoinGroup response.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct JoinedMember {
+    /// The member id.
+    #[n(0)]
+    pub member_id: String,
+    /// The group instance id of a static member.
+    #[n(1)]
+    pub instance_id: Option<String>,
+    /// The member's metadata for the chosen protocol.
+    #[cbor(n(2), with = "byte_strings")]
+    pub metadata: Bytes,
+}
+
+/// A committed offset.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CommittedOffset {
+    /// The partition.
+    #[n(0)]
+    pub partition: PartitionId,
+    /// The next offset to process.
+    #[n(1)]
+    pub offset: GroupOffset,
+    /// The leader epoch provided with the commit.
+    #[n(2)]
+    pub leader_epoch: Option<LeaderEpoch>,
+    /// The metadata provided with the commit.
+    #[n(3)]
+    pub metadata: String,
+    /// The commit time, in milliseconds since the Unix epoch.
+    #[n(4)]
+    pub commit_time_ms: u64,
+}
+
+/// The state of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum GroupState {
+    /// No members.
+    #[n(0)]
+    Empty,
+    /// Waiting for members to join.
+    #[n(1)]
+    PreparingRebalance,
+    /// Waiting for the leader's assignment.
+    #[n(2)]
+    CompletingRebalance,
+    /// Every member has an assignment.
+    #[n(3)]
+    Stable,
+    /// No such group.
+    #[n(4)]
+    Dead,
+    /// The coordinator has yet to compute the target assignment for the group epoch (KIP-848).
+    #[n(5)]
+    Assigning,
+    /// Members are moving to the target assignment (KIP-848).
+    #[n(6)]
+    Reconciling,
+}
+
+impl GroupState {
+    /// The name on the wire.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "Empty",
+            Self::PreparingRebalance => "PreparingRebalance",
+            Self::CompletingRebalance => "CompletingRebalance",
+            Self::Stable => "Stable",
+            Self::Dead => "Dead",
+            Self::Assigning => "Assigning",
+            Self::Reconciling => "Reconciling",
+        }
+    }
+}
+
+/// A group, as described to administrators.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct GroupDescription {
+    /// The group state.
+    #[n(0)]
+    pub state: GroupState,
+    /// The current generation, or the group epoch.
+    #[n(1)]
+    pub generation: Generation,
+    /// The protocol type; empty if there is none.
+    #[n(2)]
+    pub protocol_type: String,
+    /// The chosen protocol or assignor; empty if there is none.
+    #[n(3)]
+    pub protocol: String,
+    /// The members.
+    #[n(4)]
+    pub members: Vec<MemberDescription>,
+    /// The group type.
+    #[cbor(n(5), skip_if = "GroupType::is_classic")]
+    pub group_type: GroupType,
+    /// The group epoch of the target assignment. `None` for a classic group.
+    #[n(6)]
+    pub assignment_epoch: Option<Generation>,
+}
+
+/// A member, as described to administrators.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct MemberDescription {
+    /// The member id.
+    #[n(0)]
+    pub member_id: String,
+    /// The group instance id of a static member.
+    #[n(1)]
+    pub instance_id: Option<String>,
+    /// The client id from the member's join request.
+    #[n(2)]
+    pub client_id: String,
+    /// The host that the member connected from.
+    #[n(3)]
+    pub client_host: String,
+    /// The member's metadata for the chosen protocol.
+    #[cbor(n(4), with = "byte_strings")]
+    pub metadata: Bytes,
+    /// The member's current assignment.
+    #[cbor(n(5), with = "byte_strings")]
+    pub assignment: Bytes,
+    /// `None` in a classic group.
+    #[n(6)]
+    pub details: Option<MemberDetails>,
+}
+
+/// A group in a listing.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct GroupListing {
+    /// The group id.
+    #[n(0)]
+    pub group: String,
+    /// The protocol type.
+    #[n(1)]
+    pub protocol_type: String,
+    /// The group state.
+    #[n(2)]
+    pub state: GroupState,
+    /// The group type.
+    #[cbor(n(3), skip_if = "GroupType::is_classic")]
+    pub group_type: GroupType,
+}
