@@ -401,7 +401,7 @@ impl Coordinators {
 
     /// Repeats the reads that have failed. Called once a second.
     pub fn retry_loads(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
-        for id in self.select(|state| state.load_state() == Some(LoadState::Unreadable)) {
+        for id in self.select(|state| !state.has_resigned && !state.loader.is_loaded()) {
             if partitions.expect_open(id).log().phase() == LogPhase::Ready {
                 self.state(id).loader.resume();
                 self.continue_load(id, partitions, cx);

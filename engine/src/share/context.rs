@@ -167,7 +167,6 @@ pub type CallResult = Result<CallResponse, Rejection>;
 
 /// An action that a share partition requests.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a step holds only a few effects")]
 pub enum ShareEffect {
     /// Appends one record batch to the retry log, at the next offsets. If the append fails, the share
     /// partition is dropped and loaded again.
