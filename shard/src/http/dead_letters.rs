@@ -6,7 +6,7 @@ use corelog_net::http::dead_letters::{
     DeadLetterBody, DeadLetterQuery, dead_letter_response, dead_letters_response, entry_json_bytes,
 };
 use corelog_net::http::redrives::{
-    EmptyBody, RedriveBody, RedrivePreview, RedriveScope, parse_redrive_id, redrive_response,
+    EmptyBody, RedriveBody, RedrivePreview, redrive_scope, parse_redrive_id, redrive_response,
     redrives_response,
 };
 use corelog_net::http::{HttpResponse, Problem};
@@ -90,7 +90,7 @@ fn preview_response(counts: RedriveCounts) -> HttpResponse {
         scope: redrive_scope(Some(counts.dead_letter_topic), &counts.ranges),
         matched: counts.matched,
         already_redriven: counts.already_redriven,
-        eligible: counts.eligible,
+        eligible: Some(counts.eligible),
         truncated: counts.truncated,
         dead_letters_pending: counts.pending,
     };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use corelog_batch::payload::PayloadRef;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::http::payloads::{
-    DownloadBody, DownloadUrl, PayloadLink, UploadBody, UploadSession, download_response,
+    DownloadBody, DownloadUrl, payload_link, UploadBody, UploadSession, download_response,
     invalid_url, parse_object,
 };
 use corelog_net::http::{HttpResponse, Message, Problem};

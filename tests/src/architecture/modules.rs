@@ -31,11 +31,6 @@ const KNOWN_CYCLES: &[(&str, &str)] = &[
          settings share slots snapshot subscriptions votes",
     ),
     (
-        "engine/src/",
-        "batch_validation context effect group load objects operation partition producer \
-         request share state_log transaction",
-    ),
-    (
         "net/wire/src/",
         "api definition messages primitives rejection schema",
     ),
