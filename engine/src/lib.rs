@@ -10,8 +10,8 @@ extern crate alloc;
 extern crate std;
 
 pub use corelog_base::{
-    admission, corruption, disk, encoding, fairness, ids, limits, mutations, partitioner,
-    rejection, time,
+    admission, corruption, disk, encoding, fairness, ids, invariants, limits, mutations,
+    partitioner, rejection, time,
 };
 use corelog_base::{pacer, partition_map};
 pub use corelog_log as log;

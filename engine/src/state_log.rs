@@ -13,6 +13,7 @@ use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HEADER_BYTES, recor
 
 use crate::context::Counters;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, TenantId};
+use crate::invariants::Checker;
 use crate::metadata::Image;
 use crate::request::{Request, RequestId, RequestResult};
 use crate::store::{StoreRequest, StoreResult, StoreSettings};
@@ -101,6 +102,8 @@ pub(crate) trait StateMachine: core::fmt::Debug + Send {
 
     /// Returns the requests that have no response yet.
     fn close(&mut self) -> Vec<RequestId>;
+
+    fn check_invariants(&self, checker: &mut Checker);
 
     /// The size of each tenant's upload sessions and payloads, in bytes.
     fn object_usage(&self) -> Vec<(TenantId, u64)> {

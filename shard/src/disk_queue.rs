@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use corelog_engine::disk::{DiskRequest, OperationId, Preallocation};
-use corelog_engine::fairness::{Contention, FairQueue, Share};
+use corelog_engine::fairness::{Contention, FairQueue, QueueUsage, Share};
 use corelog_engine::ids::TenantId;
 use corelog_engine::time::Monotonic;
 use corelog_runtime::{BLOCK_BYTES, DirectBuffer};
@@ -317,7 +317,7 @@ impl DiskQueue {
     }
 
     /// Each tenant with the bytes charged to it and its number of queued foreground operations.
-    pub fn usage(&self) -> Vec<(TenantId, u64, usize)> {
+    pub fn usage(&self) -> Vec<QueueUsage> {
         self.ready.usage().collect()
     }
 }

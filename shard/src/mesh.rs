@@ -11,7 +11,7 @@ use corelog_engine::controller::{
 };
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::fairness::Share;
+use corelog_engine::fairness::{QueueUsage, Share};
 use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
@@ -153,9 +153,9 @@ pub struct CoreReport {
     /// The number of incomplete transactions that this core coordinates, and the age of the oldest in milliseconds.
     pub open_transactions: (u64, u64),
     /// Each tenant with its CPU time in nanoseconds and its number of waiting tasks.
-    pub tenant_cpu: Vec<(TenantId, u64, usize)>,
+    pub tenant_cpu: Vec<QueueUsage>,
     /// Each tenant with its disk traffic in bytes and its number of waiting operations.
-    pub tenant_disk: Vec<(TenantId, u64, usize)>,
+    pub tenant_disk: Vec<QueueUsage>,
     /// The numbers of in-flight and queued disk operations.
     pub disk_operations: (usize, usize),
     /// The free space level of the disk.

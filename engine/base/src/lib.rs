@@ -1,4 +1,5 @@
-//! The vocabulary of all layers of the engine: ids, time, limits, errors, encoding, disk requests and fair queues.
+//! The vocabulary of all layers of the engine: ids, time, limits, errors, encoding, disk requests, fair queues and
+//! the checks of invariants.
 #![no_std]
 
 extern crate alloc;
@@ -11,6 +12,7 @@ pub mod disk;
 pub mod encoding;
 pub mod fairness;
 pub mod ids;
+pub mod invariants;
 pub mod limits;
 pub mod mutations;
 pub mod pacer;

@@ -127,8 +127,11 @@ pub const EXTEND_BYTES_MIN: u64 = 64 << 10;
 /// to complete.
 pub const EXTEND_BYTES_MAX: u64 = 4 << 20;
 
-/// Initial and maximum size of one space reservation, in bytes.
-pub const RESERVE_BYTES: (u64, u64) = (16 << 20, 128 << 20);
+/// Initial size of one space reservation, in bytes.
+pub const RESERVE_BYTES_MIN: u64 = 16 << 20;
+
+/// Maximum size of one space reservation, in bytes.
+pub const RESERVE_BYTES_MAX: u64 = 128 << 20;
 
 /// Minimum number of log bytes between two sparse index entries.
 pub const INDEX_INTERVAL_BYTES: u64 = 16 << 10;

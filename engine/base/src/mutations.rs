@@ -385,6 +385,14 @@ pub const fn holds(_rule: Rule) -> bool {
     true
 }
 
+/// Whether a rule is broken. Never true in this build.
+#[cfg(not(feature = "broken-rules"))]
+pub(crate) const fn is_any_broken() -> bool {
+    false
+}
+
+#[cfg(feature = "broken-rules")]
+pub(crate) use injection::is_any_broken;
 #[cfg(feature = "broken-rules")]
 pub use injection::{break_rule, holds};
 
@@ -407,5 +415,10 @@ mod injection {
     /// Whether the rule is enforced.
     pub fn holds(rule: Rule) -> bool {
         BROKEN.load(Ordering::Relaxed) != rule as u8
+    }
+
+    /// Whether a rule is broken.
+    pub(crate) fn is_any_broken() -> bool {
+        BROKEN.load(Ordering::Relaxed) != NONE
     }
 }

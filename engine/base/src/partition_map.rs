@@ -1,6 +1,8 @@
 //! A map by partition for the write path, where the lookups of a B-tree would dominate the cost of a small batch.
 //!
-//! Invariant: iteration is in partition order, so no decision depends on the hash function.
+//! Invariants:
+//! 1. Iteration is in partition order, so no decision depends on the hash function.
+//! 2. `keys` has exactly the keys of `values`.
 
 use alloc::collections::BTreeSet;
 use core::ops::{Bound, Index, RangeBounds};
@@ -8,6 +10,7 @@ use core::ops::{Bound, Index, RangeBounds};
 use hashbrown::HashMap;
 
 use crate::ids::PartitionId;
+use crate::invariants::invariant_eq;
 
 /// A map with constant-time lookups and ordered keys.
 #[derive(Debug)]
@@ -106,6 +109,11 @@ impl<T> PartitionMap<T> {
             let value = self.values.get_mut(id).expect("a key has no value");
             keep(*id, value) || self.values.remove(id).is_none()
         });
+    }
+
+    /// Panics if an invariant is violated. Iteration also panics on a key without a value.
+    pub fn check_invariants(&self) {
+        invariant_eq!(2, self.keys.len(), self.values.len());
     }
 }
 

@@ -14,13 +14,14 @@ use std::io::ErrorKind;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::codec::Codec;
 use crate::codecs::compress;
 use crate::header::{
-    Attributes, BatchHeader, CRC_COVERS_FROM, Codec, HEADER_BYTES, LENGTH_PREFIX_BYTES,
-    NO_LEADER_EPOCH, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
+    Attributes, BatchHeader, CRC_COVERS_FROM, HEADER_BYTES, LENGTH_PREFIX_BYTES, NO_LEADER_EPOCH,
+    NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
 };
-use crate::records::HeaderRef;
-use crate::varint::{varlong_bytes, write_varlong};
+use crate::header_ref::HeaderRef;
+use crate::varint::{put_nullable, put_varlong, varlong_bytes};
 
 /// Batch-level settings of a [`BatchBuilder`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -412,18 +413,6 @@ impl BatchBuilder {
 
 /// The format defines no record attributes.
 const NO_ATTRIBUTES: u8 = 0;
-
-#[inline]
-pub(crate) fn put_varlong(buffer: &mut Vec<u8>, value: i64) {
-    write_varlong(value, |byte| buffer.push(byte));
-}
-
-/// Writes length-prefixed bytes, or length -1 for null.
-#[inline]
-pub(crate) fn put_nullable(buffer: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    put_varlong(buffer, bytes.map_or(-1, |bytes| bytes.len() as i64));
-    buffer.extend_from_slice(bytes.unwrap_or_default());
-}
 
 /// Encoded size of a record, including its length prefix.
 #[inline]

@@ -5,9 +5,9 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::decompression::{Output, Step, StepError};
+use crate::codec::Codec;
 use crate::error::BodyError;
-use crate::header::Codec;
+use crate::output::{Output, Step, StepError};
 
 pub(crate) fn compress(_: Codec, _: Option<i32>, _: &[u8], _: &mut Vec<u8>) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())

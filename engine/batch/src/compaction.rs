@@ -12,14 +12,15 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::build::with_header;
+use crate::codec::Codec;
 use crate::codecs::Encoder;
 use crate::decompression::{DecompressStatus, Decompressor};
 use crate::error::{BatchError, BodyError};
 use crate::header::{
-    Attributes, BatchHeader, Codec, HEADER_BYTES, LENGTH_PREFIX_BYTES, NO_PRODUCER_EPOCH,
-    NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
+    Attributes, BatchHeader, HEADER_BYTES, LENGTH_PREFIX_BYTES, NO_PRODUCER_EPOCH, NO_PRODUCER_ID,
+    NO_SEQUENCE, NO_TIMESTAMP,
 };
-use crate::records::{RecordRef, Records, records};
+use crate::records::{EncodedRecord, RecordRef, Records, records};
 
 /// The cost of examining one record in addition to its size, in bytes.
 const RECORD_COST_BYTES: usize = 64;
@@ -178,7 +179,11 @@ impl BatchFilter {
                     }
                 }
                 Stage::Filtering(records) => match records.next_encoded().transpose()? {
-                    Some((record, earlier, encoded)) => {
+                    Some(EncodedRecord {
+                        record,
+                        encoded,
+                        earlier,
+                    }) => {
                         cost = encoded.len() + RECORD_COST_BYTES;
                         let is_changed = !self.retained.is_empty();
                         if retains(&record) {

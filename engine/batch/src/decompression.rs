@@ -14,22 +14,11 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::codec::Codec;
 use crate::codecs::Stream;
 use crate::error::{BatchError, BodyError};
-use crate::header::{BatchHeader, Codec, HEADER_BYTES};
-
-/// The window size that RFC 8878, section 3.1.1.1.2, recommends for all decoders. Sufficient for
-/// levels up to 19.
-const ZSTD_WINDOW_LOG_MIN: u32 = 23;
-/// The zstd library's default limit.
-const ZSTD_WINDOW_LOG_MAX: u32 = 27;
-
-/// The base-2 logarithm of the largest Zstandard window that is accepted with this output limit. A
-/// [`Decompressor`] may allocate the window in addition to its output.
-pub(crate) fn zstd_window_log(output_bytes_max: usize) -> u32 {
-    let log = usize::BITS - output_bytes_max.saturating_sub(1).leading_zeros();
-    log.clamp(ZSTD_WINDOW_LOG_MIN, ZSTD_WINDOW_LOG_MAX)
-}
+use crate::header::{BatchHeader, HEADER_BYTES};
+use crate::output::{Output, Step, StepError};
 
 /// The result of [`Decompressor::advance`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +49,7 @@ impl fmt::Debug for Decompressor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Decompressor")
             .field("codec", &self.codec)
-            .field("output_bytes", &self.output.bytes.len())
+            .field("output_bytes", &self.output.as_slice().len())
             .finish_non_exhaustive()
     }
 }
@@ -99,7 +88,7 @@ impl Decompressor {
 
     /// Memory currently allocated for the output, in bytes. Zero for an uncompressed body.
     pub fn output_memory_bytes(&self) -> usize {
-        self.output.bytes.capacity()
+        self.output.capacity()
     }
 
     /// The size of the output so far, also after an error, in bytes. Zero for an uncompressed body.
@@ -123,7 +112,7 @@ impl Decompressor {
         let mut processed_bytes = 0;
         loop {
             let step = self.decoder.step(&mut self.output);
-            self.decompressed_bytes = self.decompressed_bytes.max(self.output.bytes.len());
+            self.decompressed_bytes = self.decompressed_bytes.max(self.output.as_slice().len());
             match step {
                 Ok(Step::Progress(step_bytes)) => processed_bytes += step_bytes,
                 Ok(Step::Ended) => {
@@ -136,7 +125,7 @@ impl Decompressor {
                 }
                 Err(cause) => {
                     self.decoder = Decoder::Finished;
-                    let output_bytes_max = self.output.bytes_max;
+                    let output_bytes_max = self.output.bytes_max();
                     self.output.take();
                     return Err(match cause {
                         StepError::OutputLimit => BatchError::OutputLimit { output_bytes_max },
@@ -168,24 +157,6 @@ pub fn decompress(batch: &Bytes, output_bytes_max: usize) -> Result<Bytes, Batch
     }
 }
 
-pub(crate) enum Step {
-    /// Bytes consumed plus bytes produced.
-    Progress(usize),
-    Ended,
-    Uncompressed(Bytes),
-}
-
-pub(crate) enum StepError {
-    OutputLimit,
-    Body(BodyError),
-}
-
-impl From<BodyError> for StepError {
-    fn from(cause: BodyError) -> Self {
-        StepError::Body(cause)
-    }
-}
-
 impl Decoder {
     fn new(codec: Codec, body: Bytes, output_bytes_max: usize) -> Result<Decoder, BodyError> {
         // An empty batch has no stream, even if its header specifies a codec.
@@ -201,75 +172,5 @@ impl Decoder {
             Decoder::Stream(stream) => stream.step(output),
             Decoder::Finished => Err(BodyError::Truncated.into()),
         }
-    }
-}
-
-/// The output buffer. All codecs allocate output through it, so it enforces the size limit.
-pub(crate) struct Output {
-    bytes: Vec<u8>,
-    bytes_max: usize,
-}
-
-impl Output {
-    fn new(bytes_max: usize) -> Self {
-        Output {
-            bytes: Vec::new(),
-            bytes_max,
-        }
-    }
-
-    pub(crate) fn as_slice(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    /// Returns up to `window_bytes` of the most recent output and a writable buffer of
-    /// `requested_bytes` after it. The buffer is shortened to end at most one byte past the limit.
-    /// The caller must then call [`Self::commit`].
-    pub(crate) fn window_and_buffer(
-        &mut self,
-        window_bytes: usize,
-        requested_bytes: usize,
-    ) -> (&[u8], &mut [u8]) {
-        let used = self.bytes.len();
-        let ceiling = self.bytes_max.saturating_add(1);
-        let buffer_bytes = requested_bytes.min(ceiling.saturating_sub(used));
-        let needed = used + buffer_bytes;
-        if needed > self.bytes.capacity() {
-            let target = self.bytes.capacity().saturating_mul(2).min(ceiling);
-            self.bytes.reserve_exact(target.max(needed) - used);
-        }
-        self.bytes.resize(needed, 0);
-        let (before, buffer) = self.bytes.split_at_mut(used);
-        (&before[used.saturating_sub(window_bytes)..], buffer)
-    }
-
-    /// Keeps the first `written` bytes of the buffer returned by [`Self::window_and_buffer`], whose
-    /// length was `buffer_bytes`.
-    pub(crate) fn commit(&mut self, buffer_bytes: usize, written: usize) -> Result<(), StepError> {
-        assert!(
-            written <= buffer_bytes,
-            "decoder wrote past the end of its buffer"
-        );
-        self.bytes
-            .truncate(self.bytes.len() - buffer_bytes + written);
-        if self.bytes.len() > self.bytes_max {
-            return Err(StepError::OutputLimit);
-        }
-        Ok(())
-    }
-
-    /// Appends uncompressed bytes.
-    pub(crate) fn extend(&mut self, chunk: &[u8]) -> Result<(), StepError> {
-        let (_, buffer) = self.window_and_buffer(0, chunk.len());
-        let buffer_bytes = buffer.len();
-        if buffer_bytes < chunk.len() {
-            return Err(StepError::OutputLimit);
-        }
-        buffer.copy_from_slice(chunk);
-        self.commit(buffer_bytes, buffer_bytes)
-    }
-
-    fn take(&mut self) -> Bytes {
-        Bytes::from(std::mem::take(&mut self.bytes))
     }
 }

@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::fmt;
 
-use crate::header::Codec;
-use crate::headers::{APPLICATION_HEADERS_MAX, DEAD_LETTER_HEADERS_MAX};
+use crate::codec::Codec;
+use crate::limits::{APPLICATION_HEADERS_MAX, DEAD_LETTER_HEADERS_MAX};
 
 /// The Kafka error that a broker returns for a rejected batch.
 ///

@@ -5,8 +5,7 @@
 //! 1. A [`BatchHeader`] returned by [`BatchHeader::parse`] has magic 2 and a length of at least 49,
 //!    so its batch has at least [`HEADER_BYTES`] bytes. The other fields have not been validated.
 
-use std::fmt;
-
+use crate::codec::Codec;
 use crate::error::BatchError;
 
 /// Size of the batch header in bytes.
@@ -43,66 +42,6 @@ const RECORD_COUNT_AT: usize = 57;
 
 /// Smallest legal length field: a header without records.
 const LENGTH_MIN: i32 = (HEADER_BYTES - LENGTH_PREFIX_BYTES) as i32;
-
-/// The compression codec of a batch body.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Codec {
-    /// No compression.
-    #[default]
-    None,
-    /// RFC 1952.
-    Gzip,
-    /// Snappy, raw or in the xerial framing of the Java client.
-    Snappy,
-    /// LZ4 frame format.
-    Lz4,
-    /// RFC 8878.
-    Zstd,
-}
-
-impl Codec {
-    /// Every codec, in the order of their codes.
-    pub const ALL: [Codec; 5] = [
-        Codec::None,
-        Codec::Gzip,
-        Codec::Snappy,
-        Codec::Lz4,
-        Codec::Zstd,
-    ];
-
-    /// The value of the three codec bits in the batch attributes.
-    pub fn code(self) -> u8 {
-        match self {
-            Codec::None => 0,
-            Codec::Gzip => 1,
-            Codec::Snappy => 2,
-            Codec::Lz4 => 3,
-            Codec::Zstd => 4,
-        }
-    }
-
-    /// Returns the codec for the three codec bits, or `None` if it is unknown.
-    pub fn from_code(code: u8) -> Option<Codec> {
-        Codec::ALL.into_iter().find(|codec| codec.code() == code)
-    }
-
-    /// The name that Kafka's `compression.type` uses.
-    pub fn name(self) -> &'static str {
-        match self {
-            Codec::None => "none",
-            Codec::Gzip => "gzip",
-            Codec::Snappy => "snappy",
-            Codec::Lz4 => "lz4",
-            Codec::Zstd => "zstd",
-        }
-    }
-}
-
-impl fmt::Display for Codec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
 
 /// The attribute bits of a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

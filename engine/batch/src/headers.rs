@@ -15,17 +15,14 @@
 
 use std::str::FromStr;
 
-use crate::build::{put_nullable, put_varlong};
+use crate::codec::Codec;
 use crate::codecs::compress;
 use crate::error::RecordError;
-use crate::header::Codec;
-use crate::records::HeaderRef;
+use crate::header_ref::HeaderRef;
+use crate::varint::{put_nullable, put_varlong};
 
-/// Maximum number of headers of a record, without those that this module defines.
-pub const APPLICATION_HEADERS_MAX: usize = 4_096;
-/// Maximum number of [`dead_letter`] headers of a record. A dead letter that fails again in another
-/// group has one set of them for each failure.
-pub const DEAD_LETTER_HEADERS_MAX: usize = 1_024;
+pub use crate::limits::{APPLICATION_HEADERS_MAX, DEAD_LETTER_HEADERS_MAX};
+
 /// The most headers of a record that passes [`check`].
 pub const HEADERS_MAX: usize = APPLICATION_HEADERS_MAX + DEAD_LETTER_HEADERS_MAX + UNIQUE_COUNT;
 

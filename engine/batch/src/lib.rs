@@ -32,13 +32,17 @@
 
 mod build;
 mod checksum;
+mod codec;
 #[cfg_attr(not(feature = "compression"), path = "codecs_disabled.rs")]
 mod codecs;
 pub mod compaction;
 mod error;
 mod header;
+mod header_ref;
 pub mod headers;
 mod decompression;
+mod limits;
+mod output;
 mod partitioner;
 pub mod payload;
 mod records;
@@ -52,19 +56,21 @@ mod deep_validation;
 
 pub use build::{BatchBuilder, BatchOptions, BuildError, Compression, recompress};
 pub use checksum::CrcShift;
+pub use codec::Codec;
 pub use decompression::{DecompressStatus, Decompressor, decompress};
 pub use deep_validation::{VerifiedTotals, verify_all};
 pub use error::{BatchError, BatchErrorKind, BodyError, RecordError};
 pub use header::{
-    Attributes, BatchHeader, CRC_COVERS_FROM, Codec, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC,
+    Attributes, BatchHeader, CRC_COVERS_FROM, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC,
     NO_LEADER_EPOCH, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
     peek_batch_bytes,
 };
+pub use header_ref::HeaderRef;
 pub use partitioner::{KeyHash, murmur2, partition_for_key, to_positive};
 pub use records::{
-    Header, HeaderRef, HeaderRefs, OversizeRecord, Record, RecordHeaders, RecordRef, RecordRefs,
-    RecordScan, Records, first_oversize_record, largest_record_bytes, record_lengths, record_refs,
-    records, scan_records,
+    Header, HeaderRefs, OversizeRecord, Record, RecordHeaders, RecordRef, RecordRefs, RecordScan,
+    Records, first_oversize_record, largest_record_bytes, record_lengths, record_refs, records,
+    scan_records,
 };
 pub use slot_table::{ROUTED_SLOTS, SlotTable};
 pub use split::{Batches, batches};

@@ -13,11 +13,11 @@ use std::iter::FusedIterator;
 
 use bytes::Bytes;
 
-use crate::build::put_nullable;
 use crate::error::{BatchError, RecordError};
 use crate::header::{BatchHeader, NO_TIMESTAMP};
+use crate::header_ref::HeaderRef;
 use crate::headers::{self, DELIVER_AT, number};
-use crate::varint::Reader;
+use crate::varint::{Reader, put_nullable};
 
 /// A record that borrows its fields from the body.
 #[derive(Clone, Debug)]
@@ -83,15 +83,6 @@ impl Record {
     pub fn timestamp_ms(&self, header: &BatchHeader) -> i64 {
         timestamp_ms(header, self.timestamp_delta)
     }
-}
-
-/// A borrowed record header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HeaderRef<'a> {
-    /// The header name. UTF-8 by convention, but not validated.
-    pub key: &'a [u8],
-    /// The value, or `None` if it is null.
-    pub value: Option<&'a [u8]>,
 }
 
 /// A record header that shares the body's memory.
@@ -316,8 +307,13 @@ pub struct Records {
     cursor: Cursor,
 }
 
-/// A record, the encoding of all records before it, and its own encoding.
-pub(crate) type EncodedRecord<'a> = (RecordRef<'a>, &'a [u8], &'a [u8]);
+/// A record with its encoding.
+pub(crate) struct EncodedRecord<'a> {
+    pub record: RecordRef<'a>,
+    pub encoded: &'a [u8],
+    /// The encoding of all records before it.
+    pub earlier: &'a [u8],
+}
 
 impl Records {
     pub(crate) fn next_encoded(&mut self) -> Option<Result<EncodedRecord<'_>, BatchError>> {
@@ -326,7 +322,11 @@ impl Records {
         let record = self.cursor.next(&mut reader)?;
         let encoded = &rest[..rest.len() - reader.remaining()];
         self.position += encoded.len();
-        Some(record.map(|record| (record, earlier, encoded)))
+        Some(record.map(|record| EncodedRecord {
+            record,
+            encoded,
+            earlier,
+        }))
     }
 }
 

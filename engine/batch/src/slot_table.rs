@@ -58,7 +58,7 @@ impl SlotTable {
     pub fn from_parts(partitions: u32, seed: u32, ranges: Vec<(u32, u32)>) -> Option<Self> {
         let is_valid = ranges.first().is_none_or(|range| range.0 == 0)
             && ranges.is_sorted_by(|left, right| left.0 < right.0)
-            && (ranges.iter()).all(|range| range.0 < ROUTED_SLOTS && range.1 < partitions);
+            && (ranges.iter()).all(|&(first, owner)| first < ROUTED_SLOTS && owner < partitions);
         is_valid.then_some(Self {
             partitions: NonZeroU32::new(partitions)?,
             seed,
@@ -91,7 +91,11 @@ impl SlotTable {
     /// The partition of `key`.
     pub fn partition_of(&self, key: &[u8]) -> u32 {
         match self.slot_of(key) {
-            Some(slot) => self.ranges[self.ranges.partition_point(|range| range.0 <= slot) - 1].1,
+            Some(slot) => {
+                let after = self.ranges.partition_point(|(first, _)| *first <= slot);
+                let (_, owner) = self.ranges[after - 1];
+                owner
+            }
             None => self.hash.of(key) % self.partitions,
         }
     }

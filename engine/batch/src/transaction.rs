@@ -68,18 +68,30 @@ impl EndMarker {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Aborted {
+    first_offset: i64,
+    producer_id: i64,
+}
+
 /// Decides which batches of one partition's fetch response an application may see.
 #[derive(Clone, Debug, Default)]
 pub struct Visibility {
-    /// The first offsets and producer ids of the aborted transactions that have not started, latest first.
-    upcoming: Vec<(i64, i64)>,
+    /// The aborted transactions that have not started, latest first.
+    upcoming: Vec<Aborted>,
     aborting: BTreeSet<i64>,
 }
 
 impl Visibility {
     /// `aborted` has the producer id and the first offset of each aborted transaction of the response.
     pub fn new(aborted: impl IntoIterator<Item = (i64, i64)>) -> Self {
-        let mut upcoming: Vec<_> = aborted.into_iter().map(|(id, first)| (first, id)).collect();
+        let mut upcoming: Vec<_> = aborted
+            .into_iter()
+            .map(|(producer_id, first_offset)| Aborted {
+                first_offset,
+                producer_id,
+            })
+            .collect();
         upcoming.sort_unstable_by(|a, b| b.cmp(a));
         let aborting = BTreeSet::new();
         Self { upcoming, aborting }
@@ -87,11 +99,11 @@ impl Visibility {
 
     /// False for control batches and aborted batches. Must be called for every batch of the response, in order.
     pub fn is_visible(&mut self, header: &BatchHeader, batch: &[u8]) -> bool {
-        while let Some((_, id)) = self
+        while let Some(started) = self
             .upcoming
-            .pop_if(|transaction| transaction.0 <= header.last_offset())
+            .pop_if(|transaction| transaction.first_offset <= header.last_offset())
         {
-            self.aborting.insert(id);
+            self.aborting.insert(started.producer_id);
         }
         if EndMarker::parse(header, batch).is_some() {
             self.aborting.remove(&header.producer_id);

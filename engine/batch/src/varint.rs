@@ -100,6 +100,18 @@ fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
 
+#[inline]
+pub(crate) fn put_varlong(buffer: &mut Vec<u8>, value: i64) {
+    write_varlong(value, |byte| buffer.push(byte));
+}
+
+/// Writes length-prefixed bytes, or length -1 for null.
+#[inline]
+pub(crate) fn put_nullable(buffer: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    put_varlong(buffer, bytes.map_or(-1, |bytes| bytes.len() as i64));
+    buffer.extend_from_slice(bytes.unwrap_or_default());
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]

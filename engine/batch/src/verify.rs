@@ -3,8 +3,9 @@
 //! Neither check decompresses the body, so a valid batch may still have an undecodable body or an
 //! incorrect record count. [`crate::decompress()`] and [`crate::scan_records`] detect those errors.
 
+use crate::codec::Codec;
 use crate::error::BatchError;
-use crate::header::{BatchHeader, CRC_COVERS_FROM, Codec, NO_PRODUCER_ID, NO_TIMESTAMP};
+use crate::header::{BatchHeader, CRC_COVERS_FROM, NO_PRODUCER_ID, NO_TIMESTAMP};
 use crate::varint::RECORD_BYTES_MIN;
 
 /// Limits on a batch from a producer.

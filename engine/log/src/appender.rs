@@ -23,14 +23,15 @@ use core::ops::Range;
 use bytes::{Bytes, BytesMut};
 use corelog_base::disk::{DiskRequest, LogFile, Preallocation};
 use corelog_base::ids::{Offset, Position};
+use corelog_base::invariants::{Checker, invariant, invariant_eq};
 use corelog_base::limits::{BLOCK_BYTES, EXTEND_BYTES_MIN};
 use corelog_batch::BatchHeader;
 
 use super::batch_check::{add_batch_crc, record_count};
 use super::cursor::Cursor;
 use super::io::LogIo;
-use super::task::Task;
-use super::{DiskQueue, LogSettings};
+use super::task::{AppendTask, Task};
+use super::{DiskQueue, LogSettings, StepBytes};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// The largest write that the journal may take over.
@@ -42,21 +43,6 @@ fn block_start(position: u64) -> u64 {
 
 fn block_end(position: u64) -> u64 {
     position.next_multiple_of(BLOCK)
-}
-
-/// The purpose of an appender's request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AppendTask {
-    /// Create the segment file.
-    Create,
-    /// Read the partially filled last block.
-    ReadPartialBlock,
-    /// Write batches at this position, which identifies the write (invariant 1).
-    Write(u64),
-    /// Preallocate space.
-    Extend,
-    /// Truncate the file to this length, to release preallocated space.
-    Release(u64),
 }
 
 /// A batch that is not durable yet.
@@ -477,14 +463,17 @@ impl SegmentAppender {
     }
 
     /// The kind of preallocation that suits recent writes, with its smallest and largest step.
-    fn extension_steps(&self, settings: &LogSettings) -> (Preallocation, (u64, u64)) {
-        let (step_min, step_max) = settings.extend_bytes;
+    fn extension_steps(&self, settings: &LogSettings) -> (Preallocation, StepBytes) {
+        let StepBytes { min, max } = settings.extend_bytes;
         if self.mean_write_bytes >= settings.extend_below_bytes {
             (Preallocation::Reserved, settings.reserve_bytes)
         } else if self.is_journaled {
             (
                 Preallocation::Reserved,
-                (step_min.max(step_max / 8), step_max),
+                StepBytes {
+                    min: min.max(max / 8),
+                    max,
+                },
             )
         } else {
             (Preallocation::ZeroFilled, settings.extend_bytes)
@@ -493,8 +482,8 @@ impl SegmentAppender {
 
     /// The most bytes that the appender would preallocate: it extends when half a step is left.
     pub fn useful_preallocation(&self, settings: &LogSettings) -> u64 {
-        let (_, (_, step)) = self.extension_steps(settings);
-        step + step / 2
+        let (_, steps) = self.extension_steps(settings);
+        steps.max + steps.max / 2
     }
 
     /// Truncates the file so that `keep_bytes` remain preallocated. Writes wait for the completion.
@@ -523,7 +512,7 @@ impl SegmentAppender {
         if self.extending.is_some() || self.mean_write_bytes == 0 {
             return None;
         }
-        let (space, (step_min, step_max)) = self.extension_steps(settings);
+        let (space, steps) = self.extension_steps(settings);
         // An extension for every write or two costs more than letting the writes grow the file.
         if limit_bytes / 4 < self.mean_write_bytes as u64 {
             return None;
@@ -533,7 +522,8 @@ impl SegmentAppender {
             .extended_to
             .max(self.issued_to)
             .max(block_end(self.end));
-        let step = block_end(from.clamp(step_min.max(BLOCK), step_max.max(BLOCK))).min(limit_bytes);
+        let step =
+            block_end(from.clamp(steps.min.max(BLOCK), steps.max.max(BLOCK))).min(limit_bytes);
         let to = (from + step)
             .min(block_end(settings.segment_bytes_max))
             .min(block_end(self.end).saturating_add(limit_bytes));
@@ -588,5 +578,82 @@ impl SegmentAppender {
         self.issued_to = block_end(end);
         self.extended_to = block_start(end);
         self.allocated_to = end;
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        let mut next = self.durable_end();
+        for batch in checker.walk(&self.staged) {
+            invariant_eq!(2, batch.start, next);
+            next = Cursor::new(self.base, batch.end_offset, batch.end());
+        }
+        invariant_eq!(2, self.end(), next);
+
+        let in_flight = self.in_flight.iter().map(|write| &write.blocks);
+        let busy = in_flight.chain(&self.extending);
+        invariant!(
+            1,
+            are_disjoint(busy),
+            "writes {:?} and extension {:?} overlap",
+            self.in_flight,
+            self.extending
+        );
+
+        let staged = self.durable_position..self.end;
+        let new_data = self.in_flight.iter().map(|write| &write.new_data);
+        let mut pending = checker.walk(&self.unwritten).chain(new_data);
+        let is_covered = staged.is_empty() || pending.clone().next().is_some();
+        let is_valid = is_covered
+            && are_disjoint(pending.clone())
+            && pending.all(|range| staged.start <= range.start && range.end <= staged.end);
+        invariant!(
+            3,
+            is_valid,
+            "bytes {staged:?} are staged, with {:?} unwritten and writes {:?}",
+            self.unwritten,
+            self.in_flight
+        );
+    }
+}
+
+fn are_disjoint<'a>(mut ranges: impl Iterator<Item = &'a Range<u64>> + Clone) -> bool {
+    while let Some(range) = ranges.next() {
+        if ranges
+            .clone()
+            .any(|other| range.start < other.end && other.start < range.end)
+        {
+            return false;
+        }
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::harness::batch;
+
+    fn with_staged_batch() -> SegmentAppender {
+        let mut appender = SegmentAppender::without_file(Offset::ZERO);
+        let bytes = batch(100, 1);
+        let header = BatchHeader::parse(&bytes).expect("the batch is invalid");
+        appender.append(&header, bytes, 0);
+        appender.check_invariants(&mut Checker::default());
+        appender
+    }
+
+    #[test]
+    #[should_panic = "invariant 2 of corelog_log::appender"]
+    fn durable_position_inside_a_batch_violates_an_invariant() {
+        let mut appender = with_staged_batch();
+        appender.durable_position += 1;
+        appender.check_invariants(&mut Checker::default());
+    }
+
+    #[test]
+    #[should_panic = "invariant 3 of corelog_log::appender"]
+    fn staged_bytes_that_no_write_covers_violate_an_invariant() {
+        let mut appender = with_staged_batch();
+        appender.unwritten.clear();
+        appender.check_invariants(&mut Checker::default());
     }
 }

@@ -22,3 +22,12 @@ pub struct Preceding {
 
 /// The log start offset and the epoch of the record before it.
 pub type LogStart = Preceding;
+
+/// An epoch and the offset at which its records end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EpochEnd {
+    /// The epoch.
+    pub epoch: LeaderEpoch,
+    /// The first offset of the next epoch, or the log end.
+    pub end: Offset,
+}

@@ -23,27 +23,36 @@ pub(super) struct LogIo {
     is_backing_off: bool,
 }
 
+/// The bytes that a read requests.
+#[derive(Clone, Copy, Debug, Default)]
+struct ReadRange {
+    position: u64,
+    length: usize,
+}
+
 #[derive(Debug)]
 struct InFlight {
     id: OperationId,
     task: Task,
-    /// The operation and its file, for error messages. No file means the directory.
-    target: (&'static str, Option<LogFile>),
-    /// Position and length, if the request is a read.
-    range: (u64, usize),
+    /// The name of the operation, for error messages.
+    operation: &'static str,
+    /// `None` for an operation on the directory.
+    file: Option<LogFile>,
+    /// Empty unless the request is a read.
+    range: ReadRange,
 }
 
 /// The reply to a successful request.
 #[derive(Debug)]
 pub(super) struct Reply {
     reply: DiskReply,
-    range: (u64, usize),
+    range: ReadRange,
 }
 
 impl Reply {
     /// The result of [`LogIo::read`].
     pub fn into_chunk(self) -> Chunk {
-        let (position, length) = self.range;
+        let ReadRange { position, length } = self.range;
         match self.reply {
             DiskReply::Bytes(bytes) => Chunk {
                 position,
@@ -88,14 +97,17 @@ impl LogIo {
 
     /// Submits a request and tracks it until [`LogIo::complete`].
     pub fn submit(&mut self, queue: &mut dyn DiskQueue, task: Task, request: DiskRequest) {
-        let mut range = (0, 0);
-        let target = match &request {
+        let mut range = ReadRange::default();
+        let (operation, file) = match &request {
             DiskRequest::Read {
                 file,
                 position,
                 length_bytes,
             } => {
-                range = (position.get(), *length_bytes);
+                range = ReadRange {
+                    position: position.get(),
+                    length: *length_bytes,
+                };
                 ("read", Some(file.file))
             }
             DiskRequest::Create { file, .. } => ("create", Some(file.file)),
@@ -114,7 +126,8 @@ impl LogIo {
         self.in_flight.push(InFlight {
             id,
             task,
-            target,
+            operation,
+            file,
             range,
         });
     }
@@ -127,8 +140,13 @@ impl LogIo {
         result: DiskResult,
     ) -> Option<(Task, LogResult<Reply>)> {
         let index = self.in_flight.iter().position(|request| request.id == id)?;
-        let request = self.in_flight.swap_remove(index);
-        let ((operation, file), range) = (request.target, request.range);
+        let InFlight {
+            task,
+            operation,
+            file,
+            range,
+            ..
+        } = self.in_flight.swap_remove(index);
         let result = result.map_err(|error| LogError::Disk {
             operation,
             path: match file {
@@ -137,7 +155,7 @@ impl LogIo {
             },
             error,
         });
-        Some((request.task, result.map(|reply| Reply { reply, range })))
+        Some((task, result.map(|reply| Reply { reply, range })))
     }
 
     pub fn create(

@@ -75,6 +75,7 @@ mod writer;
 // The base layer.
 mod appender;
 mod io;
+mod obsolete;
 mod segment;
 mod segment_set;
 mod state_file;
@@ -95,8 +96,8 @@ mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use epoch::{EpochStart, LogStart, Preceding};
-pub use facade::{ClosedSegment, Log};
+pub use epoch::{EpochEnd, EpochStart, LogStart, Preceding};
+pub use facade::{ClosedBacklog, ClosedSegment, Log};
 pub use floors::{FLOORS_NAME, LogFloor, LogFloors};
 pub use journal::{Journal, JournalCounters, JournalSettings, Replay};
 pub use operations::{DiskQueue, IssuedRequest, OperationIds, RequestList};
@@ -109,6 +110,6 @@ pub use reader::BlockScan;
 pub use rewrite::{MERGED_OFFSETS_MAX, RewriteStatus};
 pub use salvage::{OfflineLog, Salvaged};
 pub use seal::PRODUCERS_BYTES_MAX;
-pub use settings::LogSettings;
-pub use state::Compacted;
+pub use settings::{LogSettings, StepBytes};
+pub use state::{Compacted, TombstonePass};
 pub use writer::{BatchBuffer, VerifiedBatch};

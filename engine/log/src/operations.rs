@@ -6,14 +6,21 @@ use corelog_base::disk::{DiskRequest, OperationId};
 use corelog_base::ids::PartitionId;
 use hashbrown::HashMap;
 
+/// An operation in flight.
+#[derive(Clone, Copy, Debug)]
+struct Operation {
+    partition: PartitionId,
+    /// The position of the new bytes, if it is an append that the journal may take over.
+    small_append: Option<u64>,
+}
+
 /// Allocates operation ids and tracks the partition of each in-flight operation.
 ///
 /// Each core has one instance, which never reuses an id.
 #[derive(Debug)]
 pub struct OperationIds {
     last: u64,
-    /// The partition of each operation, and its [`OperationIds::small_append`].
-    in_flight: HashMap<OperationId, (PartitionId, Option<u64>), ahash::RandomState>,
+    in_flight: HashMap<OperationId, Operation, ahash::RandomState>,
 }
 
 impl Default for OperationIds {
@@ -36,24 +43,30 @@ impl OperationIds {
     pub fn issue(&mut self, partition: PartitionId) -> OperationId {
         self.last += 1;
         let operation = OperationId(self.last);
-        self.in_flight.insert(operation, (partition, None));
+        self.in_flight.insert(
+            operation,
+            Operation {
+                partition,
+                small_append: None,
+            },
+        );
         operation
     }
 
     /// Stops tracking `operation` and returns its partition, or `None` if it is not in flight.
     pub fn finish(&mut self, operation: OperationId) -> Option<PartitionId> {
-        Some(self.in_flight.remove(&operation)?.0)
+        Some(self.in_flight.remove(&operation)?.partition)
     }
 
     /// Marks the latest operation as an append that the journal may take over. Its new bytes start at `position`.
     pub(super) fn mark_small_append(&mut self, position: u64) {
         let latest = self.in_flight.get_mut(&OperationId(self.last));
-        latest.expect("no operation in flight").1 = Some(position);
+        latest.expect("no operation in flight").small_append = Some(position);
     }
 
     /// The position that [`OperationIds::mark_small_append`] has recorded.
     pub(super) fn small_append(&self, operation: OperationId) -> Option<u64> {
-        self.in_flight.get(&operation)?.1
+        self.in_flight.get(&operation)?.small_append
     }
 
     /// The number of operations in flight.

@@ -12,14 +12,14 @@
 //!    charges above the limit.
 //! 2. A release removes only bytes past the log end. Recovery treats zeros and missing bytes alike, so it
 //!    does not matter whether the truncation survives a crash.
+//! 3. `total_demand` and `total_charge` are the sums over all accounts.
 
 use alloc::vec::Vec;
 
 use corelog_base::ids::PartitionId;
+use corelog_base::invariants::{Checker, invariant, invariant_eq};
 use corelog_base::partition_map::PartitionMap;
 use corelog_base::time::Monotonic;
-
-use super::{DiskQueue, Log};
 
 /// A log's demand is this multiple of the bytes it appended in the current and previous window.
 const DEMAND_FACTOR: u64 = 4;
@@ -102,11 +102,6 @@ impl PreallocationBudget {
         self.accounts.iter().map(|(_, account)| account.held).sum()
     }
 
-    /// Recomputes the grant of `log`. Call it after each of the log's disk completions.
-    pub fn update(&mut self, log: &mut Log) {
-        log.renew_grant(self);
-    }
-
     /// Updates the account of a log and returns its grant in bytes.
     pub(super) fn grant(&mut self, partition: PartitionId, usage: &Usage) -> u64 {
         let account = self.accounts.get_or_default(partition);
@@ -155,11 +150,29 @@ impl PreallocationBudget {
         self.accounts.iter().map(|(id, _)| id).collect()
     }
 
-    /// Makes `log` release its excess space, unless it is being written.
-    pub fn reclaim(&mut self, log: &mut Log, queue: &mut dyn DiskQueue) {
-        let has_excess = log.renew_grant(self);
-        if has_excess && self.releases_left > 0 && log.release_preallocation(queue) {
-            self.releases_left -= 1;
+    /// Panics if an invariant is violated.
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.accounts.check_invariants();
+        let (mut demand, mut charge) = (0, 0);
+        for (partition, account) in checker.walk(self.accounts.iter()) {
+            invariant!(
+                1,
+                account.held <= account.charge,
+                "partition {partition} has {account:?}"
+            );
+            demand += account.demand;
+            charge += account.charge;
         }
+        invariant_eq!(3, self.total_demand, demand);
+        invariant_eq!(3, self.total_charge, charge);
+    }
+
+    /// Whether the current round permits another release.
+    pub(super) fn may_release(&self) -> bool {
+        self.releases_left > 0
+    }
+
+    pub(super) fn on_released(&mut self) {
+        self.releases_left -= 1;
     }
 }

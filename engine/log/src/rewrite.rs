@@ -65,12 +65,19 @@ pub(super) struct Rewriter {
     generation: u64,
 }
 
+/// A placeholder that is not encoded yet.
+#[derive(Clone, Copy, Debug)]
+struct Gap {
+    end: Offset,
+    epoch: i32,
+}
+
 #[derive(Debug)]
 struct Rewrite {
     /// The end of the batches that were encoded.
     cursor: Cursor,
-    /// The end offset and leader epoch of a placeholder at `cursor` that may still grow.
-    gap: Option<(Offset, i32)>,
+    /// A placeholder at `cursor` that may still grow.
+    gap: Option<Gap>,
     /// The bytes before `cursor` that are not written yet.
     buffer: BytesMut,
     crc: u32,
@@ -370,7 +377,7 @@ impl Rewriter {
 
 impl Rewrite {
     fn end(&self) -> Offset {
-        self.gap.map_or(self.cursor.offset, |(end, _)| end)
+        self.gap.map_or(self.cursor.offset, |gap| gap.end)
     }
 
     fn extend_gap(&mut self, end: Offset, epoch: i32) {
@@ -378,15 +385,15 @@ impl Rewrite {
         if is_too_long
             || self
                 .gap
-                .is_some_and(|gap| gap.1 != epoch && holds(Rule::PlaceholderOfEpoch))
+                .is_some_and(|gap| gap.epoch != epoch && holds(Rule::PlaceholderOfEpoch))
         {
             self.close_gap();
         }
-        self.gap = Some((end, epoch));
+        self.gap = Some(Gap { end, epoch });
     }
 
     fn close_gap(&mut self) {
-        if let Some((end, epoch)) = self.gap.take() {
+        if let Some(Gap { end, epoch }) = self.gap.take() {
             let first = self.cursor.offset;
             let header = placeholder(first.to_wire(), (end.get() - first.get() - 1) as i32, epoch);
             self.encode(&header, &empty_batch(&header));

@@ -13,11 +13,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::disk::LogFile;
 use corelog_base::ids::Offset;
+use corelog_base::invariants::{Checker, invariant, invariant_eq};
 use corelog_batch::BatchHeader;
 
 use super::appender::{SegmentAppender, StagedBatch};
 use super::cursor::Cursor;
 use super::index::{IndexRange, SparseIndex};
+use super::progress::LogPhase;
 use super::segment::Segment;
 use super::state::Checkpoint;
 
@@ -319,5 +321,38 @@ impl SegmentSet {
         for segment in cached.into_iter().rev().skip(CLOSED_INDEXES_MAX) {
             segment.evict_index();
         }
+    }
+
+    pub fn check_invariants(&self, phase: LogPhase, checker: &mut Checker) {
+        let bases = checker.walk(&self.segments).map(Segment::base);
+        invariant!(
+            1,
+            bases.clone().is_sorted(),
+            "the base offsets are {:?}",
+            Vec::from_iter(bases)
+        );
+        let mut segments = self.segments.iter().rev();
+        let mut successor: Option<&SegmentAppender> = None;
+        for appender in checker.walk(&self.appenders).rev() {
+            invariant_eq!(2, Some(appender.base()), segments.next().map(Segment::base));
+            if let Some(successor) = successor {
+                invariant_eq!(1, appender.end().offset, successor.base());
+                invariant!(
+                    2,
+                    !successor.is_created(),
+                    "segment {} exists before its predecessor is closed",
+                    successor.base()
+                );
+            }
+            appender.check_invariants(checker);
+            successor = Some(appender);
+        }
+        let has_active = self.segments.is_empty() || self.active().is_some();
+        invariant!(
+            3,
+            has_active || phase != LogPhase::Ready,
+            "none of {} segments is open",
+            self.segments.len()
+        );
     }
 }

@@ -1,9 +1,18 @@
 //! Per-log settings, derived from the topic and broker configuration.
 
 use corelog_base::limits::{
-    CHECKPOINT_INTERVAL_BYTES, EXTEND_BYTES_MAX, EXTEND_BYTES_MIN, RESERVE_BYTES,
-    SEGMENT_BYTES_DEFAULT, WRITE_BYTES_MAX,
+    CHECKPOINT_INTERVAL_BYTES, EXTEND_BYTES_MAX, EXTEND_BYTES_MIN, RESERVE_BYTES_MAX,
+    RESERVE_BYTES_MIN, SEGMENT_BYTES_DEFAULT, WRITE_BYTES_MAX,
 };
+
+/// The range of sizes in which a segment is preallocated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StepBytes {
+    /// The smallest step.
+    pub min: u64,
+    /// The largest step.
+    pub max: u64,
+}
 
 /// Settings of one log. All can be changed at runtime with [`super::Log::set_settings`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,10 +43,10 @@ pub struct LogSettings {
     /// Preallocation writes zeros while the mean write size is below this. For larger writes it
     /// only reserves extents, because the zeros would cost as much as the data.
     pub extend_below_bytes: usize,
-    /// Minimum and maximum preallocation step when writing zeros.
-    pub extend_bytes: (u64, u64),
-    /// Minimum and maximum preallocation step when reserving extents.
-    pub reserve_bytes: (u64, u64),
+    /// The preallocation step when writing zeros.
+    pub extend_bytes: StepBytes,
+    /// The preallocation step when reserving extents.
+    pub reserve_bytes: StepBytes,
 }
 
 impl Default for LogSettings {
@@ -54,8 +63,14 @@ impl Default for LogSettings {
             write_bytes_max: WRITE_BYTES_MAX,
             parallel_bytes_min: 256 << 10,
             extend_below_bytes: 64 << 10,
-            extend_bytes: (EXTEND_BYTES_MIN, EXTEND_BYTES_MAX),
-            reserve_bytes: RESERVE_BYTES,
+            extend_bytes: StepBytes {
+                min: EXTEND_BYTES_MIN,
+                max: EXTEND_BYTES_MAX,
+            },
+            reserve_bytes: StepBytes {
+                min: RESERVE_BYTES_MIN,
+                max: RESERVE_BYTES_MAX,
+            },
         }
     }
 }

@@ -21,11 +21,12 @@ use corelog_base::disk::LogFile;
 use corelog_base::ids::{
     IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId,
 };
+use corelog_base::invariants::{Checker, invariant};
 use corelog_base::limits::{BLOCK_BYTES, HISTORY_ENTRIES_MAX};
 
 use super::cursor::Cursor;
 use super::frame::{self, FRAME_HEADER_BYTES, Format, FrameError};
-use crate::{EpochStart, LogStart};
+use crate::{EpochEnd, EpochStart, LogStart};
 
 /// Size of one slot.
 pub(super) const SLOT_BYTES: usize = 4 * BLOCK_BYTES;
@@ -100,6 +101,15 @@ impl Checkpoint {
     }
 }
 
+/// A compaction pass that found tombstones or transaction markers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TombstonePass {
+    /// The clean offset after the pass.
+    pub end: Offset,
+    /// When the horizon reached `end`, in milliseconds, or [`Compacted::UNTIMED`].
+    pub reached_ms: u64,
+}
+
 /// The progress of compaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Compacted {
@@ -109,9 +119,8 @@ pub struct Compacted {
     pub goal: Offset,
     /// Set if a batch could not be rewritten. It may have records that others from this offset supersede.
     pub incomplete_from: Option<Offset>,
-    /// The clean offsets of the passes that found tombstones or transaction markers, and the times in milliseconds
-    /// at which the horizon reached them, or [`Self::UNTIMED`]. An entry is removed with the tombstones below it.
-    pub tombstones: Vec<(Offset, u64)>,
+    /// An entry is removed with the tombstones below it.
+    pub tombstones: Vec<TombstonePass>,
 }
 
 impl Compacted {
@@ -121,14 +130,17 @@ impl Compacted {
     /// Records that the clean offset has passed tombstones. If the list is full, the newest earlier ones are kept longer.
     pub fn add_tombstones(&mut self) {
         self.tombstones.truncate(TOMBSTONE_TIMES_MAX - 1);
-        self.tombstones.push((self.clean_offset, Self::UNTIMED));
+        self.tombstones.push(TombstonePass {
+            end: self.clean_offset,
+            reached_ms: Self::UNTIMED,
+        });
     }
 
     pub(super) fn truncate(&mut self, end: Offset) {
         self.clean_offset = self.clean_offset.min(end);
         self.goal = self.goal.min(end);
-        for (offset, _) in &mut self.tombstones {
-            *offset = end.min(*offset);
+        for pass in &mut self.tombstones {
+            pass.end = end.min(pass.end);
         }
     }
 
@@ -137,9 +149,9 @@ impl Compacted {
         body.put_u64(self.goal.get());
         body.put_u64(self.incomplete_from.map_or(u64::MAX, Offset::get));
         body.put_u32(self.tombstones.len() as u32);
-        for (offset, time_ms) in &self.tombstones {
-            body.put_u64(offset.get());
-            body.put_u64(*time_ms);
+        for pass in &self.tombstones {
+            body.put_u64(pass.end.get());
+            body.put_u64(pass.reached_ms);
         }
     }
 
@@ -151,7 +163,10 @@ impl Compacted {
         let count = body.u32("tombstone time count")? as usize;
         for _ in 0..at_most("tombstone time count", count, TOMBSTONE_TIMES_MAX)? {
             let offset = body.u64("tombstone offset", clean_offset.get())?;
-            tombstones.push((Offset(offset), body.u64("tombstone time", u64::MAX)?));
+            tombstones.push(TombstonePass {
+                end: Offset(offset),
+                reached_ms: body.u64("tombstone time", u64::MAX)?,
+            });
         }
         Ok(Self {
             clean_offset,
@@ -235,10 +250,13 @@ impl DurableState {
     }
 
     /// The newest epoch at or below `epoch` and its end offset, in a log that ends at `end`.
-    pub fn end_of_epoch(&self, epoch: LeaderEpoch, end: Offset) -> Option<(LeaderEpoch, Offset)> {
+    pub fn end_of_epoch(&self, epoch: LeaderEpoch, end: Offset) -> Option<EpochEnd> {
         let after = self.history.partition_point(|entry| entry.epoch <= epoch);
         let (found, next) = (self.history[..after].last()?, self.history.get(after));
-        Some((found.epoch, next.map_or(end, |next| next.first_offset)))
+        Some(EpochEnd {
+            epoch: found.epoch,
+            end: next.map_or(end, |next| next.first_offset),
+        })
     }
 
     /// Adds an epoch entry, unless `epoch` is already the newest.
@@ -438,6 +456,13 @@ impl DurableState {
         let newest = self.epoch().unwrap_or_default();
         at_most("newest epoch", newest, self.promised).map(drop)
     }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        for (entry, next) in self.history.iter().zip(checker.walk(&self.history).skip(1)) {
+            let is_ordered = entry.epoch < next.epoch && entry.first_offset <= next.first_offset;
+            invariant!(3, is_ordered, "{entry:?} precedes {next:?}");
+        }
+    }
 }
 
 /// The fields of a slot that remain to be decoded. Each error names its field.
@@ -514,14 +539,19 @@ pub(super) fn read_slots(file: &[u8]) -> Slots {
         file.get(start..end).unwrap_or_default()
     };
     let read = [0, 1].map(|slot| DurableState::decode(slot_bytes(slot)));
-    let mut newest: Option<(u64, DurableState, usize)> = None;
+    let mut newest = None;
     let mut error = None;
     let mut blank = 0;
     for (slot, result) in read.into_iter().enumerate() {
         match result {
             Ok((sequence, state)) => {
-                if newest.as_ref().is_none_or(|(other, ..)| *other < sequence) {
-                    newest = Some((sequence, state, slot));
+                if !matches!(newest, Some(Slots::State { sequence: other, .. }) if other >= sequence)
+                {
+                    newest = Some(Slots::State {
+                        state,
+                        sequence,
+                        slot,
+                    });
                 }
             }
             // A newer build has written this file, so the other slot may be stale.
@@ -531,11 +561,7 @@ pub(super) fn read_slots(file: &[u8]) -> Slots {
         }
     }
     match (newest, error) {
-        (Some((sequence, state, slot)), _) => Slots::State {
-            state,
-            sequence,
-            slot,
-        },
+        (Some(newest), _) => newest,
         (None, Some(error)) if blank == 1 => Slots::Torn(error),
         (None, Some(error)) => Slots::Invalid(error),
         (None, None) => Slots::Blank,

@@ -10,12 +10,14 @@
 //! 5. A promise is reported only once it is durable, and never decreases.
 //! 6. A follower adds an epoch entry only once all earlier records are durable. Every entry is
 //!    durable before any later record is written.
+//! 7. A version is mirrored only after it is durable. A write stays within its slot.
 
 use alloc::boxed::Box;
 
 use bytes::Bytes;
 use corelog_base::disk::LogFile;
 use corelog_base::ids::{IncarnationId, LeaderEpoch, Offset};
+use corelog_base::invariants::{Checker, invariant};
 use corelog_base::mutations::{Rule, holds};
 
 use super::io::LogIo;
@@ -413,7 +415,14 @@ impl StateFile {
             summary: StateSummary::from_state(&self.state),
         }));
         let position = (self.slot * SLOT_BYTES) as u64;
-        let parts = alloc::vec![Bytes::from(self.state.encode(self.sequence))];
+        let content = self.state.encode(self.sequence);
+        invariant!(
+            7,
+            content.len() <= SLOT_BYTES,
+            "the state has {} bytes",
+            content.len()
+        );
+        let parts = alloc::vec![Bytes::from(content)];
         io.write(queue, task, LogFile::State, position, parts);
     }
 
@@ -444,5 +453,25 @@ impl StateFile {
             self.reported_start = self.durable.start.offset;
             status.report(LogProgress::LogStart(self.reported_start));
         }
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.state.check_invariants(checker);
+        let promises = [
+            self.reported_promise,
+            self.durable.promised,
+            self.state.promised,
+        ];
+        invariant!(
+            5,
+            promises.is_sorted(),
+            "the reported, durable and latest promises are {promises:?}"
+        );
+        let versions = [self.mirrored_version, self.durable_version, self.version];
+        invariant!(
+            7,
+            versions.is_sorted(),
+            "the mirrored, durable and latest versions are {versions:?}"
+        );
     }
 }

@@ -1,12 +1,17 @@
 //! The parts of a log on which all of its operations are built.
+//!
+//! Invariants:
+//! 1. No batch is written while the state on disk carries the clean-shutdown mark.
 
 use corelog_base::ids::Offset;
+use corelog_base::invariants::{Checker, invariant};
 
 use super::io::LogIo;
-use super::removal::ObsoleteFiles;
+use super::obsolete::ObsoleteFiles;
 use super::segment_set::SegmentSet;
 use super::state_file::StateFile;
 use super::status::Status;
+use super::task::{AppendTask, Task};
 use super::{DiskQueue, LogSettings};
 
 /// The base layer of a log. Each field enforces its own invariants, and none depends on the
@@ -40,5 +45,19 @@ impl Store {
     pub fn roll(&mut self) {
         self.state.mark_dirty();
         self.segments.roll();
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.state.check_invariants(checker);
+        self.segments.check_invariants(self.status.phase(), checker);
+        let is_appending = self
+            .io
+            .any(|task| matches!(task, Task::Append(AppendTask::Write(_))));
+        invariant!(
+            1,
+            !(is_appending && self.state.durable().clean),
+            "partition {} has a write in flight",
+            self.io.partition()
+        );
     }
 }

@@ -4,9 +4,57 @@ use corelog_base::ids::Offset;
 use corelog_base::mutations::{Rule, holds};
 
 use super::ReadId;
-use super::appender::AppendTask;
-use super::recovery::RecoveryTask;
-use super::removal::Removal;
+
+/// The purpose of an appender's request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AppendTask {
+    /// Create the segment file.
+    Create,
+    /// Read the partially filled last block.
+    ReadPartialBlock,
+    /// Write batches at this position, which identifies the write (invariant 1).
+    Write(u64),
+    /// Preallocate space.
+    Extend,
+    /// Truncate the file to this length, to release preallocated space.
+    Release(u64),
+}
+
+/// The purpose of a recovery request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RecoveryTask {
+    List,
+    ReadState,
+    /// Remove a directory that holds no data, as left by a crash during the first append.
+    RemoveBlank,
+    /// Remove the old files of an interrupted reset.
+    ResetRemove,
+    /// Create the first segment of an interrupted reset.
+    ResetCreate,
+    /// Read the staged seal with this base offset.
+    ReadStagedSeal(Offset),
+    /// Perform one step of an interrupted swap.
+    Swap,
+    /// Probe the segment with this base offset.
+    Verify(Offset),
+    ReadSnapshot,
+    /// Read batches below the checkpoint to rebuild the producer table.
+    Rebuild,
+    /// Read batches above the checkpoint.
+    Scan,
+    TruncateTail,
+    /// Sync a recovered file or the directory.
+    Sync,
+}
+
+/// The next step in removing the log of a deleted topic, or a log that has lost durable state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Removal {
+    /// Remove the state file, then the directory.
+    State,
+    /// Remove the directory.
+    Directory,
+}
 
 /// The purpose of one request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

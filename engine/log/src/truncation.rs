@@ -12,11 +12,15 @@
 //!
 //! A crash before step 2 is durable leaves the old log. After that, the removed batches may still
 //! be on disk with valid checksums, and the intent stops the recovery scan before them.
+//!
+//! Invariants:
+//! 1. A segment is shortened only to the target of the intent.
 
 use alloc::vec::Vec;
 
 use corelog_base::disk::LogFile;
 use corelog_base::ids::Offset;
+use corelog_base::invariants::invariant_eq;
 
 use super::checkpoint::Checkpointer;
 use super::cursor::Cursor;
@@ -119,6 +123,7 @@ impl Truncation {
                 self.step = Step::Removing;
             }
             Step::Removing if has_file => {
+                invariant_eq!(1, store.state.latest().truncate_to, Some(end.offset));
                 store
                     .io
                     .truncate(queue, Task::Truncate, end.base, end.position);

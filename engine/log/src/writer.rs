@@ -12,12 +12,13 @@ use corelog_base::ids::{LeaderEpoch, Offset};
 use corelog_base::time::{Monotonic, Now};
 use corelog_batch::BatchHeader;
 
-use super::appender::{AppendTask, SegmentAppender};
+use super::appender::SegmentAppender;
 use super::batch_check::record_count;
 use super::io::Reply;
 use super::preallocation::Usage;
 use super::progress::LogResult;
 use super::store::Store;
+use super::task::AppendTask;
 use super::{Appended, DiskQueue, LogError, LogProgress, LogSettings, PreallocationBudget};
 
 /// The header and byte range of one batch in a [`BatchBuffer`].
@@ -219,7 +220,7 @@ impl Writer {
         };
         if let Some(appender) = store.segments.appenders().next() {
             usage.useful = appender.useful_preallocation(&store.settings);
-            if appender.preallocated_bytes() > store.settings.extend_bytes.0 {
+            if appender.preallocated_bytes() > store.settings.extend_bytes.min {
                 usage.held = appender.preallocated_bytes();
             }
         }
@@ -249,7 +250,7 @@ impl Writer {
     /// How far past its data a segment may be allocated, in bytes.
     fn preallocation_limit(&self, settings: &LogSettings) -> u64 {
         let grant = self.preallocation_grant.unwrap_or(u64::MAX);
-        grant.max(settings.extend_bytes.0)
+        grant.max(settings.extend_bytes.min)
     }
 }
 

@@ -4,6 +4,9 @@
 //! and the controller converts requests into records. The control plane orders and stores the
 //! records. Every core applies them in that order to its own [`Image`].
 //!
+//! The modules form layers. The image is made of values, such as [`settings`], [`votes`] and [`share`]. Records refer to
+//! both. Subjects such as [`slots`], [`placement`] and [`subscriptions`] query the image, and [`apply`] changes it.
+//!
 //! Invariants:
 //!
 //! 1. `apply` depends only on the image and the record, so the same sequence of records always
@@ -23,9 +26,7 @@ extern crate alloc;
 extern crate std;
 
 pub mod apply;
-mod apply_elections;
 mod apply_error;
-mod apply_tenants;
 mod features;
 mod frame;
 pub mod identity_file;
@@ -34,12 +35,12 @@ pub mod placement;
 mod producers;
 pub mod record;
 pub mod recovery;
-mod redrives;
 pub mod share;
 pub mod tenant;
 mod remote_log;
 pub mod settings;
 mod size_limit;
+mod slot_map;
 pub mod slots;
 pub mod snapshot;
 pub mod subscriptions;
@@ -103,3 +104,6 @@ pub const BROKERS_MAX: usize = 1_000;
 
 /// Maximum addresses per broker.
 pub const BROKER_ADDRESSES_MAX: usize = 16;
+
+/// Maximum partitions per topic, as the bound of a decoded list.
+const PARTITIONS_MAX: usize = corelog_base::limits::TOPIC_PARTITIONS_MAX as usize;

@@ -11,7 +11,6 @@
 //! 3. Every hash is reduced modulo the partition count, and a cutover multiplies that count. A key therefore moves from its
 //!    source to one of that source's new partitions, whichever candidate remains.
 
-use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
@@ -19,140 +18,14 @@ use core::num::NonZeroU32;
 use corelog_base::ids::TopicId;
 use corelog_base::mutations::{Rule, holds};
 use corelog_base::partitioner::{KeyHashes, PartitionerConflict};
-use corelog_base::rejection::{DetailedRejection, Rejection};
 use corelog_batch::{KeyHash, SlotTable};
 use minicbor::{Decode, Encode};
 
-use super::slots::{KeyCheck, KeyRouting, SlotMap};
-use super::{FeatureLevel, Image, MetadataRecord, Partitioner, Setting, Topic, TopicSettings};
-use crate::share::Contract;
+use super::{FeatureLevel, Image, MetadataRecord, Partitioner, Topic};
+use crate::slot_map::{KeyRouting, SlotMap};
 
-/// How the keys of a topic are placed. A topic has none if it is `routed`, or if it has neither chosen a partitioner nor been
-/// given a contract since [`FeatureLevel::KEY_ORDER`]. In the latter case, it checks murmur2 from its first cutover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum KeyPlacement {
-    /// By any of these candidates.
-    #[n(0)]
-    Auto(#[n(0)] KeyHashes),
-    /// By the one hash that the setting names.
-    #[n(1)]
-    Named(#[n(0)] KeyHashes),
-    /// By the producers, without a check.
-    #[n(2)]
-    Client,
-}
-
-impl KeyPlacement {
-    const NAMED_CODE: u8 = 0x20;
-    const CLIENT_CODE: u8 = 0x40;
-
-    /// The placement of a topic that had `current`, after `corelog.partitioner` is set to the valid `value`.
-    pub(super) fn configured(current: Option<Self>, value: &str) -> Option<Self> {
-        let named = KeyHash::ALL.into_iter().find(|hash| hash.name() == value);
-        match (named, value) {
-            // Tools write back the values that they have read, which must not start a check.
-            (Some(KeyHash::Murmur2), _) if current.is_none() => None,
-            (Some(hash), _) => Some(Self::Named(KeyHashes::only(hash))),
-            (None, "auto") => {
-                let candidates = current.and_then(Self::candidates);
-                Some(Self::Auto(candidates.unwrap_or(KeyHashes::ALL)))
-            }
-            (None, "client") => Some(Self::Client),
-            (None, _) => None,
-        }
-    }
-
-    /// The value of `corelog.partitioner`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Auto(_) => "auto",
-            Self::Named(hashes) => hashes.preferred().name(),
-            Self::Client => "client",
-        }
-    }
-
-    /// The hashes that producers may use, or `None` if they may use any partitioner.
-    pub fn candidates(self) -> Option<KeyHashes> {
-        match self {
-            Self::Auto(hashes) | Self::Named(hashes) => Some(hashes),
-            Self::Client => None,
-        }
-    }
-
-    /// The positive number by which a mirror copies the placement.
-    pub fn code(self) -> i8 {
-        let code = match self {
-            Self::Auto(hashes) => hashes.0,
-            Self::Named(hashes) => Self::NAMED_CODE | hashes.0,
-            Self::Client => Self::CLIENT_CODE,
-        };
-        code.cast_signed()
-    }
-
-    /// The inverse of [`Self::code`].
-    pub fn from_code(code: i8) -> Option<Self> {
-        let auto = (1..=KeyHashes::ALL.0).map(|bits| Self::Auto(KeyHashes(bits)));
-        let named = KeyHash::ALL.map(|hash| Self::Named(KeyHashes::only(hash)));
-        let mut all = auto.chain(named).chain([Self::Client]);
-        all.find(|placement| placement.code() == code)
-    }
-}
-
-impl TopicSettings {
-    /// Whether the contract relies on all messages of a key being in one partition.
-    pub fn has_key_contract(&self) -> bool {
-        self.contract() != Contract::DeadLetter
-    }
-
-    /// Whether a key may move only in a cutover. A cutover starts to check keys, so a versioned topic from before
-    /// [`FeatureLevel::KEY_ORDER`] has none until it chooses a partitioner.
-    pub fn needs_cutover(&self) -> bool {
-        let contract = self.contract();
-        contract.is_ordered() || (contract.needs_cutover() && self.placement.is_some())
-    }
-
-    /// Starts to check keys, for a topic that is created with a contract or is given one. A mirror follows its source instead.
-    pub fn start_key_checks(&mut self) {
-        if self.placement.is_some() || !self.has_key_contract() || self.mirror_source().is_some() {
-            return;
-        }
-        self.placement = Some(if self.explicit.contains(Setting::Partitioner) {
-            KeyPlacement::Named(KeyHashes::only(KeyHash::Murmur2))
-        } else {
-            KeyPlacement::Auto(KeyHashes::ALL)
-        });
-    }
-
-    /// The hashes with which the keys of a topic that is not `routed` have been checked, if any.
-    pub fn enforced_hashes(&self, has_slot_map: bool) -> Option<KeyHashes> {
-        match self.placement {
-            None => has_slot_map.then_some(KeyHashes::only(KeyHash::Murmur2)),
-            Some(placement) if has_slot_map || self.has_key_contract() => placement.candidates(),
-            Some(_) => None,
-        }
-    }
-
-    /// Restricts changed settings to the hashes that have placed the stored keys (invariant 1).
-    ///
-    /// # Errors
-    /// [`Rejection::InvalidConfig`] if the settings name another hash.
-    pub fn keep_hashes(&mut self, enforced: Option<KeyHashes>) -> Result<(), DetailedRejection> {
-        match (&mut self.placement, enforced) {
-            (Some(KeyPlacement::Auto(candidates)), Some(enforced)) => *candidates = enforced,
-            (Some(KeyPlacement::Named(named)), Some(enforced))
-                if named.intersection(enforced).is_empty() =>
-            {
-                let detail = format!(
-                    "corelog.partitioner cannot change to {named}, because the topic's keys are placed with {enforced}; \
-                     to accept that keys move and lose their order, set it to client first"
-                );
-                return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-}
+pub use crate::settings::KeyPlacement;
+pub use crate::slot_map::KeyRule;
 
 impl Topic {
     /// The candidates, if the topic has a [`KeyPlacement`] and checks keys with it.
@@ -210,22 +83,6 @@ impl Image {
     }
 }
 
-/// The partitions in which a [`KeyRouting`] accepts a key.
-#[derive(Clone, Debug)]
-pub enum KeyRule {
-    /// The one that its table chooses.
-    Table,
-    /// One that a candidate chooses.
-    Hashes {
-        /// The topic's candidates.
-        candidates: KeyHashes,
-        /// The partition count before each cutover, in ascending order.
-        earlier_counts: Vec<u32>,
-    },
-    /// All.
-    Unchecked,
-}
-
 impl KeyRouting {
     /// Whether a leader may accept `key` in `partition`.
     pub fn permits(&self, key: &[u8], partition: u32) -> bool {
@@ -257,6 +114,20 @@ impl KeyRouting {
         }
         check
     }
+}
+
+/// The result of comparing the keys of a publish with a slot table, on the core that received the publish.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct KeyCheck {
+    /// The slot epoch of the table.
+    #[n(0)]
+    pub epoch: u32,
+    /// Whether a key belongs to another partition.
+    #[n(1)]
+    pub has_foreign_key: bool,
+    /// Set if the topic has candidate partitioners.
+    #[n(2)]
+    pub hashes: Option<HashCheck>,
 }
 
 /// The hashes that explain the keys of a publish.

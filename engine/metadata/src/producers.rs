@@ -12,25 +12,14 @@
 
 use alloc::collections::BTreeMap;
 
-use corelog_base::encoding::bounded_map;
 use corelog_base::ids::{Producer, ProducerEpoch, ProducerId, TenantId};
 use corelog_base::limits::PRODUCER_ID_SPREAD;
-use corelog_base::rejection::StaleEpoch;
-use minicbor::{Decode, Encode};
 
-use super::{Applied, ApplyError, Image, PRODUCER_EPOCHS_MAX, TENANT_PRODUCER_EPOCHS_MAX};
+use super::{Image, PRODUCER_EPOCHS_MAX, TENANT_PRODUCER_EPOCHS_MAX};
 
 /// A tenant's tag is its id modulo this number. The remaining tags are those of `default`. It is a
 /// prime, so that the ids that a cluster recovery skips do not lead to equal tags.
 const TENANT_TAGS: u64 = 500_009;
-
-/// The latest epoch of each producer of one tenant whose epoch was bumped.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-#[cbor(transparent)]
-pub struct ProducerEpochs(
-    #[cbor(n(0), decode_with = "bounded_map::<PRODUCER_EPOCHS_MAX, _, _, _>")]
-    BTreeMap<ProducerId, ProducerEpoch>,
-);
 
 impl Image {
     /// Moves a newly allocated id within its range, so that it belongs to `tenant`.
@@ -87,38 +76,9 @@ impl Image {
             _ => Some(&self.tenant_producer_epochs.get(&tenant)?.0),
         }
     }
-
-    /// Producer epochs are tracked in the image, so that two brokers never issue the same one.
-    pub(super) fn bump_producer_epoch(
-        &mut self,
-        tenant: TenantId,
-        bumped: Producer,
-    ) -> Result<Applied, ApplyError> {
-        if bumped.id >= self.next_producer_id || self.registry.tenant(tenant).is_none() {
-            return Err(ApplyError::UnknownProducer(bumped.id));
-        }
-        let ProducerEpochs(epochs) = match tenant {
-            TenantId::ZERO => &mut self.producer_epochs,
-            _ => self.tenant_producer_epochs.entry(tenant).or_default(),
-        };
-        if let Some(&current) = epochs.get(&bumped.id)
-            && current >= bumped.epoch
-        {
-            return Err(ApplyError::StaleProducerEpoch(StaleEpoch {
-                producer: bumped,
-                current,
-            }));
-        }
-        epochs.insert(bumped.id, bumped.epoch);
-        // Ids are issued in increasing order, so this evicts the oldest producer.
-        while epochs.len() > epochs_max(tenant) {
-            epochs.pop_first();
-        }
-        Ok(Applied::ProducerEpochBumped(bumped))
-    }
 }
 
-const fn epochs_max(tenant: TenantId) -> usize {
+pub(crate) const fn epochs_max(tenant: TenantId) -> usize {
     match tenant {
         TenantId::ZERO => PRODUCER_EPOCHS_MAX,
         _ => TENANT_PRODUCER_EPOCHS_MAX,

@@ -6,6 +6,7 @@
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::encoding::bounded;
@@ -13,20 +14,20 @@ use corelog_base::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, Producer,
     ProducerId, TenantId, TopicId,
 };
-use corelog_base::limits::TOPIC_PARTITIONS_MAX;
+use corelog_batch::SlotTable;
 use minicbor::{Decode, Encode};
 
 use super::frame::{DecodeError, Format};
 use super::settings::{GroupSetting, Partitioner, TopicSettings};
-use super::subscriptions::TOPIC_SUBSCRIPTIONS_MAX;
 use super::{
-    BROKER_ADDRESSES_MAX, CORES_MAX, FeatureLevel, FeatureRange, REPLICAS_MAX, STRING_BYTES_MAX,
-    TopicTag,
+    BROKER_ADDRESSES_MAX, CORES_MAX, FeatureLevel, FeatureRange, PARTITIONS_MAX, REPLICAS_MAX,
+    STRING_BYTES_MAX, TopicTag,
 };
-use crate::share::{Redrive, RedriveId, RedriveState, Subscription};
-use crate::tenant::{Author, RegistryChange};
+use crate::share::{Redrive, RedriveId, RedriveState, Subscription, TOPIC_SUBSCRIPTIONS_MAX};
+use crate::slot_map::SlotMap;
+use crate::tenant::{Author, RegistryChange, Role, UserPatch};
 
-pub(super) const PARTITIONS_MAX: usize = TOPIC_PARTITIONS_MAX as usize;
+pub use crate::image::Address;
 
 /// Largest encoded record without its frame, in bytes. It is large enough for a `CoresChanged` record that lists every
 /// replica of a broker, and for the largest `TopicRestored` record.
@@ -299,7 +300,7 @@ pub enum MetadataRecord {
     TopicRestored(#[n(0)] Box<TopicRestored>),
     /// Starts a cutover.
     #[n(90)]
-    SlotsMoved(#[n(0)] Box<super::slots::SlotsMoved>),
+    SlotsMoved(#[n(0)] Box<SlotsMoved>),
     /// Records the offset below which a partition has all its messages of the slots that a cutover moved.
     #[n(91)]
     CutoverRecorded {
@@ -318,7 +319,44 @@ pub enum MetadataRecord {
     CoreMoved(#[n(0)] CoreMoved),
     /// Gives a mirror the slot map of its source.
     #[n(93)]
-    SlotsMirrored(#[n(0)] Box<super::slots::SlotsMirrored>),
+    SlotsMirrored(#[n(0)] Box<SlotsMirrored>),
+}
+
+/// Adds partitions to a topic and moves slots to them. Otherwise like [`MetadataRecord::TopicChanged`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SlotsMoved {
+    /// The topic.
+    #[n(0)]
+    pub topic: TopicId,
+    /// The tag of the state from which the change was computed.
+    #[n(1)]
+    pub expected: TopicTag,
+    /// The complete new settings.
+    #[n(2)]
+    pub settings: TopicSettings,
+    /// The new partitions.
+    #[cbor(n(3), decode_with = "bounded::<PARTITIONS_MAX, _, _>")]
+    pub added: Vec<PartitionAssignment>,
+    /// The complete new table.
+    #[cbor(n(4), with = "crate::slot_map::table")]
+    pub table: Arc<SlotTable>,
+}
+
+/// Replaces the slot map of a mirror with that of its source, and adds the partitions that the mirror lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SlotsMirrored {
+    /// The topic.
+    #[n(0)]
+    pub topic: TopicId,
+    /// The tag of the state from which the change was computed.
+    #[n(1)]
+    pub expected: TopicTag,
+    /// The new partitions.
+    #[cbor(n(2), decode_with = "bounded::<PARTITIONS_MAX, _, _>")]
+    pub added: Vec<PartitionAssignment>,
+    /// The complete new map.
+    #[n(3)]
+    pub map: SlotMap,
 }
 
 /// A move of a replica between two cores. `incarnation` and `sequence` keep a delayed proposal from moving a running log.
@@ -355,7 +393,7 @@ pub struct TopicRestored {
     pub logs: Vec<super::RemoteLog>,
     /// The slot map of the original topic.
     #[n(3)]
-    pub slot_map: Option<super::slots::SlotMap>,
+    pub slot_map: Option<SlotMap>,
 }
 
 /// A new subscription. The name and settings of its retry topic are derived from the source.
@@ -421,20 +459,6 @@ pub struct BrokerRegistered {
     /// The feature levels that the broker's build supports.
     #[n(4)]
     pub feature_levels: FeatureRange,
-}
-
-/// The advertised address of a listener.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Address {
-    /// The listener: `kafka`, `http`, `peer`.
-    #[cbor(n(0), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
-    pub listener: String,
-    /// The host name or IP address advertised to clients.
-    #[cbor(n(1), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
-    pub host: String,
-    /// TCP port.
-    #[n(2)]
-    pub port: u16,
 }
 
 /// The complete definition of a new topic.
@@ -599,5 +623,101 @@ impl MetadataRecord {
             return Err(FORMAT.invalid(format_args!("its body is not of feature level {level}")));
         }
         Ok((record, frame.rest))
+    }
+}
+
+impl MetadataRecord {
+    /// The lowest feature level at which this record may be applied. It depends on the values: a
+    /// record that uses a field or setting of a later level requires that level.
+    pub fn min_feature_level(&self) -> FeatureLevel {
+        match self {
+            Self::Unsupported { level } => *level,
+            Self::LogMarkedLost {
+                keeps_last_voter: Some(_),
+                ..
+            } => FeatureLevel::KEY_ORDER,
+            Self::CoreMoved(_) => FeatureLevel::CORE_MOVES,
+            Self::SlotsMirrored(_) => FeatureLevel::MIRRORS,
+            Self::CutoverRecorded { .. } => FeatureLevel::SCALE,
+            Self::SlotsMoved(moved) => FeatureLevel::SCALE.max(moved.settings.min_feature_level()),
+            Self::TopicCreated(created) if created.partitioner == Partitioner::Routed => {
+                FeatureLevel::SCALE.max(created.settings.min_feature_level())
+            }
+            Self::TopicRestored(restored) if restored.slot_map.is_some() => {
+                FeatureLevel::HARDENING.max(restored.topic.settings.min_feature_level())
+            }
+            Self::TopicRestored(restored) if restored.topic.partitioner == Partitioner::Routed => {
+                FeatureLevel::SCALE.max(restored.topic.settings.min_feature_level())
+            }
+            Self::TopicRestored(restored) => {
+                FeatureLevel::OBJECTS.max(restored.topic.settings.min_feature_level())
+            }
+            Self::RegistryChanged {
+                change:
+                    RegistryChange::CreateUser {
+                        role: Role::Monitor,
+                        ..
+                    }
+                    | RegistryChange::AlterUser {
+                        patch:
+                            UserPatch {
+                                role: Some(Role::Monitor),
+                                ..
+                            },
+                        ..
+                    },
+                ..
+            } => FeatureLevel::HARDENING,
+            Self::RegistryChanged {
+                change:
+                    RegistryChange::CreateTenant {
+                        settings: patch, ..
+                    }
+                    | RegistryChange::AlterTenant { patch, .. },
+                ..
+            } if patch.quotas.keys().any(|quota| quota.limits_objects()) => FeatureLevel::OBJECTS,
+            Self::RegistryChanged { .. } | Self::TenantProducerEpochBumped(..) => {
+                FeatureLevel::TENANTS
+            }
+            Self::RemoteLogChanged { .. } | Self::RemoteTopicPurged(_) => FeatureLevel::OBJECTS,
+            Self::TopicCreated(created)
+                if created.internal && created.name == super::OBJECTS_TOPIC =>
+            {
+                FeatureLevel::OBJECTS
+            }
+            Self::TopicCreated(created)
+                if created.internal && created.name == super::TRANSACTIONS_TOPIC =>
+            {
+                FeatureLevel::TRANSACTIONS
+            }
+            Self::TopicCreated(created) if created.tenant_id.is_some() => {
+                FeatureLevel::TENANTS.max(created.settings.min_feature_level())
+            }
+            Self::SubscriptionCreated(_)
+            | Self::SubscribedTopicDeleted { .. }
+            | Self::GroupConfigChanged(_)
+            | Self::RedriveChanged(..) => FeatureLevel::DELIVERY,
+            Self::BrokerPoolChanged { .. } => FeatureLevel::TENANTS,
+            Self::TopicCreated(created) => created.settings.min_feature_level(),
+            Self::TopicChanged { settings, .. } => settings.min_feature_level(),
+            Self::FeatureLevel { .. }
+            | Self::BrokerRegistered(_)
+            | Self::BrokerStarted { .. }
+            | Self::CoresChanged { .. }
+            | Self::TopicDeleted { .. }
+            | Self::LogInitialized { .. }
+            | Self::ProducerIdBlockGranted { .. }
+            | Self::ProducerEpochBumped(_)
+            | Self::ElectionsStarted(_)
+            | Self::LeadersAssigned(_)
+            | Self::EpochsEstablished(_)
+            | Self::ReplicaAdded { .. }
+            | Self::ReplicaRemoved { .. }
+            | Self::ReplicasReassigned { .. }
+            | Self::LogMarkedLost { .. }
+            | Self::LossAccepted(_)
+            | Self::BrokerCordoned { .. }
+            | Self::BrokerFenced { .. } => FeatureLevel::INITIAL,
+        }
     }
 }

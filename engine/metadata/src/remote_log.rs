@@ -5,14 +5,8 @@
 //! 2. `start` never decreases and is at most `end`. A manifest exists exactly if they differ.
 //! 3. `version` increases whenever the manifest changes, so of two changes planned on one version at most one applies.
 
-use alloc::boxed::Box;
-
-use corelog_base::ids::{LeaderEpoch, Offset, PartitionId, TopicId};
-use corelog_base::mutations::{Rule, holds};
+use corelog_base::ids::{LeaderEpoch, Offset};
 use minicbor::{Decode, Encode};
-
-use super::slots::SlotMap;
-use super::{Applied, ApplyError, Image, Leadership, TopicRestored};
 
 /// The offsets of a partition that are in object storage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -98,7 +92,7 @@ impl RemoteLog {
         self.version = self.version.saturating_add(1);
     }
 
-    fn changed(mut self, change: RemoteChange) -> Option<Self> {
+    pub(crate) fn changed(mut self, change: RemoteChange) -> Option<Self> {
         match change {
             RemoteChange::Start(..) if self.is_stale => return None,
             RemoteChange::Start(start, epoch) => self.advance_start(start, epoch),
@@ -115,85 +109,5 @@ impl RemoteLog {
             }
         }
         Some(self)
-    }
-}
-
-impl Image {
-    /// The deleted topics that may still have objects in the remote tier.
-    pub fn deleted_remote_topics(&self) -> impl Iterator<Item = TopicId> {
-        self.deleted_remote_topics.iter().copied()
-    }
-
-    /// The remote tier of a partition, if it has ever had one.
-    pub fn remote_log(&self, id: PartitionId) -> Option<RemoteLog> {
-        self.partition(id)?.remote.as_deref().copied()
-    }
-
-    /// The first epoch needs no election, as in any new partition: the local logs are empty.
-    pub(super) fn restore_topic(
-        &mut self,
-        restored: &TopicRestored,
-    ) -> Result<Applied, ApplyError> {
-        let (id, count) = (restored.topic.topic, restored.logs.len());
-        if self.deleted_remote_topics.contains(&id) {
-            return Err(ApplyError::TopicIdTaken(id));
-        }
-        let slot_map = restored.slot_map.as_ref();
-        let fits_topic = |map: &SlotMap| {
-            map.is_valid(count as u32) && map.partitioner() == restored.topic.partitioner
-        };
-        if count != restored.topic.partitions.len() || !slot_map.is_none_or(fits_topic) {
-            return Err(ApplyError::InvalidPartitionCount(id, count));
-        }
-        let applied = self.create_topic(&restored.topic)?;
-        if let Some((topic, map)) = self.topics.get_mut(&id).zip(slot_map) {
-            topic.slot_map = Some(Box::new(map.clone()));
-        }
-        let partitions = self
-            .topics
-            .get_mut(&id)
-            .into_iter()
-            .flat_map(|topic| &mut topic.partitions);
-        for (partition, log) in partitions.zip(&restored.logs) {
-            (partition.leader_epoch, partition.established_epoch) =
-                (restored.epoch, restored.epoch);
-            partition.remote = Some(Box::new(*log));
-        }
-        Ok(applied)
-    }
-
-    /// Makes the uploads to a topic's empty remote logs obsolete when its tiering is disabled. Its replicas then delete
-    /// records on their own, and a late manifest would restore them or leave a gap before the local log.
-    pub(super) fn cancel_first_uploads(&mut self, id: TopicId) {
-        let partitions = self
-            .topics
-            .get_mut(&id)
-            .into_iter()
-            .flat_map(|topic| &mut topic.partitions);
-        let logs = partitions.filter_map(|partition| partition.remote.as_deref_mut());
-        for log in logs.filter(|log| !log.has_records()) {
-            log.version = log.version.saturating_add(1);
-        }
-    }
-
-    /// An obsolete change has no effect. The leader repeats its proposals, so that is not an error.
-    pub(super) fn change_remote_log(
-        &mut self,
-        id: PartitionId,
-        epoch: LeaderEpoch,
-        change: RemoteChange,
-    ) -> Result<Applied, ApplyError> {
-        let current = self.remote_log(id);
-        let partition = self.partition_mut(id);
-        let partition = partition.ok_or(ApplyError::UnknownPartition(id))?;
-        let is_leader = partition.leader_epoch == epoch
-            && matches!(partition.leadership, Leadership::Held { .. });
-        match current.unwrap_or_default().changed(change) {
-            Some(next) if Some(next) != current && (is_leader || !holds(Rule::ManifestFenced)) => {
-                partition.remote = Some(Box::new(next));
-                Ok(Applied::RemoteLog(id))
-            }
-            _ => Ok(Applied::Nothing),
-        }
     }
 }

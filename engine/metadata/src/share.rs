@@ -7,11 +7,15 @@ use core::fmt;
 use corelog_base::encoding::bounded;
 use corelog_base::ids::{Offset, TopicId};
 use corelog_base::limits::TOPIC_PARTITIONS_MAX;
-use corelog_base::mutations::{Rule, holds};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use crate::{Isolation, STRING_BYTES_MAX};
+
+pub use crate::settings::Contract;
+
+/// Maximum subscriptions to one topic.
+pub const TOPIC_SUBSCRIPTIONS_MAX: usize = 256;
 
 /// Maximum redrives that a subscription keeps, including finished ones.
 pub const REDRIVES_MAX: usize = 16;
@@ -24,53 +28,6 @@ pub const REDRIVE_RANGES_MAX: usize = 1_024;
 
 /// Maximum total rate of a tenant's running redrives, in messages per second.
 pub const TENANT_REDRIVE_RATE_MAX: u32 = 10_000;
-
-/// The ordering contract of a topic, set by `corelog.on_failure`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Contract {
-    /// Later messages proceed while a message waits for a retry.
-    #[n(0)]
-    DeadLetter,
-    /// Like `DeadLetter`, and each message carries a version.
-    #[n(1)]
-    ConvergeByVersion,
-    /// Later messages of the same key wait.
-    #[n(2)]
-    PauseKey,
-    /// All later messages of the partition wait.
-    #[n(3)]
-    PausePartition,
-}
-
-impl Contract {
-    /// All contracts.
-    pub const ALL: [Self; 4] = [
-        Self::DeadLetter,
-        Self::ConvergeByVersion,
-        Self::PauseKey,
-        Self::PausePartition,
-    ];
-
-    /// The value of `corelog.on_failure`.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::DeadLetter => "dead-letter",
-            Self::ConvergeByVersion => "converge-by-version",
-            Self::PauseKey => "pause-key",
-            Self::PausePartition => "pause-partition",
-        }
-    }
-
-    /// Whether a failed message blocks its successors.
-    pub const fn is_ordered(self) -> bool {
-        matches!(self, Self::PauseKey | Self::PausePartition)
-    }
-
-    /// Whether a key may move only in a cutover, because its messages are ordered or have ascending versions.
-    pub fn needs_cutover(self) -> bool {
-        self.is_ordered() || (self == Self::ConvergeByVersion && holds(Rule::VersionedCutover))
-    }
-}
 
 /// The effective settings of a subscription: those of the topic, with the group's overrides.
 #[derive(Clone, Debug, PartialEq, Eq)]

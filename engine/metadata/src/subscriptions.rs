@@ -10,28 +10,24 @@
 //! 3. The order that a topic's contract guarantees does not change while it has subscriptions.
 //! 4. The number of subscriptions and of configured groups is limited for each tenant.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 
-use corelog_base::ids::{LogId, PartitionId, TenantId, TopicId};
+use corelog_base::ids::{PartitionId, TenantId, TopicId};
 use corelog_base::rejection::{DetailedRejection, Rejection};
-use siphasher::sip128::SipHasher24;
 
 use super::topic_name::{dead_letter_names, retry_topic_name};
 use super::{
-    Applied, ApplyError, FeatureLevel, GroupConfig, GroupConfigChange, GroupSetting, Image,
-    PartitionAssignment, STRING_BYTES_MAX, Setting, SubscriptionCreated, Topic, TopicSettings,
-    TopicTag,
+    FeatureLevel, GroupConfig, GroupConfigChange, GroupSetting, Image, STRING_BYTES_MAX, Setting,
+    Topic, TopicSettings,
 };
 use crate::Isolation;
+use crate::image::SubscriptionIndex;
 use crate::share::{RetryPolicy, Subscription, SubscriptionKind};
 use crate::tenant::Quota;
 
-/// Maximum subscriptions to one topic.
-pub const TOPIC_SUBSCRIPTIONS_MAX: usize = 256;
+pub use crate::share::TOPIC_SUBSCRIPTIONS_MAX;
 
 /// Maximum subscriptions of one tenant.
 pub const TENANT_SUBSCRIPTIONS_MAX: usize = 4_000;
@@ -42,30 +38,6 @@ pub const TENANT_GROUP_CONFIGS_MAX: usize = 4_000;
 /// A tenant may have this many retry logs for each partition of its quota.
 const RETRY_LOGS_PER_QUOTA_PARTITION: u64 = 8;
 
-/// A tenant's retry topics by group and source.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct SubscriptionIndex(BTreeMap<String, BTreeMap<TopicId, TopicId>>);
-
-impl SubscriptionIndex {
-    pub(super) fn insert(&mut self, subscription: &Subscription, retry_topic: TopicId) {
-        let sources = self.0.entry(subscription.group.clone()).or_default();
-        sources.insert(subscription.source, retry_topic);
-    }
-
-    pub(super) fn remove(&mut self, subscription: &Subscription) {
-        if let Some(sources) = self.0.get_mut(&subscription.group) {
-            sources.remove(&subscription.source);
-            if sources.is_empty() {
-                self.0.remove(&subscription.group);
-            }
-        }
-    }
-
-    fn ids(&self) -> impl Iterator<Item = &TopicId> {
-        self.0.values().flat_map(BTreeMap::values)
-    }
-}
-
 impl Image {
     /// The subscription that owns a retry topic, or `None` for any other topic.
     pub fn subscription(&self, retry_topic: TopicId) -> Option<&Subscription> {
@@ -75,7 +47,7 @@ impl Image {
     /// The retry topic of a group's subscription to `source`.
     pub fn retry_topic(&self, group: &str, source: TopicId) -> Option<&Topic> {
         let index = self.subscription_index(&self.topic(source)?.tenant)?;
-        self.topic(*index.0.get(group)?.get(&source)?)
+        self.topic(*index.by_group.get(group)?.get(&source)?)
     }
 
     /// The retry topics of a group, ordered by the id of their source.
@@ -86,7 +58,7 @@ impl Image {
     ) -> impl Iterator<Item = &'a Topic> + use<'a> {
         let sources = self
             .subscription_index(tenant)
-            .and_then(|index| index.0.get(group));
+            .and_then(|index| index.by_group.get(group));
         sources
             .into_iter()
             .flat_map(BTreeMap::values)
@@ -98,7 +70,7 @@ impl Image {
         let index = self
             .topic(source)
             .and_then(|topic| self.subscription_index(&topic.tenant));
-        let groups = index.into_iter().flat_map(|index| index.0.values());
+        let groups = index.into_iter().flat_map(|index| index.by_group.values());
         groups.filter_map(move |sources| self.topic(*sources.get(&source)?))
     }
 
@@ -305,94 +277,6 @@ impl Image {
         })
     }
 
-    pub(super) fn create_subscription(
-        &mut self,
-        created: &SubscriptionCreated,
-    ) -> Result<Applied, ApplyError> {
-        let (id, subscription) = (created.retry_topic, &created.subscription);
-        let source = self.topic_with_tag(subscription.source, Some(created.source_tag))?;
-        self.check_subscription(&subscription.group, source)
-            .map_err(ApplyError::Delivery)?;
-        let name = retry_topic_name(&source.name, &subscription.group);
-        if self.topic_named(&source.tenant, &name).is_some() {
-            return Err(ApplyError::TopicNameTaken(name));
-        }
-        if self.topic(id).is_some() {
-            return Err(ApplyError::TopicIdTaken(id));
-        }
-        if created.partitions.len() != source.partitions.len() {
-            return Err(ApplyError::InvalidPartitionCount(
-                id,
-                created.partitions.len(),
-            ));
-        }
-        self.check_assignments(id, &created.partitions, 0)?;
-        let topic = Topic {
-            id,
-            tenant: source.tenant.clone(),
-            name,
-            partitioner: source.partitioner,
-            slots: source.slots,
-            internal: true,
-            settings: source.settings.for_retry_topic(),
-            partitions: self.new_partitions(&created.partitions),
-            subscription: Some(Box::new(subscription.clone())),
-            slot_map: None,
-            revision: None,
-        };
-        Ok(self.insert_topic(topic, &created.partitions))
-    }
-
-    /// Repeats the change of a source topic on its retry topics.
-    pub(super) fn change_retry_topics(
-        &mut self,
-        source: TopicId,
-        settings: &TopicSettings,
-        added: &[PartitionAssignment],
-    ) -> Vec<Applied> {
-        let settings = settings.for_retry_topic();
-        let ids = Vec::from_iter(self.retry_topics_on(source).map(|topic| topic.id));
-        let change = |id: TopicId| {
-            let mut added = added.to_vec();
-            for replica in added
-                .iter_mut()
-                .flat_map(|partition| &mut partition.replicas)
-            {
-                let derived = SipHasher24::new_with_key(&id.0).hash(&replica.log_id.0);
-                replica.log_id = LogId(derived.as_bytes());
-            }
-            self.update_topic(id, &settings, &added)
-        };
-        ids.into_iter().map(change).collect()
-    }
-
-    /// Deletes a topic, provided that `retry_topics` lists all of its retry topics.
-    pub(super) fn delete_with_retry_topics(
-        &mut self,
-        id: TopicId,
-        expected: Option<TopicTag>,
-        retry_topics: &[TopicId],
-    ) -> Result<Applied, ApplyError> {
-        self.topic_with_tag(id, expected)?;
-        if !self
-            .retry_topics_on(id)
-            .map(|topic| &topic.id)
-            .eq(retry_topics)
-        {
-            let detail = format!("the subscriptions to topic {id} were changed concurrently");
-            return Err(ApplyError::Delivery(DetailedRejection::new(
-                Rejection::TopicChanged,
-                detail,
-            )));
-        }
-        let deleted = retry_topics
-            .iter()
-            .copied()
-            .chain([id])
-            .map(|id| self.delete_topic(id));
-        deleted.collect::<Result<_, _>>().map(Applied::from_parts)
-    }
-
     /// The settings that a group has after `change`.
     pub fn changed_group_config(
         &self,
@@ -433,25 +317,6 @@ impl Image {
             )?;
         }
         Ok(config)
-    }
-
-    pub(super) fn change_group_config(
-        &mut self,
-        change: &GroupConfigChange,
-    ) -> Result<Applied, ApplyError> {
-        let config = self
-            .changed_group_config(change)
-            .map_err(ApplyError::Delivery)?;
-        let groups = self.group_configs.entry(change.tenant).or_default();
-        if config.values().is_empty() {
-            groups.remove(&change.group)
-        } else {
-            groups.insert(change.group.clone(), config)
-        };
-        if groups.is_empty() {
-            self.group_configs.remove(&change.tenant);
-        }
-        Ok(Applied::GroupConfig)
     }
 }
 

@@ -102,7 +102,7 @@ pub(crate) struct Resources {
     pub memory: Memory,
     pub counters: Counters,
     pub scheduler: Scheduler,
-    peer_reads: PeerReadThrottle,
+    pub peer_reads: PeerReadThrottle,
     deferred: DeferredLeaders,
     key_sampling: Pacer,
     operations: OperationIds,

@@ -7,7 +7,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
-use super::load_balance::LoadBalancer;
+use super::load_balance::{LoadBalancer, Transfer};
 use super::pools::{Pool, tenant_of};
 use super::replica_sets::movable_to_pool;
 use super::view::{LeaderCounts, View};
@@ -70,7 +70,7 @@ impl PartitionScan {
             if let Some(handover) = state.handover
                 && view.image.subscription(id.topic).is_none()
             {
-                balancer.add_move(id, handover.brokers, view);
+                balancer.add_move(id, handover.from_broker, handover.to_broker, view);
             }
         }
         // The leaders that return after a zone failure grow with the cluster.
@@ -87,7 +87,7 @@ impl PartitionScan {
                 }
             } else if view.image.subscription(id.topic).is_some() {
                 retry_logs.push(id);
-            } else if balancer.moves.len() < moves_max
+            } else if balancer.transfers.len() < moves_max
                 && !queue.contains(id)
                 && let Some(to) = balancer.plan_move(id, partition, load, view)
             {
@@ -138,10 +138,10 @@ struct LeaderBalancer<'a> {
     totals: LeaderCounts,
     /// Leaders per broker according to the image, counted on first use.
     counts: BTreeMap<Scope<'a>, BTreeMap<BrokerId, i64>>,
-    /// The scopes, source and target of each move that is planned or in progress.
-    moves: Vec<([Scope<'a>; 2], BrokerId, BrokerId)>,
-    /// The same moves by partition.
-    transfers: Vec<(PartitionId, BrokerId, BrokerId)>,
+    /// The moves that are planned or in progress.
+    transfers: Vec<Transfer>,
+    /// The scopes of each entry of `transfers`.
+    scopes: Vec<[Scope<'a>; 2]>,
 }
 
 impl<'a> LeaderBalancer<'a> {
@@ -169,17 +169,21 @@ impl<'a> LeaderBalancer<'a> {
             .iter()
             .filter(|replica| is_permitted(replica.broker))
             .min_by_key(|replica| (self.totals.get(replica.broker, view.image), replica.broker))?;
-        self.add_move(id, (partition.leader, target.broker), view);
+        self.add_move(id, partition.leader, target.broker, view);
         Some(target.log_id)
     }
 
-    fn add_move(&mut self, id: PartitionId, (from, to): (BrokerId, BrokerId), view: &View<'a>) {
+    fn add_move(&mut self, id: PartitionId, from: BrokerId, to: BrokerId, view: &View<'a>) {
         let scopes = [
             Scope::Tenant(tenant_of(view.image, id)),
             Scope::Topic(id.topic),
         ];
-        self.moves.push((scopes, from, to));
-        self.transfers.push((id, from, to));
+        self.scopes.push(scopes);
+        self.transfers.push(Transfer {
+            partition: id,
+            from,
+            to,
+        });
         self.totals.transfer(from, to);
     }
 
@@ -225,11 +229,13 @@ impl<'a> LeaderBalancer<'a> {
         });
         brokers.map(|broker| {
             let moves = self
-                .moves
+                .transfers
                 .iter()
-                .filter(|(scopes, ..)| scopes.contains(&scope));
-            let deltas =
-                moves.map(|&(_, from, to)| i64::from(to == broker) - i64::from(from == broker));
+                .zip(&self.scopes)
+                .filter(|(_, scopes)| scopes.contains(&scope));
+            let deltas = moves.map(|(transfer, _)| {
+                i64::from(transfer.to == broker) - i64::from(transfer.from == broker)
+            });
             counts.get(&broker).copied().unwrap_or_default() + deltas.sum::<i64>()
         })
     }

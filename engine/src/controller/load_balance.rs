@@ -37,16 +37,46 @@ pub(super) fn is_uneven(high: u64, low: u64) -> bool {
     high.saturating_sub(low) >= DIFFERENCE_MIN.max(high / 4)
 }
 
+/// A transfer of leadership.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Transfer {
+    pub partition: PartitionId,
+    pub from: BrokerId,
+    pub to: BrokerId,
+}
+
+/// A transfer that would even out the load.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    partition: PartitionId,
+    load: u64,
+    to: BrokerId,
+    log_id: LogId,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RecentMove {
+    to: BrokerId,
+    started_at: Monotonic,
+}
+
+/// The load that a broker should at least lead after a transfer.
+#[derive(Clone, Copy, Debug)]
+struct ExpectedLoad {
+    load: u64,
+    transferred_at: Monotonic,
+}
+
 /// The load reports, and the history that keeps leaders from moving back and forth.
 #[derive(Debug, Default)]
 pub(super) struct LoadBalancer {
     reports: ClusterLoad,
     /// Since when each broker has continuously had a leader that should move.
     overloaded_since: BTreeMap<BrokerId, Monotonic>,
-    /// The target and the start of each recent move. `leader_moves_max` per window bounds the entries.
-    moved: BTreeMap<PartitionId, (BrokerId, Monotonic)>,
-    /// For each recent target: the load that it should at least lead, and the time of the transfer.
-    expected: BTreeMap<BrokerId, (u64, Monotonic)>,
+    /// `leader_moves_max` per window bounds the entries.
+    moved: BTreeMap<PartitionId, RecentMove>,
+    /// The targets of recent moves.
+    expected: BTreeMap<BrokerId, ExpectedLoad>,
     next_round: Monotonic,
 }
 
@@ -66,15 +96,17 @@ impl LoadBalancer {
             return;
         }
         self.next_round = now.plus_ms(WINDOW_MS);
-        self.moved.retain(|_, (_, at)| now.ms_since(*at) < PIN_MS);
+        self.moved
+            .retain(|_, moved| now.ms_since(moved.started_at) < PIN_MS);
         let mut led: BTreeMap<_, _> = self
             .reports
             .iter()
             .map(|(id, report)| (*id, report.led))
             .collect();
-        self.expected.retain(|id, (load, at)| {
-            let age_ms = now.ms_since(*at);
-            age_ms < MEASURED_MS || (age_ms < PIN_MS && led.get(id).is_some_and(|led| led < load))
+        self.expected.retain(|id, expected| {
+            let age_ms = now.ms_since(expected.transferred_at);
+            age_ms < MEASURED_MS
+                || (age_ms < PIN_MS && led.get(id).is_some_and(|led| *led < expected.load))
         });
         let mut brokers = Vec::from_iter(led.keys().copied());
         brokers.sort_by_key(|id| Reverse(led[id]));
@@ -87,7 +119,13 @@ impl LoadBalancer {
             .saturating_sub(transfers.count());
         let previous = core::mem::take(&mut self.overloaded_since);
         for from in brokers {
-            while let Some((id, load, (to, log_id))) = self.best_move(from, &led, view, queue) {
+            while let Some(best) = self.best_move(from, &led, view, queue) {
+                let Candidate {
+                    partition: id,
+                    load,
+                    to,
+                    log_id,
+                } = best;
                 let since = previous.get(&from).copied().unwrap_or(now);
                 self.overloaded_since.insert(from, since);
                 let is_due =
@@ -96,9 +134,18 @@ impl LoadBalancer {
                     break;
                 };
                 queue.enqueue(id, partition, now).handover_target = Some(log_id);
-                self.moved.insert(id, (to, now));
-                let expected = self.expected.entry(to).or_insert((led[&to], now));
-                expected.0 = expected.0.saturating_add(load / 2);
+                self.moved.insert(
+                    id,
+                    RecentMove {
+                        to,
+                        started_at: now,
+                    },
+                );
+                let expected = self.expected.entry(to).or_insert(ExpectedLoad {
+                    load: led[&to],
+                    transferred_at: now,
+                });
+                expected.load = expected.load.saturating_add(load / 2);
                 led.entry(from)
                     .and_modify(|total| *total = total.saturating_sub(load));
                 led.entry(to)
@@ -108,14 +155,14 @@ impl LoadBalancer {
         }
     }
 
-    /// The partition, load and target of the move that brings `from` closest to another broker.
+    /// The move that brings `from` closest to another broker.
     fn best_move(
         &self,
         from: BrokerId,
         led: &BTreeMap<BrokerId, u64>,
         view: &View<'_>,
         queue: &WorkQueue,
-    ) -> Option<(PartitionId, u64, (BrokerId, LogId))> {
+    ) -> Option<Candidate> {
         let high = led[&from];
         if !led.values().any(|low| is_uneven(high, *low)) {
             return None;
@@ -136,7 +183,7 @@ impl LoadBalancer {
                         && self
                             .expected
                             .get(&replica.broker)
-                            .is_none_or(|(_, at)| *at == view.now)
+                            .is_none_or(|expected| expected.transferred_at == view.now)
                 });
                 let (low, target) = targets
                     .filter_map(|replica| {
@@ -152,13 +199,20 @@ impl LoadBalancer {
                     target,
                 ))
             });
-        moves.min().map(|(_, id, load, target)| (id, load, target))
+        let (_, partition, load, (to, log_id)) = moves.min()?;
+        Some(Candidate {
+            partition,
+            load,
+            to,
+            log_id,
+        })
     }
 
     /// A transfer that failed is repeated after `balance_after_ms`.
     fn is_pinned(&self, id: PartitionId, partition: &Partition, view: &View<'_>) -> bool {
-        self.moved.get(&id).is_some_and(|&(to, at)| {
-            partition.leader == to || view.now.ms_since(at) < view.settings.balance_after_ms
+        self.moved.get(&id).is_some_and(|moved| {
+            partition.leader == moved.to
+                || view.now.ms_since(moved.started_at) < view.settings.balance_after_ms
         })
     }
 
@@ -167,7 +221,7 @@ impl LoadBalancer {
         &self,
         (id, partition): (PartitionId, &Partition),
         to: BrokerId,
-        planned: &[(PartitionId, BrokerId, BrokerId)],
+        planned: &[Transfer],
         view: &View<'_>,
     ) -> bool {
         if self.is_pinned(id, partition, view) {
@@ -181,14 +235,27 @@ impl LoadBalancer {
         if load_of(id, partition.leader) == 0 {
             return true;
         }
+        let proposed = Transfer {
+            partition: id,
+            from: partition.leader,
+            to,
+        };
         let [source, target] = [partition.leader, to].map(|broker| {
-            let moves = planned.iter().copied().chain([(id, partition.leader, to)]);
+            let moves = planned.iter().copied().chain([proposed]);
             let led = self.reports.get(&broker).map_or(0, |report| report.led);
-            moves.fold(led, |led, (id, from, to)| match broker {
-                _ if broker == from => led.saturating_sub(load_of(id, from)),
-                _ if broker == to => led.saturating_add(load_of(id, from)),
-                _ => led,
-            })
+            moves.fold(
+                led,
+                |led,
+                 Transfer {
+                     partition: id,
+                     from,
+                     to,
+                 }| match broker {
+                    _ if broker == from => led.saturating_sub(load_of(id, from)),
+                    _ if broker == to => led.saturating_add(load_of(id, from)),
+                    _ => led,
+                },
+            )
         });
         target.saturating_sub(source) < DIFFERENCE_MIN.max(target / 4) / 2
     }

@@ -61,6 +61,7 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Decoder, Encode, decode};
 
 use crate::ids::RandomId;
+use crate::invariants::{CheckSchedule, Checker};
 
 pub use brokers::{
     AcceptedLoss, BrokerSettings, BrokerStart, accept_loss, bump_producer_epoch, describe_broker,
@@ -274,12 +275,19 @@ pub struct Controller {
     fenced_since: BTreeMap<BrokerId, Monotonic>,
     /// The last heartbeat of each broker. Also tracked on standby, so that a controller failover
     /// does not reset session timeouts.
-    last_heartbeats: BTreeMap<BrokerId, (IncarnationId, Monotonic)>,
+    last_heartbeats: BTreeMap<BrokerId, LastHeartbeat>,
     /// Incarnations that have exited. Also tracked on standby, so that a new controller does not
     /// wait for their sessions to expire.
     exited: BTreeMap<BrokerId, IncarnationId>,
     /// `Some` while this controller is active.
     term: Option<Term>,
+    checks: CheckSchedule,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LastHeartbeat {
+    incarnation: IncarnationId,
+    received_at: Monotonic,
 }
 
 /// The volatile state of the active controller.
@@ -305,6 +313,7 @@ impl Controller {
             last_heartbeats: BTreeMap::new(),
             exited: BTreeMap::new(),
             term: None,
+            checks: CheckSchedule::default(),
         }
     }
 
@@ -346,6 +355,22 @@ impl Controller {
             ControllerEvent::Tick => {}
         }
         self.run_due_work(now, random_id, effects);
+        self.checks = self
+            .checks
+            .after_step(|checker| self.check_invariants(checker));
+    }
+
+    /// Changes after which steps the controller checks its invariants.
+    pub fn set_check_schedule(&mut self, schedule: CheckSchedule) {
+        self.checks = schedule;
+    }
+
+    fn check_invariants(&self, checker: &mut Checker) {
+        self.image.check_invariants(checker);
+        if let Some(term) = &self.term {
+            term.sessions.check_invariants(&self.image, checker);
+            term.queue.check_invariants(&self.image, checker);
+        }
     }
 
     /// When the next [`ControllerEvent::Tick`] is due, or `None` on standby.
@@ -398,8 +423,8 @@ impl Controller {
     ) -> u64 {
         let session_ms = self.settings.session_ms;
         match self.last_heartbeats.get(&broker) {
-            Some((last_seen, at)) if *last_seen == incarnation => session_ms
-                .saturating_sub(now.ms_since(*at))
+            Some(last) if last.incarnation == incarnation => session_ms
+                .saturating_sub(now.ms_since(last.received_at))
                 .max(session_ms / 3),
             _ => session_ms,
         }
@@ -477,7 +502,13 @@ impl Controller {
 
     fn on_heartbeat(&mut self, broker: BrokerId, incarnation: IncarnationId, now: Monotonic) {
         if self.image.broker(broker).is_some() {
-            self.last_heartbeats.insert(broker, (incarnation, now));
+            self.last_heartbeats.insert(
+                broker,
+                LastHeartbeat {
+                    incarnation,
+                    received_at: now,
+                },
+            );
             self.exited.remove(&broker);
         }
         let session_ms = self.settings.session_ms;

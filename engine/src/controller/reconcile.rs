@@ -104,8 +104,9 @@ pub(super) struct ReceivedPromise {
 pub(super) struct Handover {
     /// The target replica.
     pub(super) to: LogId,
-    /// The current leader's broker and the target's broker.
-    pub(super) brokers: (BrokerId, BrokerId),
+    /// The current leader's broker.
+    pub(super) from_broker: BrokerId,
+    pub(super) to_broker: BrokerId,
     pub(super) is_ready: bool,
     deadline: Monotonic,
 }
@@ -412,7 +413,8 @@ impl PartitionReconciler {
         let deadline = view.now.plus_ms(view.settings.handover_ms);
         self.handover = Some(Handover {
             to: to.log_id,
-            brokers: (leader.broker, to.broker),
+            from_broker: leader.broker,
+            to_broker: to.broker,
             is_ready: false,
             deadline,
         });

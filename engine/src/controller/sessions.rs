@@ -2,11 +2,17 @@
 //!
 //! Only a broker's registered incarnation has a session. Safety does not depend on sessions: a
 //! broker that is wrongly considered down is fenced by leader epochs.
+//!
+//! Invariants:
+//! 1. A session belongs to its broker's registered incarnation.
+//! 2. An expiry is scheduled while a session is live.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::ids::{BrokerId, IncarnationId};
+use crate::invariants::{Checker, invariant, invariant_eq};
+use crate::metadata::Image;
 use crate::time::Monotonic;
 
 #[derive(Clone, Copy, Debug)]
@@ -175,6 +181,18 @@ impl Sessions {
         match self.sessions.get(&broker)?.state {
             State::Live { .. } => None,
             State::Expired { since, .. } => Some(since),
+        }
+    }
+
+    pub(super) fn check_invariants(&self, image: &Image, checker: &mut Checker) {
+        for (id, session) in checker.walk(&self.sessions) {
+            let registered = image.broker(*id).and_then(|broker| broker.incarnation);
+            invariant_eq!(1, Some(session.incarnation), registered);
+            invariant!(
+                2,
+                !session.state.is_live() || self.next_expiry.is_some(),
+                "the session of broker {id} never expires"
+            );
         }
     }
 }

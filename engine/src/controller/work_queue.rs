@@ -1,11 +1,16 @@
 //! Schedules the partitions that need reconciliation.
+//!
+//! Invariants:
+//! 1. `due` has exactly the deadlines of the queued partitions.
+//! 2. A queued partition is in the metadata image.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::reconcile::PartitionReconciler;
 use crate::ids::PartitionId;
-use crate::metadata::{MetadataRecord, Partition};
+use crate::invariants::{Checker, invariant, invariant_eq};
+use crate::metadata::{Image, MetadataRecord, Partition};
 use crate::time::Monotonic;
 
 /// Events that arrive within this delay are handled in one pass.
@@ -169,5 +174,25 @@ impl WorkQueue {
 
     pub(super) fn next_wake(&self) -> Option<Monotonic> {
         self.due.first().map(|(at, _)| *at)
+    }
+
+    pub(super) fn check_invariants(&self, image: &Image, checker: &mut Checker) {
+        let mut scheduled = 0;
+        for (id, state) in checker.walk(&self.partitions) {
+            invariant!(
+                2,
+                image.partition(*id).is_some(),
+                "partition {id} is queued"
+            );
+            if let Some(wake) = state.wake {
+                invariant!(
+                    1,
+                    self.due.contains(&(wake, *id)),
+                    "partition {id} is not due at {wake:?}"
+                );
+                scheduled += 1;
+            }
+        }
+        invariant_eq!(1, self.due.len(), scheduled);
     }
 }

@@ -15,6 +15,7 @@ use alloc::collections::VecDeque;
 use super::readahead::Readahead;
 use crate::context::{Context, Memory};
 use crate::ids::{Offset, PartitionId};
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::partition::Partitions;
 
 /// The probation queue's size is the cache size divided by this value.
@@ -126,5 +127,19 @@ impl Cache {
         self.probation.remove_partition(partition);
         self.protected.remove_partition(partition);
         self.readahead.on_closed(partition, memory);
+    }
+
+    pub fn check_invariants(&self, cache_bytes: usize, checker: &mut Checker) {
+        for queue in [&self.probation, &self.protected] {
+            let sizes = checker.walk(&queue.entries).map(|entry| entry.bytes);
+            invariant_eq!(2, queue.bytes, sizes.sum::<usize>());
+        }
+        let cached_bytes = self.probation.bytes + self.protected.bytes;
+        invariant!(
+            2,
+            cached_bytes <= cache_bytes,
+            "the queues have {cached_bytes} of {cache_bytes} bytes"
+        );
+        self.readahead.check_invariants();
     }
 }

@@ -24,6 +24,7 @@ use crate::group::{
     Probe,
 };
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
+use crate::invariants::Checker;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, SCAN_READ_BYTES};
 use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus};
 use crate::metadata::{Applied, OFFSETS_TOPIC};
@@ -446,6 +447,12 @@ impl Coordinators {
 
     pub fn is_reading(&self) -> bool {
         self.states.values().any(|state| state.read.is_some())
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        for state in checker.walk(self.states.values()) {
+            state.coordinator.check_invariants(checker);
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::effect::Effect;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 use crate::log::LogPhase;
 use crate::metadata::placement::Verdict;
-use crate::metadata::slots::SlotMap;
+use crate::metadata::slots::{RetainedCutover, SlotMap};
 use crate::metadata::{Image, MetadataRecord, Topic};
 use crate::mutations::{Rule, holds};
 use crate::partition::{Partitions, Replica};
@@ -58,7 +58,12 @@ impl Cutovers {
         cx: &mut Context,
     ) {
         let Some(map) = &topic.slot_map else { return };
-        for (slot_epoch, source, offset) in map.retained_cutovers() {
+        for RetainedCutover {
+            epoch: slot_epoch,
+            source,
+            offset,
+        } in map.retained_cutovers()
+        {
             let id = PartitionId {
                 topic: topic.id,
                 partition: PartitionIndex(source),

@@ -19,6 +19,7 @@ use super::cache::Cache;
 use crate::context::{Context, CoreSettings};
 use crate::fairness::{Share, SharedLimit};
 use crate::ids::{PartitionId, TenantId};
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
 use crate::metadata::Isolation;
@@ -502,6 +503,33 @@ impl Fetches {
 
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty()
+    }
+
+    /// The bytes that the reads in flight have reserved in the memory budget.
+    pub fn reserved_bytes(&self) -> usize {
+        self.read_limit.total()
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        let mut reads = 0;
+        for (id, state) in checker.walk(&self.pending) {
+            let is_parked = self.deadlines.contains(&(state.deadline, *id));
+            invariant!(
+                1,
+                is_parked == (state.pending_reads == 0),
+                "{id:?} has {} reads, and is_parked is {is_parked}",
+                state.pending_reads
+            );
+            reads += state.pending_reads;
+        }
+        invariant_eq!(3, self.reads.len(), reads);
+        let reserved_bytes = checker
+            .walk(self.reads.values())
+            .map(|read| read.reserved_bytes);
+        invariant_eq!(3, self.reserved_bytes(), reserved_bytes.sum::<usize>());
+        invariant_eq!(4, self.pending_limit.total(), self.pending.len());
+        self.pending_limit.check_invariants(checker);
+        self.read_limit.check_invariants(checker);
     }
 }
 

@@ -27,6 +27,7 @@
 
 mod cache;
 mod calls;
+mod checks;
 mod cleaner;
 mod coordinators;
 mod cutovers;
@@ -72,6 +73,7 @@ pub struct CoreState {
     env: Environment,
     resources: Resources,
     subsystems: Subsystems,
+    checks: checks::Checks,
 }
 
 impl CoreState {
@@ -107,14 +109,17 @@ impl CoreState {
             env,
             resources,
             subsystems,
+            checks: checks::Checks::default(),
         }
     }
 
     /// Processes one event and appends its effects. `now.monotonic` must never decrease.
     pub fn step(&mut self, event: Event, now: Now, effects: &mut Effects) {
         let applied = self.env.update(&event, now);
+        let has_image_changed = applied.is_some();
         let cx = &mut self.resources.context(&self.env, effects);
         self.subsystems.step(event, applied, cx);
+        self.run_checks(has_image_changed);
     }
 
     /// Processes several events in one step. The batches of a partition then share their replication messages and
@@ -131,6 +136,7 @@ impl CoreState {
         self.env.now = now;
         let cx = &mut self.resources.context(&self.env, effects);
         self.subsystems.step_all(events, cx);
+        self.run_checks(false);
     }
 
     /// Whether many logs were receiving small writes at the last step.

@@ -3,6 +3,7 @@
 use crate::admission::{RequestClass, admit};
 use crate::context::Context;
 use crate::ids::{LeaderEpoch, PartitionId, ProducerId, Sequence};
+use crate::invariants::Checker;
 use crate::limits::{PRODUCERS_PER_PARTITION_MAX, REJECTED_BATCHES_PER_CORE_MAX};
 use crate::metadata::Image;
 use crate::partition::{Partitions, Replica, Waiter};
@@ -224,6 +225,10 @@ impl ProducerAdmission {
     /// Memory in use and its limit, in bytes.
     pub fn bytes(&self) -> (usize, usize) {
         self.budget.bytes()
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.budget.check_invariants(checker);
     }
 }
 

@@ -17,6 +17,7 @@ use corelog_batch::BatchHeader;
 
 use crate::context::{Context, Memory};
 use crate::ids::{Offset, PartitionId};
+use crate::invariants::invariant;
 use crate::limits::READAHEAD_RANGES_MAX;
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
 use crate::partition::Replica;
@@ -153,6 +154,15 @@ impl Readahead {
         {
             memory.budget.release(entry.bytes_max);
         }
+    }
+
+    pub fn check_invariants(&self) {
+        invariant!(
+            2,
+            self.entries.len() <= READAHEAD_RANGES_MAX,
+            "there are {} entries",
+            self.entries.len()
+        );
     }
 }
 

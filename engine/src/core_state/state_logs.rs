@@ -14,6 +14,7 @@ use super::writer::{COMMIT_TIMEOUT_MS, Writer};
 use crate::context::{Context, Environment};
 use crate::effect::{CallId, Report};
 use crate::ids::{Offset, PartitionId, TenantId};
+use crate::invariants::Checker;
 use crate::objects::{Catalog, ObjectAction};
 use crate::partition::{Partitions, Replica};
 use crate::rejection::Rejection;
@@ -356,6 +357,12 @@ impl StateLogs {
             .filter(|log| log.1.machine.next_deadline().is_some_and(|at| at <= cx.now));
         for id in Vec::from_iter(due.map(|log| *log.0)) {
             self.run(id, partitions, cx, |machine, cx| machine.tick(cx));
+        }
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        for log in checker.walk(self.logs.values()) {
+            log.machine.check_invariants(checker);
         }
     }
 }

@@ -21,6 +21,7 @@
 //! 3. No decision depends on a timer firing on time, and only retention depends on the wall clock.
 //! 4. Each request receives exactly one response, unless it is canceled.
 //! 5. A request reaches only the groups of its tenant, except for [`GroupAction::ListAll`].
+//! 6. Once loading has finished, `bytes`, `tenant_loads` and `wakes` agree with the groups.
 
 mod assignment;
 mod describe;
@@ -53,6 +54,8 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use bytes::Bytes;
+
+use crate::invariants::{Checker, invariant_eq};
 
 pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord, RebalanceEvent};
 pub use incremental::{GroupMetadata, Pattern};
@@ -442,7 +445,11 @@ impl Coordinator {
     /// for [`Coordinator::purge_topic`].
     pub fn topics(&self) -> BTreeSet<TopicId> {
         let partitions = self.groups.values().flat_map(|group| {
-            let pending = group.pending_offsets.stored.keys().map(|key| &key.0);
+            let pending = group
+                .pending_offsets
+                .stored
+                .keys()
+                .map(|key| &key.partition);
             group.offsets.keys().chain(pending)
         });
         partitions.map(|partition| partition.topic).collect()
@@ -878,6 +885,34 @@ impl Coordinator {
             self.with_group(&name, now, &mut Vec::new(), |group, _| {
                 group.purge_topic(topic)
             });
+        }
+    }
+
+    /// Panics if an invariant of the coordinator or one of its groups is violated.
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.outstanding.check_invariants(checker);
+        let (mut total, mut scheduled) = (GroupLoad::default(), 0);
+        for group in checker.walk(self.groups.values()) {
+            group.check_invariants(checker);
+            total.add_group(group.bytes);
+            scheduled += usize::from(group.scheduled_wake.is_some());
+        }
+        if self.status == Status::Loading {
+            return;
+        }
+        invariant_eq!(6, self.bytes, total.bytes);
+        invariant_eq!(
+            6,
+            self.tenant_loads.values().copied().sum::<GroupLoad>(),
+            total
+        );
+        invariant_eq!(6, self.wakes.len(), scheduled);
+        for (at, name) in &self.wakes {
+            invariant_eq!(
+                6,
+                self.groups.get(name).and_then(|group| group.scheduled_wake),
+                Some(*at)
+            );
         }
     }
 }

@@ -5,6 +5,7 @@
 //!    therefore never receives two responses, or a response after it was canceled.
 //! 2. The state change of an append is stored with it and applied when the append is committed.
 //!    Successes are reported in token order, which is log order.
+//! 3. The limits are charged for exactly the pending requests and appends.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -18,6 +19,7 @@ use super::transactions::OffsetChanges;
 use super::{AppendToken, GroupEffect, GroupEffects, GroupRecord, Settings};
 use crate::fairness::{Share, SharedLimit};
 use crate::ids::{Generation, PartitionId, TenantId, TopicId};
+use crate::invariants::{Checker, invariant_eq};
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, Join, RequestId};
 use crate::time::Now;
@@ -85,11 +87,17 @@ pub(super) struct PendingAppend {
     pub bytes: usize,
 }
 
+#[derive(Debug)]
+struct PendingRequest {
+    tenant: TenantId,
+    /// The group in which a join or sync is parked.
+    parked_in: Option<GroupId>,
+}
+
 /// Pending requests and in-flight appends.
 #[derive(Debug)]
 pub(super) struct PendingOperations {
-    /// The tenant of each request, and the group of a parked join or sync.
-    requests: BTreeMap<RequestId, (TenantId, Option<GroupId>)>,
+    requests: BTreeMap<RequestId, PendingRequest>,
     request_usage: SharedLimit,
     appends: BTreeMap<AppendToken, PendingAppend>,
     append_limit: SharedLimit,
@@ -116,7 +124,13 @@ impl PendingOperations {
     /// Registers a request that needs a response.
     pub(super) fn register(&mut self, id: RequestId, tenant: TenantId) {
         self.request_usage.add(tenant, 1);
-        let previous = self.requests.insert(id, (tenant, None));
+        let previous = self.requests.insert(
+            id,
+            PendingRequest {
+                tenant,
+                parked_in: None,
+            },
+        );
         assert!(previous.is_none(), "request id is already in use");
     }
 
@@ -137,8 +151,8 @@ impl PendingOperations {
 
     /// Records the group in which a request is waiting.
     pub(super) fn park(&mut self, id: RequestId, group: &GroupId) {
-        if let Some((_, entry)) = self.requests.get_mut(&id) {
-            *entry = Some(group.clone());
+        if let Some(request) = self.requests.get_mut(&id) {
+            request.parked_in = Some(group.clone());
         }
     }
 
@@ -150,14 +164,14 @@ impl PendingOperations {
     /// Unregisters a request without responding. Returns `None` if it was not pending, and
     /// otherwise the group in which it was parked, if any.
     pub(super) fn cancel(&mut self, id: RequestId) -> Option<Option<GroupId>> {
-        let (tenant, group) = self.requests.remove(&id)?;
+        let PendingRequest { tenant, parked_in } = self.requests.remove(&id)?;
         self.request_usage.release(tenant, 1);
-        Some(group)
+        Some(parked_in)
     }
 
     /// Fails all pending requests with `rejection` and discards all in-flight appends.
     pub(super) fn reject_all(&mut self, rejection: Rejection, out: &mut GroupEffects) {
-        for (id, (tenant, _)) in core::mem::take(&mut self.requests) {
+        for (id, PendingRequest { tenant, .. }) in core::mem::take(&mut self.requests) {
             self.request_usage.release(tenant, 1);
             out.push(GroupEffect::Reply {
                 id,
@@ -202,6 +216,24 @@ impl PendingOperations {
             | Change::Transaction { changes, .. } => Some(changes),
             _ => None,
         }
+    }
+
+    pub(super) fn check_invariants(&self, checker: &mut Checker) {
+        for limit in [
+            &self.request_usage,
+            &self.append_limit,
+            &self.append_bytes_limit,
+        ] {
+            limit.check_invariants(checker);
+        }
+        let bytes: usize = checker
+            .walk(self.appends.values())
+            .map(|append| append.bytes)
+            .sum();
+        invariant_eq!(3, self.request_usage.total(), self.requests.len());
+        invariant_eq!(3, self.append_limit.total(), self.appends.len());
+        invariant_eq!(3, self.append_bytes_limit.total(), bytes);
+        invariant_eq!(3, self.append_bytes, bytes);
     }
 }
 

@@ -138,7 +138,13 @@ impl Key {
                 put_group(&mut out, group);
                 put_partition(&mut out, *partition);
             }
-            Self::Pending(group, (partition, producer)) => {
+            Self::Pending(
+                group,
+                PendingKey {
+                    partition,
+                    producer,
+                },
+            ) => {
                 put_group(&mut out, group);
                 put_partition(&mut out, *partition);
                 put_varint(&mut out, producer.get());
@@ -164,7 +170,10 @@ impl Key {
             6 => Self::SnapshotEnd,
             kind if kind & !TENANT_FLAG == 7 => Self::Pending(
                 reader.group(kind)?,
-                (reader.partition()?, ProducerId(reader.varint()?)),
+                PendingKey {
+                    partition: reader.partition()?,
+                    producer: ProducerId(reader.varint()?),
+                },
             ),
             8 => Self::Barrier,
             kind if kind & !TENANT_FLAG == 9 => Self::Starts(reader.group(kind)?),

@@ -12,6 +12,7 @@ use super::record::{
 };
 use super::snapshot::SnapshotSchedule;
 use super::state::Group;
+use super::transactions::PendingKey;
 use crate::ids::TopicId;
 
 /// A log record could not be decoded. The partition must then not be served.
@@ -90,7 +91,7 @@ impl ModifiedKeys {
             Key::Group(group) | Key::Generation(group) | Key::Starts(group) => {
                 self.groups.contains(group)
             }
-            Key::Offset(group, partition) | Key::Pending(group, (partition, _)) => {
+            Key::Offset(group, partition) | Key::Pending(group, PendingKey { partition, .. }) => {
                 self.groups.contains(group) || self.topics.contains(&partition.topic)
             }
             Key::Topic(_) | Key::SnapshotBegin | Key::SnapshotEnd | Key::Barrier => false,

@@ -24,6 +24,7 @@ use super::settings::{NAME_BYTES_MAX, RECORD_BYTES_PER_MS};
 use super::transactions::PendingOffsets;
 use super::{AppendToken, GroupRecord};
 use crate::ids::{Generation, PartitionId};
+use crate::invariants::{Checker, invariant_eq};
 use crate::rejection::Rejection;
 use crate::request::{GroupState, Join, MemberFence, RequestId};
 use crate::time::Monotonic;
@@ -466,8 +467,10 @@ impl Group {
 
     /// Registers a member id with which the client must rejoin before `deadline`.
     pub(super) fn add_pending_member(&mut self, id: String, deadline: Monotonic) {
-        self.bytes += pending_member_bytes(&id);
-        self.pending_members.insert(id, deadline);
+        let bytes = pending_member_bytes(&id);
+        if self.pending_members.insert(id, deadline).is_none() {
+            self.bytes += bytes;
+        }
         self.wake_by(deadline);
     }
 
@@ -513,7 +516,6 @@ impl Group {
     }
 
     /// Recomputes the estimated memory of the group, in bytes.
-    #[cfg(test)]
     pub(super) fn count_bytes(&self) -> usize {
         let members: usize = self
             .members
@@ -596,5 +598,35 @@ impl Group {
         }
         self.leader = recorded.leader;
         self.set_recorded(value);
+    }
+
+    pub(super) fn check_invariants(&self, checker: &mut Checker) {
+        // A replayed record can violate invariant 2, and repeat an instance id.
+        for (instance, holder) in checker.walk(&self.instances) {
+            let held = self
+                .members
+                .get(holder)
+                .and_then(|member| member.instance_id.as_ref());
+            invariant_eq!(1, held, Some(instance));
+        }
+        let (mut members_bytes, mut joining, mut protocols) = (0, 0, 0);
+        for (id, member) in checker.walk(&self.members) {
+            checker.count(member.protocols.len());
+            members_bytes += member.bytes(id);
+            joining += usize::from(member.pending_join.is_some());
+            protocols += member.protocol_names().count();
+        }
+        invariant_eq!(3, self.members_bytes, members_bytes);
+        invariant_eq!(3, self.joining, joining);
+        invariant_eq!(3, self.protocol_counts.values().sum::<usize>(), protocols);
+        let metadata_bytes = checker
+            .walk(self.offsets.values())
+            .map(|stored| stored.metadata.len());
+        invariant_eq!(3, self.offset_metadata_bytes, metadata_bytes.sum::<usize>());
+        checker.count(self.pending_offsets.stored.len() + self.pending_members.len());
+        invariant_eq!(3, self.bytes, self.count_bytes());
+        if let Some(incremental) = &self.incremental {
+            incremental.check_invariants(checker);
+        }
     }
 }

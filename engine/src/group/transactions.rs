@@ -28,7 +28,11 @@ use crate::rejection::Rejection;
 use crate::request::{GroupResponse, MemberFence, RequestId};
 use crate::transaction::{Marker, Outcome, TransactionalCommit};
 
-pub(super) type PendingKey = (PartitionId, ProducerId);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PendingKey {
+    pub partition: PartitionId,
+    pub producer: ProducerId,
+}
 
 /// The pending offsets of a group.
 #[derive(Debug, Default)]
@@ -96,7 +100,10 @@ impl PendingOffsets {
         &self,
         producer: ProducerId,
     ) -> impl Iterator<Item = (PendingKey, &PendingOffset)> {
-        let own = self.stored.iter().filter(move |(key, _)| key.1 == producer);
+        let own = self
+            .stored
+            .iter()
+            .filter(move |(key, _)| key.producer == producer);
         own.map(|(key, pending)| (*key, pending))
     }
 
@@ -109,7 +116,7 @@ impl PendingOffsets {
         self.adding
             .keys()
             .chain(removing)
-            .any(|key| key.1 == producer)
+            .any(|key| key.producer == producer)
     }
 }
 
@@ -145,7 +152,7 @@ impl Group {
         let is_current = |serial: &_| {
             self.pending_offsets
                 .of_producer(producer)
-                .all(|pending| pending.1.serial <= *serial)
+                .all(|(_, pending)| pending.serial <= *serial)
         };
         let Some(serial) = request.serial.filter(is_current) else {
             return ctx.reject(id, Rejection::InvalidTxnState);
@@ -174,7 +181,13 @@ impl Group {
                             order,
                             offset,
                         };
-                        changes.added.push(((partition, producer), pending));
+                        changes.added.push((
+                            PendingKey {
+                                partition,
+                                producer,
+                            },
+                            pending,
+                        ));
                     } else {
                         changes.committed.push((partition, offset));
                     }
@@ -183,10 +196,10 @@ impl Group {
             results.push((partition, result));
         }
         results.truncate(requested);
-        if results.iter().all(|result| result.1.is_err()) {
+        if results.iter().all(|(_, result)| result.is_err()) {
             return ctx.reply(id, Ok(GroupResponse::Committed(results)));
         }
-        keep_last(&mut changes.added, |((partition, _), _)| *partition);
+        keep_last(&mut changes.added, |(key, _)| key.partition);
         self.append_transaction(id, changes, GroupResponse::Committed(results), ctx);
     }
 
@@ -217,14 +230,14 @@ impl Group {
             changes.removed.push(key);
             if marker.outcome == Outcome::Commit
                 && marker.serial == Some(own.serial)
-                && !ctx.purging_topics.contains(&key.0.topic)
+                && !ctx.purging_topics.contains(&key.partition.topic)
             {
                 let earlier = pending
                     .stored
-                    .range(keys_of(key.0))
-                    .filter(|pending| pending.1.order < own.order);
+                    .range(keys_of(key.partition))
+                    .filter(|(_, pending)| pending.order < own.order);
                 changes.removed.extend(earlier.map(|pending| *pending.0));
-                changes.committed.push((key.0, own.offset.clone()));
+                changes.committed.push((key.partition, own.offset.clone()));
             }
         }
         // An earlier offset of another producer may be about to be replaced by a later one.
@@ -315,7 +328,8 @@ impl Group {
     /// The keys of the pending offsets of a topic.
     pub(super) fn pending_keys_of(&self, topic: TopicId) -> impl Iterator<Item = PendingKey> {
         let keys = self.pending_offsets.stored.keys();
-        keys.copied().filter(move |key| key.0.topic == topic)
+        keys.copied()
+            .filter(move |key| key.partition.topic == topic)
     }
 }
 
@@ -333,7 +347,11 @@ pub(super) fn pending_bytes(group: &GroupId, offset: &StoredOffset) -> usize {
 }
 
 fn keys_of(partition: PartitionId) -> RangeInclusive<PendingKey> {
-    (partition, ProducerId::ZERO)..=(partition, ProducerId(u64::MAX))
+    let key = |producer| PendingKey {
+        partition,
+        producer,
+    };
+    key(ProducerId::ZERO)..=key(ProducerId(u64::MAX))
 }
 
 /// Returns whether the key had a count.

@@ -1,4 +1,7 @@
 //! The state machine of one partition of the catalog.
+//!
+//! Invariants:
+//! 1. At most [`CONFIRMATIONS_MAX`] pins wait for the store.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -17,6 +20,7 @@ use super::{
     issuing_epoch, new_id, payload_path,
 };
 use crate::ids::{LeaderEpoch, Offset, TenantId, TopicId};
+use crate::invariants::{Checker, invariant};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Request, RequestId, RequestResult, Response};
@@ -137,6 +141,16 @@ impl StateMachine for Catalog {
 
     fn maintain(&mut self, cx: &mut StateContext) {
         self.collector.maintain(&mut self.table, cx);
+    }
+
+    fn check_invariants(&self, checker: &mut Checker) {
+        self.table.check_invariants(checker);
+        let waiting = self.confirmations.len();
+        invariant!(
+            1,
+            waiting <= CONFIRMATIONS_MAX,
+            "{waiting} pins are waiting"
+        );
     }
 }
 
@@ -355,8 +369,8 @@ impl Catalog {
             .find(|pin| pin.partition == partition)
         {
             Some(pin) => {
-                let known = pin.offsets.unwrap_or((first, end));
-                pin.offsets = Some((known.0.min(first), known.1.max(end)));
+                let (known_first, known_end) = pin.offsets.unwrap_or((first, end));
+                pin.offsets = Some((known_first.min(first), known_end.max(end)));
             }
             None => object.pins.push(Pin {
                 partition,

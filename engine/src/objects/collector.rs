@@ -33,25 +33,51 @@ pub(super) struct Collector {
     next_pass: Monotonic,
     /// If the current pass writes every object again, the offset at which it began.
     compacting_from: Option<Offset>,
-    /// The latest report of each partition, and whether the current pass has asked for another.
-    bounds: BTreeMap<PartitionId, (Option<ReferenceBounds>, bool)>,
+    bounds: BTreeMap<PartitionId, CachedBounds>,
     unpolled: BTreeSet<PartitionId>,
     polls: BTreeMap<u64, PartitionId>,
     probes: Probes,
     check: Check,
-    deletion: Option<(u64, Vec<ObjectId>)>,
+    deletion: Option<Deletion>,
     sweep: Sweep,
 }
 
-/// An index in [`Check::objects`], and the offsets of one of its pins.
-type Question = (usize, (Offset, Offset));
+#[derive(Debug, Default)]
+struct CachedBounds {
+    /// The latest report of the partition.
+    latest: Option<ReferenceBounds>,
+    /// Whether the current pass has asked for another.
+    is_requested: bool,
+}
+
+/// A request to delete objects from the store.
+#[derive(Debug)]
+struct Deletion {
+    token: u64,
+    ids: Vec<ObjectId>,
+}
+
+/// Whether a retry log holds the offsets of a pin.
+#[derive(Clone, Copy, Debug)]
+struct Question {
+    /// An index in [`Check::objects`].
+    object: usize,
+    offsets: (Offset, Offset),
+}
+
+#[derive(Debug)]
+struct CheckedObject {
+    id: ObjectId,
+    /// The object as it was when the check began.
+    object: Object,
+    /// Whether a retry log may hold it.
+    is_held: bool,
+}
 
 /// The objects for which retry logs are being asked.
 #[derive(Debug, Default)]
 struct Check {
-    /// Each object, as it was when the check began, and whether a retry log may hold it.
-    objects: Vec<(ObjectId, Object, bool)>,
-    /// The indexes in `objects` and the offsets to send to each retry log.
+    objects: Vec<CheckedObject>,
     unsent: BTreeMap<PartitionId, Vec<Question>>,
     calls: BTreeMap<u64, Vec<usize>>,
 }
@@ -82,19 +108,14 @@ impl Collector {
             }
             self.next_pass = now.plus_ms((settings.grace_ms / 4).min(PASS_INTERVAL_MS_MAX));
             self.bounds
-                .retain(|_, cached| core::mem::take(&mut cached.1));
+                .retain(|_, cached| core::mem::take(&mut cached.is_requested));
             self.probes.start_pass();
             let live = table.len() as u64;
             let obsolete = (cx.log_end.0.saturating_sub(cx.log_start.0)).saturating_sub(live);
             let is_due = obsolete >= settings.compaction_entries.max(live);
             self.compacting_from = is_due.then_some(cx.log_end);
         }
-        let ids = Vec::from_iter(
-            table
-                .after(self.cursor)
-                .map(|entry| entry.0)
-                .take(VISITS_MAX),
-        );
+        let ids = Vec::from_iter(table.after(self.cursor).map(|(id, _)| id).take(VISITS_MAX));
         let mut deleted = Vec::new();
         for &id in &ids {
             if deleted.len().max(self.check.objects.len()) == PATHS_MAX {
@@ -117,7 +138,8 @@ impl Collector {
         }
         if !deleted.is_empty() {
             let (ids, paths) = deleted.into_iter().unzip();
-            self.deletion = Some((cx.store(StoreRequest::Delete { paths }), ids));
+            let token = cx.store(StoreRequest::Delete { paths });
+            self.deletion = Some(Deletion { token, ids });
         }
     }
 
@@ -175,7 +197,7 @@ impl Collector {
                     // Truncated offsets must not remain in the pin: a retry log that waits for new messages there
                     // would appear to hold the object.
                     if let Some(bounds) = bounds.filter(|bounds| is_deleted(pin, bounds))
-                        && pin.offsets.is_some_and(|offsets| offsets.1 > bounds.start)
+                        && pin.offsets.is_some_and(|(_, end)| end > bounds.start)
                     {
                         let partition = pin.partition;
                         return table.update(id, |object| object.truncate(partition, bounds.start));
@@ -201,11 +223,11 @@ impl Collector {
 
     /// Returns the partition's latest report, and requests a new one once per pass.
     fn bounds_of(&mut self, partition: PartitionId) -> Option<ReferenceBounds> {
-        let (bounds, is_requested) = self.bounds.entry(partition).or_default();
-        if !core::mem::replace(is_requested, true) {
+        let cached = self.bounds.entry(partition).or_default();
+        if !core::mem::replace(&mut cached.is_requested, true) {
             self.unpolled.insert(partition);
         }
-        *bounds
+        cached.latest
     }
 
     fn send_calls(&mut self, table: &mut Table, cx: &mut StateContext) {
@@ -228,10 +250,10 @@ impl Collector {
         cx: &mut StateContext,
     ) {
         if let Some(partition) = self.polls.remove(&token) {
-            if let (Ok(Response::ReferenceBounds(new)), Some((bounds, _))) =
+            if let (Ok(Response::ReferenceBounds(new)), Some(cached)) =
                 (result, self.bounds.get_mut(&partition))
             {
-                *bounds = Some(new);
+                cached.latest = Some(new);
             }
         } else if self.probes.owns(token) {
             self.probes.on_response(result, cx);
@@ -248,7 +270,8 @@ impl Collector {
         table: &mut Table,
         cx: &mut StateContext,
     ) {
-        let Some((_, ids)) = self.deletion.take_if(|deletion| deletion.0 == token) else {
+        let Some(Deletion { ids, .. }) = self.deletion.take_if(|deletion| deletion.token == token)
+        else {
             return self.sweep.on_store(token, result, table, cx);
         };
         // After a failure, the next pass repeats the deletion.
@@ -297,13 +320,17 @@ impl Check {
                     topic: retry.id,
                     ..pin.partition
                 };
-                self.unsent
-                    .entry(log)
-                    .or_default()
-                    .push((self.objects.len(), offsets));
+                self.unsent.entry(log).or_default().push(Question {
+                    object: self.objects.len(),
+                    offsets,
+                });
             }
         }
-        self.objects.push((id, object.clone(), false));
+        self.objects.push(CheckedObject {
+            id,
+            object: object.clone(),
+            is_held: false,
+        });
     }
 
     /// A retry log that does not respond may hold every object.
@@ -317,7 +344,7 @@ impl Check {
         };
         let indexes = self.calls.remove(&token).unwrap_or_default();
         for (position, index) in indexes.into_iter().enumerate() {
-            self.objects[index].2 |= held.get(position) != Some(&false);
+            self.objects[index].is_held |= held.get(position) != Some(&false);
         }
     }
 
@@ -325,14 +352,22 @@ impl Check {
         while self.calls.len() < CALLS_MAX
             && let Some((log, questions)) = self.unsent.pop_first()
         {
-            let (indexes, ranges) = questions.into_iter().unzip();
+            let (indexes, ranges) = questions
+                .iter()
+                .map(|question| (question.object, question.offsets))
+                .unzip();
             let token = cx.call(log, Request::Share(log, ShareAction::FindHeld(ranges)));
             self.calls.insert(token, indexes);
         }
         if !self.calls.is_empty() {
             return;
         }
-        for (id, checked, is_held) in self.objects.drain(..) {
+        for CheckedObject {
+            id,
+            object: checked,
+            is_held,
+        } in self.objects.drain(..)
+        {
             let state = match (checked.state, is_held) {
                 (_, true) => ObjectState::Pinned,
                 (ObjectState::Pinned, false) => ObjectState::Unpinned(cx.now.wall.0),

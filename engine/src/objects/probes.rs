@@ -28,7 +28,11 @@ const READ_BYTES: usize = 64 << 10;
 /// A batch that decompresses to more bytes would block the core, so it counts as a reference.
 const BODY_BYTES_MAX: usize = 2 << 20;
 
-type Key = (PartitionId, ObjectId);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    partition: PartitionId,
+    object: ObjectId,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Probes {
@@ -77,7 +81,10 @@ impl Probes {
             return false;
         };
         let (key, horizon, epoch) = (
-            (pin.partition, id),
+            Key {
+                partition: pin.partition,
+                object: id,
+            },
             compaction.horizon,
             bounds.oldest_ticket.epoch,
         );
@@ -118,14 +125,14 @@ impl Probes {
             self.last.map_or(Bound::Unbounded, Bound::Excluded),
             Bound::Unbounded,
         );
-        let Some((&key, probe)) = self.probes.range(later).find(|entry| entry.1.is_due()) else {
+        let Some((&key, probe)) = self.probes.range(later).find(|(_, probe)| probe.is_due()) else {
             // The next round starts in the next second.
             self.last = None;
             return;
         };
         let fetch = Fetch {
             partitions: vec![FetchPartition {
-                partition: key.0,
+                partition: key.partition,
                 offset: probe.unchecked.start,
                 bytes_max: READ_BYTES,
                 leader_epoch: Some(probe.epoch),
@@ -139,7 +146,7 @@ impl Probes {
             reader: None,
         };
         self.call = Some((
-            cx.call(key.0, Request::Fetch(fetch)),
+            cx.call(key.partition, Request::Fetch(fetch)),
             Step::Read(probe.horizon, probe.epoch),
         ));
         self.last = Some(key);
@@ -147,7 +154,7 @@ impl Probes {
     }
 
     pub fn owns(&self, token: u64) -> bool {
-        self.call.is_some_and(|call| call.0 == token)
+        self.call.is_some_and(|(call, _)| call == token)
     }
 
     /// After an error, the probe is repeated in the next round.
@@ -161,11 +168,14 @@ impl Probes {
                     .pop()
                     .and_then(|part| part.result.ok())
                     .map(|fetched| fetched.batches);
-                let (end, is_found) =
-                    scan(&chunks.unwrap_or_default(), key.1, probe.unchecked.clone());
+                let (end, is_found) = scan(
+                    &chunks.unwrap_or_default(),
+                    key.object,
+                    probe.unchecked.clone(),
+                );
                 if end > probe.unchecked.start {
                     self.call = Some((
-                        cx.call(key.0, Request::ReferenceBounds(key.0)),
+                        cx.call(key.partition, Request::ReferenceBounds(key.partition)),
                         Step::Confirm(end, epoch),
                     ));
                 } else if is_found {

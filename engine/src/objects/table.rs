@@ -2,6 +2,9 @@
 //!
 //! Each record of the log has the complete state of one object, or its removal. The log can therefore be truncated once
 //! every object has been written again.
+//!
+//! Invariants:
+//! 1. `count` is charged for every object, and `bytes` has only tenants with objects.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -16,6 +19,7 @@ use super::{ObjectId, ObjectState, PayloadRef, Ticket, object_id};
 use crate::encoding::{decode, encode};
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::state_log::{next_batch, values};
 
 /// A session or a payload.
@@ -89,7 +93,9 @@ impl Object {
             .filter(|pin| pin.partition == partition)
         {
             let ranges = pin.offsets.into_iter().chain(offsets);
-            pin.offsets = ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+            pin.offsets = ranges.reduce(|(first, end), (other_first, other_end)| {
+                (first.min(other_first), end.max(other_end))
+            });
             (pin.pending_from, pin.has_several_pending) = (None, false);
         }
         self.pins
@@ -106,9 +112,7 @@ impl Object {
             .iter_mut()
             .filter(|pin| pin.partition == partition)
         {
-            pin.offsets = pin
-                .offsets
-                .map(|offsets| (offsets.0.min(end), offsets.1.min(end)));
+            pin.offsets = pin.offsets.map(|(from, to)| (from.min(end), to.min(end)));
         }
     }
 
@@ -210,5 +214,17 @@ impl Table {
             self.apply(id, object);
         }
         Ok(())
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.count.check_invariants(checker);
+        invariant_eq!(1, self.count.total(), self.objects.len());
+        for (tenant, bytes) in checker.walk(&self.bytes) {
+            invariant!(
+                1,
+                self.count.used(*tenant) > 0,
+                "tenant {tenant} has {bytes} bytes without an object"
+            );
+        }
     }
 }

@@ -19,19 +19,26 @@ use crate::ids::{LeaderEpoch, PartitionId, TopicId};
 use crate::partition_map::PartitionMap;
 use crate::time::Monotonic;
 
+/// A leader that is creating its log.
+#[derive(Clone, Copy, Debug)]
+struct Start {
+    partition: PartitionId,
+    /// The start no longer counts after this time, so that a partition without a quorum does not block the others.
+    until: Monotonic,
+}
+
 /// The deferred leaders of one core. An entry can outlive its leader.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredLeaders {
     queue: VecDeque<PartitionId>,
-    /// The starts in progress, oldest first. Each has a time after which it no longer counts, so
-    /// that a partition without a quorum does not block the others.
-    starting: VecDeque<(PartitionId, Monotonic)>,
+    /// The starts in progress, oldest first.
+    starting: VecDeque<Start>,
 }
 
 impl DeferredLeaders {
     /// Ends the start of a leader whose epoch entry is committed.
     pub(super) fn on_started(&mut self, id: PartitionId) {
-        self.starting.retain(|start| start.0 != id);
+        self.starting.retain(|start| start.partition != id);
     }
 }
 
@@ -43,9 +50,12 @@ pub(super) fn start_queued(
     cx: &mut Context,
 ) {
     let (now, limit) = (cx.now, cx.env.settings.replication.background_starts_max);
-    let is_over = |(id, until): &mut (PartitionId, Monotonic)| {
-        *until <= now
-            || replicas.get(id).and_then(|replica| replica.startup()) != Some(Startup::Starting)
+    let is_over = |start: &mut Start| {
+        start.until <= now
+            || replicas
+                .get(&start.partition)
+                .and_then(|replica| replica.startup())
+                != Some(Startup::Starting)
     };
     while cx.deferred.starting.pop_front_if(is_over).is_some() {}
     while cx.deferred.starting.len() < limit
@@ -112,7 +122,10 @@ impl Replica {
         self.store.log.initialize(cx.disk(id));
         let timeout_ms = cx.env.settings.replication.commit_timeout_ms;
         let until = cx.now.plus_ms(timeout_ms / 2);
-        cx.deferred.starting.push_back((id, until));
+        cx.deferred.starting.push_back(Start {
+            partition: id,
+            until,
+        });
         cx.scheduler.mark_dirty(id);
     }
 }

@@ -113,4 +113,8 @@ impl Deletions {
             deletion.complete(Err(rejection), cx);
         }
     }
+
+    pub fn len(&self) -> usize {
+        self.pending.len()
+    }
 }

@@ -40,7 +40,7 @@ impl EpochHistory {
             newest: store.epoch.max(log.epoch().unwrap_or_default()),
             found: log
                 .end_of_epoch(epoch)
-                .map(|(epoch, end)| EpochEnd { epoch, end }),
+                .map(|crate::log::EpochEnd { epoch, end }| EpochEnd { epoch, end }),
             readable_from: store.log_start(),
             covered_from: oldest.map_or(log.end(), |entry| entry.first_offset.max(start)),
             start,

@@ -1,4 +1,7 @@
 //! The follower role: applies the leader's appends to the local log and acknowledges them.
+//!
+//! Invariants:
+//! 1. At most [`APPENDS_WAITING_MAX`] messages are queued.
 
 use alloc::collections::VecDeque;
 
@@ -9,6 +12,7 @@ use super::reports::Reporter;
 use super::store::{Store, TruncationDecision};
 use crate::context::Context;
 use crate::ids::{LeaderEpoch, LogId, Offset};
+use crate::invariants::invariant;
 use crate::limits::{APPENDS_WAITING_BYTES_MAX, APPENDS_WAITING_MAX, HISTORY_ENTRIES_MAX};
 use crate::log::LogPhase;
 use crate::mutations::{Rule, holds};
@@ -17,6 +21,21 @@ use crate::time::Monotonic;
 /// Maximum number of steps before an append adds a batch. Each epoch entry is added or removed once,
 /// after at most one truncation. An append that needs more steps is looping and must not block the core.
 const STEPS_MAX: usize = 4 * HISTORY_ENTRIES_MAX;
+
+/// A message that the follower has applied.
+#[derive(Clone, Copy, Debug)]
+struct AppliedMessage {
+    leader: LogId,
+    /// The timestamp of the message, on the leader's clock.
+    sent_at: Monotonic,
+}
+
+/// The progress that an acknowledgment reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct AckedPosition {
+    history_epoch: Option<LeaderEpoch>,
+    end: Offset,
+}
 
 /// The volatile state of a follower in one epoch.
 #[derive(Debug, Default)]
@@ -31,14 +50,14 @@ pub struct FollowerState {
     leader_log_start: Offset,
     /// Unfinished appends. The first may be partially applied.
     queue: VecDeque<LeaderMessage>,
-    /// The leader's log ID and the timestamp of its newest applied message.
-    last_message: Option<(LogId, Monotonic)>,
+    /// The newest applied message.
+    last_message: Option<AppliedMessage>,
     /// When a message was last applied, on the local clock.
     last_message_at: Monotonic,
     /// Whether an acknowledgment is required even without progress.
     is_ack_due: bool,
-    /// The history epoch and end offset of the last acknowledgment.
-    last_ack: Option<(Option<LeaderEpoch>, Offset)>,
+    /// The last acknowledgment.
+    last_ack: Option<AckedPosition>,
     /// The log starts above the leader's log end and must be reset.
     must_reset: bool,
 }
@@ -84,7 +103,7 @@ impl FollowerState {
     /// The leader, once it has made contact, and the offset below which the log matches the leader's.
     pub(super) fn leader_match(&self) -> Option<(LogId, Offset)> {
         self.last_message
-            .map(|(leader, _)| (leader, self.match_offset))
+            .map(|message| (message.leader, self.match_offset))
     }
 
     pub(super) fn leader_log_start(&self) -> Offset {
@@ -161,10 +180,9 @@ impl FollowerState {
                 }
                 (Step::Diverge, _) => {
                     let preceding = message.preceding.epoch;
-                    let (epoch, end) = preceding
-                        .and_then(|epoch| store.log.end_of_epoch(epoch))
-                        .unzip();
-                    store.send(from, diverge(epoch, end.unwrap_or(store.log.start())), cx);
+                    let local = preceding.and_then(|epoch| store.log.end_of_epoch(epoch));
+                    let end = local.map_or(store.log.start(), |local| local.end);
+                    store.send(from, diverge(local.map(|local| local.epoch), end), cx);
                 }
                 (Step::Reject, _) => {
                     reporter.reject(store, from, "the append contradicts an earlier one", cx)
@@ -214,8 +232,13 @@ impl FollowerState {
     /// Finishes a message that is fully applied to the log.
     fn finish_append(&mut self, store: &mut Store, message: &LeaderMessage, cx: &mut Context) {
         self.leader_high_watermark = self.leader_high_watermark.max(message.high_watermark);
-        let newest = self.last_message.map_or(message.sent_at, |(_, at)| at);
-        self.last_message = Some((message.from, message.sent_at.max(newest)));
+        let newest = self
+            .last_message
+            .map_or(message.sent_at, |last| last.sent_at);
+        self.last_message = Some(AppliedMessage {
+            leader: message.from,
+            sent_at: message.sent_at.max(newest),
+        });
         self.last_message_at = cx.now;
         // Appends with batches are acknowledged once they are durable.
         self.is_ack_due |= message.is_probe;
@@ -237,7 +260,8 @@ impl FollowerState {
         let is_ready = store.is_initialized() && store.log.phase() == LogPhase::Ready;
         // Acknowledging a message implies that its log start offset is durable locally.
         let is_ready = is_ready && !store.has_pending_start();
-        let Some((leader, sent_at)) = self.last_message.filter(|_| is_ready) else {
+        let Some(AppliedMessage { leader, sent_at }) = self.last_message.filter(|_| is_ready)
+        else {
             return;
         };
         let is_stale = metadata.leader_epoch > self.epoch && holds(Rule::RecordedPromise);
@@ -249,7 +273,7 @@ impl FollowerState {
         } else {
             durable_end
         };
-        let position = Some((history_epoch, end));
+        let position = Some(AckedPosition { history_epoch, end });
         let is_due = core::mem::take(&mut self.is_ack_due);
         if position == self.last_ack && !is_due {
             return;
@@ -263,5 +287,14 @@ impl FollowerState {
             has_consumers,
         };
         store.send(leader, PeerBody::Acknowledge(response), cx);
+    }
+
+    pub(super) fn check_invariants(&self) {
+        invariant!(
+            1,
+            self.queue.len() <= APPENDS_WAITING_MAX,
+            "{} messages are queued",
+            self.queue.len()
+        );
     }
 }

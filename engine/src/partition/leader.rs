@@ -8,6 +8,7 @@
 //!    metadata and has the epoch entry.
 //! 2. An offset is committed when all records below it are durable on a quorum of the epoch's
 //!    voters.
+//! 3. The log has promised the epoch, and no follower matches beyond its end.
 
 use alloc::vec::Vec;
 
@@ -21,6 +22,7 @@ use super::store::Store;
 use crate::context::{Context, Environment};
 use crate::disk::DiskLevel;
 use crate::ids::{LeaderEpoch, LogId, Offset};
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::REPLICA_LAG_MS_MAX;
 use crate::metadata::{Partition, VoterSet, commit_quorum};
 use crate::mutations::{Rule, holds};
@@ -353,6 +355,31 @@ impl LeaderState {
             .chain(waits.then_some(stuck))
             .chain(self.handover.map(|handover| handover.deadline))
             .min()
+    }
+
+    pub(super) fn check_invariants(&self, store: &Store, checker: &mut Checker) {
+        let (partition, end, promised) = (store.partition, store.log.end(), store.log.promised());
+        invariant_eq!(3, self.epoch, store.epoch);
+        invariant!(
+            3,
+            self.epoch <= promised,
+            "partition {partition} is led in epoch {}, but has promised {promised}",
+            self.epoch
+        );
+        for follower in checker.walk(&self.followers) {
+            follower.check_invariants(checker);
+            invariant!(
+                3,
+                follower.match_offset() <= Some(end),
+                "partition {partition} ends at {end}, but has {follower:?}"
+            );
+            invariant!(
+                2,
+                follower.log_id != store.log.log_id(),
+                "the leader of partition {partition} counts as its own follower"
+            );
+        }
+        invariant_eq!(2, self.quorum, commit_quorum(self.voters));
     }
 }
 

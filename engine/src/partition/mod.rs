@@ -20,6 +20,7 @@
 //! 2. The tail cache is a contiguous suffix of the log.
 //! 3. A replica only sends messages in its newest promised epoch.
 //! 4. The partition of an open replica is in the metadata image.
+//! 5. The core's scheduler has the timer of each replica.
 
 pub mod compaction;
 mod core_move;
@@ -65,8 +66,9 @@ use repair::Repair;
 use reports::Reporter;
 use store::Store;
 
-use crate::context::Context;
+use crate::context::{Context, Environment};
 use crate::ids::{IncarnationId, LeaderEpoch, Offset, PartitionId};
+use crate::invariants::{Checker, invariant};
 use crate::log::{BatchChunks, Log, LogError, LogSettings};
 use crate::metadata::{Setting, TopicSettings};
 use crate::mutations::{Rule, holds};
@@ -327,6 +329,29 @@ impl Replica {
     /// The log.
     pub fn log(&self) -> &Log {
         &self.store.log
+    }
+
+    fn check_invariants(&self, env: &Environment, scheduler: &Scheduler, checker: &mut Checker) {
+        let id = self.partition();
+        invariant!(
+            4,
+            env.image.partition(id).is_some(),
+            "partition {id} is open"
+        );
+        if let Some(due) = self.wake_at {
+            invariant!(
+                5,
+                scheduler.has_timer(id, due),
+                "partition {id} has no timer at {due:?}"
+            );
+        }
+        self.store.check_invariants(checker);
+        self.publishes.check_invariants(&self.role, checker);
+        match &self.role {
+            Role::Unreplicated => {}
+            Role::Leader(leader) => leader.check_invariants(&self.store, checker),
+            Role::Follower(follower) => follower.check_invariants(),
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use super::protocol::ReplicationSettings;
 use super::store::Store;
 use crate::context::{Context, Environment};
 use crate::ids::{LeaderEpoch, LogId, PartitionId};
+use crate::invariants::{invariant, invariant_eq};
 use crate::limits::CONCURRENT_CATCH_UP_READS_MAX;
 use crate::log::ReadId;
 use crate::time::Monotonic;
@@ -67,6 +68,21 @@ impl PeerReadThrottle {
     pub(super) fn next_resumable(&mut self, env: &Environment) -> Option<(PartitionId, LogId)> {
         self.admits(env).then(|| self.waiting.pop_first())?
     }
+
+    /// The bytes that the reads in flight are charged to the memory budget.
+    pub fn charged_bytes(&self, settings: &ReplicationSettings) -> usize {
+        self.in_flight * settings.append_bytes
+    }
+
+    /// `reads` is the number of reads that the replicas have in flight.
+    pub(super) fn check_invariants(&self, reads: usize) {
+        invariant_eq!(1, self.in_flight, reads);
+        invariant!(
+            1,
+            reads <= CONCURRENT_CATCH_UP_READS_MAX,
+            "{reads} reads are in flight"
+        );
+    }
 }
 
 /// The in-flight peer reads of one replica.
@@ -97,6 +113,10 @@ impl PeerReads {
 
     pub(super) fn abort(&mut self, cx: &mut Context) {
         release_reads(core::mem::take(&mut self.in_flight).len(), cx);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.in_flight.len()
     }
 }
 

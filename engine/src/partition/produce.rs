@@ -1,8 +1,8 @@
 //! Publishes to one partition: sequence checks, the append, and the wait for the commit.
 //!
-//! Invariant: pending publishes are ordered by end offset. Each completes exactly once, when the
-//! high watermark reaches its end offset and `min.insync.replicas` is met, or when the replica can
-//! no longer commit it.
+//! Invariants:
+//! 1. Pending publishes are ordered by end offset. Each completes exactly once, when the high watermark reaches
+//!    its end offset and `min.insync.replicas` is met, or when the replica can no longer commit it.
 
 use alloc::collections::VecDeque;
 
@@ -13,6 +13,7 @@ use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment};
 use crate::group::AppendToken;
 use crate::ids::{Offset, PartitionId, TopicId};
+use crate::invariants::{Checker, invariant};
 use crate::limits::{PUBLISHES_WAITING_PER_PARTITION_MAX, STAGED_BYTES_PER_PARTITION_MAX};
 use crate::metadata::{Durability, Setting, TimestampType, TopicSettings};
 use crate::mutations::{Rule, holds};
@@ -262,6 +263,22 @@ impl Publishes {
             pending.complete(store.partition, Err(rejection), cx);
         }
         self.pending.retain(|publish| !matches(publish));
+    }
+
+    pub fn check_invariants(&self, role: &Role, checker: &mut Checker) {
+        let ends = checker.walk(&self.pending).map(|publish| publish.end);
+        invariant!(
+            1,
+            ends.is_sorted(),
+            "the pending publishes are {:?}",
+            self.pending
+        );
+        invariant!(
+            1,
+            self.is_empty() || role.follower().is_none(),
+            "a follower has {} pending publishes",
+            self.pending.len()
+        );
     }
 }
 

@@ -24,16 +24,23 @@ use crate::time::Monotonic;
 /// Maximum number of retries for one corrupt batch, so that it does not block other repairs.
 const REPAIR_RETRIES_MAX: u32 = 20;
 
+#[derive(Clone, Copy, Debug)]
+struct RepairRequest {
+    offset: Offset,
+    sent_at: Monotonic,
+    retries: u32,
+}
+
 /// A replica's requests for a copy of a corrupt batch.
 #[derive(Debug, Default)]
 pub(super) struct Repair {
-    /// The offset, send time and retry count of the last repair request.
-    request: Option<(Offset, Monotonic, u32)>,
+    /// The last request.
+    request: Option<RepairRequest>,
 }
 
 impl Repair {
     pub fn requested_at(&self) -> Option<Monotonic> {
-        self.request.map(|(_, sent_at, _)| sent_at)
+        self.request.map(|request| request.sent_at)
     }
 }
 
@@ -48,11 +55,11 @@ impl Replica {
             .and_then(|repair| repair.awaited_offset());
         let corrupt = copy.or(store.log.batch_to_repair());
         let corrupt = corrupt.filter(|offset| *offset < store.high_watermark());
-        request.take_if(|(offset, ..)| Some(*offset) != corrupt);
+        request.take_if(|request| Some(request.offset) != corrupt);
         let (offset, retries) = match (corrupt, *request) {
             (None, _) => return,
-            (_, Some((_, sent_at, _))) if cx.now < sent_at.plus_ms(retry_ms) => return,
-            (_, Some((offset, _, retries))) => (offset, retries + 1),
+            (_, Some(last)) if cx.now < last.sent_at.plus_ms(retry_ms) => return,
+            (_, Some(last)) => (last.offset, last.retries + 1),
             (Some(offset), None) => (offset, 0),
         };
         if offset < store.log.start() || retries > REPAIR_RETRIES_MAX {
@@ -62,7 +69,11 @@ impl Replica {
                 None => store.log.abort_repair(),
             };
         }
-        *request = Some((offset, cx.now, retries));
+        *request = Some(RepairRequest {
+            offset,
+            sent_at: cx.now,
+            retries,
+        });
         let replicas = store.metadata(cx.env).replicas.iter();
         let peers =
             replicas.filter(|replica| replica.log_id != store.log.log_id() && !replica.marked_lost);

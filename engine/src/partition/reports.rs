@@ -10,11 +10,17 @@ use crate::ids::LogId;
 use crate::metadata::MetadataRecord;
 use crate::time::Monotonic;
 
+#[derive(Debug)]
+struct SentReport {
+    report: ReplicaReport,
+    last_sent_at: Monotonic,
+}
+
 /// Tracks what a replica has reported, to retry reports and to suppress duplicates.
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
-    /// Reports sent to the controller, each with its last send time.
-    sent_reports: Vec<(ReplicaReport, Monotonic)>,
+    /// Reports sent to the controller.
+    sent_reports: Vec<SentReport>,
     /// When the replica last proposed marking its log as initialized.
     init_proposed_at: Option<Monotonic>,
     /// The reason for the last rejection of a leader's message.
@@ -26,14 +32,18 @@ impl Reporter {
     /// that no longer apply.
     pub fn submit(&mut self, store: &Store, reports: Vec<ReplicaReport>, cx: &mut Context) {
         let (id, settings) = (store.partition, &cx.env.settings);
-        self.sent_reports.retain(|(sent, _)| reports.contains(sent));
+        self.sent_reports
+            .retain(|sent| reports.contains(&sent.report));
         let retry_ms = settings.replication.report_retry_ms;
         for report in reports {
             let mut sent = self.sent_reports.iter_mut();
-            match sent.find(|(sent, _)| *sent == report) {
-                Some((_, sent_at)) if cx.now < sent_at.plus_ms(retry_ms) => continue,
-                Some((_, sent_at)) => *sent_at = cx.now,
-                None => self.sent_reports.push((report.clone(), cx.now)),
+            match sent.find(|sent| sent.report == report) {
+                Some(sent) if cx.now < sent.last_sent_at.plus_ms(retry_ms) => continue,
+                Some(sent) => sent.last_sent_at = cx.now,
+                None => self.sent_reports.push(SentReport {
+                    report: report.clone(),
+                    last_sent_at: cx.now,
+                }),
             }
             cx.emit(Effect::ReportToController(id, store.log.log_id(), report));
         }
@@ -64,13 +74,13 @@ impl Reporter {
 
     pub fn has_reported_stuck(&self) -> bool {
         let mut sent = self.sent_reports.iter();
-        sent.any(|(report, _)| matches!(report, ReplicaReport::Stuck { .. }))
+        sent.any(|sent| matches!(sent.report, ReplicaReport::Stuck { .. }))
     }
 
     /// The oldest send time among the reports and the proposal that still need retries.
     pub fn oldest_sent_at(&self, store: &Store) -> Option<Monotonic> {
         let proposed_at = self.init_proposed_at.filter(|_| !store.is_initialized());
-        let sent = self.sent_reports.iter().map(|(_, sent_at)| *sent_at);
+        let sent = self.sent_reports.iter().map(|sent| sent.last_sent_at);
         sent.chain(proposed_at).min()
     }
 }

@@ -1,9 +1,13 @@
 //! The work that a core's replicas have deferred: events, log polls, protocol steps and timers.
+//!
+//! Invariants:
+//! 1. No event, poll or protocol step is left over at the end of a step.
 
 use alloc::collections::{BTreeSet, VecDeque};
 
 use crate::group::AppendToken;
 use crate::ids::{Offset, PartitionId};
+use crate::invariants::invariant;
 use crate::log::{BatchChunks, FoundRecord, LogError, ReadId};
 use crate::producer::BatchStart;
 use crate::rejection::Rejection;
@@ -130,5 +134,30 @@ impl Scheduler {
     /// The replicas with pending publishes or deletions. All of them are open.
     pub fn waiting(&self) -> &BTreeSet<PartitionId> {
         &self.waiting
+    }
+
+    pub(super) fn has_timer(&self, id: PartitionId, due: Monotonic) -> bool {
+        self.timers.contains(&(due, id))
+    }
+
+    pub fn check_invariants(&self) {
+        invariant!(
+            1,
+            self.events.is_empty(),
+            "{:?} are not delivered",
+            self.events
+        );
+        invariant!(
+            1,
+            self.logs_to_poll.is_empty(),
+            "{:?} are not polled",
+            self.logs_to_poll
+        );
+        invariant!(
+            1,
+            self.dirty.is_empty(),
+            "{:?} have not advanced",
+            self.dirty
+        );
     }
 }

@@ -1,5 +1,8 @@
 //! A replica's log, and the in-memory state that must change together with it: the producer table,
 //! the tail cache and the high watermark. Appends, truncations and resets update all of them.
+//!
+//! Invariants:
+//! 1. Only offsets that the log has, or has deleted, are committed.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -12,13 +15,14 @@ use super::protocol::progress::LeaderOffsets;
 use super::protocol::validation::{LeaderMessage, StoredBatch};
 use super::protocol::{PeerBody, PeerMessage};
 use super::tail_cache::TailCache;
-use super::tiering::Tiering;
+use super::tiering::{ProposedStart, Tiering};
 use super::{NOT_IN_METADATA, PartitionEvent, encode_producers};
 use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment, Memory};
 use crate::disk::{DiskResult, OperationId};
 use crate::effect::Effect;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::invariants::{Checker, invariant};
 use crate::load::{LoadMeter, Traffic};
 use crate::log::{
     DiskQueue, EpochStart, Log, LogFloor, LogPhase, LogProgress, Preceding, Recovered,
@@ -87,8 +91,7 @@ pub(crate) struct Store {
     is_unreplicated: bool,
     /// A copy of the metadata, unless the partition has never been tiered.
     pub(super) tiering: Option<Box<Tiering>>,
-    /// The log start offset that was last proposed for both tiers, and when that may be repeated.
-    pub(super) proposed_start: (Offset, Monotonic),
+    pub(super) proposed_start: ProposedStart,
     /// When the local log start offset last advanced.
     pub(super) start_changed_at: Monotonic,
     pub(crate) meter: LoadMeter,
@@ -208,6 +211,13 @@ impl Store {
 
     /// Advances the high watermark of a leader.
     pub(super) fn commit(&mut self, end: Offset) {
+        invariant!(
+            1,
+            end <= self.log.end(),
+            "partition {} commits offset {end}, but ends at {}",
+            self.partition,
+            self.log.end()
+        );
         self.committed = self.committed.max(end);
         self.truncation_floor.advance(self.committed, self.epoch);
     }
@@ -621,6 +631,21 @@ impl Store {
         if let LogPhase::Ready | LogPhase::Truncating | LogPhase::Recovering = self.log.phase() {
             let snapshot = self.producers_snapshot();
             self.log.stop(snapshot, cx.disk(self.partition));
+        }
+    }
+
+    pub(super) fn check_invariants(&self, checker: &mut Checker) {
+        self.log.check_invariants(checker);
+        self.producers.check_invariants(checker);
+        self.tail.check_invariants(&self.log, checker);
+        if self.log.phase() == LogPhase::Ready {
+            let (committed, start, end) = (self.committed, self.log.start(), self.log.end());
+            invariant!(
+                1,
+                committed <= end.max(start),
+                "partition {} has offsets {start}..{end}, but has committed {committed}",
+                self.partition
+            );
         }
     }
 }

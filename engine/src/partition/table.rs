@@ -10,6 +10,8 @@
 //! 1. A partition has at most one replica on a core, which is either open or being removed.
 //! 2. Replicas are opened only by [`Partitions::open_queued`], after all events have been
 //!    delivered. An event therefore never reaches the successor of the replica that emitted it.
+//! 3. Only open replicas are recovering, moving or waiting, and only those that are being removed are retained.
+//! 4. The core's counts of cached bytes and pending deletions are the sums over the open replicas.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,10 +23,11 @@ use super::Replica;
 use super::core_move::CoreMove;
 use super::protocol::{ControlRequest, ReplicaReport};
 use super::reopen::FailedLogs;
-use crate::context::{Context, Environment};
+use crate::context::{Context, Environment, Resources};
 use crate::disk::{DiskResult, OperationId};
 use crate::effect::{Effect, Report};
 use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{CONCURRENT_RECOVERIES_MAX, DELETIONS_WAITING_MAX};
 use crate::log::{LogError, LogPhase, LogProgress, PreallocationBudget};
 use crate::metadata::Applied;
@@ -603,6 +606,56 @@ impl Partitions {
     pub fn contains_topic(&self, topic: TopicId) -> bool {
         self.replicas.first_in(partitions_of(topic)).is_some()
             || self.removing.range(partitions_of(topic)).next().is_some()
+    }
+
+    /// The bytes that the replicas have reserved for queued appends. Takes time proportional to their number.
+    pub fn reserved_bytes(&self) -> usize {
+        self.iter().map(|replica| replica.reserved_bytes).sum()
+    }
+
+    pub fn check_invariants(
+        &self,
+        env: &Environment,
+        resources: &Resources,
+        checker: &mut Checker,
+    ) {
+        let scheduler = &resources.scheduler;
+        self.replicas.check_invariants();
+        self.preallocation.check_invariants(checker);
+        let (mut tail_bytes, mut deletions, mut peer_reads) = (0, 0, 0);
+        for replica in checker.walk(self.iter()) {
+            replica.check_invariants(env, scheduler, checker);
+            tail_bytes += replica.store.tail().bytes();
+            deletions += replica.deletions.len();
+            peer_reads += replica.peer_reads.len();
+        }
+        invariant_eq!(4, resources.memory.tail_bytes(), tail_bytes);
+        invariant_eq!(4, scheduler.pending_deletions(), deletions);
+        resources.peer_reads.check_invariants(peer_reads);
+
+        for id in checker.walk(self.removing.keys()) {
+            invariant!(
+                1,
+                self.get(*id).is_none(),
+                "partition {id} is open while it is being removed"
+            );
+        }
+        let moving = self.moving.as_ref().map(|moving| &moving.partition);
+        for id in self
+            .recovering
+            .iter()
+            .chain(scheduler.waiting())
+            .chain(moving)
+        {
+            invariant!(3, self.get(*id).is_some(), "partition {id} is not open");
+        }
+        for id in &self.retained {
+            invariant!(
+                3,
+                self.removing.contains_key(id),
+                "partition {id} is not being removed"
+            );
+        }
     }
 }
 

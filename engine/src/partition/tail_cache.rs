@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 use crate::context::Memory;
 use crate::ids::Offset;
-use crate::log::BatchChunks;
+use crate::invariants::{Checker, invariant_eq};
+use crate::log::{BatchChunks, Log, LogPhase};
 
 #[derive(Clone, Debug)]
 struct TailBatch {
@@ -75,5 +76,22 @@ impl TailCache {
             chunks.push(batch.bytes.clone());
         }
         Some(chunks)
+    }
+
+    pub fn check_invariants(&self, log: &Log, checker: &mut Checker) {
+        let mut next = None;
+        for batch in checker.walk(&self.batches) {
+            invariant_eq!(1, batch.first, next.unwrap_or(batch.first));
+            next = Some(batch.end);
+        }
+        // A truncation shortens the cache before the log.
+        if let Some(end) = next.filter(|_| log.phase() == LogPhase::Ready) {
+            invariant_eq!(1, end, log.end());
+        }
+    }
+
+    /// The size of the cached batches. Takes time proportional to their number.
+    pub fn bytes(&self) -> usize {
+        self.batches.iter().map(|batch| batch.bytes.len()).sum()
     }
 }

@@ -9,15 +9,24 @@ use crate::disk::DiskLevel;
 use crate::effect::Effect;
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::limits::RetentionLimits;
+use crate::log::ClosedSegment;
 use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog, Setting};
 use crate::mutations::{Rule, holds};
 use crate::producer::SnapshotFormat;
 use crate::rejection::Rejection;
 use crate::request::RemoteDescription;
-use crate::time::Now;
+use crate::time::{Monotonic, Now};
 
 /// The interval at which a proposal of a log start offset is repeated, in milliseconds.
 const PROPOSAL_RETRY_MS: u64 = 500;
+
+/// A log start offset that was proposed for both tiers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ProposedStart {
+    pub start: Offset,
+    /// When the proposal may be repeated.
+    pub retry_at: Monotonic,
+}
 
 /// The metadata that concerns a partition's remote tier.
 #[derive(Clone, Copy, Debug, Default)]
@@ -101,7 +110,7 @@ impl Store {
         &mut self,
         offset: Offset,
         cx: &mut Context,
-    ) -> Option<(Offset, u64)> {
+    ) -> Option<ClosedSegment> {
         self.log.closed_segment(offset, cx.disk_without_poll())
     }
 
@@ -112,9 +121,10 @@ impl Store {
 
     /// Proposes to delete the committed records below `start` from both tiers, unless it has just done so.
     pub(crate) fn propose_start(&mut self, start: Offset, cx: &mut Context) {
-        let (proposed, retry_at) = self.proposed_start;
-        if start > proposed || cx.now >= retry_at {
-            self.proposed_start = (start, cx.now.plus_ms(PROPOSAL_RETRY_MS));
+        let proposed = self.proposed_start;
+        if start > proposed.start || cx.now >= proposed.retry_at {
+            let retry_at = cx.now.plus_ms(PROPOSAL_RETRY_MS);
+            self.proposed_start = ProposedStart { start, retry_at };
             cx.emit(Effect::Propose(MetadataRecord::RemoteLogChanged {
                 partition: self.partition,
                 epoch: self.epoch,
@@ -129,7 +139,7 @@ impl Store {
         tiering.map_or(0, |tiering| {
             self.log
                 .closed_from(tiering.remote.unwrap_or_default().end)
-                .0
+                .bytes
         })
     }
 
@@ -137,13 +147,13 @@ impl Store {
         let tiering = self.tiering.as_ref()?;
         let remote = tiering.governing()?;
         let closed = tiering.copies.then(|| self.log.closed_from(remote.end));
-        let (pending_bytes, pending_since_ms) = closed.unwrap_or_default();
+        let pending = closed.unwrap_or_default();
         Some(RemoteDescription {
             local_start: self.log.start().max(remote.start),
             end: remote.end,
             bytes: remote.bytes(),
-            pending_bytes,
-            pending_since_ms,
+            pending_bytes: pending.bytes,
+            pending_since_ms: pending.since_ms,
         })
     }
 }

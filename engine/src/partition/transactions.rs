@@ -54,7 +54,7 @@ impl Store {
                 let stable = corelog_batch::batches(chunk.clone())
                     .flatten()
                     .take_while(|batch| batch.0.base_offset < end);
-                chunk.truncate(stable.map(|batch| batch.1.len()).sum());
+                chunk.truncate(stable.map(|(_, batch)| batch.len()).sum());
                 !chunk.is_empty()
             });
         }

@@ -10,11 +10,13 @@
 //!    admitted, so replication can exceed it (`docs/limits.md`).
 //! 3. In a cluster with several tenants, a tenant admits no producer once it holds [`TENANT_FREE_RATIO`] times the free
 //!    capacity, however many partitions it has.
+//! 4. The totals and the indexes by age and by topic agree with `tables`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::ProducerTable;
 use crate::ids::{PartitionId, TopicId};
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
 use crate::time::{Monotonic, Now};
 
@@ -42,14 +44,24 @@ impl Default for ProducerLimits {
     }
 }
 
+/// What the budget knows about a table.
+#[derive(Clone, Copy, Debug)]
+struct TableUsage {
+    entries: usize,
+    /// The part of `entries` that transactions take.
+    transaction_entries: usize,
+    /// A lower bound of [`ProducerTable::oldest_ms`].
+    oldest_ms: u64,
+}
+
 /// Decides which producers are admitted and which are evicted.
 #[derive(Debug)]
 pub struct ProducerBudget {
     horizon_ms: u64,
     capacity: usize,
     used: usize,
-    /// For each non-empty table: its size, a lower bound of [`ProducerTable::oldest_ms`], and the size of its transactions.
-    tables: BTreeMap<PartitionId, (usize, u64, usize)>,
+    /// The tables that are not empty.
+    tables: BTreeMap<PartitionId, TableUsage>,
     /// The part of `used` that transactions take.
     transactions_used: usize,
     by_age: BTreeSet<(u64, PartitionId)>,
@@ -87,15 +99,19 @@ impl ProducerBudget {
             return self.release(partition);
         };
         let known = self.tables.get(&partition);
-        if known.is_some_and(|&(len, bound_ms, _)| len == table.entries() && bound_ms <= oldest_ms)
+        if known
+            .is_some_and(|known| known.entries == table.entries() && known.oldest_ms <= oldest_ms)
         {
             return;
         }
         self.release(partition);
-        let transactions = table.transactions().entries();
-        self.transactions_used += transactions;
-        self.tables
-            .insert(partition, (table.entries(), oldest_ms, transactions));
+        let usage = TableUsage {
+            entries: table.entries(),
+            transaction_entries: table.transactions().entries(),
+            oldest_ms,
+        };
+        self.transactions_used += usage.transaction_entries;
+        self.tables.insert(partition, usage);
         self.by_age.insert((oldest_ms, partition));
         self.used += table.entries();
         *self.by_topic.entry(partition.topic).or_default() += table.entries();
@@ -103,12 +119,12 @@ impl ProducerBudget {
 
     /// Stops accounting for a table.
     pub fn release(&mut self, partition: PartitionId) {
-        if let Some((len, oldest_ms, transactions)) = self.tables.remove(&partition) {
-            self.transactions_used -= transactions;
-            self.by_age.remove(&(oldest_ms, partition));
-            self.used -= len;
+        if let Some(usage) = self.tables.remove(&partition) {
+            self.transactions_used -= usage.transaction_entries;
+            self.by_age.remove(&(usage.oldest_ms, partition));
+            self.used -= usage.entries;
             let entries = self.by_topic.entry(partition.topic).or_default();
-            *entries -= len;
+            *entries -= usage.entries;
             if *entries == 0 {
                 self.by_topic.remove(&partition.topic);
             }
@@ -173,6 +189,24 @@ impl ProducerBudget {
 
     fn is_under_pressure(&self) -> bool {
         self.used >= self.capacity - self.capacity / 4
+    }
+
+    pub(crate) fn check_invariants(&self, checker: &mut Checker) {
+        let (mut used, mut transactions_used) = (0, 0);
+        for (partition, usage) in checker.walk(&self.tables) {
+            let is_indexed = self.by_age.contains(&(usage.oldest_ms, *partition));
+            invariant!(
+                4,
+                is_indexed,
+                "the index by age lacks {usage:?} of partition {partition}"
+            );
+            used += usage.entries;
+            transactions_used += usage.transaction_entries;
+        }
+        invariant_eq!(4, self.by_age.len(), self.tables.len());
+        invariant_eq!(4, self.used, used);
+        invariant_eq!(4, self.transactions_used, transactions_used);
+        invariant_eq!(4, self.by_topic.values().sum::<usize>(), used);
     }
 }
 

@@ -1,25 +1,38 @@
 //! Orders the producers of a table by their last append, and evicts the idle ones.
+//!
+//! Invariants:
+//! 1. The order has the current key of every producer that is not an outbox, and no other entries.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::{BatchMetadata, ProducerState, ProducerTable};
 use crate::ids::{Offset, ProducerId};
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
 use crate::time::Monotonic;
 
 /// Minimum number of new producers that makes a snapshot due.
 const SNAPSHOT_ADDED_MIN: usize = 64;
 
+/// A producer's last batch. The order of the fields is the order of eviction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LastAppend {
+    appended_ms: u64,
+    end: Offset,
+    producer: ProducerId,
+}
+
 /// The eviction order of a table. It is derived state and not part of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Recency {
-    /// Append time and end offset of each producer's last batch. Excludes dead-letter outboxes.
-    order: BTreeSet<(u64, Offset, ProducerId)>,
+    /// Excludes dead-letter outboxes.
+    order: BTreeSet<LastAppend>,
     /// Batches below this offset have been in the log for a whole horizon of monotonic time.
     idle_below: Offset,
     /// The next value of `idle_below`, and when it applies.
-    pending: (Offset, Monotonic),
+    next_idle_below: Offset,
+    next_idle_at: Monotonic,
 }
 
 impl Recency {
@@ -32,17 +45,38 @@ impl Recency {
     pub(super) fn remove(&mut self, id: ProducerId, state: &ProducerState) {
         self.order.remove(&key(id, state));
     }
+
+    pub(super) fn check_invariants(
+        &self,
+        producers: &BTreeMap<ProducerId, ProducerState>,
+        checker: &mut Checker,
+    ) {
+        let mut evictable = 0;
+        for (id, state) in checker.walk(producers).filter(|(id, _)| !id.is_outbox()) {
+            let key = key(*id, state);
+            invariant!(1, self.order.contains(&key), "the order lacks {key:?}");
+            evictable += 1;
+        }
+        invariant_eq!(1, self.order.len(), evictable);
+    }
 }
 
-fn key(id: ProducerId, state: &ProducerState) -> (u64, Offset, ProducerId) {
+fn key(id: ProducerId, state: &ProducerState) -> LastAppend {
     let end = state.batches.back().map(BatchMetadata::end_offset);
-    (state.appended_ms, end.unwrap_or_default(), id)
+    LastAppend {
+        appended_ms: state.appended_ms,
+        end: end.unwrap_or_default(),
+        producer: id,
+    }
 }
 
 impl ProducerTable {
     /// Append time of the least recently active producer, or 0 if [`ProducerTable::tick`] found it idle.
     pub fn oldest_ms(&self) -> Option<u64> {
-        let Some(&(appended_ms, end, _)) = self.recency.order.first() else {
+        let Some(&LastAppend {
+            appended_ms, end, ..
+        }) = self.recency.order.first()
+        else {
             // Outboxes are never idle, but they count toward the budget.
             return (!self.is_empty()).then_some(u64::MAX);
         };
@@ -54,10 +88,11 @@ impl ProducerTable {
     /// Measures idleness on the monotonic clock as well. Append time never decreases, so after a wall clock has been
     /// far ahead, no producer would become idle by append time alone.
     pub fn tick(&mut self, log_end_offset: Offset, now: Monotonic, horizon_ms: u64) {
-        let (offset, due) = self.recency.pending;
-        if now >= due {
+        if now >= self.recency.next_idle_at {
+            let offset = self.recency.next_idle_below;
             self.recency.idle_below = offset;
-            self.recency.pending = (log_end_offset, now.plus_ms(horizon_ms));
+            self.recency.next_idle_below = log_end_offset;
+            self.recency.next_idle_at = now.plus_ms(horizon_ms);
             self.transactions
                 .forget_markers(offset, |id| self.producers.contains_key(&id));
         }
@@ -75,7 +110,7 @@ impl ProducerTable {
     /// Removes the producers whose last append was before `before_ms`. Returns their number.
     pub fn expire(&mut self, before_ms: u64) -> u64 {
         let mut expired = 0;
-        while (self.recency.order.first()).is_some_and(|oldest| oldest.0 < before_ms) {
+        while (self.recency.order.first()).is_some_and(|oldest| oldest.appended_ms < before_ms) {
             self.evict_oldest();
             expired += 1;
         }
@@ -89,10 +124,10 @@ impl ProducerTable {
             .range(ProducerId::OUTBOXES)
             .map(|(id, state)| key(*id, state));
         let expired: Vec<_> = keys
-            .filter(|&(ms, end, _)| ms < before_ms && end <= log_start)
+            .filter(|last| last.appended_ms < before_ms && last.end <= log_start)
             .collect();
-        for (.., id) in &expired {
-            self.producers.remove(id);
+        for last in &expired {
+            self.producers.remove(&last.producer);
         }
         expired.len() as u64
     }
@@ -100,8 +135,8 @@ impl ProducerTable {
     /// An upper bound of the append time of all batches below `end`, if the table has one.
     pub fn append_time_bound_ms(&self, end: Offset) -> Option<u64> {
         let newest_first = self.recency.order.iter().rev();
-        let earliest = newest_first.take_while(|entry| entry.1 >= end).last();
-        earliest.map(|entry| entry.0)
+        let earliest = newest_first.take_while(|last| last.end >= end).last();
+        earliest.map(|last| last.appended_ms)
     }
 
     /// Whether enough producers were added to justify a checkpoint. Recovery treats every producer above the
@@ -123,7 +158,7 @@ impl ProducerTable {
         }
         // Only outboxes remain, and the leader has expired the oldest.
         while self.len() > PRODUCERS_PER_PARTITION_MAX
-            && let Some((.., id)) = self
+            && let Some(LastAppend { producer: id, .. }) = self
                 .producers
                 .iter()
                 .map(|(id, state)| key(*id, state))
@@ -136,7 +171,11 @@ impl ProducerTable {
     /// Lowers the append times that recovery overestimated to that of a later batch, so that the eviction order
     /// remains the order of the log.
     pub(super) fn cap_append_times(&mut self, later_ms: u64) {
-        while let Some(&(appended_ms, _, id)) = self.recency.order.last()
+        while let Some(&LastAppend {
+            appended_ms,
+            producer: id,
+            ..
+        }) = self.recency.order.last()
             && appended_ms > later_ms
             && let Some(state) = self.producers.get_mut(&id)
         {
@@ -150,7 +189,7 @@ impl ProducerTable {
     pub(super) fn reindex(&mut self) {
         let keys = self.producers.iter().map(|(id, state)| key(*id, state));
         self.recency = Recency {
-            order: keys.filter(|key| !key.2.is_outbox()).collect(),
+            order: keys.filter(|key| !key.producer.is_outbox()).collect(),
             ..Recency::default()
         };
     }
@@ -158,7 +197,7 @@ impl ProducerTable {
     fn evict_oldest(&mut self) {
         let outboxes = self.producers.range(ProducerId::OUTBOXES).count();
         assert_eq!(self.recency.order.len() + outboxes, self.producers.len());
-        if let Some((.., id)) = self.recency.order.pop_first() {
+        if let Some(LastAppend { producer: id, .. }) = self.recency.order.pop_first() {
             self.producers.remove(&id);
         }
     }

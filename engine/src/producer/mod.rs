@@ -16,6 +16,7 @@
 //! 6. A sequence that this partition has never seen is a gap, not a duplicate.
 //! 7. A dead-letter outbox may resend its last batch after any delay, so its state is kept at least
 //!    as long as that batch.
+//! 8. The numbers of producers and of their tracked batches are within the limits of a snapshot.
 
 mod budget;
 mod eviction;
@@ -28,7 +29,8 @@ use core::cmp::Ordering;
 use corelog_batch::BatchHeader;
 
 use crate::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId, Sequence};
-use crate::limits::PRODUCER_BATCHES;
+use crate::invariants::{Checker, invariant};
+use crate::limits::{PRODUCER_BATCHES, PRODUCERS_PER_PARTITION_MAX};
 use crate::rejection::{Rejection, StaleEpoch};
 use crate::transaction::TransactionTable;
 
@@ -427,6 +429,24 @@ impl ProducerTable {
     pub fn transactions_mut(&mut self) -> &mut TransactionTable {
         &mut self.transactions
     }
+
+    pub(crate) fn check_invariants(&self, checker: &mut Checker) {
+        invariant!(
+            8,
+            self.len() <= PRODUCERS_PER_PARTITION_MAX,
+            "the table has {} producers",
+            self.len()
+        );
+        for (id, state) in checker.walk(&self.producers) {
+            invariant!(
+                8,
+                state.batches.len() <= PRODUCER_BATCHES,
+                "producer {id} has {state:?}"
+            );
+        }
+        self.recency.check_invariants(&self.producers, checker);
+        self.transactions.check_invariants(checker);
+    }
 }
 
 impl ProducerState {
@@ -504,7 +524,6 @@ fn is_behind(last: Sequence, expected: Sequence) -> bool {
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod tests {
     use super::*;
-    use crate::limits::PRODUCERS_PER_PARTITION_MAX;
     use corelog_batch::BatchHeader;
 
     fn batch(id: i64, epoch: i16, first: i32, count: i32) -> BatchHeader {

@@ -10,6 +10,7 @@ use super::broker_bucket::{BrokerBucket, Demand};
 use super::{DiskPressure, QuotaView, Rate, TokenGrant, TokenRequest, Usage, UsageTable};
 use crate::encoding::bounded_map;
 use crate::ids::{BrokerId, CoreIndex, TenantId};
+use crate::invariants::CheckSchedule;
 use crate::metadata::{Image, Topic};
 use crate::tenant::Quota;
 use crate::tenant::limits::TENANTS_MAX;
@@ -81,6 +82,7 @@ pub struct BrokerQuotas {
     stored: BTreeMap<TenantId, u64>,
     disk_pressure: DiskPressure,
     ticked: Monotonic,
+    checks: CheckSchedule,
 }
 
 impl BrokerQuotas {
@@ -97,6 +99,7 @@ impl BrokerQuotas {
             stored: BTreeMap::new(),
             disk_pressure: DiskPressure::None,
             ticked: now,
+            checks: CheckSchedule::default(),
         }
     }
 
@@ -124,7 +127,11 @@ impl BrokerQuotas {
         if let Some(mut peers) = self.peers.demand(tenant, rate, now) {
             bucket.rebalance(&mut peers, now);
         }
-        bucket.grant(core, self.cores.len(), request, now)
+        let grant = bucket.grant(core, self.cores.len(), request, now);
+        self.checks = self
+            .checks
+            .after_step(|checker| bucket.check_invariants(checker));
+        grant
     }
 
     /// Records a tenant's `open` connections on a core, and returns their number in the cluster.
@@ -193,6 +200,9 @@ impl BrokerQuotas {
             if rate == Rate::Cpu {
                 bucket.limit_debt(CPU_DEBT_MS_MAX);
             }
+            self.checks = self
+                .checks
+                .after_step(|checker| bucket.check_invariants(checker));
             !bucket.is_idle(now)
         });
         self.history.truncate(RATE_TICKS - 1);

@@ -3,6 +3,10 @@
 //! Every broker computes its own max-min fair share from the [`Demand`] of its peers. Their reports
 //! are up to a second old, so the shares do not add up to the limit while demand moves. Each bucket
 //! tracks that error and compensates for it over the following seconds.
+//!
+//! Invariants:
+//! 1. Whatever the peers report, the share is a positive part of the limit, and the compensation is bounded.
+//! 2. A core waits at most once.
 
 use alloc::vec::Vec;
 
@@ -11,6 +15,7 @@ use minicbor::{Decode, Encode};
 use super::core_bucket::PREFETCH_MS;
 use super::{Overflow, RateLimit, TokenGrant, TokenRequest};
 use crate::ids::CoreIndex;
+use crate::invariants::{Checker, invariant};
 use crate::time::Monotonic;
 
 /// The smallest burst, in milliseconds. A smaller bucket would overflow between two token requests.
@@ -301,5 +306,19 @@ impl BrokerBucket {
     fn capacity(&self) -> f64 {
         let burst_s = self.limit.burst_ms.max(BURST_MS_MIN) as f64 / 1e3;
         self.limit.tokens_per_s as f64 * self.share * burst_s
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        let is_bounded = self.share > 0.0
+            && self.share <= 1.0
+            && (-OVERSHOOT_S_MAX..=SHORTFALL_S_MAX).contains(&self.error_s)
+            && self.balance.is_finite();
+        invariant!(1, is_bounded, "the bucket is {self:?}");
+        for (index, waiter) in checker.walk(&self.waiting).enumerate() {
+            let is_repeated = checker
+                .walk(&self.waiting[..index])
+                .any(|earlier| earlier.core == waiter.core);
+            invariant!(2, !is_repeated, "core {} waits twice", waiter.core);
+        }
     }
 }

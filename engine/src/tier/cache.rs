@@ -10,6 +10,7 @@
 //! 3. A block is cached only if it matches the size and the checksum in its index.
 //! 4. Repeated operations visit at most [`VISITS_PER_MS`] partitions per millisecond on average. A fetch visits all of
 //!    its partitions, so repeating it after each of their loads would take quadratic time.
+//! 5. The pools, the limit for loads and the byte counts agree with the entries and the loads.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use crate::context::{Context, CoreSettings};
 use crate::effect::Report;
 use crate::fairness::SharedLimit;
 use crate::ids::{PartitionId, TenantId};
+use crate::invariants::{Checker, invariant_eq};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::rejection::Rejection;
 use crate::store::{StoreError, StoreId, StoreRequest, StoreResponse, StoreResult};
@@ -51,8 +53,39 @@ pub(crate) enum Miss {
 /// An object that does not have the offsets that its manifest or index names.
 pub(super) const INCONSISTENT: Miss = Miss::Failed(Rejection::ObjectLost);
 
-/// An object, and the position if the entry is one of its blocks.
-type Key = (PartitionId, ObjectName, u32);
+/// An object or one of its blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    partition: PartitionId,
+    name: ObjectName,
+    /// The position of the block, or zero for a whole object.
+    position: u32,
+}
+
+impl Key {
+    fn object(partition: PartitionId, name: ObjectName) -> Self {
+        Self {
+            partition,
+            name,
+            position: 0,
+        }
+    }
+
+    fn block(partition: PartitionId, location: &BlockLocation) -> Self {
+        Self {
+            partition,
+            name: location.segment.part_name(&location.block),
+            position: location.block.position,
+        }
+    }
+}
+
+/// A block and the segment that contains it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BlockLocation {
+    pub segment: Extent,
+    pub block: Block,
+}
 
 #[derive(Debug)]
 enum Content {
@@ -71,8 +104,14 @@ struct Entry {
     rank: Rank,
 }
 
-/// The order of eviction: whether the entry is a block that nothing has read yet, and a logical time.
-type Rank = (bool, u64);
+/// The order of eviction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Whether the entry is a block that nothing has read yet.
+    is_unread: bool,
+    /// The logical time of the last use.
+    used_at: u64,
+}
 
 /// The entries of one kind, by the order of their eviction.
 #[derive(Debug, Default)]
@@ -132,7 +171,7 @@ impl Cache {
         name: ObjectName,
         cx: &mut Context,
     ) -> Result<&Manifest, Miss> {
-        match self.get((id, name, 0), None, cx)? {
+        match self.get(Key::object(id, name), None, cx)? {
             Content::Manifest(manifest) => Ok(manifest),
             _ => Err(INCONSISTENT),
         }
@@ -144,7 +183,7 @@ impl Cache {
         page: &Extent,
         cx: &mut Context,
     ) -> Result<&[Extent], Miss> {
-        match self.get((id, page.name(Kind::Page), 0), None, cx)? {
+        match self.get(Key::object(id, page.name(Kind::Page)), None, cx)? {
             Content::Page(segments) => Ok(segments),
             _ => Err(INCONSISTENT),
         }
@@ -156,7 +195,7 @@ impl Cache {
         segment: &Extent,
         cx: &mut Context,
     ) -> Result<&SegmentIndex, Miss> {
-        match self.get((id, segment.name(Kind::Index), 0), None, cx)? {
+        match self.get(Key::object(id, segment.name(Kind::Index)), None, cx)? {
             Content::Index(index) => Ok(index),
             _ => Err(INCONSISTENT),
         }
@@ -165,11 +204,11 @@ impl Cache {
     pub(super) fn block(
         &mut self,
         id: PartitionId,
-        (segment, block): &(Extent, Block),
+        location: &BlockLocation,
         cx: &mut Context,
     ) -> Result<Bytes, Miss> {
-        let key = (id, segment.part_name(block), block.position);
-        match self.get(key, Some(*block), cx)? {
+        let key = Key::block(id, location);
+        match self.get(key, Some(location.block), cx)? {
             Content::Block(bytes) => Ok(bytes.clone()),
             _ => Err(INCONSISTENT),
         }
@@ -179,17 +218,17 @@ impl Cache {
     pub(super) fn prefetch(
         &mut self,
         id: PartitionId,
-        (segment, block): &(Extent, Block),
+        location: &BlockLocation,
         cx: &mut Context,
     ) -> bool {
-        let key = (id, segment.part_name(block), block.position);
+        let key = Key::block(id, location);
         if self.entries.contains_key(&key) || self.loading.contains(&key) {
             return true;
         }
-        let loading = self.load_limit.capped_total() + block.bytes as usize;
+        let loading = self.load_limit.capped_total() + location.block.bytes as usize;
         let has_memory = loading <= self.block_bytes_max / 8 * 3
             && loading + self.unread_bytes <= self.block_bytes_max / 4 * 3;
-        has_memory && self.load(key, Some(*block), cx)
+        has_memory && self.load(key, Some(location.block), cx)
     }
 
     /// Caches a manifest that this core has written.
@@ -198,7 +237,7 @@ impl Cache {
             let bytes = (manifest.pages.len() + manifest.segments.len()) * size_of::<Extent>()
                 + manifest.topic.settings.explicit.value_bytes();
             self.insert(
-                (id, name, 0),
+                Key::object(id, name),
                 Content::Manifest(manifest.into()),
                 bytes,
                 now,
@@ -210,7 +249,7 @@ impl Cache {
         let entry = self.remove(&key).filter(|entry| cx.now < entry.expires_at);
         let Some(mut entry) = entry else {
             if !self.loading.contains(&key) && !self.load(key, block, cx) {
-                self.blocked.insert(key.0);
+                self.blocked.insert(key.partition);
             }
             return Err(Miss::Loading);
         };
@@ -226,7 +265,7 @@ impl Cache {
 
     /// Returns false if the limit for loads is reached.
     fn load(&mut self, key: Key, block: Option<Block>, cx: &mut Context) -> bool {
-        let tenant = cx.env.image.share_of_topic(key.0.topic).tenant;
+        let tenant = cx.env.image.share_of_topic(key.partition.topic).tenant;
         let bytes = block
             .map_or(0, |block| block.bytes as usize)
             .max(LOAD_BYTES_MIN);
@@ -237,8 +276,8 @@ impl Cache {
             u64::from(block.bytes).min(2 * BATCH_BYTES_MAX as u64)
         });
         let id = cx.store(StoreRequest::Get {
-            path: key.1.path(key.0),
-            range: u64::from(key.2)..u64::from(key.2) + length,
+            path: key.name.path(key.partition),
+            range: u64::from(key.position)..u64::from(key.position) + length,
         });
         self.load_limit.add(tenant, bytes);
         self.loading.insert(key);
@@ -261,7 +300,9 @@ impl Cache {
         let Some(load) = self.loads.remove(&id) else {
             return;
         };
-        let (partition, name, _) = load.key;
+        let Key {
+            partition, name, ..
+        } = load.key;
         self.load_limit.release(load.tenant, load.bytes);
         self.loading.remove(&load.key);
         let loaded = match result {
@@ -318,7 +359,7 @@ impl Cache {
     fn insert(&mut self, key: Key, content: Content, bytes: usize, now: Monotonic) {
         let (is_block, lifetime_ms) = match content {
             Content::Failure(_) => (false, FAILURE_MS),
-            _ => (key.1.kind == Kind::Part, IDLE_MS),
+            _ => (key.name.kind == Kind::Part, IDLE_MS),
         };
         let bytes = bytes.max(ENTRY_BYTES_MIN);
         let pool = pool_of(&key);
@@ -342,7 +383,10 @@ impl Cache {
 
     fn put(&mut self, key: Key, mut entry: Entry, is_unread: bool) {
         self.clock += 1;
-        entry.rank = (is_unread, self.clock);
+        entry.rank = Rank {
+            is_unread,
+            used_at: self.clock,
+        };
         self.unread_bytes += usize::from(is_unread) * entry.bytes;
         let pool = &mut self.pools[pool_of(&key)];
         pool.order.insert(entry.rank, key);
@@ -352,7 +396,7 @@ impl Cache {
 
     fn remove(&mut self, key: &Key) -> Option<Entry> {
         let entry = self.entries.remove(key)?;
-        self.unread_bytes -= usize::from(entry.rank.0) * entry.bytes;
+        self.unread_bytes -= usize::from(entry.rank.is_unread) * entry.bytes;
         let pool = &mut self.pools[pool_of(key)];
         pool.order.remove(&entry.rank);
         pool.bytes -= entry.bytes;
@@ -364,19 +408,43 @@ impl Cache {
         let expired = self
             .entries
             .iter()
-            .filter(|entry| entry.1.expires_at <= now);
-        for key in Vec::from_iter(expired.map(|entry| *entry.0)) {
+            .filter(|(_, entry)| entry.expires_at <= now);
+        for key in Vec::from_iter(expired.map(|(key, _)| *key)) {
             self.remove(&key);
         }
+    }
+
+    pub(super) fn check_invariants(&self, checker: &mut Checker) {
+        let (mut pool_bytes, mut unread_bytes) = ([0; 2], 0);
+        for (key, entry) in checker.walk(&self.entries) {
+            invariant_eq!(
+                5,
+                self.pools[pool_of(key)].order.get(&entry.rank),
+                Some(key)
+            );
+            pool_bytes[pool_of(key)] += entry.bytes;
+            if entry.rank.is_unread {
+                unread_bytes += entry.bytes;
+            }
+        }
+        let ranked: usize = self.pools.iter().map(|pool| pool.order.len()).sum();
+        invariant_eq!(5, ranked, self.entries.len());
+        invariant_eq!(5, self.pools.each_ref().map(|pool| pool.bytes), pool_bytes);
+        invariant_eq!(5, self.unread_bytes, unread_bytes);
+
+        self.load_limit.check_invariants(checker);
+        let loading_bytes = checker.walk(self.loads.values()).map(|load| load.bytes);
+        invariant_eq!(5, self.load_limit.total(), loading_bytes.sum::<usize>());
+        invariant_eq!(5, self.loading.len(), self.loads.len());
     }
 }
 
 fn pool_of(key: &Key) -> usize {
-    usize::from(key.1.kind == Kind::Part)
+    usize::from(key.name.kind == Kind::Part)
 }
 
 fn parse(load: &Load, bytes: &Bytes) -> Option<Content> {
-    match (load.key.1.kind, load.block) {
+    match (load.key.name.kind, load.block) {
         (_, Some(block)) => (bytes.len() == block.bytes as usize
             && crc32c::crc32c(bytes) == block.crc)
             .then(|| Content::Block(bytes.clone())),

@@ -222,7 +222,7 @@ impl Job {
             }
             Stage::Commit(added) => {
                 let mut reader = Reader::new(cache, id, cx);
-                let end = added.map_or(reader.log.end, |added| added.0.end);
+                let end = added.map_or(reader.log.end, |(segment, _)| segment.end);
                 let retention = retention(replica, end, reader.cx);
                 let name = (self.epoch, self.attempt);
                 let (manifest, page) = plan(&mut reader, *added, &retention, name)?;
@@ -231,7 +231,7 @@ impl Job {
                     ObjectName::manifest_of(&manifest.log).map(|name| (name, encode(&manifest)));
                 let objects = page.into_iter().chain(root);
                 self.writes
-                    .extend(objects.map(|object| (object.0, vec![object.1])));
+                    .extend(objects.map(|(name, content)| (name, vec![content])));
                 self.stage = Stage::Done(Outcome::Propose(manifest.log));
                 cache.insert_manifest(id, manifest, cx.now);
             }

@@ -27,8 +27,15 @@ const RETRY_MS: u64 = 5_000;
 #[derive(Debug, Default)]
 pub(super) struct Purger {
     topics: BTreeMap<TopicId, Purge>,
-    /// The request in flight, and when it was sent.
-    request: Option<(StoreId, TopicId, Monotonic)>,
+    /// The request in flight.
+    request: Option<SentRequest>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct SentRequest {
+    id: StoreId,
+    topic: TopicId,
+    sent_at: Monotonic,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -47,8 +54,8 @@ impl Purger {
         let is_first = || {
             image
                 .brokers()
-                .find(|broker| !broker.1.fenced)
-                .map(|broker| broker.0)
+                .find(|(_, broker)| !broker.fenced)
+                .map(|(id, _)| id)
         };
         let deleted = image.deleted_remote_topics();
         let new = Purge {
@@ -70,12 +77,18 @@ impl Purger {
                 after: None,
                 limit: PATHS_MAX,
             });
-            self.request = Some((id, topic, cx.now));
+            self.request = Some(SentRequest {
+                id,
+                topic,
+                sent_at: cx.now,
+            });
         }
     }
 
     pub fn on_store(&mut self, id: StoreId, result: StoreResult, cx: &mut Context) {
-        let Some((_, topic, sent_at)) = self.request.take_if(|request| request.0 == id) else {
+        let Some(SentRequest { topic, sent_at, .. }) =
+            self.request.take_if(|request| request.id == id)
+        else {
             return;
         };
         let Some(purge) = self.topics.get_mut(&topic) else {
@@ -95,7 +108,11 @@ impl Purger {
                         parts: vec![Bytes::from_static(b"deleted\n")],
                     }
                 };
-                self.request = Some((cx.store(request), topic, cx.now));
+                self.request = Some(SentRequest {
+                    id: cx.store(request),
+                    topic,
+                    sent_at: cx.now,
+                });
             }
             Ok(StoreResponse::Listed(_)) if sent_at < purge.grace_end => {
                 purge.next_listing = purge.grace_end

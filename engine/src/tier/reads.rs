@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::cache::{Cache, INCONSISTENT, Miss};
+use super::cache::{BlockLocation, Cache, INCONSISTENT, Miss};
 use super::format::{Block, Extent, ObjectName};
 use super::searches::{BlockQuery, Searches};
 use crate::context::Context;
@@ -45,22 +45,22 @@ impl Cache {
             outcome = reader.block_at(next).and_then(|location| {
                 let block = reader.cache.block(id, &location, reader.cx)?;
                 let (chunk, end) = slice(&block, next..up_to, spare_bytes, chunks.is_empty());
-                let index = reader.cache.index(id, &location.0, reader.cx)?;
-                if let Some(set) = index.aborted.get(&location.1.end)
+                let index = reader.cache.index(id, &location.segment, reader.cx)?;
+                if let Some(set) = index.aborted.get(&location.block.end)
                     && isolation == Isolation::ReadCommitted
                 {
                     let batches = corelog_batch::batches(block.clone()).map_while(Result::ok);
-                    let headers = batches.map(|batch| batch.0).enumerate();
+                    let headers = batches.map(|(header, _)| header).enumerate();
                     let marked = headers
-                        .take_while(|header| header.1.base_offset < end.to_wire())
-                        .filter(|header| {
-                            set.contains(header.0) && header.1.next_offset() > next.to_wire()
+                        .take_while(|(_, header)| header.base_offset < end.to_wire())
+                        .filter(|(index, header)| {
+                            set.contains(*index) && header.next_offset() > next.to_wire()
                         });
                     aborted.extend(
-                        marked.filter_map(|header| Offset::from_wire(header.1.base_offset)),
+                        marked.filter_map(|(_, header)| Offset::from_wire(header.base_offset)),
                     );
                 }
-                spare_bytes = if end == location.1.end {
+                spare_bytes = if end == location.block.end {
                     spare_bytes.saturating_sub(chunk.len())
                 } else {
                     0
@@ -105,14 +105,14 @@ impl Cache {
             let block = reader.cache.block(id, &location, reader.cx)?;
             let query = BlockQuery {
                 partition: id,
-                block_end: location.1.end,
+                block_end: location.block.end,
                 from,
                 timestamp_ms: Some(timestamp_ms),
             };
             if let Some(found) = searches.find(query, block)? {
                 return Ok(Some(found));
             }
-            from = location.1.end;
+            from = location.block.end;
         }
         Ok(None)
     }
@@ -162,14 +162,17 @@ impl<'a, 'c> Reader<'a, 'c> {
         &mut self,
         from: &mut Offset,
         timestamp_ms: i64,
-    ) -> Result<Option<(Extent, Block)>, Miss> {
+    ) -> Result<Option<BlockLocation>, Miss> {
         while let Some(segment) = self.next_segment(*from, timestamp_ms)? {
             let blocks = &self.cache.index(self.id, &segment, self.cx)?.blocks;
             let later = &blocks[blocks.partition_point(|block| block.end <= *from)..];
             let is_match =
                 |block: &&Block| block.end > *from && block.max_timestamp_ms >= timestamp_ms;
             if let Some(block) = later.iter().find(is_match) {
-                return Ok(Some((segment, *block)));
+                return Ok(Some(BlockLocation {
+                    segment,
+                    block: *block,
+                }));
             }
             *from = segment.end;
         }
@@ -177,7 +180,7 @@ impl<'a, 'c> Reader<'a, 'c> {
     }
 
     /// The error for an offset above the remote log is retriable, because the leader is about to correct that log.
-    fn block_at(&mut self, mut offset: Offset) -> Result<(Extent, Block), Miss> {
+    fn block_at(&mut self, mut offset: Offset) -> Result<BlockLocation, Miss> {
         if self.log.is_stale || offset >= self.log.end {
             return Err(Miss::Failed(Rejection::OffsetNotAvailable));
         }
@@ -188,7 +191,7 @@ impl<'a, 'c> Reader<'a, 'c> {
         for _ in 0..PREFETCH_BLOCKS {
             match self.block_at(offset) {
                 Ok(location) if self.cache.prefetch(self.id, &location, self.cx) => {
-                    offset = location.1.end
+                    offset = location.block.end
                 }
                 _ => return,
             }
@@ -208,14 +211,17 @@ impl<'a, 'c> Reader<'a, 'c> {
             max = max.max(max_above(self.cache.page(self.id, &page, self.cx)?));
         }
         let location = self.block_at(start)?;
-        let blocks = &self.cache.index(self.id, &location.0, self.cx)?.blocks;
-        let later = blocks.iter().filter(|block| block.end > location.1.end);
+        let blocks = &self
+            .cache
+            .index(self.id, &location.segment, self.cx)?
+            .blocks;
+        let later = blocks.iter().filter(|block| block.end > location.block.end);
         max = max.max(later.map(|block| block.max_timestamp_ms).max());
-        if max < Some(location.1.max_timestamp_ms) {
+        if max < Some(location.block.max_timestamp_ms) {
             let block = self.cache.block(self.id, &location, self.cx)?;
             let query = BlockQuery {
                 partition: self.id,
-                block_end: location.1.end,
+                block_end: location.block.end,
                 from: start,
                 timestamp_ms: None,
             };

@@ -1,4 +1,7 @@
 //! Chooses the jobs of the tiered partitions that a core leads, and proposes their results.
+//!
+//! Invariants:
+//! 1. At most [`JOBS_MAX`] jobs run, and [`STATE_JOBS_MAX`] more for the states of topics.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -18,6 +21,7 @@ use super::upload::Upload;
 use crate::context::{Context, CoreSettings};
 use crate::effect::Effect;
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
+use crate::invariants::{Checker, invariant};
 use crate::log::{BatchChunks, LogPhase, ReadId};
 use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog};
 use crate::mutations::{Rule, holds};
@@ -55,6 +59,15 @@ pub(crate) struct Tier {
     purger: Purger,
 }
 
+/// A successor of the remote log that the metadata has not decided.
+#[derive(Clone, Copy, Debug)]
+struct Proposal {
+    /// The version that it replaces.
+    version: u64,
+    next: RemoteLog,
+    repeat_at: Monotonic,
+}
+
 /// The state of a partition in one leader epoch. It outlives the replica's role, because a proposal can apply until
 /// the epoch ends.
 #[derive(Debug)]
@@ -62,8 +75,7 @@ struct Leadership {
     epoch: LeaderEpoch,
     /// The remote log when it was last examined.
     seen: RemoteLog,
-    /// The undecided proposal, with the version that it replaces and the time of its next repetition.
-    proposal: Option<(u64, RemoteLog, Monotonic)>,
+    proposal: Option<Proposal>,
     topic_state: StateSchedule,
     sweeps: Sweeps,
     next_sweep: Monotonic,
@@ -187,7 +199,7 @@ impl Tier {
             state.sweeps.keep_state(Some(name));
         }
         let leader =
-            leader(id, job.epoch, partitions, cx).filter(|leader| leader.1.version == job.version);
+            leader(id, job.epoch, partitions, cx).filter(|(_, log)| log.version == job.version);
         let outcome = match leader {
             Some((replica, _)) => {
                 match job.advance(replica, &mut self.cache, &mut self.pacer, cx) {
@@ -199,7 +211,10 @@ impl Tier {
         };
         self.candidates.insert(id);
         let (job, state) = (self.jobs.remove(&id), self.led.get_mut(&id));
-        if let Some((job, state)) = job.zip(state).filter(|pair| pair.0.epoch == pair.1.epoch) {
+        if let Some((job, state)) = job
+            .zip(state)
+            .filter(|(job, state)| job.epoch == state.epoch)
+        {
             state.on_job_ended(id, job, outcome, cx);
         }
     }
@@ -262,6 +277,16 @@ impl Tier {
         let is_paced = self.jobs.values().any(Job::is_paced);
         is_paced.then(|| self.pacer.ready_at())
     }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.cache.check_invariants(checker);
+        invariant!(
+            1,
+            self.jobs.len() <= JOBS_MAX + STATE_JOBS_MAX,
+            "{} jobs are running",
+            self.jobs.len()
+        );
+    }
 }
 
 /// Returns the replica and its remote log, if the replica is the working leader of `epoch`.
@@ -307,8 +332,9 @@ impl Leadership {
     }
 
     fn observe(&mut self, log: &RemoteLog) {
-        self.proposal
-            .take_if(|(version, ..)| *version != log.version || self.seen.is_stale != log.is_stale);
+        self.proposal.take_if(|proposal| {
+            proposal.version != log.version || self.seen.is_stale != log.is_stale
+        });
         if log.version != self.seen.version {
             let start = |log: &RemoteLog| log.manifest.map_or(log.start, |manifest| manifest.start);
             self.sweeps.on_changed(start(log) != start(&self.seen));
@@ -406,16 +432,14 @@ impl Leadership {
         // An upload also applies retention, unless it keeps failing.
         let uploads = tiering.copies && !(trims && self.failures % 2 == 1);
         let closed = replica.store.closed_segment(log.end, cx);
-        if let Some((end, last_append_ms)) =
-            closed.filter(|segment| uploads && segment.0 <= committed)
-        {
+        if let Some(segment) = closed.filter(|segment| uploads && segment.end <= committed) {
             return Some(Stage::Upload(Box::new(Upload::new(Extent {
                 base: log.end,
-                end,
+                end: segment.end,
                 epoch: self.epoch,
                 attempt,
                 max_timestamp_ms: -1,
-                last_append_ms,
+                last_append_ms: segment.last_append_ms,
                 ..Extent::default()
             }))));
         }
@@ -464,21 +488,25 @@ impl Leadership {
     }
 
     fn propose(&mut self, id: PartitionId, version: u64, next: RemoteLog, cx: &mut Context) {
-        self.proposal = Some((version, next, cx.now));
+        self.proposal = Some(Proposal {
+            version,
+            next,
+            repeat_at: cx.now,
+        });
         self.repeat_proposal(id, cx);
     }
 
     fn repeat_proposal(&mut self, id: PartitionId, cx: &mut Context) {
-        if let Some((version, next, due)) = self
+        if let Some(proposal) = self
             .proposal
             .as_mut()
-            .filter(|proposal| proposal.2 <= cx.now)
+            .filter(|proposal| proposal.repeat_at <= cx.now)
         {
-            *due = cx.now.plus_ms(PROPOSAL_RETRY_MS);
+            proposal.repeat_at = cx.now.plus_ms(PROPOSAL_RETRY_MS);
             cx.emit(Effect::Propose(MetadataRecord::RemoteLogChanged {
                 partition: id,
                 epoch: self.epoch,
-                change: RemoteChange::Replace(*version, *next),
+                change: RemoteChange::Replace(proposal.version, proposal.next),
             }));
         }
     }

@@ -2,6 +2,10 @@
 //!
 //! A transition takes effect in memory immediately, and every effect is withheld until the log is committed up to it
 //! ([`crate::state_log`]). A request that has to wait for markers is held, so that the client need not back off.
+//!
+//! Invariants:
+//! 1. Only an ongoing transaction has a deadline, and only a decided one has markers to write.
+//! 2. `held` and `markers` have the held requests and the markers in flight of all `endings`.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -20,6 +24,7 @@ use super::{
 };
 use crate::group::NAME_BYTES_MAX;
 use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TransactionSerial};
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{GroupAction, GroupRequest, Request, RequestId, RequestResult, Response};
@@ -58,13 +63,21 @@ pub(crate) struct Coordinator {
     rewriting_from: Option<Offset>,
 }
 
+/// A request that waits for markers.
+#[derive(Debug)]
+struct HeldRequest {
+    id: RequestId,
+    action: TransactionAction,
+    until: Monotonic,
+}
+
 /// A transaction whose markers are being written.
 #[derive(Debug, Default)]
 struct Ending {
     unsent: Vec<Participant>,
     rejected: Vec<Participant>,
     in_flight: usize,
-    held: Vec<(RequestId, TransactionAction, Monotonic)>,
+    held: Vec<HeldRequest>,
 }
 
 /// The result of a request, or `None` if it must wait for markers.
@@ -94,10 +107,11 @@ impl Coordinator {
         cx: &mut StateContext,
     ) {
         let handled = match &action {
-            TransactionAction::List(list) => Ok(Some(
-                self.list(&(key.0, list.after.clone().unwrap_or_default())),
-            )),
-            _ if !is_valid_id(&key.1) => Err(Rejection::InvalidRequest),
+            TransactionAction::List(list) => Ok(Some(self.list(&Key {
+                tenant: key.tenant,
+                id: list.after.clone().unwrap_or_default(),
+            }))),
+            _ if !is_valid_id(&key.id) => Err(Rejection::InvalidRequest),
             TransactionAction::Describe => self.describe(key),
             TransactionAction::Init(init) => self.init(key, init, cx),
             TransactionAction::Add(add) => self.add(key, add, cx),
@@ -110,7 +124,7 @@ impl Coordinator {
             (Some(result), _) => result,
             (None, Some(ending)) if self.held < HELD_MAX => {
                 self.held += 1;
-                ending.held.push((id, action, until));
+                ending.held.push(HeldRequest { id, action, until });
                 return self.wake(until);
             }
             (None, _) => Err(Rejection::ConcurrentTransactions),
@@ -325,7 +339,7 @@ impl Coordinator {
             .clone();
         assert!(
             !matches!(old.state, Prepare(_)),
-            "invariant 2: the outcome is already decided"
+            "invariant 2 of `transaction`: the outcome is already decided"
         );
         let counters = &mut cx.counters.transactions;
         match outcome {
@@ -388,7 +402,7 @@ impl Coordinator {
             self.held -= held.len();
             return held
                 .into_iter()
-                .for_each(|(id, action, until)| self.serve(id, key, action, until, cx));
+                .for_each(|held| self.serve(held.id, key, held.action, held.until, cx));
         };
         let marker = Marker {
             producer: transaction.marker_producer,
@@ -404,7 +418,7 @@ impl Coordinator {
                     coordinator: participant.partition,
                     group,
                     action: GroupAction::EndTransaction(marker),
-                    tenant: Some(key.0),
+                    tenant: Some(key.tenant),
                 }),
             };
             ending.in_flight += 1;
@@ -436,7 +450,7 @@ impl Coordinator {
         let own = self
             .journal
             .after(Some(after))
-            .take_while(|(key, _)| key.0 == after.0);
+            .take_while(|(key, _)| key.tenant == after.tenant);
         TransactionResponse::Described(
             own.take(LISTED_MAX)
                 .map(|(key, transaction)| description(key, transaction))
@@ -456,7 +470,7 @@ impl Coordinator {
         let (mut changes, mut last) = (Vec::new(), None);
         for (key, transaction) in self.journal.after(self.cursor.as_ref()).take(SWEPT_MAX) {
             let is_expired = transaction.updated_ms.saturating_add(EXPIRY_MS) <= cx.expiry_time.0
-                || cx.image.registry().tenant(key.0).is_none();
+                || cx.image.registry().tenant(key.tenant).is_none();
             if is_expired && matches!(transaction.state, Empty | Complete(_)) {
                 cx.counters.transactions.ids_expired += 1;
                 changes.push((key.clone(), None));
@@ -517,7 +531,11 @@ impl StateMachine for Coordinator {
             return cx.reply(id, Err(Rejection::CoordinatorLoading));
         }
         let until = cx.now.monotonic.plus_ms(HOLD_MS);
-        self.serve(id, &(request.tenant, request.id), request.action, until, cx);
+        let key = Key {
+            tenant: request.tenant,
+            id: request.id,
+        };
+        self.serve(id, &key, request.action, until, cx);
     }
 
     fn on_response(&mut self, token: u64, result: RequestResult, cx: &mut StateContext) {
@@ -527,7 +545,7 @@ impl StateMachine for Coordinator {
         let ending = self
             .endings
             .get_mut(&key)
-            .expect("invariant 3: a marker outlived its transaction");
+            .expect("invariant 2: a marker outlived its transaction");
         ending.in_flight -= 1;
         if result.is_ok()
             || cx.image.partition(participant.partition).is_none()
@@ -555,14 +573,15 @@ impl StateMachine for Coordinator {
     fn tick(&mut self, cx: &mut StateContext) {
         let (mut retried, mut next, now) = (Vec::new(), None, cx.now.monotonic);
         for (key, ending) in &mut self.endings {
-            for (id, ..) in ending.held.extract_if(.., |request| request.2 <= now) {
+            for HeldRequest { id, .. } in ending.held.extract_if(.., |request| request.until <= now)
+            {
                 self.held -= 1;
                 cx.reply(id, Err(Rejection::ConcurrentTransactions));
             }
             next = ending
                 .held
                 .iter()
-                .map(|request| request.2)
+                .map(|request| request.until)
                 .chain(next)
                 .min();
             if !ending.rejected.is_empty() {
@@ -576,11 +595,10 @@ impl StateMachine for Coordinator {
     }
 
     fn maintain(&mut self, cx: &mut StateContext) {
-        let overdue = self
-            .deadlines
-            .iter()
-            .filter(|deadline| *deadline.1 <= cx.now.monotonic && holds(Rule::TransactionTimesOut));
-        for key in Vec::from_iter(overdue.map(|deadline| deadline.0.clone())) {
+        let overdue = self.deadlines.iter().filter(|(_, deadline)| {
+            **deadline <= cx.now.monotonic && holds(Rule::TransactionTimesOut)
+        });
+        for key in Vec::from_iter(overdue.map(|(key, _)| key.clone())) {
             let producer = self
                 .journal
                 .get(&key)
@@ -605,14 +623,14 @@ impl StateMachine for Coordinator {
         self.endings
             .values()
             .flat_map(|ending| &ending.held)
-            .map(|request| request.0)
+            .map(|request| request.id)
             .collect()
     }
 
     fn open_transactions(&self, now: Now) -> Vec<(crate::ids::TenantId, u64)> {
         let age = |key: &Key| {
             Some((
-                key.0,
+                key.tenant,
                 now.wall
                     .0
                     .saturating_sub(self.journal.get(key)?.started_ms?),
@@ -623,6 +641,32 @@ impl StateMachine for Coordinator {
             .chain(self.endings.keys())
             .filter_map(age)
             .collect()
+    }
+
+    fn check_invariants(&self, checker: &mut Checker) {
+        self.journal.check_invariants(checker);
+        let state_of = |key| self.journal.get(key).map(|transaction| transaction.state);
+        for key in checker.walk(self.deadlines.keys()) {
+            invariant!(
+                1,
+                state_of(key) == Some(Ongoing),
+                "{key:?} has a deadline in state {:?}",
+                state_of(key)
+            );
+        }
+        let (mut held, mut in_flight) = (0, 0);
+        for (key, ending) in checker.walk(&self.endings) {
+            invariant!(
+                1,
+                matches!(state_of(key), Some(Prepare(_))),
+                "{key:?} writes markers in state {:?}",
+                state_of(key)
+            );
+            held += ending.held.len();
+            in_flight += ending.in_flight;
+        }
+        invariant_eq!(2, self.held, held);
+        invariant_eq!(2, self.markers.len(), in_flight);
     }
 }
 
@@ -648,7 +692,7 @@ fn successor(producer: Producer, unused_id: Option<ProducerId>) -> Result<Produc
 
 fn description(key: &Key, transaction: &Transaction) -> TransactionDescription {
     TransactionDescription {
-        id: key.1.clone(),
+        id: key.id.clone(),
         state: transaction.state,
         producer: transaction.producer,
         timeout_ms: transaction.timeout_ms,

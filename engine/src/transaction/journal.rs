@@ -2,6 +2,9 @@
 //!
 //! A record replaces or removes the state of one id, or adds participants to it. The log can therefore be truncated once
 //! every id has been written again.
+//!
+//! Invariants:
+//! 1. `memory` is charged the size of every id.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::{String, ToString};
@@ -16,6 +19,7 @@ use super::{Participant, TransactionState};
 use crate::encoding::{decode, encode};
 use crate::fairness::SharedLimit;
 use crate::ids::{Producer, ProducerId, TenantId, TransactionSerial};
+use crate::invariants::{Checker, invariant_eq};
 use crate::state_log::{next_batch, values};
 
 /// The memory for the ids of one coordinator, in bytes.
@@ -29,7 +33,13 @@ const OBSOLETE_BYTES_MAX: usize = 4 << 20;
 const RECORD_BYTES: usize = 68;
 
 /// A transactional id within its tenant.
-pub(super) type Key = (TenantId, String);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(super) struct Key {
+    #[n(0)]
+    pub tenant: TenantId,
+    #[n(1)]
+    pub id: String,
+}
 
 /// The durable state of a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -113,13 +123,13 @@ impl Journal {
 
     /// A tenant's new ids leave a quarter of the memory to participants, so that its existing producers can continue.
     pub fn admits_id(&self, key: &Key) -> bool {
-        self.memory.used(key.0) < MEMORY_BYTES / 4 * 3
-            && self.memory.fits(key.0, ID_BYTES + key.1.len())
+        self.memory.used(key.tenant) < MEMORY_BYTES / 4 * 3
+            && self.memory.fits(key.tenant, ID_BYTES + key.id.len())
     }
 
     pub fn admits_participants(&self, key: &Key, participants: &[Participant]) -> bool {
         self.memory
-            .fits(key.0, participants.iter().map(participant_bytes).sum())
+            .fits(key.tenant, participants.iter().map(participant_bytes).sum())
     }
 
     /// Replaces or removes the state of an id.
@@ -145,7 +155,8 @@ impl Journal {
             && let TransactionState::Prepare(outcome) = transaction.state
             && transaction.participants.remove(participant)
         {
-            self.memory.release(key.0, participant_bytes(participant));
+            self.memory
+                .release(key.tenant, participant_bytes(participant));
             if transaction.participants.is_empty() {
                 transaction.state = TransactionState::Complete(outcome);
             }
@@ -160,22 +171,13 @@ impl Journal {
     }
 
     fn apply(&mut self, entry: Entry) {
-        let size = |key: &Key, transaction: &Transaction| {
-            ID_BYTES
-                + key.1.len()
-                + transaction
-                    .participants
-                    .iter()
-                    .map(participant_bytes)
-                    .sum::<usize>()
-        };
         match entry {
             Entry::Replace(key, new) => {
                 if let Some(old) = self.ids.remove(&key) {
-                    self.memory.release(key.0, size(&key, &old));
+                    self.memory.release(key.tenant, id_bytes(&key, &old));
                 }
                 if let Some(new) = new {
-                    self.memory.add(key.0, size(&key, &new));
+                    self.memory.add(key.tenant, id_bytes(&key, &new));
                     self.ids.insert(key, new);
                 }
             }
@@ -185,7 +187,7 @@ impl Journal {
                     for participant in participants {
                         let bytes = participant_bytes(&participant);
                         if transaction.participants.insert(participant) {
-                            self.memory.add(key.0, bytes);
+                            self.memory.add(key.tenant, bytes);
                         }
                     }
                 }
@@ -206,6 +208,21 @@ impl Journal {
             Ok(())
         })
     }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        let mut bytes = 0;
+        for (key, transaction) in checker.walk(&self.ids) {
+            checker.count(transaction.participants.len());
+            bytes += id_bytes(key, transaction);
+        }
+        self.memory.check_invariants(checker);
+        invariant_eq!(1, self.memory.total(), bytes);
+    }
+}
+
+fn id_bytes(key: &Key, transaction: &Transaction) -> usize {
+    let participants = transaction.participants.iter().map(participant_bytes);
+    ID_BYTES + key.id.len() + participants.sum::<usize>()
 }
 
 fn participant_bytes(participant: &Participant) -> usize {

@@ -5,6 +5,8 @@
 //! 2. A producer has at most one open transaction, which follows its last marker.
 //! 3. `unsettled` has every marker that may be uncommitted.
 //! 4. The aborted ranges of a producer are disjoint, and contain none of its committed records.
+//! 5. Every offset in `starts` is the first of an open transaction, so only those hold back the last stable
+//!    offset.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -16,6 +18,7 @@ use minicbor::{Decode, Encode};
 
 use super::{ABORTED_MAX, OpenTransaction, has_transactional_records};
 use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TransactionSerial};
+use crate::invariants::{Checker, invariant};
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
 use crate::mutations::{Rule, holds};
 use crate::producer::batch_producer;
@@ -211,7 +214,10 @@ impl TransactionTable {
         self.open.retain(|_, open| open.first < end);
         // Only `unsafe-recover` truncates committed markers. Their outcome stands.
         self.markers.retain(|_, marker| marker.offset < end);
-        let cut = Vec::from_iter(self.aborted.extract_if(.., |key, _| key.1 > end));
+        let cut = Vec::from_iter(
+            self.aborted
+                .extract_if(.., |(_, range_end), _| *range_end > end),
+        );
         let cut = cut.into_iter().filter(|(_, first)| *first < end);
         self.aborted
             .extend(cut.map(|((producer, _), first)| ((producer, end), first)));
@@ -283,7 +289,7 @@ impl TransactionTable {
     pub fn forget_aborted_below(&mut self, offset: Offset) {
         if offset > self.pruned_to {
             self.pruned_to = offset;
-            self.aborted.retain(|key, _| key.1 >= offset);
+            self.aborted.retain(|(_, end), _| *end >= offset);
         }
     }
 
@@ -339,6 +345,19 @@ impl TransactionTable {
     /// Whether another marker may be appended (invariant 3).
     pub(crate) fn admits_marker(&self) -> bool {
         self.unsettled.len() < UNSETTLED_MAX
+    }
+
+    pub(crate) fn check_invariants(&self, checker: &mut Checker) {
+        let indexed = checker
+            .walk(self.open.values())
+            .filter(|open| self.starts.contains(&open.first));
+        invariant!(
+            5,
+            self.starts.len() <= indexed.count(),
+            "transactions start at {:?}, but {:?} are open",
+            self.starts,
+            self.open
+        );
     }
 }
 

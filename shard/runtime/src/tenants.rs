@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 
-use corelog_base::fairness::Share;
+use corelog_base::fairness::{QueueUsage, Share};
 use corelog_base::ids::TenantId;
 
 use crate::{clock, tasks};
@@ -48,7 +48,7 @@ pub fn take_cpu_ns(tenant: TenantId) -> u64 {
 }
 
 /// Each tenant with the nanoseconds charged to it on this core and its number of waiting tasks.
-pub fn usage() -> Vec<(TenantId, u64, usize)> {
+pub fn usage() -> Vec<QueueUsage> {
     tasks::with_run_queue(|queue| queue.usage()).unwrap_or_default()
 }
 

@@ -21,7 +21,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use corelog_engine::ids::{BrokerId, TenantId};
-use corelog_engine::tenant::{Action, Principal};
+use corelog_engine::tenant::{Action, ActionDescription, Principal};
 use corelog_runtime::channel::{Receiver, Sender, bounded};
 use corelog_runtime::clock;
 
@@ -271,7 +271,11 @@ impl AuditLog {
 
     /// Records an action that the authorizer denied.
     pub fn denial(&self, principal: &Principal, action: Action<'_>) {
-        let (operation, resource_type, resource) = action.describe();
+        let ActionDescription {
+            operation,
+            resource_type,
+            resource,
+        } = action.describe();
         self.denied.push(
             None,
             "denial",

@@ -103,7 +103,7 @@ fn describe_topic(topic: &Topic) -> DescribedMirrorTopic {
     // The offsets of one source increase with the slot epoch.
     let cutovers = map.into_iter().flat_map(|map| map.retained_cutovers());
     let cutovers =
-        BTreeMap::from_iter(cutovers.filter_map(|cutover| Some((cutover.1, cutover.2?))));
+        BTreeMap::from_iter(cutovers.filter_map(|cutover| Some((cutover.source, cutover.offset?))));
     let partitions = (0..topic.partition_count()).map(|index| DescribedMirrorPartition {
         cutover_offset: cutovers.get(&index).unwrap_or(&Offset::ZERO).to_wire(),
         ..DescribedMirrorPartition::default()

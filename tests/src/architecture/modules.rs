@@ -17,20 +17,6 @@ const KNOWN_CYCLES: &[(&str, &str)] = &[
          network offline proposer quorum rpc rpc_client server state_machine store validation",
     ),
     (
-        "engine/batch/src/",
-        "build codecs decompression error header headers records varint",
-    ),
-    (
-        "engine/log/src/",
-        "appender facade io preallocation reader recovery removal rewrite segment_set \
-         state_file store task writer",
-    ),
-    (
-        "engine/metadata/src/",
-        "apply apply_error features image placement producers record recovery remote_log \
-         settings share slots snapshot subscriptions votes",
-    ),
-    (
         "engine/src/",
         "batch_validation context effect group load objects operation partition producer \
          request share state_log transaction",

@@ -5,7 +5,7 @@ use corelog_engine::disk::DiskRequest;
 use corelog_engine::ids::{LogId, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::log::{
     BatchChunks, DiskQueue, Log, LogError, LogProgress, LogSettings, ReadId, ReadStatus,
-    RequestList,
+    RequestList, StepBytes,
 };
 use corelog_engine::time::{Monotonic, Now, Wall};
 
@@ -30,8 +30,14 @@ pub(super) fn settings() -> LogSettings {
         segment_bytes_max: 6_000,
         checkpoint_bytes: 4_000,
         retention_ms: None,
-        extend_bytes: (64 << 10, 64 << 10),
-        reserve_bytes: (64 << 10, 64 << 10),
+        extend_bytes: StepBytes {
+            min: 64 << 10,
+            max: 64 << 10,
+        },
+        reserve_bytes: StepBytes {
+            min: 64 << 10,
+            max: 64 << 10,
+        },
         ..LogSettings::default()
     }
 }

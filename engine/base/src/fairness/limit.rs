@@ -5,11 +5,14 @@
 //! fully against the limit, and that of other tenants at four fifths. A single tenant gets the whole
 //! limit, a second one then still gets a fifth, and tenants that keep competing converge to equal parts.
 //!
-//! Invariant: if every addition fits, the total stays below five fourths of the limit.
+//! Invariants:
+//! 1. If every addition fits, the total stays below five fourths of the limit.
+//! 2. `capped_total` equals its recomputed value.
 
 use alloc::collections::BTreeMap;
 
 use crate::ids::TenantId;
+use crate::invariants::{Checker, invariant_eq};
 
 /// The usage of one limit, by tenant.
 #[derive(Debug)]
@@ -74,5 +77,18 @@ impl SharedLimit {
         if *used == 0 {
             self.used.remove(&tenant);
         }
+    }
+
+    /// The amount that all tenants hold. Takes time proportional to their number.
+    pub fn total(&self) -> usize {
+        self.used.values().sum()
+    }
+
+    /// Panics if an invariant is violated.
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        let capped = checker
+            .walk(self.used.values())
+            .map(|used| self.limit.min(*used));
+        invariant_eq!(2, self.capped_total, capped.sum::<usize>());
     }
 }

@@ -14,7 +14,7 @@ use crate::ids::TenantId;
 use crate::time::Monotonic;
 
 pub use self::limit::SharedLimit;
-pub use self::queue::FairQueue;
+pub use self::queue::{FairQueue, QueueUsage};
 pub use self::run_queue::RunQueue;
 
 /// How long connections that are logging in count as an active tenant, in milliseconds. It is short,

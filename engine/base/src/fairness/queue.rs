@@ -13,12 +13,14 @@
 //! 3. The round advances only if no tenant with queued items has credit, and credit grows only with
 //!    the round. No tenant starves, provided that every dequeued item is charged.
 //! 4. Charges for work that was not queued defer a tenant's next item at most once.
+//! 5. `len` is the number of queued items.
 
 use alloc::collections::{BTreeMap, BinaryHeap, VecDeque};
 use core::cmp::Reverse;
 
 use super::Share;
 use crate::ids::TenantId;
+use crate::invariants::{CheckSchedule, Checker, invariant, invariant_eq};
 
 /// At this number of accounts, those without queued items are dropped, which removes deleted tenants.
 pub(super) const ACCOUNTS_MAX: usize = 16_384;
@@ -41,6 +43,26 @@ struct Account<T> {
     total_cost: u64,
 }
 
+/// A tenant's use of a [`FairQueue`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueueUsage {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The cost of all its work so far. It wraps around.
+    pub total_cost: u64,
+    /// The number of its queued items.
+    pub waiting: usize,
+}
+
+/// A tenant without credit. The order of the fields is the order of service.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Debtor {
+    /// A lower bound of [`Account::balanced_at`].
+    bound: i128,
+    tenant: TenantId,
+    was_deferred: bool,
+}
+
 /// One FIFO queue per tenant, served in proportion to the tenants' weights. The caller bounds its
 /// length and chooses the unit of cost.
 #[derive(Debug)]
@@ -48,11 +70,11 @@ pub struct FairQueue<T> {
     accounts: BTreeMap<TenantId, Account<T>>,
     /// Tenants that may have credit, in round-robin order.
     active: VecDeque<TenantId>,
-    /// Tenants without credit, by a lower bound of `balanced_at`, and whether they were deferred.
-    indebted: BinaryHeap<Reverse<(i128, TenantId, bool)>>,
+    indebted: BinaryHeap<Reverse<Debtor>>,
     round: i128,
     credit_max: u64,
     len: usize,
+    checks: CheckSchedule,
 }
 
 impl<T> Default for FairQueue<T> {
@@ -71,6 +93,7 @@ impl<T> FairQueue<T> {
             round: 0,
             credit_max,
             len: 0,
+            checks: CheckSchedule::default(),
         }
     }
 
@@ -102,7 +125,11 @@ impl<T> FairQueue<T> {
             if balanced_at < self.round {
                 return Some(self.take(tenant));
             }
-            self.indebted.push(Reverse((balanced_at, tenant, false)));
+            self.indebted.push(Reverse(Debtor {
+                bound: balanced_at,
+                tenant,
+                was_deferred: false,
+            }));
         }
     }
 
@@ -112,13 +139,21 @@ impl<T> FairQueue<T> {
             return Some(item);
         }
         loop {
-            let Reverse((bound, tenant, was_deferred)) = self.indebted.pop()?;
+            let Reverse(Debtor {
+                bound,
+                tenant,
+                was_deferred,
+            }) = self.indebted.pop()?;
             let balanced_at = self.account(tenant).balanced_at;
             if balanced_at == bound || was_deferred {
                 self.round = self.round.max(bound);
                 return Some(self.take(tenant));
             }
-            self.indebted.push(Reverse((balanced_at, tenant, true)));
+            self.indebted.push(Reverse(Debtor {
+                bound: balanced_at,
+                tenant,
+                was_deferred: true,
+            }));
         }
     }
 
@@ -141,10 +176,14 @@ impl<T> FairQueue<T> {
         account.total_cost = account.total_cost.wrapping_add(cost);
     }
 
-    /// Each tenant with its total cost and its number of queued items.
-    pub fn usage(&self) -> impl Iterator<Item = (TenantId, u64, usize)> {
+    /// The usage of each tenant.
+    pub fn usage(&self) -> impl Iterator<Item = QueueUsage> {
         let accounts = self.accounts.iter();
-        accounts.map(|(tenant, account)| (*tenant, account.total_cost, account.items.len()))
+        accounts.map(|(tenant, account)| QueueUsage {
+            tenant: *tenant,
+            total_cost: account.total_cost,
+            waiting: account.items.len(),
+        })
     }
 
     fn prepare_push(&mut self, tenant: TenantId) -> &mut VecDeque<T> {
@@ -166,6 +205,9 @@ impl<T> FairQueue<T> {
         } else {
             self.active.push_back(tenant);
         }
+        self.checks = self
+            .checks
+            .after_step(|checker| self.check_invariants(checker));
         item
     }
 
@@ -178,5 +220,37 @@ impl<T> FairQueue<T> {
             balanced_at: i128::MIN,
             total_cost: 0,
         })
+    }
+
+    fn check_invariants(&self, checker: &mut Checker) {
+        let (mut items, mut waiting_tenants) = (0, 0);
+        for account in checker.walk(self.accounts.values()) {
+            items += account.items.len();
+            waiting_tenants += usize::from(!account.items.is_empty());
+        }
+        invariant_eq!(5, self.len, items);
+        invariant_eq!(1, self.active.len() + self.indebted.len(), waiting_tenants);
+        let indebted = self.indebted.iter().map(|Reverse(debtor)| &debtor.tenant);
+        for tenant in self.active.iter().chain(indebted) {
+            let has_items = self
+                .accounts
+                .get(tenant)
+                .is_some_and(|account| !account.items.is_empty());
+            invariant!(1, has_items, "tenant {tenant} is scheduled without items");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic = "invariant 1 of corelog_base::fairness::queue"]
+    fn unscheduled_tenant_violates_an_invariant() {
+        let mut queue = FairQueue::new(0);
+        queue.push_back(TenantId(1), ());
+        queue.active.clear();
+        queue.check_invariants(&mut Checker::default());
     }
 }

@@ -12,7 +12,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::queue::ACCOUNTS_MAX;
-use super::{Contention, FairQueue, Share};
+use super::{Contention, FairQueue, QueueUsage, Share};
 use crate::ids::TenantId;
 use crate::time::Monotonic;
 
@@ -177,7 +177,7 @@ impl<T> RunQueue<T> {
     }
 
     /// See [`FairQueue::usage`].
-    pub fn usage(&self) -> Vec<(TenantId, u64, usize)> {
+    pub fn usage(&self) -> Vec<QueueUsage> {
         self.tenants.usage().collect()
     }
 

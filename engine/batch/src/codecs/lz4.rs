@@ -13,8 +13,8 @@
 use lz4_flex::block::{DecompressError, decompress_into_with_dict};
 use twox_hash::XxHash32;
 
-use crate::decompression::{Output, StepError};
 use crate::error::BodyError;
+use crate::output::{Output, StepError};
 
 const FRAME_MAGIC: u32 = 0x184d_2204;
 /// Maximum match distance.

@@ -14,9 +14,9 @@ use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 use zstd::zstd_safe::{DCtx, DParameter, InBuffer, OutBuffer, get_error_name};
 
 use self::lz4::Lz4Frame;
-use crate::decompression::{Output, Step, StepError, zstd_window_log};
+use crate::codec::Codec;
 use crate::error::BodyError;
-use crate::header::Codec;
+use crate::output::{Output, Step, StepError, zstd_window_log};
 
 /// Output size of one step for the streaming codecs, gzip and zstd.
 const STEP_BYTES: usize = 64 * 1024;

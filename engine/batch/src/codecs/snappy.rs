@@ -6,8 +6,8 @@
 //! 1. A block's declared decompressed size is allocated only if it is within both the maximum
 //!    compression ratio and the output limit.
 
-use crate::decompression::{Output, StepError};
 use crate::error::BodyError;
+use crate::output::{Output, StepError};
 
 /// Identifies xerial framing. No valid raw block starts with these bytes.
 const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];

@@ -14,7 +14,7 @@ use crate::{BatchChunks, DiskQueue, Log, ReadStatus, RewriteStatus, retention};
 /// Maximum number of seals that a log reads at a time.
 const SEAL_READS_MAX: usize = 16;
 
-/// A segment that can be rewritten.
+/// A segment that accepts no more batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClosedSegment {
     /// The first offset.
@@ -100,7 +100,7 @@ impl Log {
         let pairs = store.segments.iter().zip(store.segments.iter().skip(1));
         let (mut closed, mut unread) = (Vec::new(), 0);
         for (segment, next) in
-            pairs.filter(|pair| offsets.start < pair.1.base() && pair.1.base() <= offsets.end)
+            pairs.filter(|(_, next)| offsets.start < next.base() && next.base() <= offsets.end)
         {
             let (base, end, bytes) = (segment.base(), next.base(), segment.bytes());
             match segment.last_append_ms() {

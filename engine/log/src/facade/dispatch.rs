@@ -9,6 +9,7 @@
 use alloc::vec::Vec;
 
 use corelog_base::disk::{DiskResult, OperationId};
+use corelog_base::invariants::{Checker, invariant};
 use corelog_base::time::Now;
 use corelog_batch::BatchHeader;
 
@@ -236,5 +237,21 @@ impl Log {
     pub(super) fn fail(&mut self, error: LogError) {
         self.recovery = None;
         self.store.status.fail(error);
+    }
+
+    /// Panics if an invariant of the log or one of its parts is violated.
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.store.check_invariants(checker);
+        let (partition, phase) = (self.partition(), self.phase());
+        invariant!(
+            2,
+            self.truncation.is_none() || self.reset.is_none(),
+            "partition {partition} is both truncated and reset"
+        );
+        invariant!(
+            2,
+            !self.is_truncating() || phase != LogPhase::Ready,
+            "partition {partition} accepts appends during a truncation"
+        );
     }
 }

@@ -3,6 +3,7 @@
 
 mod compaction;
 mod dispatch;
+mod preallocation;
 
 pub use compaction::ClosedSegment;
 
@@ -22,9 +23,9 @@ use super::appender::SegmentAppender;
 use super::checkpoint::Checkpointer;
 use super::cursor::Cursor;
 use super::io::LogIo;
+use super::obsolete::ObsoleteFiles;
 use super::reader::{ReadMode, ReadRequest, Reader};
 use super::recovery::Recovery;
-use super::removal::{ObsoleteFiles, Removal};
 use super::repair::Repairer;
 use super::reset::Reset;
 use super::rewrite::Rewriter;
@@ -34,13 +35,23 @@ use super::state::DurableState;
 use super::state_file::StateFile;
 use super::status::Status;
 use super::store::Store;
+use super::task::Removal;
 use super::truncation::Truncation;
 use super::writer::Writer;
 use super::{
     Appended, BatchChunks, DiskQueue, FoundRecord, LogError, LogPhase, LogProgress, LogSettings,
-    PreallocationBudget, ReadStatus, TimeQuery, retention,
+    ReadStatus, TimeQuery, retention,
 };
-use crate::{BatchBuffer, EpochStart, LogStart};
+use crate::{BatchBuffer, EpochEnd, EpochStart, LogStart};
+
+/// The closed segments from some offset on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub struct ClosedBacklog {
+    /// Their size. The part of the first segment is estimated.
+    pub bytes: u64,
+    /// The time of the last append to the first of them, if it is known.
+    pub since_ms: Option<u64>,
+}
 
 /// One partition's log.
 #[derive(Debug)]
@@ -302,18 +313,20 @@ impl Log {
         self.sizes_from(offset).map(|(_, bytes)| bytes).sum()
     }
 
-    /// Like [`Log::bytes_from`], for the closed segments. Also returns the time of the last append to
-    /// the first of them, if it is known.
-    pub fn closed_from(&self, offset: Offset) -> (u64, Option<u64>) {
+    /// Like [`Log::bytes_from`], for the closed segments.
+    pub fn closed_from(&self, offset: Offset) -> ClosedBacklog {
         let segments = &self.store.segments;
         let mut closed = self
             .sizes_from(offset)
-            .filter(|segment| segments.is_closed(segment.0))
+            .filter(|(base, _)| segments.is_closed(*base))
             .peekable();
         let since_ms = closed
             .peek()
-            .and_then(|segment| segments[segment.0].last_append_ms());
-        (closed.map(|(_, bytes)| bytes).sum(), since_ms)
+            .and_then(|(base, _)| segments[*base].last_append_ms());
+        ClosedBacklog {
+            bytes: closed.map(|(_, bytes)| bytes).sum(),
+            since_ms,
+        }
     }
 
     fn sizes_from(&self, offset: Offset) -> impl Iterator<Item = (Offset, u64)> {
@@ -342,13 +355,13 @@ impl Log {
         segments.after(base).filter(|_| segments.is_closed(base))
     }
 
-    /// Like [`Log::closed_end`], with the time of the segment's last append in milliseconds. If the
-    /// seal must be read first, a later call returns the result.
+    /// The segment that contains `offset`, if it is closed. If its seal must be read first, a later call
+    /// returns the result.
     pub fn closed_segment(
         &mut self,
         offset: Offset,
         queue: &mut dyn DiskQueue,
-    ) -> Option<(Offset, u64)> {
+    ) -> Option<ClosedSegment> {
         let end = self
             .closed_end(offset)
             .filter(|_| self.store.status.is_ready())?;
@@ -357,7 +370,12 @@ impl Log {
         if append_ms.is_none() {
             retention::read_seal(base, &mut self.store.io, queue);
         }
-        Some((end, append_ms?))
+        Some(ClosedSegment {
+            base,
+            end,
+            bytes: self.store.segments[base].bytes(),
+            last_append_ms: append_ms?,
+        })
     }
 
     /// Bytes appended but not yet durable. The owner rejects publishes above
@@ -428,14 +446,6 @@ impl Log {
             self.writer.replicate(&header, bytes, now, &mut self.store);
         }
         self.advance(queue);
-    }
-
-    pub(super) fn renew_grant(&mut self, budget: &mut PreallocationBudget) -> bool {
-        self.writer.renew_grant(budget, &self.store)
-    }
-
-    pub(super) fn release_preallocation(&mut self, queue: &mut dyn DiskQueue) -> bool {
-        self.writer.release_preallocation(&mut self.store, queue)
     }
 
     /// Reads complete batches below `up_to`, starting with the one that contains `offset`.
@@ -538,7 +548,7 @@ impl Log {
 
     /// The newest epoch at or below `epoch` and its end offset, as in Kafka's OffsetForLeaderEpoch.
     /// Returns `None` if the history has no such epoch.
-    pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+    pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
         self.store.state.latest().end_of_epoch(epoch, self.end())
     }
 

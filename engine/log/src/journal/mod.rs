@@ -19,6 +19,7 @@
 //! 6. No record is written before both files have their full size and a marker outside their directory names them. A replay
 //!    therefore notices a file that is missing, truncated or from another journal.
 //! 7. The marker names only a generation that both files have durably reached. No append waits for its update.
+//! 8. The counts of queued bytes, unwritten records and flushes equal their recomputed values.
 
 mod format;
 mod partition;
@@ -34,6 +35,7 @@ use corelog_base::disk::{
     DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, OperationId, journal_directory,
 };
 use corelog_base::ids::{CoreIndex, Offset, PartitionId, Position};
+use corelog_base::invariants::{Checker, invariant, invariant_eq};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_base::mutations::{Rule, holds};
 use corelog_base::partition_map::PartitionMap;
@@ -55,7 +57,10 @@ const RECORD_BYTES_MAX: u64 = 24 << 10;
 /// A tail of this many bytes is flushed.
 const TAIL_BYTES: usize = 512 << 10;
 /// Paced flushes start while fewer than this many writes and bytes are in flight, because groups queue behind them.
-const FLUSHES_MAX: (usize, usize) = (16, 1 << 20);
+const FLUSHES_MAX: Flushes = Flushes {
+    count: 16,
+    bytes: 1 << 20,
+};
 /// How long the journal stays in use after enough logs have written at once, and how long it waits after an error.
 const HOLD_MS: u64 = 1_000;
 
@@ -104,6 +109,13 @@ struct Record {
     position: u64,
     parts: Vec<Bytes>,
     /// The encoded size.
+    bytes: usize,
+}
+
+/// A number of flushes and their total size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Flushes {
+    count: usize,
     bytes: usize,
 }
 
@@ -174,8 +186,8 @@ pub struct Journal {
     /// The partitions whose tails may have bytes of the previous generation.
     draining: BTreeSet<PartitionId>,
     due: VecDeque<PartitionId>,
-    /// The flushes in flight and their bytes.
-    flushes: (usize, usize),
+    /// The flushes in flight.
+    flushes: Flushes,
     counters: JournalCounters,
 }
 
@@ -206,7 +218,7 @@ impl Journal {
             is_writing_marker: false,
             draining: BTreeSet::new(),
             due: VecDeque::new(),
-            flushes: (0, 0),
+            flushes: Flushes::default(),
             counters: JournalCounters::default(),
         }
     }
@@ -452,7 +464,8 @@ impl Journal {
             position: Position(tail.start),
             parts: tail.parts(),
         };
-        self.flushes = (self.flushes.0 + 1, self.flushes.1 + tail.bytes());
+        self.flushes.count += 1;
+        self.flushes.bytes += tail.bytes();
         let task = Task::Flush {
             partition: id,
             generation: self.generation,
@@ -476,15 +489,15 @@ impl Journal {
             let unflushed = self
                 .partitions
                 .iter()
-                .filter(|partition| !partition.1.tail.is_empty());
-            self.draining.extend(unflushed.map(|partition| partition.0));
+                .filter(|(_, partition)| !partition.tail.is_empty());
+            self.draining.extend(unflushed.map(|(id, _)| id));
             self.schedule_draining();
         }
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.schedule_draining();
         }
-        while self.flushes.0 < FLUSHES_MAX.0
-            && self.flushes.1 < FLUSHES_MAX.1
+        while self.flushes.count < FLUSHES_MAX.count
+            && self.flushes.bytes < FLUSHES_MAX.bytes
             && let Some(id) = self.due.pop_front()
         {
             if let Some(partition) = self.partitions.get_mut(&id) {
@@ -590,6 +603,7 @@ impl Journal {
     }
 
     fn write_group(&mut self, queue: &mut dyn DiskQueue) {
+        invariant_eq!(6, self.setup, Setup::Done);
         let (generation, position) = (self.generation, self.position);
         let mut group = GroupBuilder::new(self.queued_bytes.min(GROUP_BYTES));
         let (mut records, mut bytes) = (Vec::with_capacity(self.queued.len()), 0);
@@ -680,7 +694,8 @@ impl Journal {
                 },
                 result,
             ) => {
-                self.flushes = (self.flushes.0 - 1, self.flushes.1 - bytes);
+                self.flushes.count -= 1;
+                self.flushes.bytes -= bytes;
                 self.partition(partition).is_flushing = false;
                 match result {
                     Ok(_) => self.on_flushed(partition, generation, end, queue),
@@ -791,6 +806,46 @@ impl Journal {
             .iter()
             .map(|blocked| (blocked.operation, Err(error.clone())));
         self.completions.extend(results);
+    }
+
+    /// Panics if an invariant is violated.
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        let queued_bytes = checker.walk(&self.queued).map(|record| record.bytes);
+        invariant_eq!(8, self.queued_bytes, queued_bytes.sum::<usize>());
+        let (mut flushes, mut unwritten) = (Flushes::default(), self.queued.len());
+        for task in checker.walk(self.tasks.values()) {
+            match task {
+                Task::Group { records, .. } => unwritten += records.len(),
+                Task::Flush { bytes, .. } => {
+                    flushes.count += 1;
+                    flushes.bytes += bytes;
+                }
+                Task::Yield | Task::Header | Task::Setup(_) | Task::Marker => {}
+            }
+        }
+        invariant_eq!(8, self.flushes, flushes);
+
+        self.partitions.check_invariants();
+        let (mut counted_flushes, mut counted_unwritten) = (0, 0);
+        for (_, partition) in checker.walk(self.partitions.iter()) {
+            partition.tail.check_invariants(checker);
+            counted_flushes += usize::from(partition.is_flushing);
+            counted_unwritten += partition.unwritten;
+        }
+        invariant_eq!(8, counted_flushes, flushes.count);
+        invariant_eq!(8, counted_unwritten, unwritten);
+
+        let (headers, generation, marked) = (self.headers, self.generation, self.marked_generation);
+        invariant!(
+            4,
+            headers <= generation + 2,
+            "generation {generation} is retired by header {headers}"
+        );
+        invariant!(
+            7,
+            marked <= headers.saturating_sub(2),
+            "generation {marked} is marked after {headers} headers"
+        );
     }
 }
 

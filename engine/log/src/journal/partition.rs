@@ -1,4 +1,7 @@
 //! The journal's state of one partition.
+//!
+//! Invariants:
+//! 1. A tail starts at a block boundary, and `bytes` is the size of its parts.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -6,6 +9,7 @@ use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
 use corelog_base::disk::{DiskError, DiskRequest, LogFile, OperationId};
 use corelog_base::ids::Offset;
+use corelog_base::invariants::{Checker, invariant_eq};
 use corelog_base::limits::BLOCK_BYTES;
 
 /// A partition that has unflushed bytes, records in the journal or blocked requests.
@@ -110,6 +114,15 @@ impl Tail {
             bytes.extend_from_slice(&rest[..rest.len().min(length_bytes - bytes.len())]);
         }
         Some(bytes.into())
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        invariant_eq!(1, self.start % BLOCK_BYTES as u64, 0);
+        invariant_eq!(
+            1,
+            self.bytes,
+            checker.walk(&self.parts).map(Bytes::len).sum::<usize>()
+        );
     }
 }
 

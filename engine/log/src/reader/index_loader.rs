@@ -21,8 +21,15 @@ use crate::{DiskQueue, LogError};
 
 #[derive(Debug, Default)]
 pub(super) struct IndexLoader {
-    /// The base offset of the segment being loaded, and the next step.
-    job: Option<(Offset, Step)>,
+    job: Option<Job>,
+}
+
+/// The load of one index.
+#[derive(Debug)]
+struct Job {
+    /// The base offset of the segment.
+    base: Offset,
+    step: Step,
 }
 
 #[derive(Debug)]
@@ -46,16 +53,16 @@ struct IndexScan {
 
 impl IndexLoader {
     pub fn pins(&self, base: Offset) -> bool {
-        matches!(self.job, Some((loading, _)) if loading == base)
+        self.segment() == Some(base)
     }
 
     pub fn segment(&self) -> Option<Offset> {
-        self.job.as_ref().map(|(base, _)| *base)
+        self.job.as_ref().map(|job| job.base)
     }
 
     /// Cancels the load of the segment at `base` or of a later one.
     pub fn cancel_from(&mut self, base: Offset) {
-        self.job.take_if(|(loading, _)| *loading >= base);
+        self.job.take_if(|job| job.base >= base);
     }
 
     /// Continues the current load, or starts loading the first `awaited` index that is missing. The
@@ -76,13 +83,14 @@ impl IndexLoader {
         if self.job.is_none()
             && let Some(base) = awaited.find(is_missing)
         {
-            self.job = if segments[base].needs_index_rebuild() || needs_crc(base) {
-                Some((base, start_scan(base, segments)))
+            let step = if segments[base].needs_index_rebuild() || needs_crc(base) {
+                start_scan(base, segments)
             } else {
-                Some((base, Step::Offsets))
+                Step::Offsets
             };
+            self.job = Some(Job { base, step });
         }
-        if let Some((base, step)) = &self.job {
+        if let Some(Job { base, step }) = &self.job {
             let task = Task::LoadIndex;
             let length = SparseIndex::file_bytes_max(segments[*base].bytes());
             match step {
@@ -103,7 +111,7 @@ impl IndexLoader {
         store: &mut Store,
     ) -> Option<(Offset, LogError)> {
         // There is no job if a truncation or reset canceled it.
-        let (base, step) = self.job.take()?;
+        let Job { base, step } = self.job.take()?;
         let segments = &mut store.segments;
         let next = match (step, chunk) {
             (Step::Offsets, Ok(Chunk { bytes, .. })) => Ok(Some(Step::Times { offsets: bytes })),
@@ -123,7 +131,7 @@ impl IndexLoader {
         };
         match next {
             Ok(step) => {
-                self.job = step.map(|step| (base, step));
+                self.job = step.map(|step| Job { base, step });
                 None
             }
             Err(error) => {

@@ -46,36 +46,10 @@ use super::state_file::StateFile;
 use super::store::Store;
 use super::task::Task;
 use super::{DiskQueue, FLOORS_NAME, LogError, Recovered};
+use crate::task::RecoveryTask;
 
 /// The number of segments that a log checks at once, which hides the latency of the disk.
 const CHECKS_MAX: usize = 16;
-
-/// The purpose of a recovery request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RecoveryTask {
-    List,
-    ReadState,
-    /// Remove a directory that holds no data, as left by a crash during the first append.
-    RemoveBlank,
-    /// Remove the old files of an interrupted reset.
-    ResetRemove,
-    /// Create the first segment of an interrupted reset.
-    ResetCreate,
-    /// Read the staged seal with this base offset.
-    ReadStagedSeal(Offset),
-    /// Perform one step of an interrupted swap.
-    Swap,
-    /// Probe the segment with this base offset.
-    Verify(Offset),
-    ReadSnapshot,
-    /// Read batches below the checkpoint to rebuild the producer table.
-    Rebuild,
-    /// Read batches above the checkpoint.
-    Scan,
-    TruncateTail,
-    /// Sync a recovered file or the directory.
-    Sync,
-}
 
 /// The result of recovery, or `None` while it waits for a request.
 type Outcome = LogResult<Option<Recovered>>;
@@ -309,7 +283,7 @@ impl Recovery {
             let corruption = store.io.corruption(LogFile::StagedSeal(base), 0, reason);
             return Err(LogError::Corruption(corruption));
         };
-        let bases = self.listing.segments().into_iter().map(|segment| segment.0);
+        let bases = self.listing.segments().into_iter().map(|(base, _)| base);
         let run = bases.filter(|segment_base| (base..seal.end).contains(segment_base));
         let [unindex, rename, remove, rename_seal] = swap_requests(base, run, &store.io);
         let requests = [

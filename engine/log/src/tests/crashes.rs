@@ -7,7 +7,7 @@ use corelog_batch::Codec;
 
 use super::harness::{Harness, batch, batch_of, settings};
 use super::rng::Rng;
-use crate::{LogPhase, LogSettings};
+use crate::{LogPhase, LogSettings, StepBytes};
 
 pub fn random_settings(rng: &mut Rng) -> LogSettings {
     LogSettings {
@@ -16,8 +16,14 @@ pub fn random_settings(rng: &mut Rng) -> LogSettings {
         write_bytes_max: [4_096, 16_384, 1 << 20][rng.below(3) as usize],
         parallel_bytes_min: [1, 10_000, 1 << 20][rng.below(3) as usize],
         extend_below_bytes: [0, 10_000, usize::MAX][rng.below(3) as usize],
-        extend_bytes: (4_096, 65_536),
-        reserve_bytes: (4_096, 131_072),
+        extend_bytes: StepBytes {
+            min: 4_096,
+            max: 65_536,
+        },
+        reserve_bytes: StepBytes {
+            min: 4_096,
+            max: 131_072,
+        },
         ..settings()
     }
 }

@@ -8,7 +8,7 @@ use corelog_base::ids::Offset;
 use corelog_base::limits::BLOCK_BYTES;
 
 use super::harness::{Harness, batch, settings};
-use crate::{LogError, LogPhase, LogProgress, LogSettings};
+use crate::{LogError, LogPhase, LogProgress, LogSettings, StepBytes};
 
 const FIRST: LogFile = LogFile::Segment(Offset(0));
 
@@ -65,7 +65,10 @@ fn zero_crc_batch_is_still_readable() {
 fn zeros_are_never_written_over_data() {
     // The test disk panics if an extension overlaps written data.
     let mut harness = Harness::new(LogSettings {
-        extend_bytes: (BLOCK_BYTES as u64, 64 << 10),
+        extend_bytes: StepBytes {
+            min: BLOCK_BYTES as u64,
+            max: 64 << 10,
+        },
         ..settings()
     });
     for round in 0..60 {
@@ -185,7 +188,10 @@ fn write_after_failed_write_is_not_acknowledged() {
 fn full_disk_is_fatal_for_writes_but_not_preallocation() {
     let is_extension = |request: &DiskRequest| matches!(request, DiskRequest::Extend { .. });
     let mut harness = Harness::new(LogSettings {
-        extend_bytes: (BLOCK_BYTES as u64, 1 << 20),
+        extend_bytes: StepBytes {
+            min: BLOCK_BYTES as u64,
+            max: 1 << 20,
+        },
         ..settings()
     });
     harness.disk.fail_next = Some((is_extension, DiskError::Full));

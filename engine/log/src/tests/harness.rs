@@ -6,6 +6,7 @@ use std::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use corelog_base::disk::{DiskRequest, LogFile};
 use corelog_base::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_base::invariants::Checker;
 use corelog_base::time::{Monotonic, Now, Wall};
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec};
 
@@ -164,6 +165,7 @@ impl Harness {
     pub fn call<T>(&mut self, call: impl FnOnce(&mut Log, Now, &mut dyn DiskQueue) -> T) -> T {
         let now = self.now();
         let result = call(&mut self.log, now, &mut self.queue);
+        self.log.check_invariants(&mut Checker::default());
         for issued in self.queue.requests.drain(..) {
             self.disk.submit(issued);
         }

@@ -8,7 +8,7 @@ pub(crate) mod disk;
 mod faults;
 mod follower;
 mod formats;
-mod harness;
+pub(crate) mod harness;
 mod lost_files;
 mod preallocation;
 #[allow(dead_code, reason = "shared with the simulator")]

@@ -78,7 +78,9 @@ fn swap_is_atomic_and_keeps_the_append_time() {
         harness.run();
         let end = if is_rewritten { RUN_END } else { 3 };
         let first = harness.call(|log, _, queue| log.closed_segment(Offset::ZERO, queue));
-        assert_eq!(first, Some((Offset(end), 1_000_000 + 1_000 * end)));
+        let first = first.unwrap();
+        assert_eq!(first.end, Offset(end));
+        assert_eq!(first.last_append_ms, 1_000_000 + 1_000 * end);
     });
 }
 

@@ -95,7 +95,10 @@ fn epoch_is_durable_before_its_first_batch() {
     assert_eq!(recovered.promised, LeaderEpoch(5));
     assert_eq!(
         harness.log.end_of_epoch(LeaderEpoch(4)),
-        Some((LeaderEpoch(1), Offset(1)))
+        Some(crate::EpochEnd {
+            epoch: LeaderEpoch(1),
+            end: Offset(1)
+        })
     );
     assert_eq!(harness.log.epoch_of(Offset(0)), Some(LeaderEpoch(1)));
     assert_eq!(harness.log.last_record_epoch(), Some(LeaderEpoch(5)));

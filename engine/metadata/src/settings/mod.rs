@@ -4,9 +4,11 @@
 
 mod catalog;
 mod group;
+mod key_placement;
 mod values;
 
-pub use values::{Durability, GroupType, Isolation, OffsetQuery};
+pub use key_placement::KeyPlacement;
+pub use values::{Contract, Durability, GroupType, Isolation, OffsetQuery};
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -27,8 +29,6 @@ use corelog_base::limits::{
 use corelog_base::rejection::{DetailedRejection, Rejection};
 
 use super::FeatureLevel;
-use super::placement::KeyPlacement;
-use crate::share::Contract;
 
 /// The minimum of `segment.bytes`.
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;

@@ -1,5 +1,6 @@
 //! The types of settings whose values also occur in requests.
 
+use corelog_base::mutations::{Rule, holds};
 use minicbor::{Decode, Encode};
 
 /// The durability of an acknowledged publish.
@@ -102,5 +103,52 @@ impl Isolation {
     /// Whether this is [`Self::ReadUncommitted`], which is not encoded.
     pub fn is_uncommitted(&self) -> bool {
         *self == Self::ReadUncommitted
+    }
+}
+
+/// The ordering contract of a topic, set by `corelog.on_failure`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Contract {
+    /// Later messages proceed while a message waits for a retry.
+    #[n(0)]
+    DeadLetter,
+    /// Like `DeadLetter`, and each message carries a version.
+    #[n(1)]
+    ConvergeByVersion,
+    /// Later messages of the same key wait.
+    #[n(2)]
+    PauseKey,
+    /// All later messages of the partition wait.
+    #[n(3)]
+    PausePartition,
+}
+
+impl Contract {
+    /// All contracts.
+    pub const ALL: [Self; 4] = [
+        Self::DeadLetter,
+        Self::ConvergeByVersion,
+        Self::PauseKey,
+        Self::PausePartition,
+    ];
+
+    /// The value of `corelog.on_failure`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::DeadLetter => "dead-letter",
+            Self::ConvergeByVersion => "converge-by-version",
+            Self::PauseKey => "pause-key",
+            Self::PausePartition => "pause-partition",
+        }
+    }
+
+    /// Whether a failed message blocks its successors.
+    pub const fn is_ordered(self) -> bool {
+        matches!(self, Self::PauseKey | Self::PausePartition)
+    }
+
+    /// Whether a key may move only in a cutover, because its messages are ordered or have ascending versions.
+    pub fn needs_cutover(self) -> bool {
+        self.is_ordered() || (self == Self::ConvergeByVersion && holds(Rule::VersionedCutover))
     }
 }

@@ -126,6 +126,17 @@ pub enum TenantAccess {
     AlterUsers,
 }
 
+/// An [`Action`] in the terms of the audit log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ActionDescription<'a> {
+    /// The operation, such as `read`.
+    pub operation: &'static str,
+    /// The type of the resource, such as `topic`.
+    pub resource_type: &'static str,
+    /// The name of the resource. Empty for the cluster.
+    pub resource: &'a str,
+}
+
 /// An operation that requires authorization. Topics, groups and transactional ids are those of the principal's tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action<'a> {
@@ -158,9 +169,9 @@ pub enum Action<'a> {
 }
 
 impl<'a> Action<'a> {
-    /// The operation, the resource type and the resource name, for the audit log.
-    pub const fn describe(self) -> (&'static str, &'static str, &'a str) {
-        match self {
+    /// Describes the action for the audit log.
+    pub const fn describe(self) -> ActionDescription<'a> {
+        let (operation, resource_type, resource) = match self {
             Self::Topic(access, name) => {
                 let operation = match access {
                     TopicAccess::Describe => "describe",
@@ -197,6 +208,11 @@ impl<'a> Action<'a> {
             Self::AlterTenants => ("alter_tenants", "cluster", ""),
             Self::DescribeCluster => ("describe_cluster", "cluster", ""),
             Self::AlterCluster => ("alter_cluster", "cluster", ""),
+        };
+        ActionDescription {
+            operation,
+            resource_type,
+            resource,
         }
     }
 }

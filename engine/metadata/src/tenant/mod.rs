@@ -16,7 +16,9 @@ pub use corelog_base::tenant::{BURST_MS_MAX, QUOTA_MAX, Quota, Role};
 
 pub use self::acl::{Acl, AclOperation, PatternType, Permission, ResourceType};
 pub use self::acl_filter::{AclFilter, PatternFilter};
-pub use self::action::{Action, GroupAccess, TenantAccess, TopicAccess, TransactionAccess};
+pub use self::action::{
+    Action, ActionDescription, GroupAccess, TenantAccess, TopicAccess, TransactionAccess,
+};
 pub use self::authorizer::operation_bits;
 pub use self::authorizer::{AccessPolicy, Authorizer};
 pub use self::change::{Author, INITIAL_OPERATOR, RegistryChange, TenantPatch, UserPatch};

@@ -4,6 +4,7 @@ mod balance;
 mod elections;
 mod failover;
 mod features;
+mod invariants;
 mod load_balance;
 mod membership;
 mod pools;

@@ -6,6 +6,7 @@
 //! 2. A retry log that changed is polled and flushed before the step ends.
 //! 3. At most one log of a retry topic on this core claims a given worker. Only one claim can prevail, and each sends
 //!    requests to the other logs.
+//! 4. `timers` and `armed` have the same deadlines, and `memory` has the charges of the loaded logs.
 
 mod content;
 mod fetches;
@@ -27,6 +28,7 @@ use crate::context::{Context, CoreSettings, Environment};
 use crate::effect::CallId;
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::LEASE_MS;
 use crate::partition::Partitions;
 use crate::rejection::Rejection;
@@ -584,5 +586,24 @@ impl Shares {
 
     pub fn memory_bytes(&self) -> usize {
         self.logs.loaded.values().map(RetryLog::charged_bytes).sum()
+    }
+
+    pub fn check_invariants(&self, partitions: &Partitions, checker: &mut Checker) {
+        for (id, log) in checker.walk(&self.logs.loaded) {
+            let is_led = partitions
+                .get(*id)
+                .is_some_and(|replica| replica.check_leader().is_ok());
+            invariant!(1, is_led, "retry log {id} is loaded without its leader");
+            log.check_invariants(checker);
+        }
+        invariant!(
+            2,
+            self.logs.changed.is_empty(),
+            "{:?} are not polled",
+            self.logs.changed
+        );
+        invariant_eq!(4, self.timers.len(), self.armed.len());
+        self.memory.check_invariants(checker);
+        invariant_eq!(4, self.memory.total(), self.memory_bytes());
     }
 }

@@ -21,6 +21,7 @@ use crate::disk::DiskLevel;
 use crate::effect::{Effect, Report};
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId};
+use crate::invariants::Checker;
 use crate::mutations::{Rule, holds};
 use crate::partition::Replica;
 use crate::rejection::Rejection;
@@ -474,6 +475,12 @@ impl RetryLog {
                 ..ShareStatus::default()
             }),
             _ => self.active().map(SharePartition::status),
+        }
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        if let Some(partition) = &self.partition {
+            partition.check_invariants(checker);
         }
     }
 }

@@ -13,6 +13,7 @@ mod groups;
 mod harness;
 mod large_batches;
 mod health;
+mod invariants;
 mod long_history;
 mod lookups;
 mod repair;

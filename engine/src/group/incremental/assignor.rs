@@ -84,7 +84,10 @@ impl Assignor {
                 if let Some(owner) = owner {
                     loads[subscribers[owner]] += 1;
                 }
-                units.push((unit, owner));
+                units.push(Unit {
+                    partitions: unit,
+                    owner,
+                });
             }
             pools.push(Pool { subscribers, units });
         }
@@ -100,25 +103,32 @@ impl Assignor {
         }
         let mut targets = vec![Partitions::new(); previous.len()];
         for pool in pools {
-            for (unit, owner) in pool.units {
-                targets[pool.subscribers[owner.expect("a topic has no subscriber")]].extend(unit);
+            for Unit { partitions, owner } in pool.units {
+                targets[pool.subscribers[owner.expect("a topic has no subscriber")]]
+                    .extend(partitions);
             }
         }
         targets
     }
 }
 
+/// Partitions that are assigned together.
+struct Unit<'a> {
+    partitions: &'a [PartitionId],
+    /// An index into [`Pool::subscribers`].
+    owner: Option<usize>,
+}
+
 struct Pool<'a> {
     subscribers: &'a [usize],
-    /// Partitions that are assigned together, and their owner as an index into `subscribers`.
-    units: Vec<(&'a [PartitionId], Option<usize>)>,
+    units: Vec<Unit<'a>>,
 }
 
 impl Pool<'_> {
     /// Assigns all units, and returns the number that moved. `loads` counts each member's units in all pools.
     fn balance(&mut self, assignor: Assignor, loads: &mut [usize]) -> usize {
         let mut owned = vec![0; self.subscribers.len()];
-        for owner in self.units.iter().filter_map(|unit| unit.1) {
+        for owner in self.units.iter().filter_map(|unit| unit.owner) {
             owned[owner] += 1;
             loads[self.subscribers[owner]] -= 1;
         }
@@ -144,7 +154,7 @@ impl Pool<'_> {
         for (member, quota) in self.subscribers.iter().zip(&quotas) {
             loads[*member] += quota;
         }
-        for (_, owner) in &mut self.units {
+        for Unit { owner, .. } in &mut self.units {
             match *owner {
                 Some(index) if quotas[index] > 0 => quotas[index] -= 1,
                 _ => *owner = None,
@@ -154,7 +164,7 @@ impl Pool<'_> {
             .iter()
             .enumerate()
             .flat_map(|(index, quota)| core::iter::repeat_n(index, *quota));
-        for (_, owner) in &mut self.units {
+        for Unit { owner, .. } in &mut self.units {
             *owner = owner.or_else(|| receivers.next());
         }
         quotas.iter().sum()

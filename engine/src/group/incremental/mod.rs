@@ -31,6 +31,8 @@ use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
 
+use crate::invariants::{Checker, invariant, invariant_eq};
+
 #[cfg(test)]
 pub(super) use consumer_protocol::encode_assignment;
 pub(super) use consumer_protocol::{
@@ -440,6 +442,26 @@ impl IncrementalGroup {
             self.member_mut(&id).pending_join = None;
             self.renew_session(&id, now);
         }
+    }
+
+    pub(super) fn check_invariants(&self, checker: &mut Checker) {
+        let mut held = 0;
+        for (id, member) in checker.walk(&self.members) {
+            checker.count(member.profile.topics.len() + member.profile.matched.len());
+            for partition in checker
+                .walk(&member.assigned)
+                .chain(checker.walk(&member.revoking))
+            {
+                invariant!(
+                    1,
+                    self.held.contains(partition),
+                    "partition {partition} of member {id} is not held"
+                );
+                held += 1;
+            }
+        }
+        invariant_eq!(1, self.held.len(), held);
+        self.writes.check_invariants(checker);
     }
 }
 

@@ -3,6 +3,9 @@
 //! Changes apply in memory at once, and each one advances the group's revision. One record is in flight
 //! at a time, so concurrent changes share the next one. After a failed append the state stays in memory
 //! and is written again, which to a client is the same as a lost response.
+//!
+//! Invariants:
+//! 1. A response is withheld only until its revision is committed.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -18,6 +21,7 @@ use crate::group::rebalance::Phase;
 use crate::group::record::{INCREMENTAL_HEADER, RecordedGroup};
 use crate::group::settings::{RECORD_BYTES_PER_MS, RETRY_MS};
 use crate::group::state::Group;
+use crate::invariants::{Checker, invariant};
 use crate::metadata::GroupType;
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, GroupState, RequestId};
@@ -25,6 +29,13 @@ use crate::time::Monotonic;
 
 /// Maximum estimated memory of a group's withheld responses, in bytes. One response may exceed it.
 const WITHHELD_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Debug)]
+struct WithheldResponse {
+    /// The revision that must be committed first.
+    revision: u64,
+    response: GroupResponse,
+}
 
 /// Tracks which revisions of a group are in the log.
 #[derive(Debug, Default)]
@@ -35,8 +46,7 @@ pub(super) struct WriteState {
     committed: u64,
     in_flight: Option<u64>,
     write_after: Monotonic,
-    /// Responses, each with the revision that must be committed first.
-    withheld: BTreeMap<RequestId, (u64, GroupResponse)>,
+    withheld: BTreeMap<RequestId, WithheldResponse>,
     withheld_bytes: usize,
 }
 
@@ -70,7 +80,8 @@ impl WriteState {
             ctx.reject(id, Rejection::CoordinatorLoading);
         } else {
             self.withheld_bytes += response_bytes(&response);
-            self.withheld.insert(id, (revision, response));
+            self.withheld
+                .insert(id, WithheldResponse { revision, response });
         }
     }
 
@@ -85,7 +96,7 @@ impl WriteState {
     }
 
     pub(super) fn cancel(&mut self, id: RequestId) {
-        if let Some((_, response)) = self.withheld.remove(&id) {
+        if let Some(WithheldResponse { response, .. }) = self.withheld.remove(&id) {
             self.withheld_bytes -= response_bytes(&response);
         }
     }
@@ -97,11 +108,33 @@ impl WriteState {
             Err(_) => self.write_after = ctx.now.monotonic.plus_ms(RETRY_MS),
         }
         self.withheld_bytes = 0;
-        for (id, (revision, response)) in core::mem::take(&mut self.withheld) {
+        for (id, WithheldResponse { revision, response }) in core::mem::take(&mut self.withheld) {
             match result {
                 Ok(()) => self.respond(revision, id, response, ctx),
                 Err(rejection) => ctx.reject(id, rejection),
             }
+        }
+    }
+
+    pub(super) fn check_invariants(&self, checker: &mut Checker) {
+        let revisions = [
+            self.committed,
+            self.in_flight.unwrap_or(self.committed),
+            self.revision,
+        ];
+        invariant!(
+            1,
+            revisions.is_sorted(),
+            "the committed, written and latest revisions are {revisions:?}"
+        );
+        for withheld in checker.walk(self.withheld.values()) {
+            invariant!(
+                1,
+                withheld.revision > self.committed,
+                "a response waits for revision {}, but {} is committed",
+                withheld.revision,
+                self.committed
+            );
         }
     }
 }

@@ -181,3 +181,14 @@ fn small_requests_rewrite_a_large_group_at_a_limited_rate() {
         harness.joined(id);
     }
 }
+
+#[test]
+#[should_panic = "invariant 3 of corelog_engine::group::state"]
+fn miscounted_memory_violates_an_invariant() {
+    let mut harness = Harness::new();
+    harness.stable_group("g", &["a"]);
+    for group in harness.coordinator.groups.values_mut() {
+        group.members_bytes += 1;
+    }
+    harness.tick();
+}

@@ -16,15 +16,15 @@ mod tenants;
 mod transactions;
 
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
 use bytes::Bytes;
 
 use super::*;
 use crate::ids::{Generation, Offset, PartitionId, PartitionIndex, TenantId};
+use crate::invariants::Checker;
 use crate::metadata::Image;
 use crate::request::{
     Commit, GroupDescription, GroupState, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
@@ -113,6 +113,7 @@ impl Harness {
     }
 
     fn apply_effects(&mut self, out: GroupEffects) {
+        self.coordinator.check_invariants(&mut Checker::default());
         for effect in out {
             match effect {
                 GroupEffect::Reply { id, response } => {

@@ -27,7 +27,7 @@ use super::protocol::{CompactionProgress, PeerBody};
 use super::{NOT_IN_METADATA, PartitionEvent, Replica};
 use crate::context::{Context, Environment};
 use crate::ids::{LeaderEpoch, LogId, Offset};
-use crate::log::{ClosedSegment, Compacted, LogPhase};
+use crate::log::{ClosedSegment, Compacted, LogPhase, TombstonePass};
 use crate::metadata::{Setting, TopicSettings};
 use crate::mutations::{Rule, holds};
 use crate::time::Monotonic;
@@ -88,6 +88,12 @@ pub struct CompactionDescription {
     pub dirty_bytes: u64,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct CleanReport {
+    from: LogId,
+    clean_offset: Offset,
+}
+
 /// A replica's volatile knowledge of compaction.
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
@@ -96,7 +102,7 @@ pub(super) struct Compaction {
     /// The lowest offset that a share group needs, if it was reported since the last maintenance pass.
     share_cursor: Option<Offset>,
     /// The durable clean offsets that followers have reported in `reports_epoch`.
-    reports: Vec<(LogId, Offset)>,
+    reports: Vec<CleanReport>,
     reports_epoch: LeaderEpoch,
     backoff_ms: u64,
     retry_at: Monotonic,
@@ -209,13 +215,13 @@ impl Replica {
                 .filter(|replica| replica.log_id != log_id && !replica.marked_lost);
             let is_current = state.reports_epoch == epoch;
             state.reports.retain(|report| {
-                is_current && others.clone().any(|replica| replica.log_id == report.0)
+                is_current && others.clone().any(|replica| replica.log_id == report.from)
             });
             if state.reports.len() == others.clone().count() {
                 let lowest = state
                     .reports
                     .iter()
-                    .map(|report| report.1)
+                    .map(|report| report.clean_offset)
                     .fold(clean_offset, Offset::min);
                 let mut share_logs = cx.env.image.share_logs_of(self.store.partition);
                 let is_limited = lowest > state.horizon
@@ -254,7 +260,7 @@ impl Replica {
     fn start_tombstone_timers(&mut self, cx: &mut Context) {
         let horizon = self.compaction_horizon();
         let is_due =
-            |tombstone: &(Offset, u64)| tombstone.0 <= horizon && tombstone.1 == Compacted::UNTIMED;
+            |pass: &TombstonePass| pass.end <= horizon && pass.reached_ms == Compacted::UNTIMED;
         let Some(mut compacted) = self
             .log()
             .compacted()
@@ -271,8 +277,8 @@ impl Replica {
         compacted
             .tombstones
             .iter_mut()
-            .filter(|tombstone| is_due(tombstone))
-            .for_each(|tombstone| tombstone.1 = now.0);
+            .filter(|pass| is_due(pass))
+            .for_each(|pass| pass.reached_ms = now.0);
         if self.log().phase() == LogPhase::Ready {
             self.store
                 .log
@@ -291,14 +297,17 @@ impl Replica {
                 core::mem::replace(&mut state.reports_epoch, progress.epoch) == progress.epoch;
             state
                 .reports
-                .retain(|report| is_current && report.0 != from);
-            state.reports.push((from, progress.clean_offset));
+                .retain(|report| is_current && report.from != from);
+            state.reports.push(CleanReport {
+                from,
+                clean_offset: progress.clean_offset,
+            });
             state.target = state.target.max(progress.target.min(log.end()));
         } else if let Some(follower) = self.role.follower()
             && follower.epoch() == progress.epoch
             && let Some((_, matched)) = follower
                 .leader_match()
-                .filter(|leader_match| leader_match.0 == from)
+                .filter(|(leader, _)| *leader == from)
         {
             if holds(Rule::TargetReached) {
                 state.target = progress.target;
@@ -357,9 +366,10 @@ impl Replica {
         let retention_ms = settings.integer(Setting::DeleteRetentionMs) as u64;
         let (now_ms, horizon) = (self.retention_time(env).wall.0, self.compaction_horizon());
         let passes = self.log().compacted()?.tombstones.iter();
-        let expired =
-            passes.filter(|(end, ms)| *end <= horizon && ms.saturating_add(retention_ms) <= now_ms);
-        expired.map(|(end, _)| *end).max()
+        let expired = passes.filter(|pass| {
+            pass.end <= horizon && pass.reached_ms.saturating_add(retention_ms) <= now_ms
+        });
+        expired.map(|pass| pass.end).max()
     }
 
     /// The end of the segments that may be compacted, if the dirty ratio or the maximum lag calls for it.

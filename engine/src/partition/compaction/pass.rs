@@ -63,6 +63,14 @@ enum Stage {
     Swapping,
 }
 
+/// A batch whose records are being filtered.
+#[derive(Debug)]
+struct Filtering {
+    header: BatchHeader,
+    batch: Bytes,
+    filter: BatchFilter,
+}
+
 #[derive(Debug)]
 pub(crate) struct Pass {
     partition: PartitionId,
@@ -86,7 +94,7 @@ pub(crate) struct Pass {
     reading: Option<ReadId>,
     read_error: Option<LogError>,
     input: Batches,
-    filter: Option<(BatchHeader, Bytes, BatchFilter)>,
+    filter: Option<Filtering>,
     /// The size of the run's new segment without placeholders, and the number of records that it lacks.
     run_bytes: u64,
     run_removed: u64,
@@ -350,11 +358,11 @@ impl Pass {
             Filtered::Empty
         } else {
             let filter = BatchFilter::new(&batch, BATCH_DECOMPRESSED_BYTES_MAX);
-            self.filter = Some((
+            self.filter = Some(Filtering {
                 header,
                 batch,
-                filter.map_err(|error| undecodable(&header, error))?,
-            ));
+                filter: filter.map_err(|error| undecodable(&header, error))?,
+            });
             return Ok(());
         };
         self.finish_batch(header, batch, outcome, store, budget, cx)
@@ -366,7 +374,11 @@ impl Pass {
         budget: &mut isize,
         cx: &mut Context,
     ) -> Result<(), String> {
-        let (header, batch, mut filter) = self.filter.take().expect("no batch is being filtered");
+        let Filtering {
+            header,
+            batch,
+            mut filter,
+        } = self.filter.take().expect("no batch is being filtered");
         let (mut growth_bytes, mut must_change) = (0, false);
         let outcome = filter.advance(budget, |record| {
             let offset = Offset(record.offset(&header).unsigned_abs());
@@ -381,7 +393,13 @@ impl Pass {
         match outcome.map_err(|error| undecodable(&header, error))? {
             _ if must_change => self.start_run(store, cx),
             Some(outcome) => self.finish_batch(header, batch, outcome, store, budget, cx)?,
-            None => self.filter = Some((header, batch, filter)),
+            None => {
+                self.filter = Some(Filtering {
+                    header,
+                    batch,
+                    filter,
+                })
+            }
         }
         Ok(())
     }
@@ -488,7 +506,7 @@ impl Pass {
         compacted.clean_offset = compacted.clean_offset.max(self.dirty.end);
         compacted
             .tombstones
-            .retain(|(end, _)| *end > self.expired_end);
+            .retain(|pass| pass.end > self.expired_end);
         if self.has_tombstones {
             compacted.add_tombstones();
         }

@@ -27,6 +27,13 @@ use crate::partition::protocol::validation::StoredBatch;
 use crate::partition::store::Store;
 use crate::partition::{PartitionEvent, Replica};
 
+/// The copies that peers have supplied.
+#[derive(Clone, Copy, Debug)]
+struct Copies {
+    first_offset: Offset,
+    count: u64,
+}
+
 /// The rewrite of one corrupt segment.
 #[derive(Debug)]
 pub(in crate::partition) struct SegmentRepair {
@@ -35,8 +42,7 @@ pub(in crate::partition) struct SegmentRepair {
     next: Offset,
     end: Offset,
     step: Step,
-    /// The first offset of the first copy that a peer supplied, and the number of copies.
-    repaired: Option<(Offset, u64)>,
+    repaired: Option<Copies>,
 }
 
 #[derive(Debug)]
@@ -167,9 +173,12 @@ impl Replica {
             (None, _) => {}
             (Some(false), _) => self.abort_segment_repair(cx),
             (Some(true), repaired) => {
-                if let Some((offset, copies)) = repaired {
-                    cx.counters.batches_repaired += copies;
-                    cx.report(Report::BatchRepaired(self.store.partition, offset));
+                if let Some(copies) = repaired {
+                    cx.counters.batches_repaired += copies.count;
+                    cx.report(Report::BatchRepaired(
+                        self.store.partition,
+                        copies.first_offset,
+                    ));
                 }
                 self.segment_repair = None;
                 self.compaction.end_backoff();
@@ -225,7 +234,11 @@ impl Replica {
             (expected, bytes) = (batch.end, bytes + batch.bytes.len());
         }
         if bytes > 0 {
-            repair.repaired.get_or_insert((repair.next, 0)).1 += 1;
+            let none = Copies {
+                first_offset: repair.next,
+                count: 0,
+            };
+            repair.repaired.get_or_insert(none).count += 1;
             repair.step = Step::Copying(corelog_batch::batches(batches.slice(..bytes)));
         }
     }

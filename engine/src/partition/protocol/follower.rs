@@ -180,8 +180,8 @@ fn contains_batch(log: &Log, batch: &StoredBatch) -> bool {
 fn shared_end(log: &Log, batch: &StoredBatch) -> Offset {
     let local = log
         .end_of_epoch(batch.epoch)
-        .filter(|epoch_end| epoch_end.0 == batch.epoch);
-    local.map_or(log.start(), |(_, end)| end.max(log.start()))
+        .filter(|epoch_end| epoch_end.epoch == batch.epoch);
+    local.map_or(log.start(), |local| local.end.max(log.start()))
 }
 
 /// Removes epoch entries at or below `matched` that the leader lacks. Their records conflict and

@@ -8,14 +8,16 @@
 //!    It never decreases.
 //! 2. Message timestamps are unique, so a response identifies its request.
 //! 3. Unacknowledged bytes are limited to the window plus one append.
+//! 4. `in_flight_bytes` is the size of the appends in `in_flight`.
 
 use alloc::collections::VecDeque;
 
 use super::message::{Acknowledge, Diverge};
 use super::settings::ReplicationSettings;
 use crate::ids::{LeaderEpoch, LogId, Offset};
+use crate::invariants::{Checker, invariant_eq};
 use crate::limits::REPLICA_LAG_MS_MAX;
-use crate::log::Preceding;
+use crate::log::{EpochEnd, Preceding};
 use crate::mutations::{Rule, holds};
 use crate::time::Monotonic;
 
@@ -63,6 +65,27 @@ pub struct LeaderOffsets {
     pub high_watermark: Offset,
 }
 
+/// An append that the follower has not acknowledged.
+#[derive(Clone, Copy, Debug)]
+struct SentAppend {
+    end: Offset,
+    bytes: usize,
+}
+
+/// The high watermark at an earlier time.
+#[derive(Clone, Copy, Debug)]
+struct CatchUpTarget {
+    high_watermark: Offset,
+    at: Monotonic,
+}
+
+/// A log start offset of the leader, and the base offset of the batch that contains it.
+#[derive(Clone, Copy, Debug)]
+struct ResetBase {
+    log_start_offset: Offset,
+    base: Offset,
+}
+
 /// The replication progress of one follower.
 #[derive(Debug)]
 pub struct FollowerProgress {
@@ -78,7 +101,7 @@ pub struct FollowerProgress {
     /// The timestamp of the last message sent before `match_offset` was acknowledged. A response to
     /// any later message must reflect that acknowledgment.
     acknowledged_after: Monotonic,
-    in_flight: VecDeque<(Offset, usize)>,
+    in_flight: VecDeque<SentAppend>,
     in_flight_bytes: usize,
     /// Messages sent since the last response, for the probe backoff.
     probes: u32,
@@ -91,12 +114,11 @@ pub struct FollowerProgress {
     last_contact: Option<Monotonic>,
     /// The follower holds every record that was committed at this time.
     caught_up_at: Option<Monotonic>,
-    /// The high watermark at an earlier time, which the follower has not reached yet.
-    catch_up_target: Option<(Offset, Monotonic)>,
+    /// Set until the follower has reached it.
+    catch_up_target: Option<CatchUpTarget>,
     sent_high_watermark: Offset,
     has_consumers: bool,
-    /// A log start offset of the leader, and the base offset of the batch that contains it.
-    reset_base: Option<(Offset, Offset)>,
+    reset_base: Option<ResetBase>,
     /// Whether a catch-up read is in flight.
     pub is_reading: bool,
     /// Reads are paused until the next heartbeat, because one failed or the read limit was reached.
@@ -167,16 +189,19 @@ impl FollowerProgress {
     /// current high watermark, so it is also compared with an earlier one.
     pub fn track_lag(&mut self, high_watermark: Offset, now: Monotonic) {
         let matched = self.match_offset();
-        if let Some((_, at)) = self
+        if let Some(target) = self
             .catch_up_target
-            .take_if(|(target, _)| matched >= Some(*target))
+            .take_if(|target| matched >= Some(target.high_watermark))
         {
-            self.caught_up_at = Some(at);
+            self.caught_up_at = Some(target.at);
         }
         if matched >= Some(high_watermark) {
             self.caught_up_at = Some(now);
         } else {
-            self.catch_up_target.get_or_insert((high_watermark, now));
+            self.catch_up_target.get_or_insert(CatchUpTarget {
+                high_watermark,
+                at: now,
+            });
         }
     }
 
@@ -212,8 +237,8 @@ impl FollowerProgress {
             // The follower lost an epoch entry that was durable.
             self.mode = Mode::Lost;
         }
-        while let Some((_, bytes)) = self.in_flight.pop_front_if(|(end, _)| *end <= ack.end) {
-            self.in_flight_bytes -= bytes;
+        while let Some(append) = self.in_flight.pop_front_if(|append| append.end <= ack.end) {
+            self.in_flight_bytes -= append.bytes;
         }
         let is_searching = matches!(self.mode, Mode::Probing | Mode::Resetting);
         if is_searching && self.last_sent_at.is_some() && ack.sent_at >= self.stale_before {
@@ -227,7 +252,7 @@ impl FollowerProgress {
     pub fn on_diverge(
         &mut self,
         divergence: &Diverge,
-        local_epoch_end: Option<(LeaderEpoch, Offset)>,
+        local_epoch_end: Option<EpochEnd>,
         log_start_offset: Offset,
         history_start: Offset,
         now: Monotonic,
@@ -249,7 +274,7 @@ impl FollowerProgress {
             return;
         }
         let common_end = match local_epoch_end {
-            Some((_, end)) => divergence.end.min(end),
+            Some(local) => divergence.end.min(local.end),
             // The logs may share an epoch whose entry the leader has evicted.
             None => divergence.end.min(log_start_offset.max(history_start)),
         };
@@ -264,7 +289,7 @@ impl FollowerProgress {
         }
         // Logs that share an epoch match up to the smaller of their end offsets for it.
         let is_match =
-            local_epoch_end.is_some_and(|(epoch, _)| divergence.last_epoch == Some(epoch));
+            local_epoch_end.is_some_and(|local| divergence.last_epoch == Some(local.epoch));
         self.resume_from(next);
         self.mode = if is_match {
             Mode::Streaming
@@ -296,7 +321,10 @@ impl FollowerProgress {
     /// Records that the batch containing `log_start_offset` starts at `base`, the target offset for a
     /// reset.
     pub fn set_reset_base(&mut self, log_start_offset: Offset, base: Offset) {
-        self.reset_base = Some((log_start_offset, base));
+        self.reset_base = Some(ResetBase {
+            log_start_offset,
+            base,
+        });
         if self.mode == Mode::Resetting {
             self.resume_from(base);
         }
@@ -305,8 +333,8 @@ impl FollowerProgress {
     fn base_of(&self, log_start_offset: Offset) -> Option<Offset> {
         let cached = self
             .reset_base
-            .filter(|(start, _)| *start == log_start_offset);
-        cached.map(|(_, base)| base)
+            .filter(|cached| cached.log_start_offset == log_start_offset);
+        cached.map(|cached| cached.base)
     }
 
     fn start_reset(&mut self, log_start_offset: Offset) {
@@ -434,7 +462,15 @@ impl FollowerProgress {
     pub fn record_sent(&mut self, last: Preceding, bytes: usize) {
         self.next_offset = last.offset;
         self.last_read = last;
-        self.in_flight.push_back((last.offset, bytes));
+        self.in_flight.push_back(SentAppend {
+            end: last.offset,
+            bytes,
+        });
         self.in_flight_bytes += bytes;
+    }
+
+    pub(crate) fn check_invariants(&self, checker: &mut Checker) {
+        let sizes = checker.walk(&self.in_flight).map(|append| append.bytes);
+        invariant_eq!(4, self.in_flight_bytes, sizes.sum::<usize>());
     }
 }

@@ -171,7 +171,7 @@ impl Step<'_> {
         if self.records_left == 0 || self.state.is_full(cx) || self.state.is_batch_full(cx) {
             return 0;
         }
-        let unwritten = self.run.as_ref().map_or(0, |run| run.1.count);
+        let unwritten = self.run.as_ref().map_or(0, |(_, run)| run.count);
         window_capacity(self.state, cx).saturating_sub(unwritten.into())
     }
 

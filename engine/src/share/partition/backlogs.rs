@@ -1,9 +1,13 @@
 //! The source cursors of hot and paused keys.
+//!
+//! Invariants:
+//! 1. `cursors` has exactly the cursors of `keys`, and the totals equal their recomputed values.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::mem;
 
 use super::entry::{Backlog, KeyHash};
+use crate::invariants::{Checker, invariant, invariant_eq};
 
 /// The estimated memory of a backlog and its index entries.
 const BACKLOG_BYTES: usize = 128;
@@ -55,12 +59,13 @@ impl Backlogs {
         self.keys
             .range(key..)
             .next()
-            .map(|entry| (*entry.0, *entry.1))
+            .map(|(key, backlog)| (*key, *backlog))
     }
 
     /// The backlog with the lowest cursor.
     pub fn oldest(&self) -> Option<(KeyHash, Backlog)> {
-        self.next(self.cursors.first()?.1)
+        let (_, key) = self.cursors.first()?;
+        self.next(*key)
     }
 
     /// The keys whose cursor is below `offset`.
@@ -102,5 +107,21 @@ impl Backlogs {
             mem::swap(&mut self.this_round, &mut self.next_round);
         }
         self.this_round.pop_first()
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        let (mut messages, mut bytes) = (0_u64, 0_u64);
+        for (key, backlog) in checker.walk(&self.keys) {
+            invariant!(
+                1,
+                self.cursors.contains(&(backlog.cursor, *key)),
+                "{backlog:?} is not indexed"
+            );
+            messages = messages.wrapping_add(backlog.count);
+            bytes = bytes.wrapping_add(backlog.bytes);
+        }
+        invariant_eq!(1, self.cursors.len(), self.keys.len());
+        invariant_eq!(1, self.messages, messages);
+        invariant_eq!(1, self.bytes, bytes);
     }
 }

@@ -174,7 +174,7 @@ impl Buffers {
         let failed = window
             .failed(Origin::Source)
             .next()
-            .map(|run| run.0)
+            .map(|failed| failed.first)
             .or(needs.leased);
         let omitted = next_omitted(state, &self.copies, cx).map(|omitted| omitted.offset);
         let ready = omitted
@@ -187,7 +187,7 @@ impl Buffers {
 
         let first_run = window
             .first_unparked()
-            .map_or(state.progress.frontier, |run| run.0);
+            .map_or(state.progress.frontier, |(first, _)| first);
         source.release_below(
             [needs.rescan, ready]
                 .into_iter()
@@ -240,7 +240,7 @@ impl Buffers {
                 .window
                 .failed(Origin::RetryLog)
                 .take(count)
-                .filter_map(|run| parked.get(run.0));
+                .filter_map(|failed| parked.get(failed.first));
             let mut needed = Vec::from(needs.dead_letters);
             needed.extend(within(failed.map(|message| message.copy), bytes_max));
             if needs.has_demand {

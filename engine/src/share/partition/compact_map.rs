@@ -4,9 +4,12 @@
 //! Invariants:
 //! 1. A chunk is sorted and not empty.
 //! 2. Its keys are at least its own key in `chunks`, and less than that of the next chunk.
+//! 3. `len` and `capacity` are the sums over all chunks.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+
+use crate::invariants::{Checker, invariant, invariant_eq};
 
 const CHUNK_ENTRIES_MAX: usize = 128;
 const GROWTH_ENTRIES: usize = 8;
@@ -88,5 +91,30 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
             self.capacity += chunk.capacity();
         }
         Some(value)
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        let (mut len, mut capacity, mut previous) = (0, 0, None);
+        for (bound, chunk) in checker.walk(&self.chunks) {
+            let keys = checker.walk(chunk).map(|(key, _)| *key);
+            let is_valid = !chunk.is_empty() && keys.is_sorted_by(|key, next| key < next);
+            invariant!(
+                1,
+                is_valid,
+                "the chunk at index {len} is empty or not sorted"
+            );
+            let is_in_bounds =
+                previous < Some(*bound) && chunk.first().is_none_or(|(key, _)| bound <= key);
+            invariant!(
+                2,
+                is_in_bounds,
+                "the chunk at index {len} overlaps its predecessor"
+            );
+            previous = chunk.last().map(|(key, _)| *key);
+            len += chunk.len();
+            capacity += chunk.capacity();
+        }
+        invariant_eq!(3, self.len, len);
+        invariant_eq!(3, self.capacity, capacity);
     }
 }

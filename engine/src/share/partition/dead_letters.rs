@@ -35,7 +35,7 @@ impl DeadLetters {
     pub fn iter_from(&self, sequence: u64) -> impl Iterator<Item = (u64, CopyRef)> {
         self.pending
             .range(sequence..)
-            .map(|entry| (*entry.0, *entry.1))
+            .map(|(sequence, copy)| (*sequence, *copy))
     }
 
     pub fn put(&mut self, sequence: u64, copy: CopyRef) {
@@ -70,6 +70,6 @@ impl DeadLetters {
             .per_second
             .iter()
             .filter(|rate| rate.0.abs_diff(now_ms / 1_000) < RATE_WINDOW_S);
-        recent.map(|rate| u64::from(*rate.1)).sum()
+        recent.map(|(_, count)| u64::from(*count)).sum()
     }
 }

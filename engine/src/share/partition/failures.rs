@@ -15,7 +15,7 @@ use super::rescan::Rescan;
 use super::settlement::prefix;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
-use super::window::Origin;
+use super::window::{FailedRun, Origin};
 use crate::ids::Offset;
 use crate::limits::COPY_BYTES_MAX;
 use crate::metadata::FeatureLevel;
@@ -51,8 +51,13 @@ pub(super) fn park_failed(
             let next = state
                 .window
                 .failed(origin)
-                .find(|(offset, ..)| Some(*offset) != undecided);
-            let Some((offset, run, delivery)) = next else {
+                .find(|failed| Some(failed.first) != undecided);
+            let Some(FailedRun {
+                first: offset,
+                run,
+                delivery,
+            }) = next
+            else {
                 continue;
             };
             let (key, delivery) = (run.key, delivery.clone());

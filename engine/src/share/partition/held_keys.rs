@@ -1,10 +1,14 @@
 //! The keys of an added partition that wait for their earlier messages in another partition ([`super::draining`]).
 //!
 //! Like a parked message, a held key blocks its messages from one offset on. They wait in its backlog.
+//!
+//! Invariants:
+//! 1. `by_offset` and `memory_bytes` agree with `keys`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::entry::KeyHash;
+use crate::invariants::{Checker, invariant_eq};
 use crate::mutations::{Rule, holds};
 use crate::share::PausedKey;
 
@@ -58,6 +62,18 @@ impl HeldKeys {
             self.memory_bytes += row_bytes(&new);
             self.keys.insert(key, new);
         }
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        invariant_eq!(1, self.by_offset.len(), self.keys.len());
+        invariant_eq!(
+            1,
+            self.memory_bytes,
+            checker
+                .walk(self.keys.values())
+                .map(row_bytes)
+                .sum::<usize>()
+        );
     }
 }
 

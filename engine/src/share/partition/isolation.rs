@@ -244,7 +244,7 @@ impl Isolation {
 
     /// Records that the worker of `session` may have crashed. Must be called before its leases end.
     pub fn on_session_ended(&mut self, session: SessionId, state: &State, now: Monotonic) {
-        let mut leases = state.window.leased().map(|(_, _, lease)| lease);
+        let mut leases = state.window.leased().map(|leased| leased.lease);
         if let Some(lease) = leases.find(|lease| lease.session == Some(session))
             && let Some(worker) = lease.worker
         {
@@ -469,7 +469,7 @@ fn confirm_expiry(offset: u64, state: &mut State, cx: &mut ShareContext) {
 
 fn local_state(worker: WorkerId, state: &State) -> WorkerState {
     let mut leased = state.window.leased();
-    if leased.any(|(_, _, lease)| lease.worker == Some(worker)) {
+    if leased.any(|leased| leased.lease.worker == Some(worker)) {
         WorkerState::Busy
     } else {
         WorkerState::Idle

@@ -38,10 +38,9 @@ mod draining;
 #[cfg(test)]
 mod tests;
 
-use alloc::format;
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 use core::ops::Range;
 
 use bytes::Bytes;
@@ -55,7 +54,7 @@ use self::reads::Reader;
 use self::rescan::Rescan;
 use self::reservation_round::Tokens;
 use self::retention::Losses;
-use self::selection::{Offer, Selection};
+use self::selection::{Limits, Offer, Selection};
 use self::snapshot::Snapshots;
 use self::source_watch::SourceWatch;
 use self::state::State;
@@ -65,6 +64,7 @@ use super::{
     WorkerId,
 };
 use crate::ids::{Offset, PartitionId};
+use crate::invariants::Checker;
 use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
@@ -223,7 +223,7 @@ impl SharePartition {
         let has_more_work = self.fill_window(cx);
         let offer = self.offer(known_worker(worker, cx), cx);
         if let Ok(offer) = offer
-            && let Some(next) = Selection::new((1, 0, 0), offer, &self.state, &self.buffers, cx)
+            && let Some(next) = Selection::new(Limits::NEXT, offer, &self.state, &self.buffers, cx)
         {
             return next.availability(&self.state, cx);
         }
@@ -267,11 +267,11 @@ impl SharePartition {
         self.fill_window(cx);
         recipient.worker = known_worker(recipient.worker, cx);
         let offer = self.offer(recipient.worker, cx).ok()?;
-        let limits = (
-            request.messages_max,
-            request.messages_extra,
-            request.bytes_max,
-        );
+        let limits = Limits {
+            messages_max: request.messages_max,
+            messages_extra: request.messages_extra,
+            bytes_max: request.bytes_max,
+        };
         let selection = Selection::new(limits, offer, &self.state, &self.buffers, cx)?;
         let progress = &mut self.state.progress;
         progress.last_lease = progress.last_lease.max(cx.sequence_floor(self.log));
@@ -299,7 +299,7 @@ impl SharePartition {
         };
         let (state, buffers, now) = (&self.state, &self.buffers, cx.now.monotonic);
         let is_next = |offer| {
-            Selection::new((1, 0, 0), offer, state, buffers, cx)
+            Selection::new(Limits::NEXT, offer, state, buffers, cx)
                 .is_some_and(|next| next.is_isolated())
         };
         match self.isolation.on_fetch(worker, now) {
@@ -578,7 +578,7 @@ impl SharePartition {
             || self.redrives.has_messages()
             || parked
                 .next(offsets.start)
-                .is_some_and(|message| message.0 < offsets.end)
+                .is_some_and(|(offset, _)| offset < offsets.end)
             || self.buffers.may_contain(&offsets)
             || (window.overlap(&offsets).is_some() && window.counts().leased > 0)
     }
@@ -651,7 +651,7 @@ impl SharePartition {
         let queue = || {
             pending
                 .iter_from(0)
-                .map(|dead_letter| dead_letter.1)
+                .map(|(_, copy)| copy)
                 .take(*counts.end())
         };
         // A batch that grew while it was loading might never be complete.
@@ -706,7 +706,7 @@ impl SharePartition {
             .window
             .leased()
             .next()
-            .map(|leased| leased.2.deadline);
+            .map(|leased| leased.lease.deadline);
         let due_ms = self
             .state
             .parked
@@ -729,6 +729,11 @@ impl SharePartition {
             ])
             .flatten()
             .min()
+    }
+
+    /// Panics if an invariant is violated.
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.state.check_invariants(checker);
     }
 }
 

@@ -1,5 +1,8 @@
 //! The index of messages that wait for a due time, a redrive or a skip. Their content is in the retry
 //! log. A message takes 56 bytes here, or 72 if it is ordered.
+//!
+//! Invariants:
+//! 1. The indexes refer only to parked messages, and the counts equal their recomputed values.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -9,6 +12,7 @@ use core::ops::Range;
 use super::compact_map::CompactMap;
 use super::entry::{KeyHash, Reason};
 use crate::encoding;
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::mutations::{Rule, holds};
 use crate::share::PausedKey;
 use crate::share::message::Message;
@@ -89,14 +93,21 @@ impl Packed {
     }
 }
 
+/// The place of a message in the order of delivery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Due {
+    at_ms: u64,
+    offset: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Parked {
     messages: CompactMap<u64, Packed>,
     keys: CompactMap<(KeyHash, u64), ()>,
-    /// The due time and offset of each delayed or retried message that is neither leased nor blocked.
-    timers: CompactMap<(u64, u64), ()>,
+    /// The delayed and retried messages that are neither leased nor blocked.
+    timers: CompactMap<Due, ()>,
     /// The same for redriven messages.
-    redriven: CompactMap<(u64, u64), ()>,
+    redriven: CompactMap<Due, ()>,
     /// An encoded [`PausedKey`] for each ordered message that has failed, or is delayed and has successors.
     failures: BTreeMap<u64, Box<[u8]>>,
     failure_bytes: usize,
@@ -116,7 +127,7 @@ impl Parked {
     pub fn messages_below(&self, offset: u64) -> u64 {
         self.messages
             .iter_from(0)
-            .take_while(|message| message.0 < offset)
+            .take_while(|(parked, _)| *parked < offset)
             .count() as u64
     }
 
@@ -180,22 +191,26 @@ impl Parked {
 
     /// The delayed and retried messages that can be leased, in delivery order.
     pub fn due(&self, now_ms: u64) -> impl Iterator<Item = ParkedMessage> {
-        let timers = self.timers.iter_from((0, 0)).map(|entry| entry.0);
+        let timers = self.timers.iter_from(Due::default()).map(|(due, ())| due);
         timers
-            .take_while(move |timer| timer.0 <= now_ms)
-            .filter_map(|timer| self.get(timer.1))
+            .take_while(move |due| due.at_ms <= now_ms)
+            .filter_map(|due| self.get(due.offset))
     }
 
     pub fn next_due_after(&self, now_ms: u64) -> Option<u64> {
-        let ((due_ms, _), ()) = self.timers.iter_from((now_ms, u64::MAX)).next()?;
-        Some(due_ms)
+        let last_due = Due {
+            at_ms: now_ms,
+            offset: u64::MAX,
+        };
+        let (due, ()) = self.timers.iter_from(last_due).next()?;
+        Some(due.at_ms)
     }
 
     /// The redriven messages that can be leased, in delivery order.
     pub fn redriven(&self) -> impl Iterator<Item = ParkedMessage> {
         self.redriven
-            .iter_from((0, 0))
-            .filter_map(|((_, offset), ())| self.get(offset))
+            .iter_from(Due::default())
+            .filter_map(|(due, ())| self.get(due.offset))
     }
 
     pub fn redriven_ready(&self) -> usize {
@@ -205,7 +220,7 @@ impl Parked {
     pub fn failures_from(&self, offset: u64) -> impl Iterator<Item = PausedKey> {
         self.failures
             .range(offset..)
-            .filter_map(|failure| encoding::decode(failure.1).ok())
+            .filter_map(|(_, failure)| encoding::decode(failure).ok())
     }
 
     pub fn has_failure(&self, offset: u64) -> bool {
@@ -249,10 +264,14 @@ impl Parked {
             Reason::Redriven => &mut self.redriven,
             Reason::Paused => return,
         };
+        let due = Due {
+            at_ms: message.due_ms,
+            offset,
+        };
         if is_ready {
-            queue.insert((message.due_ms, offset), ());
+            queue.insert(due, ());
         } else {
-            queue.remove((message.due_ms, offset));
+            queue.remove(due);
         }
     }
 
@@ -268,6 +287,38 @@ impl Parked {
     fn remove_failure(&mut self, offset: u64) {
         if let Some(bytes) = self.failures.remove(&offset) {
             self.failure_bytes -= bytes.len() + FAILURE_OVERHEAD_BYTES;
+        }
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.messages.check_invariants(checker);
+        self.keys.check_invariants(checker);
+        let (mut counts, mut copy_bytes, mut ordered) = ([0; 4], 0, 0);
+        for (offset, packed) in self.messages.iter_from(0) {
+            let message = packed.unpack();
+            counts[message.reason as usize] += 1;
+            copy_bytes += message.copy.bytes as u64;
+            if message.key.is_ordered() {
+                invariant!(
+                    1,
+                    self.keys.get((message.key, offset)).is_some(),
+                    "the key of offset {offset} is not indexed"
+                );
+                ordered += 1;
+            }
+        }
+        invariant_eq!(1, self.counts, counts);
+        invariant_eq!(1, self.copy_bytes, copy_bytes);
+        invariant_eq!(1, self.keys.len(), ordered);
+        for queue in [&self.timers, &self.redriven] {
+            queue.check_invariants(checker);
+            for (due, ()) in queue.iter_from(Due::default()) {
+                invariant_eq!(
+                    1,
+                    self.get(due.offset).map(|message| message.due_ms),
+                    Some(due.at_ms)
+                );
+            }
         }
     }
 }

@@ -12,6 +12,13 @@ use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
 use crate::share::{CallToken, ShareContext, ShareEffect};
 use crate::time::Monotonic;
 
+/// A response that showed the end of the readable records.
+#[derive(Clone, Copy, Debug)]
+struct EndSeen {
+    offset: u64,
+    at: Monotonic,
+}
+
 /// A sequence of reads, of which one is in flight at a time.
 #[derive(Debug)]
 pub(super) struct Reader {
@@ -21,8 +28,7 @@ pub(super) struct Reader {
     in_flight: Option<Read>,
     retry_at: Monotonic,
     isolation: Isolation,
-    /// When a response last showed that this offset is the end of the readable records.
-    end_seen: Option<(Monotonic, u64)>,
+    end_seen: Option<EndSeen>,
     is_failing: bool,
 }
 
@@ -101,7 +107,7 @@ impl Reader {
         // A fetch does not wait for a long poll, so the high watermark must be recent.
         let is_at_end = self
             .end_seen
-            .is_some_and(|(at, end)| end == offset && now.ms_since(at) < 100);
+            .is_some_and(|seen| seen.offset == offset && now.ms_since(seen.at) < 100);
         let wait_until = is_at_end.then(|| now.plus_ms(cx.settings.source_wait_ms));
         self.in_flight = Some(Read {
             offset,
@@ -153,7 +159,7 @@ impl Reader {
                         Isolation::ReadCommitted => fetched.stable_end(),
                     };
                     let is_at_end = end.0 <= offset;
-                    self.end_seen = is_at_end.then_some((now, offset));
+                    self.end_seen = is_at_end.then_some(EndSeen { offset, at: now });
                     // A broker that is stopping or short of memory responds at once, without data.
                     let is_early =
                         |until: Monotonic| until.ms_since(now) > cx.settings.source_wait_ms / 2;

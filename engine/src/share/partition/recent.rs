@@ -11,8 +11,13 @@ const SETTLEMENT_BYTES: usize = 150;
 /// The number of settlements that are kept regardless of the memory limit.
 const SETTLEMENTS_MIN: usize = 16;
 
-/// Whether the holder is a session, its id, and the first offset.
-type IndexKey = (bool, u64, u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct IndexKey {
+    is_session: bool,
+    /// The id of the session or the lease.
+    holder: u64,
+    first: u64,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct RecentSettlements {
@@ -30,7 +35,7 @@ impl RecentSettlements {
         self.by_sequence
             .range(sequence..)
             .next()
-            .map(|entry| (*entry.0, *entry.1))
+            .map(|(sequence, range)| (*sequence, *range))
     }
 
     pub fn find(&self, holder: Holder, offset: u64) -> Option<&SettledRange> {
@@ -74,7 +79,15 @@ fn key_of(range: &SettledRange) -> IndexKey {
 
 fn index_key(holder: Holder, offset: u64) -> IndexKey {
     match holder {
-        Holder::Receipt(lease) => (false, lease.0, offset),
-        Holder::Session(session) => (true, session.0, offset),
+        Holder::Receipt(lease) => IndexKey {
+            is_session: false,
+            holder: lease.0,
+            first: offset,
+        },
+        Holder::Session(session) => IndexKey {
+            is_session: true,
+            holder: session.0,
+            first: offset,
+        },
     }
 }

@@ -53,7 +53,7 @@ pub(super) fn expire(
             .window
             .failed(Origin::Source)
             .next()
-            .map(|run| (run.0, run.1));
+            .map(|failed| (failed.first, failed.run));
         let lost = [state.window.ready().next(), failed]
             .into_iter()
             .flatten()

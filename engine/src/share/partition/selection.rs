@@ -79,6 +79,23 @@ pub(super) enum Offer {
     OnlyIsolated,
 }
 
+/// How much a [`Selection`] may take.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub messages_max: u32,
+    pub messages_extra: u32,
+    pub bytes_max: usize,
+}
+
+impl Limits {
+    /// Selects only the next message.
+    pub const NEXT: Self = Self {
+        messages_max: 1,
+        messages_extra: 0,
+        bytes_max: 0,
+    };
+}
+
 pub(super) struct Selection<'a> {
     parts: Vec<Part<'a>>,
     messages_left: u32,
@@ -114,7 +131,7 @@ impl Part<'_> {
 impl<'a> Selection<'a> {
     /// Returns `None` if no message is both ready and cached.
     pub fn new(
-        (messages_max, messages_extra, bytes_max): (u32, u32, usize),
+        limits: Limits,
         offer: Offer,
         state: &State,
         buffers: &'a Buffers,
@@ -123,9 +140,9 @@ impl<'a> Selection<'a> {
         let Buffers { source, copies, .. } = buffers;
         let mut selection = Self {
             parts: Vec::new(),
-            messages_left: messages_max,
-            messages_extra,
-            bytes_left: bytes_max,
+            messages_left: limits.messages_max,
+            messages_extra: limits.messages_extra,
+            bytes_left: limits.bytes_max,
             kind: Kind::Ordinary,
             contract: cx.policy.contract,
         };
@@ -151,7 +168,7 @@ impl<'a> Selection<'a> {
         }
         if let Some(kind) = suspects.filter(|_| selection.parts.is_empty()) {
             selection.kind = kind;
-            selection.messages_left = messages_max.min(selection.response_limit());
+            selection.messages_left = limits.messages_max.min(selection.response_limit());
             selection.add_parked(state.parked.due(cx.now.wall.0), copies, &mut capacity);
         }
         (!selection.parts.is_empty()).then_some(selection)

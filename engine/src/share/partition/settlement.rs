@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use super::copies::Copies;
 use super::entry::{Entry, FailedDelivery, Lease, Phase, Run, SettledRange, SettlementKind};
 use super::state::State;
+use super::window::LeasedRun;
 use super::{Budget, delays};
 use crate::limits::{DELAY_MS_MAX, LEASE_MS};
 use crate::mutations::{Rule, holds};
@@ -25,7 +26,7 @@ struct Held {
 }
 
 impl Held {
-    fn new((first, run, lease): (u64, &Run, Lease)) -> Self {
+    fn new(LeasedRun { first, run, lease }: LeasedRun<'_>) -> Self {
         Self {
             first,
             run: run.clone(),
@@ -256,7 +257,7 @@ pub(super) fn expire_leases(state: &mut State, budget: &mut Budget, cx: &mut Sha
     while !budget.is_spent() {
         let next = state.window.leased().next();
         let Some(held) = next
-            .filter(|leased| leased.2.deadline <= cx.now.monotonic)
+            .filter(|leased| leased.lease.deadline <= cx.now.monotonic)
             .map(Held::new)
         else {
             return;
@@ -280,7 +281,7 @@ pub(super) fn end_session(
     let leased = state
         .window
         .leased()
-        .filter(|leased| leased.2.session == Some(session));
+        .filter(|leased| leased.lease.session == Some(session));
     for held in Vec::from_iter(leased.map(Held::new)) {
         held.expire("the share session ended", Some(0), state, cx);
     }

@@ -18,6 +18,13 @@ const INDEX_INTERVAL_RECORDS: i32 = 8;
 /// The cost of indexing a record, in bytes of the work budget.
 const RECORD_COST: usize = 32;
 
+#[derive(Clone, Copy, Debug)]
+struct IndexEntry {
+    offset_delta: u32,
+    /// The position of the record in the body.
+    position: u32,
+}
+
 #[derive(Debug)]
 pub(super) struct SourceBatch {
     pub header: BatchHeader,
@@ -27,8 +34,7 @@ pub(super) struct SourceBatch {
     /// Whether a producer has set headers that are reserved for the broker.
     pub has_reserved_headers: bool,
     body: Bytes,
-    /// Offset deltas and their positions in `body`.
-    index: Vec<(u32, u32)>,
+    index: Vec<IndexEntry>,
 }
 
 impl SourceBatch {
@@ -52,7 +58,9 @@ impl SourceBatch {
     /// The memory in addition to `stored`.
     pub fn decoded_bytes(&self) -> usize {
         let is_compressed = !matches!(self.header.codec(), Ok(Codec::None));
-        size_of::<Self>() + self.index.capacity() * 8 + usize::from(is_compressed) * self.body.len()
+        size_of::<Self>()
+            + self.index.capacity() * size_of::<IndexEntry>()
+            + usize::from(is_compressed) * self.body.len()
     }
 
     /// The records at or after `offset`, with their offsets.
@@ -77,7 +85,7 @@ impl SourceBatch {
         }
         let pairs = offsets.zip(self.records(offset));
         pairs
-            .take_while(|(expected, found)| *expected == found.0)
+            .take_while(|(expected, (found, _))| expected == found)
             .count() as u32
     }
 
@@ -112,8 +120,10 @@ impl SourceBatch {
             return self.body.len();
         }
         let delta = offset.saturating_sub(self.start()) as u32;
-        let earlier = &self.index[..self.index.partition_point(|entry| entry.0 <= delta)];
-        let mut position = earlier.last().map_or(0, |entry| entry.1 as usize);
+        let earlier = &self.index[..self
+            .index
+            .partition_point(|entry| entry.offset_delta <= delta)];
+        let mut position = earlier.last().map_or(0, |entry| entry.position as usize);
         let mut records = record_refs(&self.header, &self.body[position..]);
         while let Some(Ok(record)) = records.next()
             && (record.offset_delta as u32) < delta
@@ -179,9 +189,10 @@ impl BatchDecoder {
                 break;
             };
             if self.indexed_records > 0 && self.indexed_records % INDEX_INTERVAL_RECORDS == 0 {
-                batch
-                    .index
-                    .push((record.offset_delta as u32, self.position as u32));
+                batch.index.push(IndexEntry {
+                    offset_delta: record.offset_delta as u32,
+                    position: self.position as u32,
+                });
             }
             budget.spend(RECORD_COST * (1 + record.headers.len()));
             if record.headers.len() > 0 {

@@ -19,6 +19,7 @@ use super::journal::Journal;
 use super::parked::{CopyRef, Parked, ParkedMessage};
 use super::recent::RecentSettlements;
 use super::window::Window;
+use crate::invariants::Checker;
 use crate::mutations::{Rule, holds};
 use crate::share::{ShareContext, ShareEffect, ShareSettings};
 
@@ -194,7 +195,7 @@ impl State {
                 let key = self
                     .window
                     .find(first)
-                    .map_or(KeyHash::UNORDERED, |run| run.1.key);
+                    .map_or(KeyHash::UNORDERED, |(_, run)| run.key);
                 self.update(key, first, |state| {
                     state.window.remove(first..first + u64::from(count))
                 });
@@ -318,5 +319,13 @@ impl State {
             .get(key)
             .is_none_or(|backlog| head < backlog.cursor)
             .then_some(head)
+    }
+
+    /// Checks each table. A replayed log can violate the invariants that relate them.
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        self.window.check_invariants(checker);
+        self.parked.check_invariants(checker);
+        self.backlogs.check_invariants(checker);
+        self.held_keys.check_invariants(checker);
     }
 }

@@ -3,12 +3,14 @@
 //! Invariants:
 //! 1. Runs do not overlap.
 //! 2. Every index entry refers to the first offset of a run, and only pending runs are ready.
+//! 3. `counts` equals its recomputed value.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::entry::{FailedDelivery, KeyHash, Lease, Phase, Run};
+use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::time::Monotonic;
 
 /// The estimated memory of a run and its index entries.
@@ -21,10 +23,32 @@ pub(super) enum Origin {
     RetryLog,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LeasedRun<'a> {
+    pub first: u64,
+    pub run: &'a Run,
+    pub lease: Lease,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FailedRun<'a> {
+    pub first: u64,
+    pub run: &'a Run,
+    pub delivery: &'a FailedDelivery,
+}
+
+#[derive(Debug)]
+struct Slot {
+    run: Run,
+    /// The position in [`Window::ready`], if the run can be leased.
+    position: Option<u64>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    /// Each run, with its position in `ready` if it can be leased.
-    runs: BTreeMap<u64, (Run, Option<u64>)>,
+    /// The runs by their first offset.
+    runs: BTreeMap<u64, Slot>,
+    /// The position and the first offset of each run that can be leased.
     ready: BTreeSet<(u64, u64)>,
     last_position: u64,
     deadlines: BTreeSet<(Monotonic, u64)>,
@@ -65,13 +89,13 @@ impl Window {
 
     /// The run that contains `offset`, and its first offset.
     pub fn find(&self, offset: u64) -> Option<(u64, &Run)> {
-        let (&first, (run, _)) = self.runs.range(..=offset).next_back()?;
+        let (&first, Slot { run, .. }) = self.runs.range(..=offset).next_back()?;
         (offset < run.end(first)).then_some((first, run))
     }
 
     /// The first run that starts at or after `offset`.
     pub fn next(&self, offset: u64) -> Option<(u64, &Run)> {
-        let (&first, (run, _)) = self.runs.range(offset..).next()?;
+        let (&first, Slot { run, .. }) = self.runs.range(offset..).next()?;
         Some((first, run))
     }
 
@@ -84,7 +108,7 @@ impl Window {
     pub fn end(&self) -> u64 {
         self.runs
             .last_key_value()
-            .map_or(0, |(first, (run, _))| run.end(*first))
+            .map_or(0, |(first, Slot { run, .. })| run.end(*first))
     }
 
     /// The number of messages below `offset` that have no parked copy.
@@ -99,33 +123,40 @@ impl Window {
 
     /// The first offset of the last run that overlaps `range`.
     pub fn overlap(&self, range: &Range<u64>) -> Option<u64> {
-        let (&first, (run, _)) = self.runs.range(..range.end).next_back()?;
+        let (&first, Slot { run, .. }) = self.runs.range(..range.end).next_back()?;
         (run.end(first) > range.start).then_some(first)
     }
 
     /// The runs that can be leased, in delivery order.
     pub fn ready(&self) -> impl Iterator<Item = (u64, &Run)> {
-        self.ready.iter().filter_map(|entry| self.find(entry.1))
+        self.ready.iter().filter_map(|(_, first)| self.find(*first))
     }
 
     /// The leased runs, by deadline.
-    pub fn leased(&self) -> impl Iterator<Item = (u64, &Run, Lease)> {
-        let runs = self.deadlines.iter().filter_map(|entry| self.find(entry.1));
+    pub fn leased(&self) -> impl Iterator<Item = LeasedRun<'_>> {
+        let runs = self
+            .deadlines
+            .iter()
+            .filter_map(|(_, first)| self.find(*first));
         runs.filter_map(|(first, run)| match run.phase {
-            Phase::Leased(lease) => Some((first, run, lease)),
+            Phase::Leased(lease) => Some(LeasedRun { first, run, lease }),
             _ => None,
         })
     }
 
     /// The failed runs that have their content in `origin`, by offset.
-    pub fn failed(&self, origin: Origin) -> impl Iterator<Item = (u64, &Run, &FailedDelivery)> {
+    pub fn failed(&self, origin: Origin) -> impl Iterator<Item = FailedRun<'_>> {
         let offsets = match origin {
             Origin::Source => &self.failed_unparked,
             Origin::RetryLog => &self.failed_parked,
         };
         let runs = offsets.iter().filter_map(|offset| self.find(*offset));
         runs.filter_map(|(first, run)| match &run.phase {
-            Phase::Failed(delivery) => Some((first, run, &**delivery)),
+            Phase::Failed(delivery) => Some(FailedRun {
+                first,
+                run,
+                delivery,
+            }),
             _ => None,
         })
     }
@@ -146,13 +177,13 @@ impl Window {
     pub fn queue(&self, key: KeyHash) -> impl Iterator<Item = u64> {
         self.queues
             .range((key, 0)..=(key, u64::MAX))
-            .map(|entry| entry.1)
+            .map(|(_, offset)| *offset)
     }
 
     /// The offset of the leased or failed message of `key`.
     pub fn outstanding(&self, key: KeyHash) -> Option<u64> {
         let mut offsets = self.outstanding.range((key, 0)..=(key, u64::MAX));
-        offsets.next().map(|entry| entry.1)
+        offsets.next().map(|(_, offset)| *offset)
     }
 
     /// The lowest key above `after`.
@@ -163,7 +194,7 @@ impl Window {
     }
 
     pub fn put(&mut self, first: u64, run: Run) {
-        let position = self.runs.get(&first).and_then(|existing| existing.1);
+        let position = self.runs.get(&first).and_then(|slot| slot.position);
         let position = position.filter(|_| matches!(run.phase, Phase::Pending));
         self.remove(first..run.end(first));
         self.insert(first, run, position);
@@ -172,7 +203,7 @@ impl Window {
     /// Removes offsets, and splits the runs at both ends.
     pub fn remove(&mut self, range: Range<u64>) {
         while let Some(first) = self.overlap(&range)
-            && let Some((run, position)) = self.take(first)
+            && let Some(Slot { run, position }) = self.take(first)
         {
             for rest in [first..range.start, range.end..run.end(first)] {
                 if !rest.is_empty() {
@@ -186,10 +217,10 @@ impl Window {
     /// Adds a pending run to the ready queue, or removes it. Keys are served first in, first out,
     /// because offset order would let the backlog of one key starve the others.
     pub fn set_ready(&mut self, first: u64, is_ready: bool) {
-        if let Some((run, position)) = self.runs.get(&first)
+        if let Some(Slot { run, position }) = self.runs.get(&first)
             && matches!(run.phase, Phase::Pending)
             && position.is_some() != is_ready
-            && let Some((run, _)) = self.take(first)
+            && let Some(Slot { run, .. }) = self.take(first)
         {
             self.last_position += u64::from(run.key.is_ordered());
             self.insert(first, run, is_ready.then_some(self.last_position));
@@ -198,10 +229,16 @@ impl Window {
 
     /// Gives every lease its full duration, because the previous leader's clock is unknown.
     pub fn restart_leases(&mut self, now: Monotonic) {
-        let restarted = self.leased().map(|(first, run, mut lease)| {
-            lease.deadline = now.plus_ms(lease.duration_ms.into());
-            (first, run.with(run.count, Phase::Leased(lease)))
-        });
+        let restarted = self.leased().map(
+            |LeasedRun {
+                 first,
+                 run,
+                 mut lease,
+             }| {
+                lease.deadline = now.plus_ms(lease.duration_ms.into());
+                (first, run.with(run.count, Phase::Leased(lease)))
+            },
+        );
         for (first, run) in Vec::from_iter(restarted) {
             self.put(first, run);
         }
@@ -209,14 +246,14 @@ impl Window {
 
     fn insert(&mut self, first: u64, run: Run, position: Option<u64>) {
         self.index(first, &run, position, true);
-        let replaced = self.runs.insert(first, (run, position));
+        let replaced = self.runs.insert(first, Slot { run, position });
         assert!(replaced.is_none(), "runs overlap at offset {first}");
     }
 
-    fn take(&mut self, first: u64) -> Option<(Run, Option<u64>)> {
-        let (run, position) = self.runs.remove(&first)?;
-        self.index(first, &run, position, false);
-        Some((run, position))
+    fn take(&mut self, first: u64) -> Option<Slot> {
+        let slot = self.runs.remove(&first)?;
+        self.index(first, &slot.run, slot.position, false);
+        Some(slot)
     }
 
     /// Adds a run to the indexes and counts, or removes it from them.
@@ -274,5 +311,84 @@ impl Window {
             add(&mut counts.messages, count);
             add(&mut counts.bytes, run.bytes());
         }
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        let (mut end, mut ready, mut leased, mut failed, mut messages) = (0, 0, 0, 0, 0);
+        for (&first, Slot { run, position }) in checker.walk(&self.runs) {
+            invariant!(
+                1,
+                end <= first,
+                "a run starts at offset {first}, but its predecessor ends at {end}"
+            );
+            end = run.end(first);
+            let count = u64::from(run.count);
+            match run.phase {
+                Phase::Pending => {}
+                Phase::Leased(_) => leased += count,
+                Phase::Failed(_) => failed += count,
+            }
+            if position.is_some() {
+                invariant!(
+                    2,
+                    matches!(run.phase, Phase::Pending),
+                    "the run at offset {first} is ready but not pending"
+                );
+                ready += count;
+            }
+            if !run.is_parked {
+                messages += count;
+            }
+        }
+        invariant_eq!(3, self.counts.ready, ready);
+        invariant_eq!(3, self.counts.leased, leased);
+        invariant_eq!(3, self.counts.failed, failed);
+        invariant_eq!(3, self.counts.messages, messages);
+
+        for (position, first) in &self.ready {
+            invariant_eq!(
+                2,
+                self.runs.get(first).and_then(|slot| slot.position),
+                Some(*position)
+            );
+        }
+        let by_deadline = self.deadlines.iter().map(|(_, first)| first);
+        let by_key = self
+            .queues
+            .iter()
+            .chain(&self.outstanding)
+            .map(|(_, first)| first);
+        let by_offset = [&self.failed_parked, &self.failed_unparked, &self.unparked]
+            .into_iter()
+            .flatten();
+        for first in by_deadline.chain(by_key).chain(by_offset) {
+            invariant!(
+                2,
+                self.runs.contains_key(first),
+                "no run starts at the indexed offset {first}"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic = "invariant 1 of corelog_engine::share::partition::window"]
+    fn overlapping_runs_violate_an_invariant() {
+        let run = Run {
+            count: 10,
+            key: KeyHash::UNORDERED,
+            message_bytes: 1,
+            timestamp_ms: 0,
+            is_parked: false,
+            phase: Phase::Pending,
+        };
+        let mut window = Window::default();
+        window.put(0, run.clone());
+        window.insert(9, run, None);
+        window.check_invariants(&mut Checker::default());
     }
 }

@@ -11,12 +11,14 @@ use crate::controller::{delete_topic, start_broker};
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, ProducerId, TopicId,
 };
+use crate::invariants::Checker;
 use crate::metadata::{
     Applied, ApplyError, Image, Leadership, MetadataRecord, Replica, VoterSet, group_partition,
 };
 use crate::tenant::DEFAULT_TENANT;
 
 fn check_invariants(image: &Image) {
+    image.check_invariants(&mut Checker::default());
     for (id, broker) in image.brokers() {
         for (core, count) in (0..).zip(broker.replicas_per_core()) {
             let owned = image.replicas_on_core(id, CoreIndex(core)).count();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use corelog_engine::fairness::QueueUsage;
 use corelog_engine::ids::{CoreIndex, TenantId};
 use corelog_engine::tenant::Registry;
 
@@ -29,12 +30,22 @@ impl SchedulingMetrics {
     pub fn collect(registry: &Registry, cores: &[(CoreIndex, CoreReport)]) -> Self {
         let mut totals = BTreeMap::<TenantId, TenantTotals>::new();
         for (_, core) in cores {
-            for &(tenant, cpu_ns, waiting) in &core.tenant_cpu {
+            for &QueueUsage {
+                tenant,
+                total_cost: cpu_ns,
+                waiting,
+            } in &core.tenant_cpu
+            {
                 let totals = totals.entry(tenant).or_default();
                 totals.cpu_us += cpu_ns / 1_000;
                 totals.waiting_tasks += waiting as u64;
             }
-            for &(tenant, bytes, waiting) in &core.tenant_disk {
+            for &QueueUsage {
+                tenant,
+                total_cost: bytes,
+                waiting,
+            } in &core.tenant_disk
+            {
                 let totals = totals.entry(tenant).or_default();
                 totals.disk_bytes += bytes;
                 totals.waiting_operations += waiting as u64;

@@ -5,6 +5,7 @@
 
 use corelog_engine::controller::{Controller, ControllerEffect, ControllerEvent};
 use corelog_engine::ids::{BrokerId, IncarnationId, LogId, PartitionId};
+use corelog_engine::invariants::CheckSchedule;
 use corelog_engine::metadata::MetadataRecord;
 use corelog_engine::partition::protocol::ReplicaReport;
 use corelog_engine::time::Monotonic;
@@ -25,7 +26,8 @@ impl World {
         let mut now = self.broker(id).now(self.now_us);
         now.monotonic = Monotonic(at_us);
         let image = self.consensus.image.clone();
-        let state = Controller::new(self.plan.controller.clone(), image, now);
+        let mut state = Controller::new(self.plan.controller.clone(), image, now);
+        state.set_check_schedule(CheckSchedule::EVERY_STEP);
         let listener = Listener {
             applied_records: self.consensus.len(),
             ..Listener::default()

@@ -353,7 +353,8 @@ impl World {
         let files = disk.files(partition).into_iter().flatten();
         let segments = files.filter(|(name, _)| is_segment(name));
         let file_bytes: u64 = segments.map(|(_, file)| file.bytes.len() as u64).sum();
-        file_bytes <= replica.log().bytes() + self.plan.core.log.extend_bytes.0 + BLOCK_BYTES as u64
+        file_bytes
+            <= replica.log().bytes() + self.plan.core.log.extend_bytes.min + BLOCK_BYTES as u64
     }
 
     /// Whether all replicas on running brokers have the leader's entire log and know that it is

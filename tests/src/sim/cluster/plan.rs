@@ -4,6 +4,7 @@ use corelog_engine::controller::ControllerSettings;
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::group;
 use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::log::StepBytes;
 use corelog_engine::metadata::{Durability, OFFSETS_TOPIC, TimestampType, TopicSettings};
 
 use super::administrator::AdministratorPlan;
@@ -441,7 +442,10 @@ fn core_settings() -> CoreSettings {
     core.group.empty_group_retention_ms = core.group.offsets_retention_ms;
     core.group.member_session_timeout_ms = INCREMENTAL_SESSION_MS;
     core.producer_expiry_ms = u64::MAX;
-    core.log.extend_bytes = (4 << 10, 16 << 10);
+    core.log.extend_bytes = StepBytes {
+        min: 4 << 10,
+        max: 16 << 10,
+    };
     core.log.reserve_bytes = core.log.extend_bytes;
     // The virtual disk has no sparse files.
     core.journal.bytes = 1 << 20;
@@ -467,7 +471,16 @@ fn standalone_core_settings(rng: &mut Rng) -> CoreSettings {
     core.memory_bytes = rng.pick(&[1 << 20, 16 << 20]);
     core.tail_cache_bytes = rng.pick(&[0, 8 << 10, 256 << 10]);
     core.log.extend_below_bytes = rng.pick(&[0, 16 << 10, 512 << 10]);
-    core.log.extend_bytes = rng.pick(&[(4 << 10, 16 << 10), (64 << 10, 1 << 20)]);
+    core.log.extend_bytes = rng.pick(&[
+        StepBytes {
+            min: 4 << 10,
+            max: 16 << 10,
+        },
+        StepBytes {
+            min: 64 << 10,
+            max: 1 << 20,
+        },
+    ]);
     core.log.reserve_bytes = core.log.extend_bytes;
     core.preallocation.limit_bytes = rng.pick(&[0, 256 << 10, 1 << 30]);
     core.preallocation.window_ms = rng.pick(&[1, 2_000]);

@@ -5,6 +5,7 @@ use corelog_engine::core_state::CoreState;
 use corelog_engine::disk::LogFile;
 use corelog_engine::effect::{Effects, Event};
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
+use corelog_engine::invariants::CheckSchedule;
 use corelog_engine::metadata::MetadataRecord;
 
 use super::broker::{Clock, Component, Core, Incarnation, Listener};
@@ -123,7 +124,8 @@ impl World {
         let now = self.broker(id).now(self.now_us);
         let mut effects = Effects::new();
         let image = self.consensus.image.clone();
-        let state = CoreState::new(settings, image, now, &mut effects);
+        let mut state = CoreState::new(settings, image, now, &mut effects);
+        state.set_check_schedule(CheckSchedule::EVERY_STEP);
         let listener = Listener {
             applied_records: self.consensus.len(),
             ..Listener::default()

@@ -10,6 +10,7 @@ use super::*;
 use crate::controller::{TopicChange, TopicDefaults, change_topic};
 use crate::disk::DiskLevel;
 use crate::ids::PartitionIndex;
+use crate::invariants::CheckSchedule;
 use crate::metadata::Image;
 use crate::request::{
     Fetch, FetchRejection, Fetched, FetchedPartition, PartitionDescription, Request, Response,
@@ -137,6 +138,7 @@ pub struct World {
     dead_letters: Log,
     /// The record count of each stored batch of dead letters, by producer id and sequence.
     published: BTreeMap<(i64, i32), i32>,
+    checks: CheckSchedule,
 }
 
 impl World {
@@ -195,6 +197,7 @@ impl World {
             publish_error: None,
             calls: Vec::new(),
             peak_memory_bytes: 0,
+            checks: CheckSchedule::default(),
             log_id: PartitionId {
                 topic: image.topic_named("default", "retries").unwrap().id,
                 partition: PartitionIndex::ZERO,
@@ -314,6 +317,9 @@ impl World {
         let mut effects = Vec::new();
         let result = operation(&mut partition, &mut self.context(&mut effects));
         partition.poll(&mut self.context(&mut effects));
+        self.checks = self
+            .checks
+            .after_step(|checker| partition.check_invariants(checker));
         self.peak_memory_bytes = self.peak_memory_bytes.max(partition.memory_bytes());
         self.partition = Some(partition);
         for effect in effects {

@@ -286,8 +286,8 @@ impl World {
             .slot_map()
             .into_iter()
             .flat_map(|map| map.retained_cutovers());
-        let own = cutovers.filter(|(_, source, _)| *source == id.partition.0);
-        let cutover = own.filter_map(|(_, _, offset)| offset).max();
+        let own = cutovers.filter(|cutover| cutover.source == id.partition.0);
+        let cutover = own.filter_map(|cutover| cutover.offset).max();
         let end = self.records_end(id, cutover.unwrap_or_default().get());
         if end == 0 {
             return Ok(0);

@@ -159,7 +159,7 @@ impl World {
             .slot_map()
             .into_iter()
             .flat_map(SlotMap::retained_cutovers);
-        cutovers.all(|cutover| cutover.2.is_some())
+        cutovers.all(|cutover| cutover.offset.is_some())
     }
 
     /// The keys of the committed batches from offset `from`.

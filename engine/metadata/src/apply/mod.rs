@@ -1,5 +1,14 @@
 //! Applies metadata records to the image.
 
+mod elections;
+mod features;
+mod producers;
+mod redrives;
+mod remote_logs;
+mod slots;
+mod subscriptions;
+mod tenants;
+
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -10,12 +19,12 @@ use corelog_base::ids::{
 };
 use corelog_base::limits::{SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX};
 
-use super::image::{Broker, Image, Partition, Replica, Topic};
-use super::record::{
+use crate::image::{Broker, Image, Partition, Replica, Topic};
+use crate::record::{
     BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
 };
-use super::votes::{Leadership, Votes};
-use super::{ApplyError, BROKERS_MAX, FeatureLevel, REPLICAS_MAX, TopicSettings, TopicTag};
+use crate::votes::{Leadership, Votes};
+use crate::{ApplyError, BROKERS_MAX, FeatureLevel, REPLICAS_MAX, TopicSettings, TopicTag};
 
 /// The change that a record made to the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +89,7 @@ impl Applied {
         }
     }
 
-    pub(super) fn from_parts(mut parts: Vec<Self>) -> Self {
+    pub(crate) fn from_parts(mut parts: Vec<Self>) -> Self {
         parts.retain(|part| *part != Self::Nothing);
         match parts.len() {
             0 | 1 => parts.pop().unwrap_or(Self::Nothing),
@@ -368,7 +377,7 @@ impl Image {
         Ok(Applied::CoresChanged(id))
     }
 
-    fn move_to_core(&mut self, moved: &super::record::CoreMoved) -> Result<Applied, ApplyError> {
+    fn move_to_core(&mut self, moved: &crate::record::CoreMoved) -> Result<Applied, ApplyError> {
         let (id, unknown) = (
             moved.partition,
             ApplyError::UnknownLog(moved.partition, moved.log_id),
@@ -399,7 +408,7 @@ impl Image {
         Ok(Applied::Replicas(id))
     }
 
-    pub(super) fn create_topic(&mut self, created: &TopicCreated) -> Result<Applied, ApplyError> {
+    pub(crate) fn create_topic(&mut self, created: &TopicCreated) -> Result<Applied, ApplyError> {
         let id = created.topic;
         if self.topics.contains_key(&id) {
             return Err(ApplyError::TopicIdTaken(id));
@@ -433,13 +442,13 @@ impl Image {
             settings: created.settings.clone(),
             partitions: self.new_partitions(&created.partitions),
             subscription: None,
-            slot_map: super::slots::SlotMap::initial(created),
+            slot_map: crate::slot_map::SlotMap::initial(created),
             revision: None,
         };
         Ok(self.insert_topic(topic, &created.partitions))
     }
 
-    pub(super) fn insert_topic(
+    pub(crate) fn insert_topic(
         &mut self,
         topic: Topic,
         assignments: &[PartitionAssignment],
@@ -453,7 +462,7 @@ impl Image {
     }
 
     /// The topic, provided that it has the `expected` tag.
-    pub(super) fn topic_with_tag(
+    pub(crate) fn topic_with_tag(
         &self,
         id: TopicId,
         expected: Option<TopicTag>,
@@ -469,7 +478,7 @@ impl Image {
         Ok(topic)
     }
 
-    pub(super) fn change_topic(
+    pub(crate) fn change_topic(
         &mut self,
         id: TopicId,
         expected: TopicTag,
@@ -495,7 +504,7 @@ impl Image {
         Ok(Applied::from_parts(parts))
     }
 
-    pub(super) fn delete_topic(&mut self, id: TopicId) -> Result<Applied, ApplyError> {
+    pub(crate) fn delete_topic(&mut self, id: TopicId) -> Result<Applied, ApplyError> {
         let topic = self.topics.remove(&id);
         let topic = topic.ok_or(ApplyError::UnknownTopic(id))?;
         if topic
@@ -526,7 +535,7 @@ impl Image {
     }
 
     /// Replaces a topic's settings and adds validated partitions.
-    pub(super) fn update_topic(
+    pub(crate) fn update_topic(
         &mut self,
         id: TopicId,
         settings: &TopicSettings,
@@ -545,7 +554,7 @@ impl Image {
         }
         let partition = PartitionIndex(topic.partition_count());
         topic.partitions.extend(new);
-        if topic.partitioner == super::Partitioner::Murmur2 {
+        if topic.partitioner == crate::Partitioner::Murmur2 {
             topic.slots = topic.partition_count() * SLOTS_PER_PARTITION;
         }
         if !topic.internal
@@ -607,7 +616,7 @@ impl Image {
     /// Checks that `added` can be added to a topic with `existing` partitions. The total must be
     /// within the limit. Each partition needs registered brokers in distinct zones, existing cores
     /// and a leader among its replicas.
-    pub(super) fn check_assignments(
+    pub(crate) fn check_assignments(
         &self,
         topic: TopicId,
         added: &[PartitionAssignment],
@@ -663,13 +672,13 @@ impl Image {
         }
     }
 
-    pub(super) fn leader_count_mut(&mut self, broker: BrokerId) -> Option<&mut u32> {
+    pub(crate) fn leader_count_mut(&mut self, broker: BrokerId) -> Option<&mut u32> {
         self.brokers
             .get_mut(&broker)
             .map(|broker| &mut broker.leader_count)
     }
 
-    pub(super) fn core_count_mut(&mut self, broker: BrokerId, core: CoreIndex) -> Option<&mut u32> {
+    pub(crate) fn core_count_mut(&mut self, broker: BrokerId, core: CoreIndex) -> Option<&mut u32> {
         let broker = self.brokers.get_mut(&broker)?;
         broker.replicas_per_core.get_mut(usize::from(core.0))
     }
@@ -689,7 +698,7 @@ impl Image {
 
     /// New partitions need no election: their logs are empty, and the record serves as their
     /// promise of the first epoch.
-    pub(super) fn new_partitions(&self, added: &[PartitionAssignment]) -> Vec<Partition> {
+    pub(crate) fn new_partitions(&self, added: &[PartitionAssignment]) -> Vec<Partition> {
         let new = |assignment: &PartitionAssignment| {
             let broker = self.brokers.get(&assignment.leader);
             let mut replicas = assignment.replicas.iter();
@@ -718,7 +727,7 @@ impl Image {
 
 impl Replica {
     /// Creates a replica that is a member of all voter sets.
-    pub(super) fn voter(assigned: &ReplicaAssignment) -> Self {
+    pub(crate) fn voter(assigned: &ReplicaAssignment) -> Self {
         Self {
             broker: assigned.broker,
             log_id: assigned.log_id,

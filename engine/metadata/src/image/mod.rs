@@ -1,4 +1,16 @@
 //! The metadata image and its lookups: brokers, topics and partitions.
+//!
+//! Invariants:
+//! 1. Each topic is stored under its id, and its tenant's index has its name.
+//! 2. The leader and the cores of a partition exist, and the counts of brokers and tenants equal their
+//!    recomputed values.
+
+mod core_count;
+pub(crate) mod recoveries;
+mod subscription_index;
+mod voters;
+
+pub(crate) use subscription_index::SubscriptionIndex;
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -11,66 +23,72 @@ use core::ops::Bound;
 use corelog_base::encoding::{self, bounded, bounded_map};
 use corelog_base::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex,
-    ProducerId, TenantId, TopicId,
+    ProducerEpoch, ProducerId, TenantId, TopicId,
 };
+use corelog_base::invariants::{Checker, invariant, invariant_eq};
 use corelog_base::limits::OFFSETS_TOPIC_PARTITIONS;
 use minicbor::{Decode, Encode};
 
-use super::producers::ProducerEpochs;
-use super::record::{Address, PARTITIONS_MAX};
-use super::recovery::Recovery;
-use super::settings::{GroupConfig, Partitioner, TopicSettings};
-use super::snapshot::core_count;
-use super::subscriptions::SubscriptionIndex;
-use super::topic_name::normalized_name;
-use super::votes::{Leadership, Votes};
-use super::{
-    BROKER_ADDRESSES_MAX, BROKERS_MAX, FeatureLevel, FeatureRange, OFFSETS_TOPIC,
-    REPLICAS_TOTAL_MAX, STRING_BYTES_MAX,
-};
+use self::recoveries::Recovery;
+use crate::settings::{GroupConfig, Partitioner, TopicSettings};
 use crate::share::Subscription;
+use crate::slot_map::SlotMap;
 use crate::tenant::{DEFAULT_TENANT, Registry};
+use crate::topic_name::normalized_name;
+use crate::votes::{Leadership, Votes};
+use crate::{
+    BROKER_ADDRESSES_MAX, BROKERS_MAX, FeatureLevel, FeatureRange, OFFSETS_TOPIC, PARTITIONS_MAX,
+    PRODUCER_EPOCHS_MAX, REPLICAS_TOTAL_MAX, RemoteLog, STRING_BYTES_MAX,
+};
 
 /// The cluster metadata after a prefix of the metadata log has been applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Image {
     /// Stored as the version of the snapshot's frame.
     #[cbor(skip)]
-    pub(super) feature_level: FeatureLevel,
+    pub(crate) feature_level: FeatureLevel,
     #[n(0)]
-    pub(super) next_producer_id: ProducerId,
+    pub(crate) next_producer_id: ProducerId,
     /// The epochs of the tenant `default`.
     #[n(1)]
-    pub(super) producer_epochs: ProducerEpochs,
+    pub(crate) producer_epochs: ProducerEpochs,
     #[cbor(n(2), decode_with = "bounded_map::<BROKERS_MAX, _, _, _>")]
-    pub(super) brokers: BTreeMap<BrokerId, Broker>,
+    pub(crate) brokers: BTreeMap<BrokerId, Broker>,
     #[cbor(n(3), decode_with = "bounded_map::<{ usize::MAX }, _, _, _>")]
-    pub(super) topics: BTreeMap<TopicId, Topic>,
+    pub(crate) topics: BTreeMap<TopicId, Topic>,
     #[cbor(skip)]
-    pub(super) tenants: BTreeMap<String, TopicNames>,
+    pub(crate) tenants: BTreeMap<String, TopicNames>,
     /// Bounded because each recovery consumes part of the leader epoch range.
     #[n(4)]
-    pub(super) recoveries: Vec<Recovery>,
+    pub(crate) recoveries: Vec<Recovery>,
     #[cbor(n(5), skip_if = "Registry::is_initial")]
-    pub(super) registry: Registry,
+    pub(crate) registry: Registry,
     #[cbor(n(6), skip_if = "BTreeMap::is_empty")]
-    pub(super) tenant_producer_epochs: BTreeMap<TenantId, ProducerEpochs>,
+    pub(crate) tenant_producer_epochs: BTreeMap<TenantId, ProducerEpochs>,
     #[cbor(n(7), skip_if = "BTreeMap::is_empty")]
-    pub(super) group_configs: BTreeMap<TenantId, BTreeMap<String, GroupConfig>>,
+    pub(crate) group_configs: BTreeMap<TenantId, BTreeMap<String, GroupConfig>>,
     #[cbor(n(8), skip_if = "BTreeSet::is_empty")]
-    pub(super) deleted_remote_topics: BTreeSet<TopicId>,
+    pub(crate) deleted_remote_topics: BTreeSet<TopicId>,
 }
+
+/// The latest epoch of each producer of one tenant whose epoch was bumped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct ProducerEpochs(
+    #[cbor(n(0), decode_with = "bounded_map::<PRODUCER_EPOCHS_MAX, _, _, _>")]
+    pub(crate)  BTreeMap<ProducerId, ProducerEpoch>,
+);
 
 /// A tenant's topics by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct TopicNames {
-    pub(super) by_name: BTreeMap<String, TopicId>,
+pub(crate) struct TopicNames {
+    pub(crate) by_name: BTreeMap<String, TopicId>,
     /// Topics whose name contains `.` or `_`, keyed with `.` replaced by `_`. Topics with the same
     /// key would collide in metric names.
     by_normalized: BTreeMap<String, TopicId>,
     /// The number of partitions, excluding internal topics.
-    pub(super) partition_count: u64,
-    pub(super) subscriptions: SubscriptionIndex,
+    pub(crate) partition_count: u64,
+    pub(crate) subscriptions: SubscriptionIndex,
 }
 
 /// A broker.
@@ -99,16 +117,30 @@ pub struct Broker {
     pub fenced: bool,
     /// The number of partitions whose current or most recent leader is this broker.
     #[cbor(skip)]
-    pub(super) leader_count: u32,
+    pub(crate) leader_count: u32,
     /// Replica counts, indexed by core.
     #[cbor(n(7), with = "core_count")]
-    pub(super) replicas_per_core: Vec<u32>,
+    pub(crate) replicas_per_core: Vec<u32>,
     /// The pool label, which dedicates the broker to the tenants of that pool.
     #[n(8)]
     pub pool: Option<String>,
     /// The number of the last move of a replica between the broker's cores.
     #[n(9)]
     pub last_core_move: Option<u64>,
+}
+
+/// The advertised address of a listener.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Address {
+    /// The listener: `kafka`, `http`, `peer`.
+    #[cbor(n(0), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
+    pub listener: String,
+    /// The host name or IP address advertised to clients.
+    #[cbor(n(1), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
+    pub host: String,
+    /// TCP port.
+    #[n(2)]
+    pub port: u16,
 }
 
 /// A topic.
@@ -143,9 +175,9 @@ pub struct Topic {
     pub subscription: Option<Box<Subscription>>,
     /// The slot table and the cutovers, if the topic has the `routed` partitioner or has had a cutover.
     #[n(9)]
-    pub slot_map: Option<Box<super::slots::SlotMap>>,
+    pub slot_map: Option<Box<SlotMap>>,
     /// Increases with every change of the settings, the partition count or the slot map, from
-    /// [`FeatureLevel::HARDENING`](super::FeatureLevel::HARDENING). It orders the topic's descriptions in the object store.
+    /// [`FeatureLevel::HARDENING`](crate::FeatureLevel::HARDENING). It orders the topic's descriptions in the object store.
     #[n(10)]
     pub revision: Option<u64>,
 }
@@ -192,10 +224,19 @@ pub struct Partition {
     /// Cores that may still be deleting the log of a former replica. There is one entry per broker
     /// that had a replica removed or marked lost in its current incarnation.
     #[cbor(n(6), decode_with = "bounded::<BROKERS_MAX, _, _>")]
-    pub(super) former_cores: Box<[(BrokerId, CoreIndex)]>,
+    pub(crate) former_cores: Box<[FormerCore]>,
     /// The remote tier, once the partition has been tiered.
     #[n(7)]
-    pub remote: Option<Box<super::RemoteLog>>,
+    pub remote: Option<Box<RemoteLog>>,
+}
+
+/// The core on which a broker had a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct FormerCore {
+    #[n(0)]
+    broker: BrokerId,
+    #[n(1)]
+    core: CoreIndex,
 }
 
 /// A replica of a partition.
@@ -293,8 +334,8 @@ impl Topic {
     }
 
     /// Advances the revision, unless a broker at `level` may not know the field.
-    pub(super) fn revise(&mut self, level: super::FeatureLevel, steps: u64) {
-        if level >= super::FeatureLevel::HARDENING {
+    pub(crate) fn revise(&mut self, level: crate::FeatureLevel, steps: u64) {
+        if level >= crate::FeatureLevel::HARDENING {
             self.revision = Some(self.revision.unwrap_or(0).saturating_add(steps));
         }
     }
@@ -329,25 +370,32 @@ impl Partition {
     pub fn core_on(&self, broker: BrokerId) -> Option<CoreIndex> {
         let current = self.replica_on(broker).map(|replica| replica.core);
         let mut former = self.former_cores.iter();
-        current.or_else(|| former.find(|(id, _)| *id == broker).map(|(_, core)| *core))
+        current.or_else(|| {
+            former
+                .find(|former| former.broker == broker)
+                .map(|former| former.core)
+        })
     }
 
     /// Records that the replica's core has to delete its log.
-    pub(super) fn add_former_core(&mut self, replica: &Replica) {
-        let is_known = |(id, _): &(BrokerId, CoreIndex)| *id == replica.broker;
+    pub(crate) fn add_former_core(&mut self, replica: &Replica) {
+        let is_known = |former: &FormerCore| former.broker == replica.broker;
         if !self.former_cores.iter().any(is_known) {
             let mut cores = core::mem::take(&mut self.former_cores).into_vec();
-            cores.push((replica.broker, replica.core));
+            cores.push(FormerCore {
+                broker: replica.broker,
+                core: replica.core,
+            });
             self.former_cores = cores.into_boxed_slice();
         }
     }
 
     /// Drops the entry of a restarted broker, whose previous process can no longer be deleting
     /// files.
-    pub(super) fn clear_former_core(&mut self, broker: BrokerId) {
+    pub(crate) fn clear_former_core(&mut self, broker: BrokerId) {
         if !self.former_cores.is_empty() {
             let mut cores = core::mem::take(&mut self.former_cores).into_vec();
-            cores.retain(|(id, _)| *id != broker);
+            cores.retain(|former| former.broker != broker);
             self.former_cores = cores.into_boxed_slice();
         }
     }
@@ -520,13 +568,13 @@ impl Image {
 
     /// The catalog of large payloads, if it has been created.
     pub fn objects_topic(&self) -> Option<&Topic> {
-        self.topic_named(DEFAULT_TENANT, super::OBJECTS_TOPIC)
+        self.topic_named(DEFAULT_TENANT, crate::OBJECTS_TOPIC)
             .filter(|topic| topic.internal)
     }
 
     /// The topic of the transaction coordinators, if it has been created.
     pub fn transactions_topic(&self) -> Option<&Topic> {
-        self.topic_named(DEFAULT_TENANT, super::TRANSACTIONS_TOPIC)
+        self.topic_named(DEFAULT_TENANT, crate::TRANSACTIONS_TOPIC)
             .filter(|topic| topic.internal)
     }
 
@@ -539,10 +587,75 @@ impl Image {
             partition: group_partition_of(group, topic.partition_count()),
         })
     }
+
+    /// Panics if an invariant of the indexes or the counts is violated.
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        let (mut partitions, mut user_partitions, mut replicas) = (0, 0, 0);
+        for (id, topic) in checker.walk(&self.topics) {
+            let named = self.topic_named(&topic.tenant, &topic.name);
+            invariant_eq!(1, named.map(|named| named.id), Some(*id));
+            partitions += u64::from(topic.partition_count());
+            if !topic.internal {
+                user_partitions += u64::from(topic.partition_count());
+            }
+            for partition in checker.walk(&topic.partitions) {
+                let leader = partition.leader;
+                invariant!(
+                    2,
+                    self.brokers.contains_key(&leader),
+                    "topic {id} has the unknown leader {leader}"
+                );
+                for replica in partition
+                    .replicas
+                    .iter()
+                    .filter(|replica| !replica.marked_lost)
+                {
+                    let cores = self.broker(replica.broker).map_or(0, Broker::cores);
+                    invariant!(
+                        2,
+                        replica.core.0 < cores,
+                        "{replica:?} of topic {id} is on a broker with {cores} cores"
+                    );
+                    replicas += 1;
+                }
+            }
+        }
+
+        let (mut names, mut counted_partitions) = (0, 0);
+        for tenant in checker.walk(self.tenants.values()) {
+            names += tenant.by_name.len();
+            counted_partitions += tenant.partition_count;
+        }
+        invariant_eq!(1, names, self.topics.len());
+        invariant_eq!(2, counted_partitions, user_partitions);
+
+        let (mut counted_leaders, mut counted_replicas) = (0, 0);
+        for broker in checker.walk(self.brokers.values()) {
+            counted_leaders += u64::from(broker.leader_count);
+            counted_replicas += u64::from(broker.replica_count());
+        }
+        invariant_eq!(2, counted_leaders, partitions);
+        invariant_eq!(2, counted_replicas, replicas);
+    }
+
+    /// The cluster's feature level.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.feature_level
+    }
+
+    /// The deleted topics that may still have objects in the remote tier.
+    pub fn deleted_remote_topics(&self) -> impl Iterator<Item = TopicId> {
+        self.deleted_remote_topics.iter().copied()
+    }
+
+    /// The remote tier of a partition, if it has ever had one.
+    pub fn remote_log(&self, id: PartitionId) -> Option<RemoteLog> {
+        self.partition(id)?.remote.as_deref().copied()
+    }
 }
 
 impl TopicNames {
-    pub(super) fn insert(&mut self, topic: &Topic) {
+    pub(crate) fn insert(&mut self, topic: &Topic) {
         let (name, id) = (topic.name.as_str(), topic.id);
         if !topic.internal {
             self.partition_count += u64::from(topic.partition_count());
@@ -555,7 +668,7 @@ impl TopicNames {
         }
     }
 
-    pub(super) fn remove(&mut self, topic: &Topic) {
+    pub(crate) fn remove(&mut self, topic: &Topic) {
         let name = topic.name.as_str();
         if !topic.internal {
             self.partition_count -= u64::from(topic.partition_count());

@@ -12,11 +12,11 @@ use alloc::vec::Vec;
 use corelog_base::ids::TopicId;
 use corelog_base::rejection::{DetailedRejection, Rejection};
 
-use super::{Applied, ApplyError, Image, RedriveChange};
 use crate::share::{
     REDRIVE_KEY_BYTES_MAX, REDRIVE_RANGES_MAX, REDRIVES_MAX, Redrive, RedriveState,
     TENANT_REDRIVE_RATE_MAX,
 };
+use crate::{Applied, ApplyError, Image, RedriveChange};
 
 impl Image {
     /// The redrives that a subscription has after `change`.

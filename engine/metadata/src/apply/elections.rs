@@ -20,10 +20,10 @@ use alloc::vec::Vec;
 use corelog_base::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
 use corelog_base::mutations::{Rule, holds};
 
-use super::image::{Image, Partition, Replica};
-use super::record::{ElectionStarted, LeaderAssigned, LossAccepted, ReplicaAssignment};
-use super::votes::{Leadership, VoterSet, Votes};
-use super::{Applied, ApplyError, REPLICAS_MAX, REPLICAS_TOTAL_MAX};
+use crate::image::{Image, Partition, Replica};
+use crate::record::{ElectionStarted, LeaderAssigned, LossAccepted, ReplicaAssignment};
+use crate::votes::{Leadership, VoterSet, Votes};
+use crate::{Applied, ApplyError, REPLICAS_MAX, REPLICAS_TOTAL_MAX};
 
 impl Image {
     pub(super) fn start_elections(&mut self, elections: &[ElectionStarted]) -> Applied {

@@ -7,9 +7,9 @@ use alloc::vec::Vec;
 use corelog_base::ids::TenantId;
 use corelog_base::rejection::{DetailedRejection, Rejection};
 
-use super::{Applied, ApplyError, FeatureLevel, Image, MetadataRecord};
 use crate::qualified_name;
 use crate::tenant::{Author, Quota, RegistryChange};
+use crate::{Applied, ApplyError, FeatureLevel, Image, MetadataRecord};
 
 /// Maximum topics named in the error for deleting a tenant that has topics.
 const LISTED_TOPICS_MAX: usize = 20;

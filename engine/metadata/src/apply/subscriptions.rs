@@ -1,0 +1,124 @@
+//! Applies the changes of subscriptions and group settings, which [`crate::subscriptions`] checks.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::vec::Vec;
+
+use corelog_base::ids::{LogId, TopicId};
+use corelog_base::rejection::{DetailedRejection, Rejection};
+use siphasher::sip128::SipHasher24;
+
+use crate::topic_name::retry_topic_name;
+use crate::{
+    Applied, ApplyError, GroupConfigChange, Image, PartitionAssignment, SubscriptionCreated, Topic,
+    TopicSettings, TopicTag,
+};
+
+impl Image {
+    pub(super) fn create_subscription(
+        &mut self,
+        created: &SubscriptionCreated,
+    ) -> Result<Applied, ApplyError> {
+        let (id, subscription) = (created.retry_topic, &created.subscription);
+        let source = self.topic_with_tag(subscription.source, Some(created.source_tag))?;
+        self.check_subscription(&subscription.group, source)
+            .map_err(ApplyError::Delivery)?;
+        let name = retry_topic_name(&source.name, &subscription.group);
+        if self.topic_named(&source.tenant, &name).is_some() {
+            return Err(ApplyError::TopicNameTaken(name));
+        }
+        if self.topic(id).is_some() {
+            return Err(ApplyError::TopicIdTaken(id));
+        }
+        if created.partitions.len() != source.partitions.len() {
+            return Err(ApplyError::InvalidPartitionCount(
+                id,
+                created.partitions.len(),
+            ));
+        }
+        self.check_assignments(id, &created.partitions, 0)?;
+        let topic = Topic {
+            id,
+            tenant: source.tenant.clone(),
+            name,
+            partitioner: source.partitioner,
+            slots: source.slots,
+            internal: true,
+            settings: source.settings.for_retry_topic(),
+            partitions: self.new_partitions(&created.partitions),
+            subscription: Some(Box::new(subscription.clone())),
+            slot_map: None,
+            revision: None,
+        };
+        Ok(self.insert_topic(topic, &created.partitions))
+    }
+
+    /// Repeats the change of a source topic on its retry topics.
+    pub(super) fn change_retry_topics(
+        &mut self,
+        source: TopicId,
+        settings: &TopicSettings,
+        added: &[PartitionAssignment],
+    ) -> Vec<Applied> {
+        let settings = settings.for_retry_topic();
+        let ids = Vec::from_iter(self.retry_topics_on(source).map(|topic| topic.id));
+        let change = |id: TopicId| {
+            let mut added = added.to_vec();
+            for replica in added
+                .iter_mut()
+                .flat_map(|partition| &mut partition.replicas)
+            {
+                let derived = SipHasher24::new_with_key(&id.0).hash(&replica.log_id.0);
+                replica.log_id = LogId(derived.as_bytes());
+            }
+            self.update_topic(id, &settings, &added)
+        };
+        ids.into_iter().map(change).collect()
+    }
+
+    /// Deletes a topic, provided that `retry_topics` lists all of its retry topics.
+    pub(super) fn delete_with_retry_topics(
+        &mut self,
+        id: TopicId,
+        expected: Option<TopicTag>,
+        retry_topics: &[TopicId],
+    ) -> Result<Applied, ApplyError> {
+        self.topic_with_tag(id, expected)?;
+        if !self
+            .retry_topics_on(id)
+            .map(|topic| &topic.id)
+            .eq(retry_topics)
+        {
+            let detail = format!("the subscriptions to topic {id} were changed concurrently");
+            return Err(ApplyError::Delivery(DetailedRejection::new(
+                Rejection::TopicChanged,
+                detail,
+            )));
+        }
+        let deleted = retry_topics
+            .iter()
+            .copied()
+            .chain([id])
+            .map(|id| self.delete_topic(id));
+        deleted.collect::<Result<_, _>>().map(Applied::from_parts)
+    }
+
+    pub(super) fn change_group_config(
+        &mut self,
+        change: &GroupConfigChange,
+    ) -> Result<Applied, ApplyError> {
+        let config = self
+            .changed_group_config(change)
+            .map_err(ApplyError::Delivery)?;
+        let groups = self.group_configs.entry(change.tenant).or_default();
+        if config.values().is_empty() {
+            groups.remove(&change.group)
+        } else {
+            groups.insert(change.group.clone(), config)
+        };
+        if groups.is_empty() {
+            self.group_configs.remove(&change.tenant);
+        }
+        Ok(Applied::GroupConfig)
+    }
+}
