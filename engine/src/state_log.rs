@@ -14,6 +14,7 @@ use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HEADER_BYTES, recor
 
 use crate::context::Counters;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, RequestId};
+use crate::invariants::Checker;
 use crate::metadata::Image;
 use crate::rejection::Rejection;
 use crate::store::{StoreRequest, StoreResult, StoreSettings};
@@ -116,6 +117,8 @@ pub(crate) trait StateMachine: Debug + Sized {
 
     /// Returns the requests that have no response yet.
     fn close(&mut self) -> Vec<RequestId>;
+
+    fn check_invariants(&self, checker: &mut Checker);
 }
 
 /// Builds a batch from the next record values, if there are any.

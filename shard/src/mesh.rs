@@ -11,7 +11,7 @@ use corelog_engine::controller::{
 };
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::fairness::Share;
+use corelog_engine::fairness::{QueueUsage, Share};
 use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
@@ -166,9 +166,9 @@ pub struct CoreReport {
     /// The age of the oldest of them, in milliseconds.
     pub oldest_transaction_ms: u64,
     /// Each tenant with its CPU time in nanoseconds and its number of waiting tasks.
-    pub tenant_cpu: Vec<TenantShare>,
+    pub tenant_cpu: Vec<QueueUsage>,
     /// Each tenant with its disk traffic in bytes and its number of waiting operations.
-    pub tenant_disk: Vec<TenantShare>,
+    pub tenant_disk: Vec<QueueUsage>,
     /// The numbers of in-flight and queued disk operations.
     pub disk_operations: QueueDepths,
     /// The free space level of the disk.
@@ -184,17 +184,6 @@ pub struct ReplicaActivity {
     pub load: u64,
     /// The committed records that the slowest follower lacks; 0 unless the replica is the leader.
     pub follower_lag: u64,
-}
-
-/// What a tenant has used of a resource that a core schedules.
-#[derive(Clone, Copy, Debug)]
-pub struct TenantShare {
-    /// The tenant.
-    pub tenant: TenantId,
-    /// The amount that was charged to it.
-    pub used: u64,
-    /// The number of its tasks or operations that wait for the resource.
-    pub waiting: usize,
 }
 
 /// A quota message from a core to the support thread.

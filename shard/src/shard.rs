@@ -41,7 +41,7 @@ use crate::disk_queue::{DiskOperation, DiskQueue, IoClass};
 use crate::forwarding::Forwarder;
 use crate::links::Links;
 use crate::mesh::{
-    CoreReport, CoreSenders, Owner, ReplicaActivity, TenantShare, ToCore, ToSupport,
+    CoreReport, CoreSenders, Owner, ReplicaActivity, ToCore, ToSupport,
 };
 use crate::quotas::CoreQuotas;
 use crate::reservation::Pools;
@@ -516,8 +516,8 @@ impl Shard {
             share_memory_bytes: state.share_memory_bytes(),
             open_transactions,
             oldest_transaction_ms,
-            tenant_cpu: tenant_shares(tenants::usage()),
-            tenant_disk: tenant_shares(self.disk_queue.borrow().usage()),
+            tenant_cpu: tenants::usage(),
+            tenant_disk: self.disk_queue.borrow().usage(),
             disk_operations: self.disk_queue.borrow().depths(),
             disk_level: self.disk_level.get(),
         }
@@ -670,11 +670,3 @@ fn activity(replica: &Replica) -> ReplicaActivity {
     }
 }
 
-fn tenant_shares(usage: Vec<(TenantId, u64, usize)>) -> Vec<TenantShare> {
-    let share = |(tenant, used, waiting)| TenantShare {
-        tenant,
-        used,
-        waiting,
-    };
-    usage.into_iter().map(share).collect()
-}

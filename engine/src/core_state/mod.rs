@@ -28,6 +28,7 @@
 
 mod cache;
 mod calls;
+mod checks;
 mod cleaner;
 mod context;
 mod coordinators;
@@ -83,6 +84,7 @@ pub struct CoreState {
     resources: Resources,
     calls: Calls,
     subsystems: Subsystems,
+    checks: checks::Checks,
 }
 
 impl CoreState {
@@ -119,14 +121,17 @@ impl CoreState {
             resources,
             calls: Calls::default(),
             subsystems,
+            checks: checks::Checks::default(),
         }
     }
 
     /// Processes one event and appends its effects. `now.monotonic` must never decrease.
     pub fn step(&mut self, event: Event, now: Now, effects: &mut Effects) {
         let applied = self.update_environment(&event, now);
+        let has_image_changed = applied.is_some();
         let cx = &mut CoreContext::new(&self.env, &mut self.resources, &mut self.calls, effects);
         self.subsystems.step(event, applied, cx);
+        self.run_checks(has_image_changed);
     }
 
     /// Processes several events in one step. The batches of a partition then share their replication messages and
@@ -143,6 +148,7 @@ impl CoreState {
         self.env.now = now;
         let cx = &mut CoreContext::new(&self.env, &mut self.resources, &mut self.calls, effects);
         self.subsystems.step_all(events, cx);
+        self.run_checks(false);
     }
 
     /// Starts a step. Returns the change to the metadata image, if `event` made one.

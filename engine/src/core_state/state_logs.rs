@@ -16,6 +16,7 @@ use crate::context::Environment;
 use crate::ids::{Offset, PartitionId, TopicId};
 use crate::metadata::Image;
 use crate::objects::{Catalog, ObjectAction, ObjectResponse};
+use crate::invariants::Checker;
 use crate::partition::{Partitions, Replica};
 use crate::rejection::Rejection;
 use crate::request::{RequestId, RequestResult, Response};
@@ -374,6 +375,12 @@ impl<M: Hosted> StateLogs<M> {
             .filter(|(_, log)| log.machine.next_deadline().is_some_and(|at| at <= cx.now));
         for id in Vec::from_iter(due.map(|(id, _)| *id)) {
             self.run(id, partitions, cx, |machine, cx| machine.tick(cx));
+        }
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        for log in checker.walk(self.logs.values()) {
+            log.machine.check_invariants(checker);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! monotonic clock once per poll, which needs no system call. The measured time therefore includes
 //! any time for which the kernel preempted the thread.
 
-use corelog_base::fairness::Share;
+use corelog_base::fairness::{Share, QueueUsage};
 use corelog_base::ids::TenantId;
 
 use crate::running_task::{count_entries, is_yield_due};
@@ -18,7 +18,7 @@ pub fn take_cpu_ns(tenant: TenantId) -> u64 {
 }
 
 /// Each tenant with the nanoseconds charged to it on this core and its number of waiting tasks.
-pub fn usage() -> Vec<(TenantId, u64, usize)> {
+pub fn usage() -> Vec<QueueUsage> {
     tasks::with_run_queue(|queue| queue.usage()).unwrap_or_default()
 }
 

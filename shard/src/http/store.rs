@@ -102,7 +102,7 @@ fn finding_view(finding: Finding) -> json::StoreFinding {
         FindingKind::Orphan => json::FindingKind::Orphan,
     };
     json::StoreFinding {
-        kind,
+        kind: kind.into(),
         path: finding.path,
         topic: finding.topic,
         detail: finding.detail,

@@ -8,61 +8,25 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::Violation;
 use super::source::{SourceFile, code_only, without_tests};
 
-/// The modules that are still part of a cycle, by source directory. Entries may only be removed.
-const KNOWN_CYCLES: &[(&str, &str)] = &[
-    ("client/src/", "tokio transport"),
-    (
-        "control/src/",
-        "admission control database discovery early_election join log_size log_storage members \
-         network offline proposer quorum rpc rpc_client server state_machine store validation",
-    ),
-    (
-        "engine/batch/src/",
-        "build codecs decompression error header headers records varint",
-    ),
-    (
-        "engine/log/src/",
-        "appender facade io preallocation reader recovery removal rewrite segment_set \
-         state_file store task writer",
-    ),
-    (
-        "engine/metadata/src/",
-        "apply apply_error features image placement producers record recovery remote_log \
-         settings share slots snapshot subscriptions votes",
-    ),
-    (
-        "net/wire/src/",
-        "api definition messages primitives rejection schema",
-    ),
-    ("tests/src/", "broker delivery sim zones"),
-    ("tuning/bench/src/", "producer publish round_trip"),
-];
-
 /// The modules that each top-level module uses.
 type Graph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// Reports modules that are part of a cycle and not known to be, and known ones that no longer are.
+/// Reports modules that are part of a cycle.
 pub fn check_module_cycles(files: &[SourceFile]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for root in files {
         let Some(directory) = source_directory(root) else {
             continue;
         };
-        let known = KNOWN_CYCLES.iter().filter(|(path, _)| *path == directory);
-        let known = BTreeSet::from_iter(known.flat_map(|(_, modules)| modules.split_whitespace()));
         let graph = dependencies(root, directory, files);
         for module in graph.keys() {
-            let reason = match shortest_cycle(&graph, module) {
-                Some(cycle) if !known.contains(module) => format!(
+            if let Some(cycle) = shortest_cycle(&graph, module) {
+                let reason = format!(
                     "modules form the cycle {}; move the shared items into a lower module",
                     cycle.join(" -> ")
-                ),
-                None if known.contains(module) => {
-                    format!("`{module}` is no longer in a cycle; remove it from KNOWN_CYCLES")
-                }
-                _ => continue,
-            };
-            violations.push(Violation::new(&root.path, 1, reason));
+                );
+                violations.push(Violation::new(&root.path, 1, reason));
+            }
         }
     }
     violations

@@ -19,6 +19,7 @@ use crate::core_state::writer::{COMMIT_TIMEOUT_MS, Writer};
 use crate::disk::DiskLevel;
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId};
+use crate::invariants::Checker;
 use crate::mutations::{Rule, holds};
 use crate::partition::Replica;
 use crate::rejection::Rejection;
@@ -443,6 +444,12 @@ impl RetryLog {
                 ..ShareStatus::default()
             }),
             _ => self.active().map(SharePartition::status),
+        }
+    }
+
+    pub fn check_invariants(&self, checker: &mut Checker) {
+        if let Some(partition) = &self.partition {
+            partition.check_invariants(checker);
         }
     }
 }

@@ -23,6 +23,7 @@ use alloc::{format, vec};
 use bytes::Bytes;
 
 use super::*;
+use crate::invariants::Checker;
 use crate::group::request::{
     Commit, GroupDescription, GroupState, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
     OffsetToCommit, Sync,
@@ -112,6 +113,7 @@ impl Harness {
     }
 
     fn apply_effects(&mut self, out: GroupEffects) {
+        self.coordinator.check_invariants(&mut Checker::default());
         for effect in out {
             match effect {
                 GroupEffect::Reply { id, response } => {

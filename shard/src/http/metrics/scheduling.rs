@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use corelog_engine::fairness::QueueUsage;
 use corelog_engine::ids::{CoreIndex, TenantId};
 use corelog_engine::tenant::Registry;
 
 use super::exposition::Exposition;
-use crate::mesh::{CoreReport, TenantShare};
+use crate::mesh::CoreReport;
 
 /// Maximum tenants with series. Those with the most CPU time are exported.
 const TENANTS_MAX: usize = 1_000;
@@ -29,9 +30,9 @@ impl SchedulingMetrics {
     pub fn collect(registry: &Registry, cores: &[(CoreIndex, CoreReport)]) -> Self {
         let mut totals = BTreeMap::<TenantId, TenantTotals>::new();
         for (_, core) in cores {
-            for &TenantShare {
+            for &QueueUsage {
                 tenant,
-                used: cpu_ns,
+                total_cost: cpu_ns,
                 waiting,
             } in &core.tenant_cpu
             {
@@ -39,9 +40,9 @@ impl SchedulingMetrics {
                 totals.cpu_us += cpu_ns / 1_000;
                 totals.waiting_tasks += waiting as u64;
             }
-            for &TenantShare {
+            for &QueueUsage {
                 tenant,
-                used: bytes,
+                total_cost: bytes,
                 waiting,
             } in &core.tenant_disk
             {
