@@ -1,10 +1,9 @@
 //! The error type of all commands.
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
-use corelog_bench::CODE_INTERRUPTED;
 use corelog_client::transport::{ClientError, TransactionError};
+use corelog_tools::CODE_INTERRUPTED;
 
 /// Exit code of a command that failed.
 pub const CODE_FAILED: u8 = 1;
@@ -66,11 +65,11 @@ impl From<TransactionError> for Failure {
     }
 }
 
-impl From<corelog_bench::Error> for Failure {
-    fn from(error: corelog_bench::Error) -> Self {
+impl From<corelog_tools::Error> for Failure {
+    fn from(error: corelog_tools::Error) -> Self {
         match error {
-            corelog_bench::Error::Usage(message) => Self::usage(message),
-            corelog_bench::Error::Failed(message) => Self::new(message),
+            corelog_tools::Error::Usage(message) => Self::usage(message),
+            corelog_tools::Error::Failed(message) => Self::new(message),
         }
     }
 }

@@ -2,7 +2,6 @@
 // The futures of the mirror wrap the deeply nested ones of the client.
 #![recursion_limit = "256"]
 
-mod calibration_file;
 mod command;
 mod console;
 mod failure;

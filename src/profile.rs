@@ -12,9 +12,9 @@ use std::{env, fs};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
-use corelog_bench::http::HttpAccess;
 use corelog_client::core::{Credentials, Mechanism};
 use corelog_client::transport::{CertificateFiles, ClientSettings, Tls, TlsSettings};
+use corelog_tools::http::HttpAccess;
 use serde::{Deserialize, Serialize};
 use ureq::http::HeaderValue;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};

@@ -18,19 +18,18 @@ use std::str::FromStr;
 
 use clap::Args;
 use clap::builder::ValueParser;
-use serde::Deserialize;
-
 use corelog_shard::{
     AuthenticationMode, Capacity, ClientAuth, ClusterOptions, CompactionSettings, IoBackend,
     IoLimits, METADATA_BYTES_MAX, PeerTlsMode, ProducerLimits, ResourceOptions, Secret,
     StoreSettings, TOPIC_PARTITIONS_MAX, TlsMode, TlsOptions, TopicLimits,
 };
 use corelog_tuning::calibration::ServeSettings;
+use corelog_tuning::calibration_file;
+use serde::Deserialize;
 
 use self::authentication::optional_path;
 use self::auto::AutoOr;
 use self::reference::SettingRow;
-use crate::calibration_file;
 use crate::failure::Failure;
 use crate::units::{BaseUnit, normalize_setting};
 
@@ -354,7 +353,10 @@ impl Settings {
         let calibration_path = flags.calibration_file.as_ref();
         let calibration_path = calibration_path.or(file.calibration_file.as_ref());
         let calibration = match calibration_path.filter(|path| !path.as_os_str().is_empty()) {
-            Some(path) => calibrated(&calibration_file::read_partial(path)?.0.serve),
+            Some(path) => {
+                let file = calibration_file::read_partial(path).map_err(Failure::usage)?;
+                calibrated(&file.calibration.serve)
+            }
             None => SettingsFile::default(),
         };
         let settings = Self::merge(flags, file, calibration);

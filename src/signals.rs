@@ -3,7 +3,7 @@
 
 use std::{io, process, thread};
 
-use corelog_bench::{CODE_INTERRUPTED, StopRequest};
+use corelog_tools::{CODE_INTERRUPTED, StopRequest};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 

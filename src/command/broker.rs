@@ -5,19 +5,19 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use corelog_bench::CODE_INTERRUPTED;
-use corelog_bench::local_cluster::{LocalCluster, PORTS_FILE};
+use corelog_cluster::ClusterDirectory;
 use corelog_shard::data_directory::DataDirectory;
 use corelog_shard::http::ConsoleFiles;
 use corelog_shard::{
     AuthenticationMode, Broker, BrokerOptions, CompactionSettings, IoBackend, ListenerAddress,
     MachineShare, ProcessLimits, TlsMode, VirtualNodeOptions,
 };
+use corelog_tools::CODE_INTERRUPTED;
 use rustix::process::Signal;
 use serde::Serialize;
 
 use super::dev_security::{DevSecurity, reject_secured};
-use super::{demo, zones};
+use super::zones;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::settings::reference::{ReferenceFormat, reference};
@@ -98,7 +98,7 @@ impl DevArguments {
         }
         DataDirectory::check_available(&self.data_dir)
             .map_err(|error| Failure::io("failed to open the data directory", &error))?;
-        LocalCluster::check_available(&self.data_dir, self.zones)?;
+        zones::inspect(&self.data_dir, self.zones)?;
         DevSecurity::open(&self.data_dir).map(Some)
     }
 
@@ -177,7 +177,7 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
     if arguments.zones > 1 {
         return zones::run(arguments, output);
     }
-    if arguments.data_dir.join(PORTS_FILE).exists() {
+    if ClusterDirectory::exists(&arguments.data_dir) {
         return Err(Failure::usage(format!(
             "{} contains a multi-zone cluster; use --zones or a different --data-dir",
             arguments.data_dir.display()
@@ -379,7 +379,7 @@ fn run(
         .iter()
         .for_each(|notice| output.note(notice));
     if has_demo {
-        demo::start(vec![started.http.clone()], security, &stop, output)?;
+        zones::start_demo(vec![started.http.clone()], security, &stop, output)?;
     }
     let mut is_ready = false;
     while !stop.is_requested() {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use corelog_bench::canary::{Options, Summary};
+use corelog_canary::{Options, Summary, Verdict};
 
 use super::{Bootstrap, check_own_topic};
 use crate::failure::{CODE_FAILED, Failure};
@@ -104,34 +104,34 @@ fn run_canary(arguments: &CanaryArguments, output: &Output) -> Result<Summary, F
         duration: arguments.duration,
     };
     let stop = stop_on_signal()?;
-    corelog_bench::canary::run(&options, &stop, &|line| output.note(line)).map_err(Failure::from)
+    corelog_canary::run(&options, &stop, &|line| output.note(line)).map_err(Failure::from)
 }
 
 fn check_verdict(summary: &Summary, allow_uncovered: bool) -> Result<(), Failure> {
-    if summary.violations > 0 {
-        return Err(Failure::new(format!(
-            "found {}; see the canary's alerts in docs/operations.md",
-            counted(summary.violations, "violation")
-        )));
-    }
     let remedy = "check `corelog cluster health`, or raise --timeout";
-    let unverified: u64 = summary.unverified.values().sum();
-    let message = if summary.acknowledged == 0 {
-        format!("no publish was acknowledged; {remedy}")
-    } else if !summary.is_complete {
-        let pending = counted(summary.pending, "message");
-        format!("the final reconciliation timed out with {pending} pending; {remedy}")
-    } else if unverified > 0 {
-        let unverified = counted(unverified, "message");
-        format!("{unverified} expired or left the ledger unverified; run the canary again")
-    } else if !summary.uncovered_brokers.is_empty() && !allow_uncovered {
-        format!(
+    let message = match summary.verdict() {
+        Verdict::Passed => return Ok(()),
+        Verdict::Uncovered if allow_uncovered => return Ok(()),
+        Verdict::Violated => {
+            return Err(Failure::new(format!(
+                "found {}; see the canary's alerts in docs/operations.md",
+                counted(summary.violations, "violation")
+            )));
+        }
+        Verdict::NothingAcknowledged => format!("no publish was acknowledged; {remedy}"),
+        Verdict::TimedOut => {
+            let pending = counted(summary.pending, "message");
+            format!("the final reconciliation timed out with {pending} pending; {remedy}")
+        }
+        Verdict::Unverified(count) => {
+            let unverified = counted(count, "message");
+            format!("{unverified} expired or left the ledger unverified; run the canary again")
+        }
+        Verdict::Uncovered => format!(
             "the brokers that lead no partition of the topic were not checked: {}; use a \
              --duration above 2m, or --allow-uncovered if they are cordoned or in another pool",
             comma_separated(&summary.uncovered_brokers)
-        )
-    } else {
-        return Ok(());
+        ),
     };
     Err(Failure {
         message,

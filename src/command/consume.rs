@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use corelog_bench::StopRequest;
 use corelog_client::core::{
     ConsumedRecords, ConsumerSettings, FetchError, GroupError, GroupSettings, Isolation, StartAt,
     StoredPayload,
@@ -17,6 +16,7 @@ use corelog_client::core::{
 use corelog_client::tokio::{Client, Consumer};
 use corelog_client::transport::{ClientError, wall_ms};
 use corelog_client::wire::ErrorCode;
+use corelog_tools::StopRequest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::timeout;
 

@@ -1,22 +1,15 @@
-//! `dev --secure`: the certificates, operator and client settings of a development cluster.
-//!
-//! Invariants:
-//! 1. The subdirectory `secure` is created atomically, and marks a data directory as secured.
-//! 2. A restart keeps the CA and the credentials, and updates only addresses and paths.
+//! `dev --secure`: the settings of a secured development cluster and of its operator's clients. A
+//! restart updates only their addresses and paths.
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use corelog_bench::StopRequest;
-use corelog_bench::http::HttpAccess;
-use corelog_bench::local_cluster::{PORTS_FILE, shell_quote};
+use corelog_cluster::security::SecurityFiles;
+use corelog_cluster::shell_quote;
 use corelog_shard::{AuthenticationMode, TlsMode};
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose,
-};
+use corelog_tools::StopRequest;
+use corelog_tools::http::HttpAccess;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -25,11 +18,6 @@ use crate::profile::Profile;
 use crate::secret::{PrivateFile, Secret};
 use crate::settings::SettingFlags;
 
-const SECURE_DIRECTORY: &str = "secure";
-const CA_FILE: &str = "ca.pem";
-const CERTIFICATE_FILE: &str = "broker.pem";
-const KEY_FILE: &str = "broker.key";
-const PASSWORD_FILE: &str = "admin.password";
 const OPERATOR: &str = "admin";
 /// How long the brokers may take to create the operator.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -43,20 +31,16 @@ pub struct DevSecurity {
     java_config: PathBuf,
     librdkafka_config: PathBuf,
     #[serde(skip)]
-    directory: PathBuf,
+    files: SecurityFiles,
     #[serde(skip)]
     password: Secret,
 }
 
 /// Fails if `dev --secure` has used this data directory, or the local cluster that contains it.
 pub fn reject_secured(data_dir: &Path, remedy: &str) -> Result<(), Failure> {
-    let cluster = data_dir
-        .parent()
-        .filter(|parent| parent.join(PORTS_FILE).exists());
-    let marker = cluster.unwrap_or(data_dir).join(SECURE_DIRECTORY);
-    if !marker.exists() {
+    let Some(marker) = SecurityFiles::find_marker(data_dir) else {
         return Ok(());
-    }
+    };
     Err(Failure::usage(format!(
         "{} was secured by `corelog dev --secure`; {remedy}, or remove {} to serve it without authentication",
         data_dir.display(),
@@ -70,31 +54,9 @@ impl DevSecurity {
         let io_error =
             |error| Failure::io(format!("failed to secure {}", data_dir.display()), &error);
         let root = std::path::absolute(data_dir).map_err(io_error)?;
-        let directory = root.join(SECURE_DIRECTORY);
-        if !directory.exists() {
-            let staging = directory.with_extension("tmp");
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&staging)
-                .map_err(io_error)?;
-            let files = generate_certificates().map_err(|error| {
-                Failure::new(format!("failed to generate certificates: {error}"))
-            })?;
-            for (name, text) in files
-                .into_iter()
-                .chain([(PASSWORD_FILE, Secret::generate()?.0)])
-            {
-                PrivateFile::stage(&staging.join(name), &text)?.commit()?;
-            }
-            fs::rename(staging, &directory).map_err(io_error)?;
-        }
-        let (ca_file, profile) = (root.join(CA_FILE), root.join("admin.toml"));
-        fs::write(
-            &ca_file,
-            fs::read(directory.join(CA_FILE)).map_err(io_error)?,
-        )
-        .map_err(io_error)?;
+        let files = SecurityFiles::open(data_dir)?;
+        let (ca_file, profile) = (root.join("ca.pem"), root.join("admin.toml"));
+        fs::write(&ca_file, fs::read(&files.ca).map_err(io_error)?).map_err(io_error)?;
         // The profile has the current password if the initial one was changed.
         let saved = profile
             .exists()
@@ -102,46 +64,36 @@ impl DevSecurity {
             .transpose()?;
         let password = match saved.and_then(|profile| profile.password) {
             Some(password) => password,
-            None => Secret::from_file(&directory.join(PASSWORD_FILE))?,
+            None => Secret::from_file(&files.password)?,
         };
-        PrivateFile::stage(&directory.join(PASSWORD_FILE), &password.0)?.commit()?;
+        PrivateFile::stage(&files.password, &password.0)?.commit()?;
         Ok(Self {
             profile,
             ca_file,
             java_config: root.join("admin.properties"),
             librdkafka_config: root.join("admin.librdkafka.conf"),
-            directory,
+            files,
             password,
         })
     }
 
     /// The settings of a standalone broker.
     pub fn settings(&self) -> SettingFlags {
-        let file = |name| Some(self.directory.join(name));
+        let files = self.files.clone();
         SettingFlags {
             authentication: Some(AuthenticationMode::Required),
-            initial_operator_password_file: file(PASSWORD_FILE),
+            initial_operator_password_file: Some(files.password),
             tls: Some(TlsMode::Required),
-            tls_certificate_file: file(CERTIFICATE_FILE),
-            tls_key_file: file(KEY_FILE),
-            tls_client_ca_file: file(CA_FILE),
+            tls_certificate_file: Some(files.certificate),
+            tls_key_file: Some(files.key),
+            tls_client_ca_file: Some(files.ca),
             ..SettingFlags::default()
         }
     }
 
     /// The `serve` arguments of a cluster member.
     pub fn serve_arguments(&self) -> Vec<String> {
-        let modes = ["authentication", "tls", "peer-tls"].map(|flag| format!("--{flag}=required"));
-        let files = [
-            ("initial-operator-password-file", PASSWORD_FILE),
-            ("tls-certificate-file", CERTIFICATE_FILE),
-            ("tls-key-file", KEY_FILE),
-            ("tls-client-ca-file", CA_FILE),
-            ("peer-tls-ca-file", CA_FILE),
-        ];
-        let files =
-            files.map(|(flag, name)| format!("--{flag}={}", self.directory.join(name).display()));
-        modes.into_iter().chain(files).collect()
+        self.files.serve_arguments()
     }
 
     fn operator(&self) -> Profile {
@@ -231,36 +183,4 @@ impl DevSecurity {
              Java tools  --command-config {java}"
         )
     }
-}
-
-/// Returns the names and PEM contents of a CA and of a certificate for brokers on loopback.
-fn generate_certificates() -> Result<[(&'static str, String); 4], rcgen::Error> {
-    let mut ca = CertificateParams::default();
-    ca.distinguished_name
-        .push(DnType::CommonName, "corelog development CA");
-    ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
-
-    let mut broker = CertificateParams::new(["localhost", "127.0.0.1"].map(String::from))?;
-    // librdkafka with older OpenSSL versions compares an IP address only with DNS names.
-    broker
-        .subject_alt_names
-        .push(rcgen::SanType::DnsName("127.0.0.1".try_into()?));
-    // The spaces make this an invalid user name, so the certificate cannot log in as a user.
-    broker
-        .distinguished_name
-        .push(DnType::CommonName, "corelog development broker");
-    broker.use_authority_key_identifier_extension = true;
-    broker.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let key = KeyPair::generate()?;
-    Ok([
-        (CA_FILE, ca.pem()),
-        ("ca.key", ca.key().serialize_pem()),
-        (CERTIFICATE_FILE, broker.signed_by(&key, &ca)?.pem()),
-        (KEY_FILE, key.serialize_pem()),
-    ])
 }

@@ -239,7 +239,7 @@ async fn copy(arguments: &RunArguments, output: &Output) -> Result<(), Failure> 
     let link = &arguments.link;
     let mirror = link.connect(&arguments.exclusions, output).await?;
     if let Some(address) = arguments.metrics_listen {
-        output.note(&corelog_bench::exporter::start(address, mirror.registry().into()).await?);
+        output.note(&corelog_tools::exporter::start(address, mirror.registry().into()).await?);
     }
     output.note(&format!(
         "mirroring {} to {}",

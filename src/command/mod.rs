@@ -6,7 +6,6 @@ pub mod broker;
 pub mod canary;
 pub mod cluster;
 pub mod consume;
-mod demo;
 mod dev_security;
 pub mod dlq;
 pub mod group;

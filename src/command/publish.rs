@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use corelog_bench::StopRequest;
 use corelog_client::batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_client::batch::{Codec, HeaderRef};
 use corelog_client::core::{ProducerRecord, ProducerSettings, PublishError, Receipt};
 use corelog_client::tokio::{Delivery, Producer, Transaction, TransactionalProducer};
 use corelog_client::transport::{TransactionSettings, wall_ms};
+use corelog_tools::StopRequest;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use tokio::fs::File;

@@ -3,14 +3,17 @@
 use std::path::Path;
 use std::time::Duration;
 
-use corelog_bench::local_cluster::{BrokerInfo, LocalCluster, LocalClusterOptions};
+use corelog_cluster::{
+    BrokerInfo, ClusterDirectory, LocalCluster, LocalClusterOptions, Ports, demo,
+};
 use corelog_shard::data_directory::DataDirectory;
 use corelog_shard::object_store::DEFAULT_DIRECTORY;
 use corelog_shard::{IoBackend, directory_url};
+use corelog_tools::StopRequest;
+use corelog_tools::http::HttpAccess;
 use serde::Serialize;
 
 use super::broker::{DevArguments, HTTP_PORT, KAFKA_PORT};
-use super::demo;
 use super::dev_security::DevSecurity;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -60,34 +63,26 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             .map_err(|error| Failure::io(directory.display(), &error))?,
     };
     serve_arguments.extend([String::from("--object-store-url"), store_url]);
+    // The printed restart command must work from any working directory.
+    let absolute =
+        std::path::absolute(directory).map_err(|error| Failure::io(directory.display(), &error))?;
+    let files = inspect(&absolute, arguments.zones)?;
     // Port 0 keeps the ports of an existing cluster.
-    let default_port = |port| {
-        if LocalCluster::exists(directory, arguments.zones) {
-            0
-        } else {
-            port
-        }
-    };
-    let mut cluster = LocalCluster::start(&LocalClusterOptions {
-        // The printed restart command must work from any working directory.
-        directory: std::path::absolute(directory)
-            .map_err(|error| Failure::io(directory.display(), &error))?,
-        count: arguments.zones,
+    let default_port = |port| if files.has_data() { 0 } else { port };
+    let options = LocalClusterOptions {
         cores: arguments.cores.max(1),
-        kafka_port: arguments.kafka_port.unwrap_or(default_port(KAFKA_PORT)),
-        http_port: arguments.http_port.unwrap_or(default_port(HTTP_PORT)),
-        peer_port: arguments.peer_port,
+        first_ports: Ports {
+            kafka: arguments.kafka_port.unwrap_or(default_port(KAFKA_PORT)),
+            http: arguments.http_port.unwrap_or(default_port(HTTP_PORT)),
+            peer: arguments.peer_port,
+        },
         arguments: (0..arguments.zones)
             .map(|index| [extra_arguments(arguments, index), serve_arguments.clone()].concat())
             .collect(),
-        cpus: Vec::new(),
-        is_benchmark: false,
-        is_proxied: false,
-        http_access: security
-            .map(DevSecurity::http_access)
-            .transpose()?
-            .unwrap_or_default(),
-    })?;
+        http_access: operator_access(security)?,
+        ..LocalClusterOptions::default()
+    };
+    let mut cluster = LocalCluster::start(&files, &options)?;
     let brokers = cluster.broker_infos().into_iter();
     let (kafka, http): (Vec<_>, Vec<_>) = brokers.map(|broker| (broker.kafka, broker.http)).unzip();
     if let Some(security) = security {
@@ -96,8 +91,10 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
     let mut supervise = || {
         let mut is_info_printed = false;
         while !stop.is_requested() {
-            for (BrokerInfo { id, zone, .. }, restart_command) in cluster.take_exited()? {
-                let (running, total) = cluster.count_running();
+            for exited in cluster.take_exited()? {
+                let BrokerInfo { id, zone, .. } = exited.info;
+                let restart_command = exited.restart_command;
+                let (running, total) = (cluster.count_running(), usize::from(arguments.zones));
                 let impact = if running * 2 > total {
                     String::from("the remaining brokers are still serving")
                 } else {
@@ -111,7 +108,7 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
                 ));
             }
             // Brokers may have been restarted manually.
-            if cluster.all_exited() && cluster.count_running().0 == 0 {
+            if cluster.all_exited() && cluster.count_running() == 0 {
                 return Err(Failure::new(
                     "all brokers have exited; run the command again to restart them with their data",
                 ));
@@ -123,7 +120,7 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
                 }
                 print_cluster_info(&cluster, directory, security, output)?;
                 if arguments.demo {
-                    demo::start(http.clone(), security, &stop, output)?;
+                    start_demo(http.clone(), security, &stop, output)?;
                 }
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -137,6 +134,35 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
     }
     cluster.shutdown();
     result
+}
+
+/// Inspects the directory of a cluster, and fails if one of its brokers could not open its data.
+pub fn inspect(path: &Path, zones: u16) -> Result<ClusterDirectory, Failure> {
+    let has_data = |data_dir: &Path| {
+        DataDirectory::check_available(data_dir).map(|()| DataDirectory::exists(data_dir))
+    };
+    Ok(ClusterDirectory::inspect(path, zones, has_data)?)
+}
+
+/// Starts the traffic of `dev --demo` on the brokers with these HTTP addresses.
+pub fn start_demo(
+    addresses: Vec<String>,
+    security: Option<&DevSecurity>,
+    stop: &StopRequest,
+    output: &Output,
+) -> Result<(), Failure> {
+    let output = *output;
+    let warn = Box::new(move |line: &str| output.note(line));
+    Ok(demo::start(
+        addresses,
+        operator_access(security)?,
+        stop,
+        warn,
+    )?)
+}
+
+fn operator_access(security: Option<&DevSecurity>) -> Result<HttpAccess, Failure> {
+    security.map_or_else(|| Ok(HttpAccess::default()), DevSecurity::http_access)
 }
 
 /// The `serve` arguments for a broker's virtual nodes, I/O backend and calibration file.

@@ -1,14 +1,16 @@
 //! Starts, stops, kills and restarts a broker process under test.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom};
-use std::net::{Ipv4Addr, TcpListener};
+use std::fs;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
+
+use corelog_cluster::{BrokerConfig, BrokerProcess, Mode, PortAllocator, Signal};
 
 use crate::access::Access;
 use crate::container::Sandbox;
@@ -20,15 +22,10 @@ use crate::{http, kafka};
 /// the one built with the tests.
 pub const BINARY_VARIABLE: &str = "CORELOG_BIN";
 
-/// Timeout for broker startup and shutdown.
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Timeout for broker shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Ports for brokers under test. No other part of the project listens in this range.
 const PORT_RANGE: Range<u16> = 10_000..20_000;
-/// Maximum number of consecutive ports that a caller may request.
-const PORTS_MAX: usize = 16;
-/// Amount of broker log output printed when a test fails.
-const LOG_TAIL_BYTES: u64 = 16 << 10;
 
 /// Broker startup options.
 #[derive(Clone, Debug, Default)]
@@ -55,10 +52,11 @@ pub struct Options {
 #[derive(Debug)]
 pub struct Broker {
     options: Options,
+    // Dropped before the scratch directory, which holds its data.
+    process: BrokerProcess,
     scratch: Scratch,
     kafka_port: u16,
     http_port: u16,
-    child: Option<Child>,
     /// Restrictions for the next process.
     pub sandbox: Option<Sandbox>,
     /// How the harness connects for readiness, status and metrics.
@@ -83,12 +81,13 @@ impl Broker {
     /// Fails if no ports are free or the scratch directory cannot be created.
     pub fn new(options: Options) -> io::Result<Self> {
         let [kafka_port, http_port] = free_ports()?;
+        let scratch = Scratch::new("corelog-broker")?;
         Ok(Self {
             options,
-            scratch: Scratch::new("corelog-broker")?,
+            process: BrokerProcess::new(scratch.path().join("broker.log")),
+            scratch,
             kafka_port,
             http_port,
-            child: None,
             sandbox: Sandbox::from_environment(),
             access: Access::default(),
         })
@@ -124,17 +123,6 @@ impl Broker {
     /// # Errors
     /// Fails if the binary is missing or the broker is already running.
     pub fn spawn(&mut self) -> io::Result<Instant> {
-        if self.child.is_some() {
-            return Err(io::Error::other("the broker is already running"));
-        }
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.log_path())?;
-        let cores = match self.options.cores {
-            0 => 2,
-            cores => cores,
-        };
         let program = match &self.options.program {
             Some(program) => program.clone(),
             None => binary()?,
@@ -150,47 +138,31 @@ impl Broker {
             }
             (None, None) => Command::new(program),
         };
-        let listeners = if self.options.is_cluster_member {
-            [
-                ("--kafka-listen", self.kafka_address()),
-                ("--http-listen", self.http_address()),
-            ]
-        } else {
-            [
-                ("--kafka-port", self.kafka_port.to_string()),
-                ("--http-port", self.http_port.to_string()),
-            ]
-        };
-        command
-            .arg(if self.options.is_cluster_member {
-                "serve"
-            } else {
-                "dev"
-            })
-            .arg("--data-dir")
-            .arg(self.data_directory())
-            .args(["--cores", &cores.to_string()]);
-        for (flag, value) in listeners {
-            if !self
-                .options
-                .arguments
-                .iter()
-                .any(|argument| argument == flag)
-            {
-                command.args([flag, &value]);
-            }
-        }
-        command
-            .args(&self.options.arguments)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
+        command.args(self.config().command_line());
         if let Some(sandbox) = self.sandbox {
             sandbox.apply(&mut command);
         }
         let started = Instant::now();
-        self.child = Some(command.spawn()?);
+        self.process.spawn(command)?;
         Ok(started)
+    }
+
+    fn config(&self) -> BrokerConfig {
+        BrokerConfig {
+            mode: if self.options.is_cluster_member {
+                Mode::Serve
+            } else {
+                Mode::Dev
+            },
+            data_directory: self.data_directory(),
+            cores: match self.options.cores {
+                0 => 2,
+                cores => cores,
+            },
+            kafka: SocketAddrV4::new(self.ip_address(), self.kafka_port),
+            http: SocketAddrV4::new(self.ip_address(), self.http_port),
+            arguments: self.options.arguments.clone(),
+        }
     }
 
     /// Waits until `/health/ready` returns 200.
@@ -198,35 +170,14 @@ impl Broker {
     /// # Errors
     /// Fails if the process exits or the wait times out. The error includes the log tail.
     pub fn wait_ready(&mut self) -> io::Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            if self.is_ready() {
-                return Ok(());
-            }
-            let exit_status = match &mut self.child {
-                Some(child) => child.try_wait()?.map(|status| status.to_string()),
-                None => Some("not started".to_owned()),
-            };
-            if exit_status.is_some() || Instant::now() > deadline {
-                let state =
-                    exit_status.unwrap_or_else(|| "timed out waiting for readiness".to_owned());
-                let tail = self.log_tail();
-                return Err(io::Error::other(format!("broker: {state}; log:\n{tail}")));
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let address = self.http_address();
+        self.process
+            .wait_until_ready(|| is_ready(&address, &self.access))
     }
 
     /// Whether `/health/ready` currently returns 200.
     pub fn is_ready(&self) -> bool {
-        // Probes need no credentials, and the user may not exist yet.
-        let anonymous = Access {
-            login: None,
-            ..self.access.clone()
-        };
-        http::Connection::open_as(&self.http_address(), &anonymous)
-            .and_then(|mut connection| connection.request("GET", "/health/ready", b""))
-            .is_ok_and(|response| response.status == 200)
+        is_ready(&self.http_address(), &self.access)
     }
 
     /// Returns a counter from `GET /metrics`, summed over cores and labels.
@@ -308,7 +259,7 @@ impl Broker {
 
     /// The process ID, if the broker is running.
     pub fn process_id(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.process.id()
     }
 
     /// Sends SIGKILL and waits for the process to exit. Does nothing if the broker is not running.
@@ -316,11 +267,7 @@ impl Broker {
     /// # Errors
     /// Fails if the process cannot be killed or reaped.
     pub fn kill9(&mut self) -> io::Result<()> {
-        if let Some(mut child) = self.child.take() {
-            child.kill()?;
-            child.wait()?;
-        }
-        Ok(())
+        self.process.kill()
     }
 
     /// Sends SIGTERM and waits for the process to exit.
@@ -328,20 +275,8 @@ impl Broker {
     /// # Errors
     /// Fails if the broker is not running, or if shutdown timed out and the process was killed.
     pub fn stop(&mut self) -> io::Result<ExitStatus> {
-        let Some(child) = &mut self.child else {
-            return Err(io::Error::other("the broker is not running"));
-        };
-        signal(child.id(), libc::SIGTERM)?;
-        let deadline = Instant::now() + TIMEOUT;
-        while Instant::now() < deadline {
-            if let Some(status) = child.try_wait()? {
-                self.child = None;
-                return Ok(status);
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        self.kill9()?;
-        Err(io::Error::other("the broker did not stop on SIGTERM"))
+        self.process.signal(Signal::TERM)?;
+        self.process.wait_for_exit(Instant::now() + STOP_TIMEOUT)
     }
 
     /// Sends a signal, such as SIGSTOP, to the process.
@@ -349,22 +284,18 @@ impl Broker {
     /// # Errors
     /// Fails if the broker is not running.
     pub fn signal(&self, signal_number: i32) -> io::Result<()> {
-        let id = self.process_id();
-        signal(
-            id.ok_or_else(|| io::Error::other("the broker is not running"))?,
-            signal_number,
-        )
+        let signal = Signal::from_named_raw(signal_number).ok_or(io::ErrorKind::InvalidInput)?;
+        self.process.signal(signal)
     }
 
     /// The file that collects stdout and stderr across restarts.
     pub fn log_path(&self) -> PathBuf {
-        self.scratch.path().join("broker.log")
+        self.process.log_path().to_owned()
     }
 
     /// Returns the tail of the broker's log output.
     pub fn log_tail(&self) -> String {
-        read_tail(&self.log_path())
-            .unwrap_or_else(|error| format!("failed to read the broker log: {error}"))
+        self.process.log_tail()
     }
 }
 
@@ -373,28 +304,18 @@ impl Drop for Broker {
         if std::thread::panicking() {
             eprintln!("--- broker log tail ---\n{}", self.log_tail());
         }
-        let _ = self.kill9();
     }
 }
 
-fn read_tail(path: &Path) -> io::Result<String> {
-    let mut file = File::open(path)?;
-    let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL_BYTES)))?;
-    let mut bytes = Vec::new();
-    file.take(LOG_TAIL_BYTES).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-fn signal(process_id: u32, signal_number: i32) -> io::Result<()> {
-    // SAFETY: `kill` takes no pointers. The target is an unreaped child, so its ID cannot have been
-    // reused.
-    #[allow(unsafe_code)]
-    let result = unsafe { libc::kill(process_id as libc::pid_t, signal_number) };
-    if result == 0 {
-        return Ok(());
-    }
-    Err(io::Error::last_os_error())
+fn is_ready(http_address: &str, access: &Access) -> bool {
+    // Probes need no credentials, and the user may not exist yet.
+    let anonymous = Access {
+        login: None,
+        ..access.clone()
+    };
+    http::Connection::open_as(http_address, &anonymous)
+        .and_then(|mut connection| connection.request("GET", "/health/ready", b""))
+        .is_ok_and(|response| response.status == 200)
 }
 
 /// Returns the path of the binary under test.
@@ -425,21 +346,11 @@ pub fn binary() -> io::Result<PathBuf> {
 /// # Errors
 /// Returns `AddrInUse` if no such ports are free.
 pub fn free_ports<const COUNT: usize>() -> io::Result<[u16; COUNT]> {
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
-    let process_offset = std::process::id() as usize * 64;
-    // The modulus must not depend on `COUNT`, or calls with different counts could overlap.
-    let candidate_count = PORT_RANGE.len() - PORTS_MAX;
-    for _ in 0..candidate_count / COUNT {
-        let start = process_offset + NEXT.fetch_add(COUNT, Ordering::Relaxed);
-        let ports = std::array::from_fn(|index| {
-            let offset = start % candidate_count + index;
-            PORT_RANGE.start + offset as u16
-        });
-        let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-        if ports.iter().all(is_free) {
-            return Ok(ports);
-        }
-    }
-    let reason = format!("failed to find {COUNT} consecutive free ports");
-    Err(io::Error::new(io::ErrorKind::AddrInUse, reason))
+    static PORTS: LazyLock<PortAllocator> =
+        LazyLock::new(|| PortAllocator::new(PORT_RANGE, std::process::id() as usize * 64));
+    let first = PORTS.allocate(COUNT as u16).ok_or_else(|| {
+        let reason = format!("failed to find {COUNT} consecutive free ports");
+        io::Error::new(io::ErrorKind::AddrInUse, reason)
+    })?;
+    Ok(std::array::from_fn(|index| first + index as u16))
 }

@@ -235,6 +235,24 @@ impl Calibration {
         cells.filter(|cell| !Workload::KEYED.contains(&cell.workload))
     }
 
+    /// Describes the first condition in which `other` differs, such as "a different machine". The
+    /// results of two calibrations can be combined only if there is none.
+    pub fn difference_from(&self, other: &Self) -> Option<&'static str> {
+        if self.machine != other.machine {
+            Some("a different machine")
+        } else if self.corelog_version != other.corelog_version {
+            Some("a different corelog version")
+        } else if self.target_ack_p99_us != other.target_ack_p99_us {
+            Some("a different latency target")
+        } else if self.brokers.count != other.brokers.count
+            || self.brokers.cores != other.brokers.cores
+        {
+            Some("a different broker or core count")
+        } else {
+            None
+        }
+    }
+
     /// Checks that all values are finite and non-negative, divisors are nonzero, and interval bounds
     /// are ordered.
     ///

@@ -1,10 +1,11 @@
 //! Hardware probing, calibration and capacity planning.
 //!
 //! This crate selects the measurements and interprets their results. The measurements run in
-//! `corelog-bench`, where they exercise the same code as a broker.
+//! `corelog-hardware`, which exercises the same code as a broker, and in `corelog-bench`.
 
 mod bounds;
 pub mod calibration;
+pub mod calibration_file;
 pub mod validation;
 pub mod core_cost;
 pub mod disk;

@@ -10,6 +10,7 @@ mod cost_model;
 pub(crate) mod tests;
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use self::cost_model::{CostModel, Observation};
 use crate::calibration::{Calibration, Cell, Interval, Workload};
@@ -48,7 +49,7 @@ pub enum PredictionError {
         /// The requested value.
         requested: f64,
         /// The minimum and maximum measured values.
-        measured: (f64, f64),
+        measured: RangeInclusive<f64>,
     },
 }
 
@@ -64,13 +65,13 @@ impl fmt::Display for PredictionError {
             Self::OutOfRange {
                 dimension,
                 requested,
-                measured: (min, max),
+                measured,
             } => write!(
                 f,
                 "{dimension}: {} is outside the measured range of {} to {}",
                 format_value(*requested),
-                format_value(*min),
-                format_value(*max)
+                format_value(*measured.start()),
+                format_value(*measured.end())
             ),
         }
     }
@@ -162,7 +163,7 @@ impl Calibration {
                 return Err(PredictionError::OutOfRange {
                     dimension,
                     requested,
-                    measured: (min, max),
+                    measured: min..=max,
                 });
             }
         }

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use corelog_bench::scenario::faults::{
-    self, ASSERTIONS, FaultOptions, FaultReport, Login, ROWS, Row, RowResult, Rule, Security,
-    SoakResult, TENANTS,
+use corelog_faults::{
+    ASSERTIONS, FaultOptions, FaultReport, Login, ROWS, Row, RowResult, Rule, Security,
+    SoakOptions, SoakResult, TENANTS,
 };
 
 use crate::command::dev_security::DevSecurity;
@@ -80,15 +80,17 @@ pub fn run(arguments: &FaultsArguments, output: &Output) -> Result<(), Failure> 
         } else {
             arguments.rows.clone()
         },
-        soak: arguments.soak.map(|duration| (duration, seed)),
+        soak: arguments
+            .soak
+            .map(|duration| SoakOptions { duration, seed }),
         data_dir: arguments.data_dir.as_deref(),
         log_directory: directory,
         secure: &|path| {
-            secure(path).map_err(|failure| corelog_bench::Error::Failed(failure.message))
+            secure(path).map_err(|failure| corelog_tools::Error::Failed(failure.message))
         },
         note: &|line| output.note(line),
     };
-    let report = faults::run(&options, &stop_on_signal()?)?;
+    let report = corelog_faults::run(&options, &stop_on_signal()?)?;
     let json = serde_json::to_string_pretty(&report)
         .map_err(|error| Failure::new(format!("failed to serialize the report: {error}")))?;
     write("report.json", json + "\n")?;
@@ -293,15 +295,7 @@ fn attribution_table(rows: &[Vec<&RowResult>]) -> Table {
             let rule = group
                 .iter()
                 .map(|attribution| attribution.rule)
-                .reduce(|sum, rule| match (sum, rule) {
-                    (Rule::Equal { unseen_max: a }, Rule::Equal { unseen_max: b }) => {
-                        Rule::Equal { unseen_max: a + b }
-                    }
-                    (Rule::AtMost { unseen_max: a }, Rule::AtMost { unseen_max: b }) => {
-                        Rule::AtMost { unseen_max: a + b }
-                    }
-                    _ => rule,
-                });
+                .reduce(Rule::combine);
             lines.push([
                 cell(runs[0].row),
                 cell(event),

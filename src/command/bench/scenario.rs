@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use corelog_bench::ClusterOptions;
 use corelog_bench::scenario::{self, RunOptions};
+use corelog_cluster::TemporaryClusterOptions;
 use corelog_tuning::plan::quantity::parse_count;
 
 use super::{library, scenario_report};
@@ -111,7 +111,7 @@ pub fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
             .transpose()?
             .unwrap_or_default(),
         broker_pid: arguments.broker_pid.clone(),
-        brokers: ClusterOptions {
+        brokers: TemporaryClusterOptions {
             data_dir: arguments.data_dir.clone(),
             cores: arguments.cores,
             settings: arguments.settings.clone(),

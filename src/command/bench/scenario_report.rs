@@ -1,6 +1,6 @@
 //! The text format of scenario results.
 
-use corelog_tuning::scenario::{LatencySummary, PhaseResult, ScenarioResult};
+use corelog_tuning::scenario::{AppliedEvent, LatencySummary, PhaseResult, ScenarioResult};
 
 use crate::table::{Cell, Table, cell, optional_cell};
 
@@ -26,8 +26,8 @@ pub fn result_text(result: &ScenarioResult) -> String {
         phases_table(&result.phases),
         groups_table(&result.phases),
     );
-    for (at_s, message) in &result.events {
-        text += &format!("\nafter {at_s:.1} s  {message}");
+    for AppliedEvent { at_s, description } in &result.events {
+        text += &format!("\nafter {at_s:.1} s  {description}");
     }
     for phase in &result.phases {
         for (message, records) in &phase.errors {

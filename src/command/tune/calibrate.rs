@@ -5,18 +5,18 @@ use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use corelog_bench::ClusterOptions;
 use corelog_bench::calibration::Calibrator;
 use corelog_bench::machine::{current_machine, utc_now};
+use corelog_cluster::TemporaryClusterOptions;
 use corelog_tuning::calibration::{
     Brokers, CALIBRATION_FORMAT, Calibration, Interval, ServeSettings,
 };
+use corelog_tuning::calibration_file;
 use corelog_tuning::plan::quantity::pluralize;
 use corelog_tuning::prediction::CELLS_MIN;
 use corelog_tuning::search::Grid;
 use corelog_tuning::search::settings::trials_left;
 
-use crate::calibration_file;
 use crate::command::zones::parse_zones;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
@@ -72,17 +72,17 @@ pub struct PlacementArguments {
 
 impl PlacementArguments {
     /// The options for starting `count` brokers.
-    pub fn brokers(&self, count: u32) -> ClusterOptions {
+    pub fn brokers(&self, count: u32) -> TemporaryClusterOptions {
         let cpus = available_parallelism().map_or(1, |cpus| cpus.get());
         let cores = match (self.cores, count) {
             (0, 1) => cpus.saturating_sub(1).max(1),
             (0, _) => 1,
             (cores, _) => cores,
         };
-        ClusterOptions {
+        TemporaryClusterOptions {
             data_dir: self.data_dir.clone(),
             cores,
-            ..ClusterOptions::default()
+            ..TemporaryClusterOptions::default()
         }
     }
 }
@@ -115,9 +115,7 @@ pub fn run(arguments: &CalibrateArguments, output: &Output) -> Result<(), Failur
             .minutes
             .map(|minutes| Instant::now() + Duration::from_secs(minutes * 60)),
         stop: stop_on_signal()?,
-        save: &|calibration| {
-            calibration_file::write(&arguments.file, calibration).map_err(|failure| failure.message)
-        },
+        save: &|calibration| calibration_file::write(&arguments.file, calibration),
         warn: &|warning| output.note(warning),
     };
     if trials > 0 {
@@ -153,25 +151,10 @@ fn load_or_create(arguments: &CalibrateArguments) -> Result<Calibration, Failure
     if arguments.restart || !arguments.file.exists() {
         return Ok(new);
     }
-    let (existing, _) = calibration_file::read_partial(&arguments.file)?;
-    let differs = [
-        ("a different machine", existing.machine != new.machine),
-        (
-            "a different corelog version",
-            existing.corelog_version != new.corelog_version,
-        ),
-        (
-            "a different latency target",
-            existing.target_ack_p99_us != new.target_ack_p99_us,
-        ),
-        (
-            "a different broker or core count",
-            (existing.brokers.count, existing.brokers.cores)
-                != (new.brokers.count, new.brokers.cores),
-        ),
-    ];
-    match differs.iter().find(|(_, differs)| *differs) {
-        Some((property, _)) => Err(Failure::usage(format!(
+    let loaded = calibration_file::read_partial(&arguments.file).map_err(Failure::usage)?;
+    let existing = loaded.calibration;
+    match existing.difference_from(&new) {
+        Some(property) => Err(Failure::usage(format!(
             "{} was calibrated for {property}; choose another --file, or start over with --restart",
             arguments.file.display()
         ))),

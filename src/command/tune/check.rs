@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use corelog_bench::calibration::validate;
+use corelog_tuning::calibration_file;
 use corelog_tuning::validation::{RELATIVE_ERROR_MAX, REPETITIONS, ValidationResult};
 
 use super::calibrate::PlacementArguments;
-use crate::calibration_file;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::stop_on_signal;
@@ -26,7 +26,8 @@ pub struct CheckArguments {
 
 /// Measures the check workloads and prints predicted and measured rates.
 pub fn run(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
-    let (calibration, _) = calibration_file::read(&arguments.file)?;
+    let file = calibration_file::read(&arguments.file).map_err(Failure::usage)?;
+    let calibration = file.calibration;
     let checks = calibration.validation_cases();
     let checks = checks.map_err(|error| Failure::new(error.to_string()))?;
     let brokers = arguments.placement.brokers(calibration.brokers.count);

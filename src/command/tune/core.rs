@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use corelog_bench::hardware;
 use corelog_tuning::core_cost::{CoreMeasurement, CorePlan, CoreReport, Stage, StageCost};
 
 use super::progress::{measure_in, no_results_error};
@@ -27,7 +26,7 @@ pub struct CoreArguments {
 pub fn run(arguments: &CoreArguments, output: &Output) -> Result<(), Failure> {
     let plan = CorePlan::standard(arguments.seconds);
     let measurements = measure_in(&arguments.data_dir, output, |progress| {
-        hardware::tune_core(&arguments.data_dir, plan, progress)
+        corelog_hardware::tune_core(&arguments.data_dir, plan, progress)
     })?;
     if measurements.is_empty() {
         return Err(no_results_error());

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use corelog_bench::hardware;
 use corelog_tuning::DiskPlan;
 
 use super::progress::{measure_in, no_results_error};
@@ -27,7 +26,7 @@ pub struct DiskArguments {
 pub fn run(arguments: &DiskArguments, output: &Output) -> Result<(), Failure> {
     let plan = DiskPlan::standard(arguments.seconds);
     let report = measure_in(&arguments.data_dir, output, |progress| {
-        hardware::tune_disk(&arguments.data_dir, plan, progress)
+        corelog_hardware::tune_disk(&arguments.data_dir, plan, progress)
     })?;
     if report.append.is_empty() {
         return Err(no_results_error());

@@ -3,7 +3,6 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use clap::Args;
-use corelog_bench::hardware;
 use corelog_tuning::net::{CONNECTIONS_MAX, NetMeasurement, NetPlan, NetReport};
 use serde::Serialize;
 
@@ -40,7 +39,9 @@ pub fn run(arguments: &NetArguments, output: &Output) -> Result<(), Failure> {
     }
     let peer = arguments.connect.as_deref().map(resolve).transpose()?;
     let plan = NetPlan::standard(arguments.connections.into(), arguments.seconds);
-    let measurements = with_progress(output, |progress| hardware::tune_net(peer, plan, progress))?;
+    let measurements = with_progress(output, |progress| {
+        corelog_hardware::tune_net(peer, plan, progress)
+    })?;
     let peer = arguments.connect.as_deref().unwrap_or("loopback");
     let measurements = measurements.map_err(|error| {
         let remedy = match &arguments.connect {
@@ -90,7 +91,7 @@ fn listen(address: &str, output: Output) -> Result<(), Failure> {
     };
     let stop = stop_on_signal()?;
     let should_continue = Box::new(move || !stop.is_requested());
-    hardware::serve_tune_net(resolved, Box::new(on_listen), should_continue)
+    corelog_hardware::serve_tune_net(resolved, Box::new(on_listen), should_continue)
         .map_err(|error| Failure::io(format!("measurement server on {address} failed"), &error))
 }
 

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use anstyle::{AnsiColor, Style};
 use clap::Args;
+use corelog_tuning::calibration_file;
 use corelog_tuning::plan::quantity::{Unit, format_number, parse_count, parse_fraction};
 use corelog_tuning::plan::{Bound, Capacity, Demand, Hardware, Plan, PlanItem, ProducerProfile};
 
-use crate::calibration_file;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::units::{parse_bytes, parse_seconds};
@@ -102,8 +102,8 @@ pub fn run(arguments: &PlanArguments, output: &Output) -> Result<(), Failure> {
                 producers: arguments.producers,
                 keys: arguments.keys,
             };
-            let (calibration, _) = calibration_file::read(file)?;
-            Capacity::from_calibration(&calibration, &demand, producer_profile)
+            let file = calibration_file::read(file).map_err(Failure::usage)?;
+            Capacity::from_calibration(&file.calibration, &demand, producer_profile)
         }
         None => Capacity::from_rates(
             arguments.partition_mb_per_s.map(|rate| rate * 1e6),

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 use anstyle::{AnsiColor, Style};
 use clap::Args;
-use corelog_bench::hardware;
 use corelog_shard::BrokerOptions;
 use corelog_tuning::probe::{Finding, Report, Severity};
 
@@ -43,7 +42,7 @@ pub fn run(arguments: &ProbeArguments, output: &Output) -> Result<(), Failure> {
             arguments.data_dir.display()
         ));
     }
-    let report = hardware::tune_probe(&options)
+    let report = corelog_hardware::tune_probe(&options)
         .map_err(|error| Failure::io(arguments.data_dir.display(), &error))?;
     output.result(&report, format_report)
 }

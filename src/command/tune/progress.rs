@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use corelog_bench::hardware::Progress;
+use corelog_hardware::Progress;
 
 use crate::failure::Failure;
 use crate::output::{Output, Unit};

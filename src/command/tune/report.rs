@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use corelog_tuning::calibration_file::{self, CalibrationFile};
 use corelog_tuning::report::{Source, page};
 use serde_json::json;
 
-use crate::calibration_file;
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -27,9 +27,10 @@ pub struct ReportArguments {
 
 /// Writes the report and prints its path.
 pub fn run(arguments: &ReportArguments, output: &Output) -> Result<(), Failure> {
-    let (calibration, text) = calibration_file::read(&arguments.calibration)?;
+    let read = |file: &Path| calibration_file::read(file).map_err(Failure::usage);
+    let CalibrationFile { calibration, text } = read(&arguments.calibration)?;
     let compared = arguments.compare.as_deref();
-    let other = compared.map(calibration_file::read).transpose()?;
+    let other = compared.map(read).transpose()?;
     let files = [Some(arguments.calibration.as_path()), compared];
     if files
         .into_iter()
@@ -47,11 +48,13 @@ pub fn run(arguments: &ReportArguments, output: &Output) -> Result<(), Failure> 
         text: &text,
         calibration: &calibration,
     };
-    let other = other.as_ref().map(|(calibration, text)| Source {
-        name: &other_name,
-        text,
-        calibration,
-    });
+    let other = other
+        .as_ref()
+        .map(|CalibrationFile { calibration, text }| Source {
+            name: &other_name,
+            text,
+            calibration,
+        });
     fs::write(&arguments.html, page(primary, other))
         .map_err(|error| Failure::io(arguments.html.display(), &error))?;
     let file = arguments.html.display().to_string();

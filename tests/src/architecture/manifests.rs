@@ -49,15 +49,39 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("corelog-allocator", &["corelog-runtime"]),
     (
-        "corelog-bench",
+        "corelog-hardware",
         &[
             "corelog-batch",
             "corelog-engine",
             "corelog-tuning",
-            "corelog-client",
             "corelog-runtime",
-            "corelog-store",
             "corelog-shard",
+        ],
+    ),
+    // The tools and the load generators do not link the broker, so a change to it does not rebuild them.
+    ("corelog-tools", &["corelog-client"]),
+    ("corelog-cluster", &["corelog-tools"]),
+    (
+        "corelog-canary",
+        &["corelog-tuning", "corelog-client", "corelog-tools"],
+    ),
+    (
+        "corelog-bench",
+        &[
+            "corelog-tuning",
+            "corelog-client",
+            "corelog-tools",
+            "corelog-cluster",
+        ],
+    ),
+    (
+        "corelog-faults",
+        &[
+            "corelog-tuning",
+            "corelog-client",
+            "corelog-tools",
+            "corelog-cluster",
+            "corelog-bench",
         ],
     ),
     ("corelog", ALL),
@@ -81,7 +105,12 @@ const ALL: &[&str] = &[
     "corelog-store",
     "corelog-shard",
     "corelog-allocator",
+    "corelog-hardware",
+    "corelog-tools",
+    "corelog-cluster",
+    "corelog-canary",
     "corelog-bench",
+    "corelog-faults",
     "corelog-tests",
 ];
 

@@ -52,7 +52,6 @@ const KNOWN_CYCLES: &[(&str, &str)] = &[
     ),
     ("shard/store/src/", "client directory presigning store"),
     ("tests/src/", "broker delivery sim zones"),
-    ("tuning/bench/src/", "producer publish round_trip"),
 ];
 
 /// The modules that each top-level module uses.

@@ -1,6 +1,6 @@
 //! Verifies a broker's data against the history that clients observed.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 
 use bytes::Bytes;
@@ -137,13 +137,42 @@ pub fn check(
 ) -> io::Result<Vec<String>> {
     let mut violations = history.violations.clone();
     let mut connection = Connection::open(kafka_address)?;
+    let mut partitions = BTreeMap::new();
+    for partition in 0..PARTITIONS {
+        let records = read_partition(&mut connection, partition, &mut violations)?;
+        partitions.insert(partition, records);
+    }
+    // The log may hold records that were sent after `history` was recorded.
+    let attempted = current_history().attempted;
+    violations.extend(check_records(&partitions, history, &attempted));
+    for (partition, commits) in &history.commits {
+        let committed = connection.committed(GROUP, TOPIC, *partition)?;
+        if let Some(expected) = commits.acknowledged
+            && committed < expected
+        {
+            violations.push(format!(
+                "partition {partition}: commit of offset {expected} was acknowledged, but the \
+                 broker returns {committed}"
+            ));
+        }
+    }
+    Ok(violations)
+}
+
+/// Compares whole partitions with the records that clients acknowledged, read and `attempted`.
+/// Describes those that are lost, changed, duplicated, out of order or were never published.
+pub fn check_records(
+    partitions: &BTreeMap<i32, Vec<StoredRecord>>,
+    history: &History,
+    attempted: &HashSet<Digest>,
+) -> Vec<String> {
+    let mut violations = Vec::new();
     let mut stored: BTreeMap<RecordLocation, Digest> = BTreeMap::new();
     let mut locations: HashMap<Digest, RecordLocation> = HashMap::new();
     let mut last_sequences: HashMap<Bytes, u64> = HashMap::new();
     let mut latest: HashMap<u64, RecordLocation> = HashMap::new();
-    for partition in 0..PARTITIONS {
-        let records = read_partition(&mut connection, partition, &mut violations)?;
-        for (expected_offset, record) in (0..).zip(&records) {
+    for (&partition, records) in partitions {
+        for (expected_offset, record) in (0..).zip(records) {
             let location = (partition, record.offset);
             if record.offset != expected_offset && !history.is_compacted {
                 violations.push(format!(
@@ -179,7 +208,6 @@ pub fn check(
                 }),
         );
     }
-    let attempted = current_history().attempted;
     let unexpected = stored
         .iter()
         .filter(|(_, digest)| !attempted.contains(*digest));
@@ -188,16 +216,37 @@ pub fn check(
             .take(10)
             .map(|(location, _)| format!("{location:?} was never published")),
     );
-    for (partition, commits) in &history.commits {
-        let committed = connection.committed(GROUP, TOPIC, *partition)?;
-        if let Some(expected) = commits.acknowledged
-            && committed < expected
-        {
-            violations.push(format!(
-                "partition {partition}: commit of offset {expected} was acknowledged, but the \
-                 broker returns {committed}"
-            ));
-        }
+    violations
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::crash::ledger::Ledger;
+
+    /// Checks a log with these values, after 0 and 1 were acknowledged and 2 was attempted.
+    fn violations(values: &[&'static str]) -> String {
+        let digests = ["0", "1", "2"].map(|value| Digest::new(b"", value.as_bytes()));
+        let ledger = Ledger::default();
+        ledger.record_attempt(&digests);
+        ledger.record_acknowledgement(0, 0, &digests[..2]);
+        let records = (0..).zip(values).map(|(offset, value)| StoredRecord {
+            offset,
+            key: Bytes::new(),
+            value: Bytes::from(*value),
+        });
+        let (partitions, history) = (BTreeMap::from([(0, records.collect())]), ledger.history());
+        check_records(&partitions, &history, &history.attempted).join("; ")
     }
-    Ok(violations)
+
+    #[test]
+    fn only_the_acknowledged_records_and_an_attempted_one_pass() {
+        assert_eq!(violations(&["0", "1"]), "");
+        assert_eq!(violations(&["0", "1", "2"]), "");
+        assert!(violations(&["0"]).contains("is lost"));
+        assert!(violations(&["0", "2"]).contains("a different record"));
+        assert!(violations(&["0", "1", "1"]).contains("a duplicate"));
+        assert!(violations(&["0", "2", "1"]).contains("out of order"));
+        assert!(violations(&["0", "1", "3"]).contains("never published"));
+    }
 }

@@ -1,6 +1,7 @@
 //! A producer workload for cluster failure tests. It verifies that every acknowledged record is
 //! stored at its acknowledged offset, exactly once and in order.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
@@ -11,6 +12,8 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_wire::ErrorCode;
 
 use super::leader;
+use crate::crash::check::{StoredRecord, check_records, decode_records, end_offset};
+use crate::crash::ledger::{Digest, Ledger};
 use crate::kafka::Connection;
 
 const VALUE_BYTES: usize = 200;
@@ -35,6 +38,23 @@ pub struct ProducerHistory {
 }
 
 impl ProducerHistory {
+    /// Compares the acknowledgements with the records of the partition.
+    fn violations(&self, stored: Vec<StoredRecord>) -> Vec<String> {
+        let digest = |number| Digest::new(b"", value(number).as_bytes());
+        let ledger = Ledger::default();
+        for (number, offset) in self.acknowledged.iter().enumerate() {
+            let record = [digest(number)];
+            ledger.record_attempt(&record);
+            ledger.record_acknowledgement(self.partition, *offset, &record);
+        }
+        // One more record may have been in flight when the producer stopped.
+        ledger.record_attempt(&[digest(self.acknowledged.len())]);
+        let history = ledger.history();
+        let partitions = BTreeMap::from([(self.partition, stored)]);
+        let violations = check_records(&partitions, &history, &history.attempted);
+        [history.violations, violations].concat()
+    }
+
     /// The longest time without an acknowledgement.
     pub fn longest_gap(&self) -> Duration {
         let pairs = self.times.iter().zip(self.times.iter().skip(1));
@@ -177,29 +197,9 @@ impl Load {
         assert_eq!(histories.len(), producers, "a producer failed");
         for producer in &histories {
             let end = producer.acknowledged.last().map_or(0, |last| last + 1);
-            let stored = read(&self.addresses, &self.topic, producer.partition, end);
-            for (number, (offset, actual)) in stored.iter().enumerate() {
-                assert_eq!(
-                    actual,
-                    &value(number),
-                    "offset {offset} of partition {}",
-                    producer.partition
-                );
-            }
-            let expected = &producer.acknowledged;
-            assert!(
-                stored.len() >= expected.len(),
-                "acknowledged records were lost"
-            );
-            for (number, (acknowledged_offset, (offset, _))) in
-                expected.iter().zip(&stored).enumerate()
-            {
-                assert_eq!(
-                    acknowledged_offset, offset,
-                    "record {number} of partition {}",
-                    producer.partition
-                );
-            }
+            let stored = read_records(&self.addresses, &self.topic, producer.partition, end);
+            let violations = producer.violations(stored);
+            assert!(violations.is_empty(), "{violations:#?}");
         }
         histories
     }
@@ -261,8 +261,16 @@ fn produce(
 /// Reads all `(offset, value)` pairs of a partition, at least up to `end`.
 ///
 /// # Panics
-/// If reading takes more than a minute.
+/// If reading takes more than a minute, or a batch is invalid.
 pub fn read(addresses: &[String], topic: &str, partition: i32, end: i64) -> Vec<(i64, String)> {
+    let records = read_records(addresses, topic, partition, end).into_iter();
+    let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
+    records
+        .map(|record| (record.offset, text(&record.value)))
+        .collect()
+}
+
+fn read_records(addresses: &[String], topic: &str, partition: i32, end: i64) -> Vec<StoredRecord> {
     let started_at = Instant::now();
     let mut stored = Vec::new();
     let mut next = 0;
@@ -282,19 +290,17 @@ pub fn read(addresses: &[String], topic: &str, partition: i32, end: i64) -> Vec<
         if bytes.is_empty() && next >= end {
             return stored;
         }
-        for batch in corelog_batch::batches(bytes) {
-            let Ok((header, batch_bytes)) = batch else {
-                break;
-            };
-            let body = corelog_batch::decompress(&batch_bytes, 1 << 20).unwrap_or_default();
-            for record in corelog_batch::records(&header, body).flatten() {
-                let offset = record.offset(&header);
-                if offset >= next {
-                    let value = record.value.unwrap_or_default();
-                    stored.push((offset, String::from_utf8_lossy(&value).into_owned()));
-                }
-            }
-            next = header.next_offset();
-        }
+        let records = decode_records(bytes.clone());
+        assert!(
+            records.is_ok(),
+            "{topic}/{partition} at {next}: {records:?}"
+        );
+        stored.extend(
+            records
+                .into_iter()
+                .flatten()
+                .filter(|record| record.offset >= next),
+        );
+        next = end_offset(bytes).unwrap_or(next);
     }
 }

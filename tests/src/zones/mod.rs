@@ -6,10 +6,11 @@ pub mod slow_links;
 
 use std::fs;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use corelog_cluster::{Member, PeerListener};
 use corelog_wire::{
     CreatableTopic, CreateTopicsRequest, ErrorCode, MetadataRequest, MetadataResponse,
 };
@@ -111,28 +112,32 @@ impl TestCluster {
             let [control_port, ..] = free_ports::<{ 1 + CORES_MAX }>()?;
             let address = spec.host.as_ref().map(|host| host.address);
             let address = address.unwrap_or(Ipv4Addr::LOCALHOST);
-            let listen = format!("{address}:{control_port}");
+            let address = SocketAddrV4::new(address, control_port);
+            let member = Member {
+                id: index as u32 + 1,
+                zone: spec.zone.to_owned(),
+                peer_listener: Some(PeerListener {
+                    address,
+                    secret_file: secret.clone(),
+                }),
+                // Older builds cannot share a machine.
+                brokers_on_machine: spec.program.is_none().then_some(count),
+            };
             let settings = [
-                ("--broker-id", (index + 1).to_string()),
-                ("--zone", spec.zone.to_owned()),
-                ("--peer-listen", listen.clone()),
-                ("--seed-brokers", seed_address.clone()),
-                ("--cluster-secret-file", secret.display().to_string()),
-                ("--allow-unauthenticated", "true".to_owned()),
-                ("--disk-low-free-bytes", "2000000".to_owned()),
-                ("--disk-full-free-bytes", "1000000".to_owned()),
+                ["--seed-brokers", &seed_address],
+                ["--allow-unauthenticated", "true"],
+                ["--disk-low-free-bytes", "2000000"],
+                ["--disk-full-free-bytes", "1000000"],
             ];
-            // Matches `corelog dev --zones`. Older builds do not support this flag.
-            let share = format!("{}/{count}", index + 1);
-            let share = spec.program.is_none().then_some(("--machine-share", share));
-            let arguments = settings.into_iter().chain(share);
-            let arguments = arguments.flat_map(|(flag, value)| [flag.to_owned(), value]);
+            let mut arguments = member.arguments();
+            arguments.extend(settings.into_iter().flatten().map(str::to_owned));
+            arguments.extend(spec.arguments);
             let mut broker = Broker::new(Options {
                 cores: spec.cores.max(1),
                 is_cluster_member: true,
                 setup: None,
                 program: spec.program,
-                arguments: arguments.chain(spec.arguments).collect(),
+                arguments,
                 data_directory: spec.data_directory,
                 host: spec.host,
             })?;
@@ -140,7 +145,7 @@ impl TestCluster {
             brokers.push(broker);
             control_ports.push(control_port);
             if index == 0 {
-                seed_address = listen;
+                seed_address = address.to_string();
             }
         }
         let mut cluster = Self {

@@ -6,11 +6,12 @@ use corelog_client::batch::verify_stored_batch;
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::Consumer;
 use corelog_client::transport::ClientSettings;
+use corelog_tools::{Error, StopRequest, block_on};
 use indicatif::ProgressBar;
 
-use super::broker_process::BrokerProcesses;
-use super::report::ConsumeReport;
-use crate::{Error, StopRequest, block_on, connect};
+use crate::connect;
+use crate::processes::Processes;
+use crate::report::ConsumeReport;
 
 /// Timeout of one poll for batches.
 const POLL_TIMEOUT_MS: u64 = 200;
@@ -56,7 +57,7 @@ async fn measure(
     bar: &ProgressBar,
     stop: &StopRequest,
 ) -> Result<ConsumeReport, Error> {
-    let broker = BrokerProcesses::new(&options.broker_pid)?;
+    let broker = Processes::of_brokers(&options.broker_pid)?;
     let client = connect(&options.bootstrap, &options.client).await?;
     let mut consumer = Consumer::new(
         client,
@@ -73,7 +74,7 @@ async fn measure(
         StartAt::Earliest
     };
     consumer.assign_topic(&options.topic, start_at).await?;
-    let cpu_before = broker.as_ref().map_or(Ok(0.0), BrokerProcesses::cpu_s)?;
+    let cpu_before = broker.as_ref().map_or(Ok(0.0), Processes::cpu_s)?;
     let start = Instant::now();
     let end = start + Duration::from_secs(options.seconds);
     let (mut records, mut batches, mut bytes) = (0_u64, 0_u64, 0_u64);

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Instant;
 
+use corelog_tools::Error;
 use rustix::io::Errno;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
@@ -12,8 +13,6 @@ use rustix::time::{
 };
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-
-use crate::Error;
 
 const NEVER: Timespec = Timespec {
     tv_sec: 0,
@@ -79,7 +78,7 @@ mod tests {
 
     #[test]
     fn timer_never_fires_early_and_is_reusable() {
-        crate::block_on(async {
+        corelog_tools::block_on(async {
             let timer = PreciseTimer::new().unwrap();
             for micros in [0, 50, 3_000] {
                 let deadline = Instant::now() + Duration::from_micros(micros);

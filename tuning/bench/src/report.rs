@@ -1,10 +1,9 @@
 //! Benchmark results. `docs/cli.md` describes their fields.
 #![allow(missing_docs, reason = "most fields repeat an option of the benchmark")]
 
+use corelog_tools::Error;
 use corelog_tuning::Latencies;
 use serde::Serialize;
-
-use crate::Error;
 
 /// Per-record latency percentiles, in microseconds.
 #[derive(Debug, Serialize)]

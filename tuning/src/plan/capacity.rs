@@ -4,6 +4,7 @@ use super::demand::Demand;
 use super::item::Bound;
 use super::quantity::{Unit, format_number, pluralize};
 use crate::calibration::{Calibration, Cell, Interval, Workload};
+use crate::prediction::Prediction;
 
 /// The bottleneck of a cell in which the load generator saturated before the brokers.
 const GENERATOR: &str = "generator";
@@ -142,10 +143,14 @@ fn partition(
 ) -> Result<PartitionCapacity, String> {
     let workload = workload(calibration, demand, profile, |partitions| partitions == 1)
         .ok_or("the calibration has no single-partition workload")?;
-    let (records_per_s, limited_by) = predict_rate(calibration, &workload)?;
+    let Prediction {
+        records_per_s,
+        limited_by,
+        ..
+    } = predict(calibration, &workload)?;
     let measured_replicas = calibration.brokers.count.min(REPLICAS_MAX);
     let bytes = |records: f64| records * demand.record_bytes;
-    let (bound, mut notes) = bound(measured_replicas, demand.replicas, &limited_by);
+    let Caveats { bound, mut notes } = bound(measured_replicas, demand.replicas, &limited_by);
     notes.insert(0, describe(&workload));
     notes.extend(calibration.disturbance_warning());
     Ok(PartitionCapacity {
@@ -179,7 +184,10 @@ fn brokers(
         .filter(|_| profile.keys >= Some(MANY_KEYS_MIN));
     let (records_per_s, limited_by) = match many_keys {
         Some(cell) => (cell.records_per_s, cell.limited_by.clone()),
-        None => predict_rate(calibration, &workload)?,
+        None => {
+            let prediction = predict(calibration, &workload)?;
+            (prediction.records_per_s, prediction.limited_by)
+        }
     };
     Ok(ClusterCapacity {
         has_small_batches: many_keys.is_some(),
@@ -210,9 +218,18 @@ fn keyed_cell<'a>(
     cells.find(|cell| applies && cell.workload == workload)
 }
 
+/// How far a count that was derived from a measurement can be trusted.
+#[derive(Clone, Debug)]
+pub struct Caveats {
+    /// The direction in which the count may err.
+    pub bound: Bound,
+    /// The reasons, to show in the plan.
+    pub notes: Vec<String>,
+}
+
 /// Returns the bound and caveats for a count derived from a measured rate, given the replication
 /// factor and bottleneck of the measurement.
-pub fn bound(measured_replicas: u32, replicas: u32, limited_by: &str) -> (Bound, Vec<String>) {
+pub fn bound(measured_replicas: u32, replicas: u32, limited_by: &str) -> Caveats {
     let (mut bound, mut reasons) = (Bound::Exact, Vec::new());
     if measured_replicas != replicas {
         let (replica_bound, consequence) = if measured_replicas < replicas {
@@ -233,7 +250,10 @@ pub fn bound(measured_replicas: u32, replicas: u32, limited_by: &str) -> (Bound,
                 .to_owned(),
         );
     }
-    (bound, reasons)
+    Caveats {
+        bound,
+        notes: reasons,
+    }
 }
 
 /// Builds the workload to predict. Unspecified parameters come from the fastest cell with the
@@ -293,12 +313,7 @@ fn describe(workload: &Workload) -> String {
     )
 }
 
-/// Returns the predicted rate and bottleneck of a workload.
-fn predict_rate(
-    calibration: &Calibration,
-    workload: &Workload,
-) -> Result<(Interval, String), String> {
+fn predict(calibration: &Calibration, workload: &Workload) -> Result<Prediction, String> {
     let prediction = calibration.predict(workload);
-    let prediction = prediction.map_err(|reason| reason.to_string())?;
-    Ok((prediction.records_per_s, prediction.limited_by))
+    prediction.map_err(|reason| reason.to_string())
 }

@@ -40,13 +40,29 @@ pub(super) struct Observation {
     pub records_per_s: f64,
 }
 
+/// How far the costs miss one cell.
+#[derive(Clone, Copy, Debug)]
+struct Residual {
+    point: Point,
+    /// The log ratio of the measured rate to the modeled rate.
+    log_ratio: f64,
+}
+
+/// The parameters of a model, and their result in the cross-validation.
+#[derive(Clone, Copy)]
+struct Candidate {
+    terms: &'static [usize],
+    bandwidth: f64,
+    loss: f64,
+    error: f64,
+}
+
 /// The fitted costs and their residuals.
 #[derive(Clone, Debug)]
 pub(super) struct CostModel {
     costs: Costs,
     bandwidth: f64,
-    /// Each cell with the log ratio of its measured rate to its modeled rate.
-    residuals: Vec<(Point, f64)>,
+    residuals: Vec<Residual>,
     scale: Scale,
     error: f64,
 }
@@ -55,7 +71,7 @@ impl CostModel {
     /// Fits the model with the lowest leave-one-out cross-validation error.
     pub fn fit(observations: &[Observation]) -> Self {
         let scale = Scale::from_observations(observations);
-        let mut best: Option<(f64, f64, &[usize], f64)> = None;
+        let mut best: Option<Candidate> = None;
         for terms in TERM_SETS {
             // Validation requires at least one more cell than there are terms.
             if terms.len() >= observations.len() && terms.len() > 3 {
@@ -83,43 +99,51 @@ impl CostModel {
                 // Cap each error so that one cell disturbed by another process cannot determine the
                 // model.
                 let loss = errors.iter().map(|error| error.min(0.5)).sum::<f64>();
-                if best.is_none_or(|(best_loss, ..)| loss < best_loss * 0.95) {
+                if best.is_none_or(|best| loss < best.loss * 0.95) {
                     let p90_error = quantile(errors, 0.9).exp_m1();
-                    best = Some((loss, bandwidth, terms, p90_error * SELECTION_BIAS_FACTOR));
+                    best = Some(Candidate {
+                        terms,
+                        bandwidth,
+                        loss,
+                        error: p90_error * SELECTION_BIAS_FACTOR,
+                    });
                 }
             }
         }
-        let (_, bandwidth, terms, error) = best.unwrap_or((0.0, 0.0, TERM_SETS[0], 1.0));
+        let best = best.unwrap_or(Candidate {
+            terms: TERM_SETS[0],
+            bandwidth: 0.0,
+            loss: 0.0,
+            error: 1.0,
+        });
         Self {
-            bandwidth,
-            error,
-            ..Self::fit_terms(observations, terms, scale)
+            bandwidth: best.bandwidth,
+            error: best.error,
+            ..Self::fit_terms(observations, best.terms, scale)
         }
     }
 
     fn fit_terms(observations: &[Observation], terms: &[usize], scale: Scale) -> Self {
         let costs = fit_costs(observations, terms);
-        let mut residuals: Vec<(Point, f64)> = observations
+        let mut residuals: Vec<Residual> = observations
             .iter()
-            .map(|observation| {
-                (
-                    observation.point,
-                    (observation.records_per_s * time_s(&costs, &observation.point)).ln(),
-                )
+            .map(|observation| Residual {
+                point: observation.point,
+                log_ratio: (observation.records_per_s * time_s(&costs, &observation.point)).ln(),
             })
             .collect();
         // Clamp the residuals to limit the influence of an outlier on nearby predictions.
         let median_residual = quantile(
             residuals
                 .iter()
-                .map(|(_, residual)| residual.abs())
+                .map(|residual| residual.log_ratio.abs())
                 .collect(),
             0.5,
         );
         let limit = (4.0 * median_residual).max(OUTLIER_MIN);
-        residuals
-            .iter_mut()
-            .for_each(|(_, residual)| *residual = residual.clamp(-limit, limit));
+        for residual in &mut residuals {
+            residual.log_ratio = residual.log_ratio.clamp(-limit, limit);
+        }
         Self {
             costs,
             bandwidth: 0.0,
@@ -148,15 +172,13 @@ impl CostModel {
         if self.bandwidth <= 0.0 {
             return 0.0;
         }
-        let weighted = self.residuals.iter().map(|(cell, residual)| {
-            let distance = self.distance(point, cell) / self.bandwidth;
+        let (mut weights, mut sum) = (PRIOR_WEIGHT, 0.0);
+        for residual in &self.residuals {
+            let distance = self.distance(point, &residual.point) / self.bandwidth;
             let weight = (-distance * distance / 2.0).exp();
-            (weight, weight * residual)
-        });
-        let (weights, sum) = weighted
-            .fold((PRIOR_WEIGHT, 0.0), |(weights, sum), (weight, residual)| {
-                (weights + weight, sum + residual)
-            });
+            weights += weight;
+            sum += weight * residual.log_ratio;
+        }
         sum / weights
     }
 }
@@ -254,11 +276,11 @@ impl Scale {
             let coordinates = observations
                 .iter()
                 .map(|observation| log_coordinates(&observation.point)[index]);
-            let bounds = coordinates
-                .fold((f64::INFINITY, f64::NEG_INFINITY), |bounds, coordinate| {
-                    (bounds.0.min(coordinate), bounds.1.max(coordinate))
-                });
-            *length = (bounds.1 - bounds.0).max(0.1);
+            let (min, max) = coordinates.fold(
+                (f64::INFINITY, f64::NEG_INFINITY),
+                |(min, max), coordinate| (min.min(coordinate), max.max(coordinate)),
+            );
+            *length = (max - min).max(0.1);
         }
         Self(lengths)
     }

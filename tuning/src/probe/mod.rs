@@ -22,7 +22,7 @@ pub use network::Interface;
 pub use processors::{Cache, Processors};
 pub use readings::Readings;
 pub use ring::{RingProbe, RingSupport};
-pub use storage::{Disk, Storage};
+pub use storage::{DeviceNumber, Disk, Storage};
 pub use system::{Memory, System};
 
 /// The results of active checks, for properties that `/proc` and `/sys` do not expose.
@@ -30,8 +30,8 @@ pub use system::{Memory, System};
 pub struct RuntimeChecks {
     /// The data directory.
     pub directory: DataDirectory,
-    /// The major and minor device numbers of the data directory.
-    pub device: (u32, u32),
+    /// The device that holds the data directory.
+    pub device: DeviceNumber,
     /// The result of creating an io_uring instance.
     pub io_uring: RingProbe,
     /// The resource limits of the process.

@@ -36,6 +36,15 @@ pub struct Storage {
     pub disks: Vec<Disk>,
 }
 
+/// The kernel's number of a device.
+#[derive(Clone, Copy, Debug)]
+pub struct DeviceNumber {
+    /// Identifies the driver.
+    pub major: u32,
+    /// Identifies the device among those of the driver.
+    pub minor: u32,
+}
+
 /// A block device that is backed by other devices or a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Layer {
@@ -117,12 +126,12 @@ pub struct Disk {
 impl Storage {
     /// Resolves the storage stack of the canonical `path`, which is on the device with the given
     /// major and minor numbers.
-    pub fn from_readings(readings: &Readings, path: &str, device_number: (u32, u32)) -> Self {
+    pub fn from_readings(readings: &Readings, path: &str, device_number: DeviceNumber) -> Self {
         let mounts = readings
             .text("/proc/self/mountinfo")
             .map(mounts)
             .unwrap_or_default();
-        let device_number = format!("{}:{}", device_number.0, device_number.1);
+        let device_number = format!("{}:{}", device_number.major, device_number.minor);
         let Some(entry) = find_mount(mounts, path, &device_number) else {
             return Self::default();
         };

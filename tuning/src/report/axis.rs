@@ -1,5 +1,7 @@
 //! Chart axes: scales and tick labels.
 
+use std::ops::RangeInclusive;
+
 /// The mapping from values to positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scale {
@@ -7,15 +9,33 @@ enum Scale {
     Logarithmic,
 }
 
+/// A labeled value on an axis.
+#[derive(Clone, Debug)]
+pub struct Tick {
+    /// The value, in the unit of the axis.
+    pub value: f64,
+    /// The text beside it.
+    pub label: String,
+}
+
+impl Tick {
+    fn new(value: f64, format_label: fn(f64) -> String) -> Self {
+        Self {
+            value,
+            label: format_label(value),
+        }
+    }
+}
+
 /// One axis of a plot.
 #[derive(Clone, Debug)]
 pub struct Axis {
     /// The axis title, including the unit.
     pub title: String,
-    /// Tick values and labels, in ascending order.
-    pub ticks: Vec<(f64, String)>,
+    /// The ticks, in ascending order.
+    pub ticks: Vec<Tick>,
     scale: Scale,
-    bounds: (f64, f64),
+    bounds: RangeInclusive<f64>,
 }
 
 /// Maximum number of tick intervals on a linear axis.
@@ -30,9 +50,9 @@ impl Axis {
         let ticks = (0..=steps).map(|index| f64::from(index) * step);
         Self {
             title: title.to_owned(),
-            ticks: ticks.map(|value| (value, format_label(value))).collect(),
+            ticks: ticks.map(|value| Tick::new(value, format_label)).collect(),
             scale: Scale::Linear,
-            bounds: (0.0, f64::from(steps) * step),
+            bounds: 0.0..=f64::from(steps) * step,
         }
     }
 
@@ -47,9 +67,9 @@ impl Axis {
         let ticks = (0..=steps).map(|index| (first + f64::from(index)) * step);
         Self {
             title: title.to_owned(),
-            ticks: ticks.map(|value| (value, format_label(value))).collect(),
+            ticks: ticks.map(|value| Tick::new(value, format_label)).collect(),
             scale: Scale::Linear,
-            bounds: (first * step, (first + f64::from(steps)) * step),
+            bounds: first * step..=(first + f64::from(steps)) * step,
         }
     }
 
@@ -61,9 +81,9 @@ impl Axis {
         let ticks = (first..=last).map(|power| 10.0_f64.powi(power));
         Self {
             title: title.to_owned(),
-            ticks: ticks.map(|value| (value, format_label(value))).collect(),
+            ticks: ticks.map(|value| Tick::new(value, format_label)).collect(),
             scale: Scale::Logarithmic,
-            bounds: (10.0_f64.powi(first), 10.0_f64.powi(last)),
+            bounds: 10.0_f64.powi(first)..=10.0_f64.powi(last),
         }
     }
 
@@ -82,7 +102,7 @@ impl Axis {
             title: title.to_owned(),
             ticks: Vec::new(),
             scale: Scale::Logarithmic,
-            bounds: (min / margin, max * margin),
+            bounds: min / margin..=max * margin,
         };
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -91,9 +111,9 @@ impl Axis {
             let previous = axis
                 .ticks
                 .last()
-                .map(|(previous, _)| axis.position(*previous));
+                .map(|previous| axis.position(previous.value));
             if previous.is_none_or(|previous| position - previous >= LABEL_FRACTION) {
-                axis.ticks.push((value, format_label(value)));
+                axis.ticks.push(Tick::new(value, format_label));
             }
         }
         axis
@@ -101,7 +121,7 @@ impl Axis {
 
     /// Maps a value to a position from 0 to 1, clamping values outside the axis.
     pub fn position(&self, value: f64) -> f64 {
-        let (min, max) = self.bounds;
+        let (min, max) = self.bounds.clone().into_inner();
         let position = match self.scale {
             Scale::Linear => (value - min) / (max - min),
             Scale::Logarithmic => (value.max(min) / min).ln() / (max / min).ln(),
@@ -113,10 +133,10 @@ impl Axis {
 /// Returns the minimum and maximum positive values, or `(1.0, 1.0)` if there are none.
 fn bounds(values: &[f64]) -> (f64, f64) {
     let positive = values.iter().copied().filter(|value| *value > 0.0);
-    let bounds = positive.fold((f64::INFINITY, 0.0_f64), |(min, max), value| {
+    let (min, max) = positive.fold((f64::INFINITY, 0.0_f64), |(min, max), value| {
         (min.min(value), max.max(value))
     });
-    if bounds.1 > 0.0 { bounds } else { (1.0, 1.0) }
+    if max > 0.0 { (min, max) } else { (1.0, 1.0) }
 }
 
 /// Rounds up to 1, 2, 2.5, 5 or 10 times a power of ten.
@@ -132,7 +152,7 @@ mod tests {
     use super::*;
 
     fn labels(axis: &Axis) -> Vec<&str> {
-        axis.ticks.iter().map(|(_, label)| label.as_str()).collect()
+        axis.ticks.iter().map(|tick| tick.label.as_str()).collect()
     }
 
     #[test]

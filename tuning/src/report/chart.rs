@@ -2,9 +2,11 @@
 //!
 //! Charts are sized for a phone screen, so that their text is legible without zooming.
 
+use std::ops::RangeInclusive;
+
 use maud::{Markup, html};
 
-use super::axis::Axis;
+use super::axis::{Axis, Tick};
 
 /// Chart size and margins.
 const WIDTH: f64 = 380.0;
@@ -31,7 +33,7 @@ pub struct Chart {
     /// At most [`SERIES_MAX`] lines.
     pub series: Vec<Series>,
     /// The value and label of a horizontal reference line.
-    pub reference_line: Option<(f64, String)>,
+    pub reference_line: Option<Tick>,
 }
 
 /// One line.
@@ -51,9 +53,16 @@ pub struct Point {
     /// The vertical value.
     pub y: f64,
     /// The bounds of the error bar, if known.
-    pub range: Option<(f64, f64)>,
+    pub range: Option<RangeInclusive<f64>>,
     /// The tooltip text.
     pub tooltip: String,
+}
+
+/// The name at the end of a line, in SVG coordinates.
+struct Label {
+    x: f64,
+    y: f64,
+    name: String,
 }
 
 impl Chart {
@@ -67,7 +76,7 @@ impl Chart {
                 }
                 svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } role="img" aria-label={ (self.title) ", " (self.subtitle) } {
                     (self.draw_axes())
-                    @if let Some((value, _)) = &self.reference_line {
+                    @if let Some(Tick { value, .. }) = &self.reference_line {
                         path class="level" d={ "M" (LEFT) " " (rounded(self.svg_y(*value))) "H" (WIDTH - RIGHT) } {}
                     }
                     @for (index, series) in self.series.iter().enumerate() { (self.draw_series(index, series)) }
@@ -84,10 +93,10 @@ impl Chart {
                                 (series.name)
                             }
                         }
-                        @if let Some((_, name)) = &self.reference_line {
+                        @if let Some(line) = &self.reference_line {
                             li {
                                 svg viewBox="0 0 28 14" aria-hidden="true" { path class="level" d="M1 7H27" {} }
-                                (name)
+                                (line.label)
                             }
                         }
                     }
@@ -107,16 +116,16 @@ impl Chart {
     fn draw_axes(&self) -> Markup {
         let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
         html! {
-            @for (value, name) in &self.y.ticks {
-                @let y = rounded(self.svg_y(*value));
+            @for tick in &self.y.ticks {
+                @let y = rounded(self.svg_y(tick.value));
                 path class="grid" d={ "M" (LEFT) " " (y) "H" (right) } {}
-                text x=(LEFT - 6.0) y=(y + 4.0) text-anchor="end" { (name) }
+                text x=(LEFT - 6.0) y=(y + 4.0) text-anchor="end" { (tick.label) }
             }
             path class="axis" d={ "M" (LEFT) " " (bottom) "H" (right) } {}
-            @for (value, name) in &self.x.ticks {
-                @let x = rounded(self.svg_x(*value));
+            @for tick in &self.x.ticks {
+                @let x = rounded(self.svg_x(tick.value));
                 path class="axis" d={ "M" (x) " " (bottom) "v4" } {}
-                text x=(x) y=(bottom + 16.0) text-anchor="middle" { (name) }
+                text x=(x) y=(bottom + 16.0) text-anchor="middle" { (tick.label) }
             }
             text class="title" x="2" y="12" { (self.y.title) }
             text class="title" x=((LEFT + right) / 2.0) y=(HEIGHT - 6.0) text-anchor="middle" { (self.x.title) }
@@ -136,8 +145,8 @@ impl Chart {
                 path class="line" d={ "M" (line.join("L")) } {}
                 @for point in &series.points {
                     @let (x, y) = (rounded(self.svg_x(point.x)), rounded(self.svg_y(point.y)));
-                    @if let Some((low, high)) = point.range {
-                        path class="range" d={ "M" (x) " " (rounded(self.svg_y(low))) "V" (rounded(self.svg_y(high))) } {}
+                    @if let Some(range) = &point.range {
+                        path class="range" d={ "M" (x) " " (rounded(self.svg_y(*range.start()))) "V" (rounded(self.svg_y(*range.end()))) } {}
                     }
                     path class="mark" d=(marker_path(index, x, y)) {}
                     // The touch target is larger than the marker.
@@ -152,32 +161,30 @@ impl Chart {
         if self.series.len() < 2 {
             return html! {};
         }
-        let last = |series: &Series| {
-            series
-                .points
-                .last()
-                .map(|point| (self.svg_x(point.x), self.svg_y(point.y)))
+        let label = |series: &Series| {
+            let last = series.points.last()?;
+            Some(Label {
+                x: self.svg_x(last.x),
+                y: self.svg_y(last.y),
+                name: series.name.clone(),
+            })
         };
-        let mut labels: Vec<(f64, f64, &str)> = self
-            .series
-            .iter()
-            .filter_map(|series| last(series).map(|(x, y)| (y, x, series.name.as_str())))
-            .collect();
-        labels.sort_by(|left, right| left.0.total_cmp(&right.0));
+        let mut labels: Vec<Label> = self.series.iter().filter_map(label).collect();
+        labels.sort_by(|left, right| left.y.total_cmp(&right.y));
         let mut next_y = TOP;
-        for (y, ..) in &mut labels {
+        for Label { y, .. } in &mut labels {
             *y = y.max(next_y);
             next_y = *y + LINE_HEIGHT;
         }
         // Move labels that overflow the bottom back up, along with those above them.
         let mut next_y = HEIGHT - BOTTOM;
-        for (y, ..) in labels.iter_mut().rev() {
+        for Label { y, .. } in labels.iter_mut().rev() {
             *y = y.min(next_y);
             next_y = *y - LINE_HEIGHT;
         }
         html! {
-            @for (y, x, name) in labels {
-                text class="name" x=(rounded(x + 8.0)) y=(rounded(y + 4.0)) { (name) }
+            @for label in labels {
+                text class="name" x=(rounded(label.x + 8.0)) y=(rounded(label.y + 4.0)) { (label.name) }
             }
         }
     }

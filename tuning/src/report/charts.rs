@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::axis::Axis;
+use super::axis::{Axis, Tick};
 use super::chart::{Chart, Point, SERIES_MAX, Series};
 use crate::calibration::{Calibration, Cell, Run, Workload};
 use crate::plan::quantity::{Unit, format_number, pluralize};
@@ -16,6 +16,13 @@ const RATE_TOLERANCE: f64 = 0.03;
 type Dimension = fn(&Workload) -> u64;
 /// A percentile label and an accessor for its ack latency, in microseconds.
 type Percentile = (&'static str, fn(&Run) -> u64);
+
+/// Runs with nearly the same offered rate.
+struct RateGroup<'a> {
+    /// Their mean rate, in records per second.
+    rate: f64,
+    runs: Vec<&'a Run>,
+}
 
 /// Plots latency against rate for the fastest cell of each record size.
 pub fn latencies(calibration: &Calibration) -> Vec<Chart> {
@@ -46,7 +53,7 @@ fn latency(cell: &Cell, target_us: u64) -> Option<Chart> {
         ("p99.9", |run| run.ack_p999_us),
     ];
     let series = percentiles.map(|(name, latency_us)| {
-        let points = rates.iter().map(|(rate, runs)| {
+        let points = rates.iter().map(|RateGroup { rate, runs }| {
             let mut latencies: Vec<u64> = runs.iter().map(|run| latency_us(run)).collect();
             latencies.sort_unstable();
             let ms = |us: Option<&u64>| us.map_or(0.0, |us| *us as f64 / 1e3);
@@ -55,7 +62,7 @@ fn latency(cell: &Cell, target_us: u64) -> Option<Chart> {
             Point {
                 x: *rate,
                 y: median,
-                range: (runs.len() > 1).then(|| (ms(latencies.first()), ms(latencies.last()))),
+                range: (runs.len() > 1).then(|| ms(latencies.first())..=ms(latencies.last())),
                 tooltip: format!(
                     "{} ms at {} records/s ({run_count})",
                     format_number(median),
@@ -68,7 +75,7 @@ fn latency(cell: &Cell, target_us: u64) -> Option<Chart> {
             points: points.collect(),
         }
     });
-    let rate_values: Vec<f64> = rates.iter().map(|(rate, _)| *rate).collect();
+    let rate_values: Vec<f64> = rates.iter().map(|group| group.rate).collect();
     let target_ms = target_us as f64 / 1e3;
     let latency_values = series
         .iter()
@@ -86,10 +93,10 @@ fn latency(cell: &Cell, target_us: u64) -> Option<Chart> {
         x: Axis::linear_fitted("offered records/s", &rate_values, format_compact),
         y: Axis::logarithmic("ack latency (ms)", &latency_values, format_number),
         series: series.into(),
-        reference_line: Some((
-            target_ms,
-            format!("p99 target: {} ms", format_number(target_ms)),
-        )),
+        reference_line: Some(Tick {
+            value: target_ms,
+            label: format!("p99 target: {} ms", format_number(target_ms)),
+        }),
     })
 }
 
@@ -98,8 +105,8 @@ fn open_loop_runs(runs: &[Run]) -> impl Iterator<Item = &Run> {
 }
 
 /// Describes how many open-loop runs are not plotted.
-fn omitted_runs_note(runs: &[Run], rates: &[(f64, Vec<&Run>)]) -> String {
-    let plotted: usize = rates.iter().map(|(_, runs)| runs.len()).sum();
+fn omitted_runs_note(runs: &[Run], rates: &[RateGroup<'_>]) -> String {
+    let plotted: usize = rates.iter().map(|group| group.runs.len()).sum();
     match open_loop_runs(runs).count() - plotted {
         0 => String::new(),
         disturbed => format!(
@@ -111,7 +118,7 @@ fn omitted_runs_note(runs: &[Run], rates: &[(f64, Vec<&Run>)]) -> String {
 
 /// Groups open-loop runs by offered rate. Closed-loop runs are excluded because queuing dominates
 /// their latency. Disturbed runs are excluded unless there are no others.
-fn group_by_rate(runs: &[Run]) -> Vec<(f64, Vec<&Run>)> {
+fn group_by_rate(runs: &[Run]) -> Vec<RateGroup<'_>> {
     let mut sorted: Vec<&Run> = open_loop_runs(runs)
         .filter(|run| !is_disturbed(run))
         .collect();
@@ -123,16 +130,20 @@ fn group_by_rate(runs: &[Run]) -> Vec<(f64, Vec<&Run>)> {
             .total_cmp(&right.scheduled_records_per_s)
     });
     let rate = |run: &Run| run.scheduled_records_per_s;
-    let mut rates: Vec<(f64, Vec<&Run>)> = Vec::new();
+    let mut rates: Vec<RateGroup<'_>> = Vec::new();
     for run in sorted {
         match rates.last_mut() {
-            Some((min, runs)) if rate(run) <= *min * (1.0 + RATE_TOLERANCE) => runs.push(run),
-            _ => rates.push((rate(run), vec![run])),
+            // Until all runs are grouped, a group has the rate of its first run.
+            Some(group) if rate(run) <= group.rate * (1.0 + RATE_TOLERANCE) => group.runs.push(run),
+            _ => rates.push(RateGroup {
+                rate: rate(run),
+                runs: vec![run],
+            }),
         }
     }
-    for (mean_rate, runs) in &mut rates {
-        let sum: f64 = runs.iter().copied().map(rate).sum();
-        *mean_rate = sum / runs.len() as f64;
+    for group in &mut rates {
+        let sum: f64 = group.runs.iter().copied().map(rate).sum();
+        group.rate = sum / group.runs.len() as f64;
     }
     rates
 }
@@ -141,20 +152,8 @@ fn group_by_rate(runs: &[Run]) -> Vec<(f64, Vec<&Run>)> {
 pub fn throughput(calibration: &Calibration) -> Vec<Chart> {
     let batch: Dimension = |workload| workload.batch_bytes;
     let partitions: Dimension = |workload| workload.partitions.into();
-    let batch_cells = comparable_cells(&calibration.cells, batch, |workload| {
-        (
-            workload.producers.into(),
-            workload.keys,
-            workload.partitions.into(),
-        )
-    });
-    let partition_cells = comparable_cells(&calibration.cells, partitions, |workload| {
-        (
-            workload.producers.into(),
-            workload.keys,
-            workload.batch_bytes,
-        )
-    });
+    let batch_cells = comparable_cells(&calibration.cells, batch, partitions);
+    let partition_cells = comparable_cells(&calibration.cells, partitions, batch);
     let mut charts = Vec::new();
     if let Some(first) = batch_cells.first() {
         let values: Vec<f64> = batch_cells
@@ -214,7 +213,8 @@ pub fn cores(this: &Calibration, other: &Calibration) -> Option<Chart> {
         let entry = best
             .entry(cell.workload.record_bytes)
             .or_insert((cell, counterpart));
-        if cell.records_per_s.median > entry.0.records_per_s.median {
+        let (fastest, _) = *entry;
+        if cell.records_per_s.median > fastest.records_per_s.median {
             *entry = (cell, counterpart);
         }
     }
@@ -292,7 +292,7 @@ fn rate_point(x: f64, cell: &Cell) -> Point {
     Point {
         x,
         y: mb_per_s(rate.median),
-        range: Some((mb_per_s(rate.low), mb_per_s(rate.high))),
+        range: Some(mb_per_s(rate.low)..=mb_per_s(rate.high)),
         tooltip: format!(
             "{} MB/s ({}..{}), {} records/s, {}",
             format_number(mb_per_s(rate.median)),
@@ -323,7 +323,7 @@ fn series_by_record_size(cells: &[&Cell], point: impl Fn(&Cell) -> Point) -> Vec
 fn y_values(series: &[Series]) -> Vec<f64> {
     let points = series.iter().flat_map(|series| &series.points);
     points
-        .map(|point| point.range.map_or(point.y, |(_, high)| high))
+        .map(|point| point.range.as_ref().map_or(point.y, |range| *range.end()))
         .collect()
 }
 
@@ -347,11 +347,13 @@ fn sizes<'a>(cells: impl Iterator<Item = &'a Cell>) -> Vec<u64> {
 fn comparable_cells(
     cells: &[Cell],
     dimension: Dimension,
-    rest: fn(&Workload) -> (u64, u64, u64),
+    other_dimension: Dimension,
 ) -> Vec<&Cell> {
-    let mut groups: BTreeMap<(u64, u64, u64), Vec<&Cell>> = BTreeMap::new();
+    let mut groups = BTreeMap::<_, Vec<&Cell>>::new();
     for cell in cells {
-        groups.entry(rest(&cell.workload)).or_default().push(cell);
+        let workload = &cell.workload;
+        let shared = (workload.producers, workload.keys, other_dimension(workload));
+        groups.entry(shared).or_default().push(cell);
     }
     let plottable_groups = groups.into_values().map(|group| {
         let has_neighbor = |cell: &&Cell| {

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::bounds::{require, require_non_negative, require_positive, require_range};
 
 pub use result::{
-    DeliveryResult, GroupPhaseResult, GroupResult, LatencySummary, PhaseResult, SCENARIO_FORMAT,
-    ScenarioResult,
+    AppliedEvent, DeliveryResult, GroupPhaseResult, GroupResult, LatencySummary, PhaseResult,
+    SCENARIO_FORMAT, ScenarioResult,
 };
 
 /// Maximum number of producers in a scenario. Each producer opens its own connections.

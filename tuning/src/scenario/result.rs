@@ -11,6 +11,28 @@ use crate::latency::Latencies;
 /// The result format version. Results with a newer version are rejected.
 pub const SCENARIO_FORMAT: u32 = 1;
 
+/// A broker event that a run has applied. It is serialized as an array of its two fields.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "(f64, String)", into = "(f64, String)")]
+pub struct AppliedEvent {
+    /// Seconds since the start of the first phase.
+    pub at_s: f64,
+    /// The broker and what happened to it.
+    pub description: String,
+}
+
+impl From<(f64, String)> for AppliedEvent {
+    fn from((at_s, description): (f64, String)) -> Self {
+        Self { at_s, description }
+    }
+}
+
+impl From<AppliedEvent> for (f64, String) {
+    fn from(event: AppliedEvent) -> Self {
+        (event.at_s, event.description)
+    }
+}
+
 /// One run of a scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScenarioResult {
@@ -51,8 +73,8 @@ pub struct ScenarioResult {
     /// Records that the brokers deleted before their retention had ended.
     #[serde(default)]
     pub deleted_early: u64,
-    /// The broker events, as seconds since the start and a description.
-    pub events: Vec<(f64, String)>,
+    /// The broker events, in order.
+    pub events: Vec<AppliedEvent>,
     /// Whether the run was interrupted.
     pub is_interrupted: bool,
     /// The correctness violations. Empty if the run passed.

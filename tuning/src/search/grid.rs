@@ -1,5 +1,7 @@
 //! The workloads of a calibration and the number of repetitions of each.
 
+use std::ops::RangeInclusive;
+
 use super::rate::best_run;
 use crate::calibration::{Cell, Interval, Run, Workload};
 
@@ -9,10 +11,30 @@ const RECORD_BYTES: [u64; 3] = [100, 1_000, 10_000];
 const BATCH_BYTES: [u64; 3] = [16_000, 100_000, 500_000];
 /// Combinations of producer, key and partition counts. They cover both per-partition and per-core
 /// capacity.
-const TOPOLOGIES: [(u32, u64, u32); 4] = [(4, 0, 1), (16, 0, 8), (4, 50, 8), (16, 0, 1)];
-/// Minimum and maximum searches per cell. A cell stops before the maximum once its interval is
-/// tight.
-const REPETITIONS: (u32, u32) = (3, 5);
+const TOPOLOGIES: [Topology; 4] = [
+    Topology {
+        producers: 4,
+        keys: 0,
+        partitions: 1,
+    },
+    Topology {
+        producers: 16,
+        keys: 0,
+        partitions: 8,
+    },
+    Topology {
+        producers: 4,
+        keys: 50,
+        partitions: 8,
+    },
+    Topology {
+        producers: 16,
+        keys: 0,
+        partitions: 1,
+    },
+];
+/// Searches per cell. A cell stops before the maximum once its interval is tight.
+const REPETITIONS: RangeInclusive<u32> = 3..=5;
 /// Maximum relative half-width of a tight interval.
 const TIGHT_HALF_WIDTH: f64 = 0.1;
 /// The relative standard deviation assumed for a single sample.
@@ -22,13 +44,20 @@ const HALF_WIDTH_MIN: f64 = 0.03;
 /// Average number of runs per search. The first search of a workload needs one more.
 const RUNS_PER_SEARCH: f64 = 3.5;
 
+#[derive(Clone, Copy)]
+struct Topology {
+    producers: u32,
+    keys: u64,
+    partitions: u32,
+}
+
 /// The set of workloads to calibrate.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Grid {
     /// The workloads, in measurement order.
     pub workloads: Vec<Workload>,
     /// Minimum and maximum number of rate searches per workload.
-    pub repetitions: (u32, u32),
+    pub repetitions: RangeInclusive<u32>,
 }
 
 impl Grid {
@@ -62,7 +91,7 @@ impl Grid {
                 .chain(topology(multi_partition))
                 .chain(Workload::KEYED)
                 .collect(),
-            repetitions: (2, 2),
+            repetitions: 2..=2,
         }
     }
 
@@ -70,7 +99,7 @@ impl Grid {
     /// are searched round-robin, so that machine drift widens every interval instead of biasing one
     /// workload.
     pub fn next(&self, cells: &[Cell]) -> Option<Workload> {
-        let (min, max) = self.repetitions;
+        let (min, max) = self.repetitions.clone().into_inner();
         let pending = self.workloads.iter().filter_map(|workload| {
             let cell = cells.iter().find(|cell| cell.workload == *workload);
             let completed = cell.map_or(0, Cell::repetitions);
@@ -89,7 +118,7 @@ impl Grid {
             let cell = cells.iter().find(|cell| cell.workload == *workload);
             let completed = cell.map_or(0, Cell::repetitions);
             let first = if completed == 0 { 1.0 } else { 0.0 };
-            first + f64::from(self.repetitions.0.saturating_sub(completed)) * RUNS_PER_SEARCH
+            first + f64::from(self.repetitions.start().saturating_sub(completed)) * RUNS_PER_SEARCH
         });
         remaining.sum()
     }
@@ -98,7 +127,11 @@ impl Grid {
 fn workload(
     record_bytes: u64,
     batch_bytes: u64,
-    (producers, keys, partitions): (u32, u64, u32),
+    Topology {
+        producers,
+        keys,
+        partitions,
+    }: Topology,
 ) -> Workload {
     Workload {
         record_bytes,

@@ -221,7 +221,7 @@ fn noisy_brokers_get_more_repetitions() {
         assert!(grid.next(&cells).is_none() && grid.runs_left(&cells) == 0.0);
         completed
     };
-    let min = grid.workloads.len() * grid.repetitions.0 as usize;
+    let min = grid.workloads.len() * *grid.repetitions.start() as usize;
     assert!(searches(0.01) < min * 5 / 4);
     assert!(searches(0.4) > min * 5 / 4);
 }

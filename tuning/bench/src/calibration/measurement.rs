@@ -4,14 +4,15 @@
 //! warm-up, the log preallocates space, TCP windows grow, and an unsustainable rate builds a
 //! backlog.
 
+use corelog_cluster::{TemporaryCluster, TemporaryClusterOptions};
+use corelog_tools::{Error, StopRequest, block_on};
 use corelog_tuning::calibration::{Run, Utilization, Workload};
 use corelog_tuning::search::{NextRun, next_run};
 use indicatif::ProgressBar;
 
 use super::usage::UsageSampler;
-use crate::cluster::{BenchCluster, ClusterOptions};
+use crate::connect;
 use crate::publish::{self, PublishOptions, Rate};
-use crate::{Error, StopRequest, block_on, connect};
 
 /// Minimum warm-up, in seconds.
 const WARM_UP_S_MIN: u64 = 1;
@@ -28,7 +29,7 @@ const LINGER_MS: u64 = 5;
 
 /// A set of running brokers and the state for measuring them.
 pub struct Measurement {
-    brokers: BenchCluster,
+    cluster: TemporaryCluster,
     usage: UsageSampler,
     stop: StopRequest,
     bar: ProgressBar,
@@ -45,7 +46,7 @@ impl Measurement {
     /// Fails if the brokers do not become ready.
     pub fn start(
         count: u32,
-        placement: &ClusterOptions,
+        placement: &TemporaryClusterOptions,
         settings: &[(&str, u64)],
         stop: &StopRequest,
         bar: &ProgressBar,
@@ -53,14 +54,15 @@ impl Measurement {
         let settings = settings
             .iter()
             .map(|(key, value)| (key.to_string(), value.to_string()));
-        let options = ClusterOptions {
+        let options = TemporaryClusterOptions {
             settings: settings.collect(),
             ..placement.clone()
         };
-        let brokers = BenchCluster::start(count.try_into().unwrap_or(u16::MAX), &options, stop)?;
+        let cluster =
+            TemporaryCluster::start(count.try_into().unwrap_or(u16::MAX), &options, stop)?;
         Ok(Self {
-            usage: UsageSampler::new(brokers.processes().0, brokers.directory()),
-            brokers,
+            usage: UsageSampler::new(cluster.brokers.pids(), cluster.directory()),
+            cluster,
             stop: stop.clone(),
             bar: bar.clone(),
             topic_count: 0,
@@ -115,7 +117,7 @@ impl Measurement {
         }
         let report = measured?;
         let utilization = self.usage.sample().since(&before);
-        self.brokers.check()?;
+        self.cluster.brokers.check()?;
         block_on(async {
             let mut client = connect(&load.bootstrap, &load.client).await?;
             Ok(client.delete_topic(&load.topic).await?)
@@ -123,7 +125,7 @@ impl Measurement {
         self.bar.inc(1);
         self.durability.clone_from(&report.durability);
         let cpu_s_per_gb = report.broker_cpu_s_per_gb.unwrap_or(0.0);
-        let cores = (self.brokers.cores() * self.brokers.running().len()).max(1);
+        let cores = (self.cluster.cores() * load.broker_pid.len()).max(1);
         Ok(Some(Run {
             repetition: 0,
             scheduled_records_per_s: report.scheduled_records_per_s.unwrap_or(0.0),
@@ -156,9 +158,9 @@ impl Measurement {
             seconds: MEASURED_S,
             warm_up_seconds: self.warm_up_s,
             idempotent: true,
-            broker_pid: self.brokers.processes().0,
+            broker_pid: self.cluster.brokers.pids(),
             durability: None,
-            bootstrap: self.brokers.bootstrap(),
+            bootstrap: self.cluster.brokers.bootstrap(),
             client: Default::default(),
         }
     }

@@ -6,6 +6,8 @@ mod usage;
 
 use std::time::Instant;
 
+use corelog_cluster::TemporaryClusterOptions;
+use corelog_tools::{Error, StopRequest};
 use corelog_tuning::calibration::{Calibration, Cell, Trial};
 use corelog_tuning::search::settings::{TRIAL_WORKLOAD, next_trial, select_settings};
 use corelog_tuning::search::{Grid, best_run};
@@ -16,7 +18,6 @@ use indicatif::ProgressBar;
 
 use self::measurement::Measurement;
 use crate::publish::Rate;
-use crate::{ClusterOptions, Error, StopRequest};
 
 /// Average number of runs per search.
 const RUNS_PER_SEARCH: u32 = 4;
@@ -24,7 +25,7 @@ const RUNS_PER_SEARCH: u32 = 4;
 /// State shared by the two phases of a calibration: tuning settings and measuring workloads.
 pub struct Calibrator<'a> {
     /// The disk and the cores of the brokers.
-    pub placement: ClusterOptions,
+    pub placement: TemporaryClusterOptions,
     /// Counts the runs.
     pub bar: &'a ProgressBar,
     /// No search starts after this time.
@@ -144,7 +145,7 @@ impl Calibrator<'_> {
 pub fn validate(
     calibration: &Calibration,
     checks: Vec<ValidationCase>,
-    placement: &ClusterOptions,
+    placement: &TemporaryClusterOptions,
     bar: &ProgressBar,
     stop: &StopRequest,
 ) -> Result<Vec<ValidationResult>, Error> {

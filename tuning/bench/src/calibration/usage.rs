@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use corelog_cluster::device_of;
 use corelog_tuning::calibration::Utilization;
 
-use crate::broker_process::user_and_system_ticks;
-use crate::cluster::device_of;
+use crate::processes::CpuTicks;
 
 /// Samples CPU and disk counters.
 #[derive(Debug)]
@@ -99,7 +99,7 @@ fn processor_ticks(stat: &str) -> Vec<u64> {
 }
 
 fn user_ticks(stat: &str) -> Option<u64> {
-    user_and_system_ticks(stat).map(|(user, _)| user)
+    CpuTicks::parse(stat).map(|ticks| ticks.user)
 }
 
 fn parse_field(text: &str, field: usize) -> Option<u64> {

@@ -9,6 +9,8 @@ use std::collections::VecDeque;
 
 use corelog_tuning::scenario::DeliveryResult;
 
+use super::record::RecordId;
+
 const BITS: u64 = u64::BITS as u64;
 
 /// A set of one producer's sequence numbers. It stores one bit per sequence, starting at the first
@@ -57,6 +59,13 @@ impl SequenceSet {
             None => u64::MAX,
         }
     }
+}
+
+/// Where a record is stored.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordPosition {
+    pub partition: usize,
+    pub offset: i64,
 }
 
 /// The classification of a consumed record.
@@ -153,22 +162,22 @@ impl DeliveryTracker {
     pub fn record_read(
         &mut self,
         group: usize,
-        (partition, offset): (usize, i64),
-        record: Option<(u32, u64)>,
+        RecordPosition { partition, offset }: RecordPosition,
+        record: Option<RecordId>,
     ) -> ReadOutcome {
         let Some(state) = self.groups.get_mut(group) else {
             return ReadOutcome::Corrupt;
         };
-        let record = record.map(|(producer, sequence)| (producer as usize, sequence));
         // Reject sequences that were never issued before the set allocates memory for them.
-        let known = record.filter(|(producer, sequence)| {
-            let published = self.producers.get(*producer);
-            published.is_some_and(|entry| *sequence < entry.sent) && partition < self.partitions
+        let known = record.filter(|id| {
+            let published = self.producers.get(id.producer as usize);
+            published.is_some_and(|entry| id.sequence < entry.sent) && partition < self.partitions
         });
-        let Some((producer, sequence)) = known else {
+        let Some(RecordId { producer, sequence }) = known else {
             state.corrupt += 1;
             return ReadOutcome::Corrupt;
         };
+        let producer = producer as usize;
         let mut is_known_offset = false;
         if let Some(position) = state.positions.get_mut(partition) {
             is_known_offset = offset < *position;

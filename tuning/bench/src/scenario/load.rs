@@ -11,10 +11,10 @@ use corelog_tuning::Latencies;
 use corelog_tuning::scenario::{DeliveryResult, LatencySummary, Scenario};
 use tokio::sync::Notify;
 
-use super::delivery::{DeliveryTracker, ReadOutcome};
+use super::delivery::{DeliveryTracker, ReadOutcome, RecordPosition};
 use super::record::RecordGenerator;
 use super::retention::Retention;
-use super::schedule::Schedule;
+use crate::schedule::Schedule;
 
 /// Maximum distinct error messages per phase. Further errors are counted under `others`.
 const ERRORS_MAX: usize = 20;
@@ -25,20 +25,20 @@ pub type SharedLoad = Rc<RefCell<Load>>;
 /// Tracks the scheduled, published and consumed records of a scenario.
 #[derive(Debug)]
 pub struct Load {
-    pub record_format: RecordGenerator,
-    pub delivery: DeliveryTracker,
-    pub retention: Option<Retention>,
+    pub(super) record_format: RecordGenerator,
+    pub(super) delivery: DeliveryTracker,
+    pub(super) retention: Option<Retention>,
     gaps: Vec<Gap>,
-    pub phases: Vec<PhaseStats>,
+    pub(super) phases: Vec<PhaseStats>,
     /// Wakes idle producers when a phase starts.
-    pub phase_started: Rc<Notify>,
+    pub(super) phase_started: Rc<Notify>,
     started_at: Instant,
     schedules: Vec<Schedule>,
     rate_limits: Vec<Option<RateLimit>>,
     /// Records that have been acknowledged or have failed.
     completed: u64,
     /// Consumers that have received records.
-    pub active_consumers: u32,
+    pub(super) active_consumers: u32,
     /// Offset commits that failed because the group had rebalanced.
     pub stale_commits: u64,
     /// The errors that the exited producers received, including retried ones, by the name of the code.
@@ -46,9 +46,9 @@ pub struct Load {
     /// The batches of the exited producers that got no response.
     pub lost_responses: u64,
     /// When set, producers send the records that are due and exit.
-    pub stop_producers: bool,
+    pub(super) stop_producers: bool,
     /// When set, consumers exit.
-    pub stop_consumers: bool,
+    pub(super) stop_consumers: bool,
 }
 
 /// Offsets that a group skipped, and when it did.
@@ -155,7 +155,7 @@ impl Load {
     }
 
     /// Limits a group to `records_per_s` from now on. `None` means unlimited.
-    pub fn set_rate_limit(&mut self, group: usize, records_per_s: Option<f64>) {
+    pub(super) fn set_rate_limit(&mut self, group: usize, records_per_s: Option<f64>) {
         let limit = records_per_s.map(|records_per_s| RateLimit {
             since: Instant::now(),
             records_before: self.delivery.records_read(group),
@@ -167,7 +167,7 @@ impl Load {
     }
 
     /// How long a group must pause to stay within its rate limit.
-    pub fn throttle_delay(&self, group: usize, now: Instant) -> Option<Duration> {
+    pub(super) fn throttle_delay(&self, group: usize, now: Instant) -> Option<Duration> {
         let limit = self.rate_limits.get(group).copied().flatten()?;
         let read = self.delivery.records_read(group) - limit.records_before;
         let at = add_seconds(limit.since, read as f64 / limit.records_per_s);
@@ -176,7 +176,7 @@ impl Load {
 
     /// If a producer's next record is due by `now`, writes it to `value` and returns its sequence
     /// number.
-    pub fn next_due_record(
+    pub(super) fn next_due_record(
         &self,
         producer: usize,
         now: Instant,
@@ -191,10 +191,21 @@ impl Load {
     }
 
     /// The time at which a producer's next record is due.
-    pub fn next_due_time(&self, producer: usize) -> Option<Instant> {
+    pub(super) fn next_due_time(&self, producer: usize) -> Option<Instant> {
         let next = self.delivery.sent(producer);
         let due = self.schedules.get(producer)?.send_time(next)?;
         Some(add_seconds(self.started_at, due.at_s))
+    }
+
+    /// The number of acknowledged records.
+    pub fn acknowledged(&self) -> u64 {
+        self.delivery.acknowledged()
+    }
+
+    /// The errors of each phase, with the number of records that they affected. Those of consumers
+    /// affect none.
+    pub fn errors(&self) -> impl Iterator<Item = (&String, &u64)> {
+        self.phases.iter().flat_map(|phase| &phase.errors)
     }
 
     /// The number of enqueued records that have no outcome yet.
@@ -205,7 +216,7 @@ impl Load {
     }
 
     /// Records the acknowledgment or failure of a record.
-    pub fn record_outcome(
+    pub(super) fn record_outcome(
         &mut self,
         producer: usize,
         sequence: u64,
@@ -241,15 +252,12 @@ impl Load {
         let mut new_records = 0;
         for record in &batch.records {
             let value = record.value.as_deref().unwrap_or_default();
-            let record_id = self
-                .record_format
-                .read(value)
-                .filter(|(producer, sequence)| {
-                    let key = self.record_format.key(*producer, *sequence);
-                    key.as_ref().map(<[u8; 8]>::as_slice) == record.key.as_deref()
-                });
-            let position = (partition, record.offset(&batch.header));
-            let offsets = self.delivery.position(group, partition).unwrap_or(0)..position.1;
+            let record_id = self.record_format.read(value).filter(|id| {
+                let key = self.record_format.key(id.producer, id.sequence);
+                key.as_ref().map(<[u8; 8]>::as_slice) == record.key.as_deref()
+            });
+            let offset = record.offset(&batch.header);
+            let offsets = self.delivery.position(group, partition).unwrap_or(0)..offset;
             if !offsets.is_empty() {
                 let at_s = self.elapsed_s(now);
                 self.gaps.push(Gap {
@@ -259,12 +267,12 @@ impl Load {
                     at_s,
                 });
             }
-            let seen = self.delivery.record_read(group, position, record_id);
-            if let (ReadOutcome::New | ReadOutcome::OutOfOrder, Some((producer, sequence))) =
-                (seen, record_id)
-            {
+            let seen =
+                self.delivery
+                    .record_read(group, RecordPosition { partition, offset }, record_id);
+            if let (ReadOutcome::New | ReadOutcome::OutOfOrder, Some(id)) = (seen, record_id) {
                 new_records += 1;
-                self.record_latency(producer as usize, sequence, now, |phase| {
+                self.record_latency(id.producer as usize, id.sequence, now, |phase| {
                     phase
                         .groups
                         .get_mut(group)
@@ -297,14 +305,14 @@ impl Load {
     }
 
     /// Counts an error in the current phase.
-    pub fn record_error(&mut self, message: String, records: u64) {
+    pub(super) fn record_error(&mut self, message: String, records: u64) {
         if let Some(phase) = self.phases.last_mut() {
             phase.record_error(message, records);
         }
     }
 
     /// Samples the lag of every group and returns the largest, in records.
-    pub fn sample_backlogs(&mut self) -> u64 {
+    pub(super) fn sample_backlogs(&mut self) -> u64 {
         let Some(phase) = self.phases.last_mut() else {
             return 0;
         };
@@ -318,7 +326,7 @@ impl Load {
     }
 
     /// The acknowledgment latency of the current phase so far.
-    pub fn current_ack_latency(&self) -> LatencySummary {
+    pub(super) fn current_ack_latency(&self) -> LatencySummary {
         let phase = self.phases.last();
         phase.map_or_else(LatencySummary::default, |phase| {
             LatencySummary::from_latencies(&phase.ack_latency)
@@ -326,7 +334,7 @@ impl Load {
     }
 
     /// Seconds from the start of the run until `now`.
-    pub fn elapsed_s(&self, now: Instant) -> f64 {
+    pub(super) fn elapsed_s(&self, now: Instant) -> f64 {
         now.saturating_duration_since(self.started_at).as_secs_f64()
     }
 

@@ -4,7 +4,6 @@
 //! runner then executes the phases. Finally, the records that each group consumed are verified
 //! and all resources are removed.
 
-pub mod faults;
 mod runner;
 mod load;
 mod process_usage;
@@ -14,27 +13,29 @@ mod slow_disk;
 mod delivery;
 mod record;
 mod retention;
-mod schedule;
 #[cfg(test)]
 mod tests;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use corelog_client::transport::{ClientSettings, NewTopic};
+use corelog_cluster::{TemporaryCluster, TemporaryClusterOptions};
+use corelog_tools::{Error, StopRequest, block_on};
 use corelog_tuning::scenario::{GroupResult, SCENARIO_FORMAT, Scenario, ScenarioResult};
 use indicatif::ProgressBar;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::task::LocalSet;
 
-use self::load::{Load, SharedLoad};
 use self::retention::Retention;
-use self::runner::Runner;
-use super::cluster::{BenchCluster, ClusterOptions};
+use self::runner::Supervision;
 use super::publish::durability;
+use crate::connect;
 use crate::machine::{current_machine, utc_now};
-use crate::{Error, StopRequest, block_on, connect};
+
+pub use self::load::{Load, SharedLoad};
+pub use self::record::splitmix64;
+pub use self::runner::{LoadTarget, Runner};
 
 /// The brokers and the rate of a run.
 #[derive(Debug)]
@@ -46,7 +47,7 @@ pub struct RunOptions {
     /// Process IDs of the brokers at `bootstrap`, for reporting their CPU and memory usage.
     pub broker_pid: Vec<u32>,
     /// Options for the brokers that the run starts.
-    pub brokers: ClusterOptions,
+    pub brokers: TemporaryClusterOptions,
     /// The steady rate in records per second. Overrides the configured or measured rate.
     pub steady_rate: Option<f64>,
 }
@@ -74,19 +75,19 @@ async fn measure(
 ) -> Result<ScenarioResult, Error> {
     let created_at = utc_now();
     raise_descriptor_limit();
-    let brokers = match options.bootstrap {
+    let cluster = match options.bootstrap {
         Some(_) => None,
         None => {
             bar.set_message("starting brokers");
-            Some(BenchCluster::start(
+            Some(TemporaryCluster::start(
                 scenario.brokers,
                 &options.brokers,
                 stop,
             )?)
         }
     };
-    let bootstrap = match (&brokers, &options.bootstrap) {
-        (Some(brokers), _) => brokers.bootstrap(),
+    let bootstrap = match (&cluster, &options.bootstrap) {
+        (Some(cluster), _) => cluster.brokers.bootstrap(),
         (None, addresses) => addresses.clone().unwrap_or_default(),
     };
     let mut client = connect(&bootstrap, &options.client).await?;
@@ -96,41 +97,26 @@ async fn measure(
     let durability = durability(&mut client, &topic).await;
     let load = Rc::new(RefCell::new(Load::new(scenario)));
     let local = LocalSet::new();
-    let producers =
-        start_producers(scenario, &bootstrap, &options.client, &topic, &load, &local).await?;
-    let consumers = start_consumers(scenario, &bootstrap, &options.client, &topic, &load, &local);
-    let mut runner = Runner {
-        scenario,
-        load: Rc::clone(&load),
-        client,
+    let target = LoadTarget {
+        bootstrap: &bootstrap,
+        client: &options.client,
         topic: &topic,
-        retention_overdue: 0,
-        brokers,
+    };
+    let mut runner = Runner::start(scenario, target, client, &load, &local).await?;
+    let supervision = Supervision {
+        cluster,
         broker_pids: options.broker_pid.clone(),
-        producers,
         stop: stop.clone(),
         bar: bar.clone(),
-        broker_usage: Default::default(),
-        slow_disks: BTreeMap::new(),
-        events: Vec::new(),
     };
     let steady = options.steady_rate.or(scenario.load.records_per_s);
-    let outcome = local
-        .run_until(async {
-            let outcome = runner.run(steady).await?;
-            for consumer in consumers {
-                // A consumer's progress is already recorded, even if its task failed.
-                let _ = consumer.await;
-            }
-            Ok::<_, Error>(outcome)
-        })
-        .await;
+    let outcome = local.run_until(runner.run(steady, supervision)).await;
     let client = &mut runner.client;
     if outcome.is_err() {
         let _ = client.delete_topic(&topic).await;
     }
-    let (steady_records_per_s, phases) = outcome?;
-    runner.bar.finish_and_clear();
+    let outcome = outcome?;
+    bar.finish_and_clear();
     let offsets = client.partition_offsets(&topic).await.unwrap_or_default();
     // Leave no data behind on external brokers.
     let _ = client.delete_topic(&topic).await;
@@ -146,16 +132,16 @@ async fn measure(
         broker_settings: options.brokers.settings.iter().cloned().collect(),
         durability,
         scenario: scenario.clone(),
-        steady_records_per_s,
+        steady_records_per_s: outcome.steady_records_per_s,
         is_steady_measured: steady.is_none(),
-        phases,
+        phases: outcome.phases,
         groups: groups
             .map(|(index, group)| GroupResult {
                 name: group.name.clone(),
                 delivery: load.group_result(index),
             })
             .collect(),
-        acknowledged: load.delivery.acknowledged(),
+        acknowledged: load.acknowledged(),
         removed_by_retention: offsets
             .iter()
             .map(|partition| partition.earliest.max(0) as u64)
@@ -174,58 +160,13 @@ async fn measure(
     Ok(result)
 }
 
-fn new_topic(name: &str, scenario: &Scenario) -> NewTopic {
+/// The topic that a scenario needs.
+pub fn new_topic(name: &str, scenario: &Scenario) -> NewTopic {
     let partitions = i32::try_from(scenario.topic.partitions).unwrap_or(i32::MAX);
     NewTopic {
         configs: scenario.topic.settings.clone().into_iter().collect(),
         ..NewTopic::new(name, partitions)
     }
-}
-
-async fn start_producers(
-    scenario: &Scenario,
-    bootstrap: &str,
-    client: &ClientSettings,
-    topic: &str,
-    load: &SharedLoad,
-    local: &LocalSet,
-) -> Result<Vec<tokio::task::JoinHandle<Result<(), Error>>>, Error> {
-    let mut producers = Vec::new();
-    let settings = producer::producer_settings(scenario);
-    for index in 0..scenario.load.producers as usize {
-        let client = connect(bootstrap, client).await?;
-        let task = producer::publish(client, settings, index, topic.to_owned(), Rc::clone(load));
-        producers.push(local.spawn_local(task));
-    }
-    Ok(producers)
-}
-
-fn start_consumers(
-    scenario: &Scenario,
-    bootstrap: &str,
-    client: &ClientSettings,
-    topic: &str,
-    load: &SharedLoad,
-    local: &LocalSet,
-) -> Vec<tokio::task::JoinHandle<()>> {
-    let groups = scenario.groups.iter().enumerate();
-    let consumers = groups.flat_map(|(index, group)| {
-        let name = format!("{topic}-{}", group.name);
-        (0..group.consumers).map(move |_| (index, name.clone()))
-    });
-    consumers
-        .map(|(index, name)| {
-            let load = Rc::clone(load);
-            local.spawn_local(consumer::consume(
-                bootstrap.to_owned(),
-                client.clone(),
-                index,
-                name,
-                topic.to_owned(),
-                load,
-            ))
-        })
-        .collect()
 }
 
 /// Raises the open file limit to the hard limit, because each producer connects to every broker.

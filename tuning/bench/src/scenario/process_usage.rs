@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::broker_process::BrokerProcesses;
+use crate::processes::Processes;
 
 /// The combined CPU time and memory of several processes.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ impl ProcessUsage {
     pub fn sample(&mut self, pids: &[u32]) {
         let mut memory_mb = 0.0;
         for pid in pids {
-            let process = BrokerProcesses(vec![*pid]);
+            let process = Processes::new(vec![*pid]);
             if let (Ok(cpu_s), Ok(rss_mb)) = (process.cpu_s(), process.rss_mb()) {
                 self.cpu_s.insert(*pid, cpu_s);
                 memory_mb += rss_mb;

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use corelog_client::batch::partition_for_key;
 use corelog_client::core::{EnqueueError, ProducerRecord, ProducerSettings};
 use corelog_client::tokio::{Client, Delivery, Producer};
+use corelog_tools::Error;
 use corelog_tuning::scenario::Scenario;
 
 use super::load::SharedLoad;
-use crate::Error;
 use crate::precise_timer::PreciseTimer;
 
 /// Maximum records enqueued before outcomes are polled again.
@@ -59,8 +59,14 @@ struct Publisher {
     partitions: NonZeroU32,
     /// Records without a key go to one partition until they fill a batch.
     records_per_batch: u64,
-    pending: BTreeMap<i32, VecDeque<(u64, Delivery)>>,
+    pending: BTreeMap<i32, VecDeque<PendingRecord>>,
     load: SharedLoad,
+}
+
+/// A record without an outcome.
+struct PendingRecord {
+    sequence: u64,
+    delivery: Delivery,
 }
 
 /// Publishes due records until the load stops and every record has an outcome.
@@ -169,7 +175,7 @@ impl Publisher {
             };
             self.load.borrow_mut().delivery.next_sequence(self.index);
             let pending = self.pending.entry(partition).or_default();
-            pending.push_back((sequence, delivery));
+            pending.push_back(PendingRecord { sequence, delivery });
         }
         Ok(Enqueued {
             records: BURST_RECORDS,
@@ -193,7 +199,7 @@ impl Publisher {
     fn poll_outcomes(&mut self, context: &mut Context<'_>) {
         let now = Instant::now();
         for pending in self.pending.values_mut() {
-            while let Some((sequence, delivery)) = pending.front_mut()
+            while let Some(PendingRecord { sequence, delivery }) = pending.front_mut()
                 && let Poll::Ready(outcome) = pin!(delivery).poll(context)
             {
                 let mut load = self.load.borrow_mut();

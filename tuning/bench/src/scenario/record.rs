@@ -6,6 +6,13 @@ const FILLER_BYTES: usize = 4_096;
 /// Size of the producer index and sequence number at the start of each value.
 const HEADER_BYTES: usize = corelog_tuning::scenario::RECORD_BYTES_MIN as usize;
 
+/// The identity of a record, which its value starts with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordId {
+    pub producer: u32,
+    pub sequence: u64,
+}
+
 /// Generates and verifies the records of a scenario.
 #[derive(Clone, Debug)]
 pub struct RecordGenerator {
@@ -47,11 +54,11 @@ impl RecordGenerator {
     }
 
     /// Decodes the producer and sequence of a value. Returns `None` if the value is corrupt.
-    pub fn read(&self, value: &[u8]) -> Option<(u32, u64)> {
+    pub fn read(&self, value: &[u8]) -> Option<RecordId> {
         let (producer, rest) = value.split_first_chunk()?;
         let (sequence, filler) = rest.split_first_chunk()?;
         let (producer, sequence) = (u32::from_le_bytes(*producer), u64::from_le_bytes(*sequence));
-        (filler == self.filler_for(producer, sequence)).then_some((producer, sequence))
+        (filler == self.filler_for(producer, sequence)).then_some(RecordId { producer, sequence })
     }
 
     /// The key of this record, if records have keys.

@@ -5,17 +5,20 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use corelog_client::tokio::Client;
+use corelog_client::transport::ClientSettings;
+use corelog_cluster::TemporaryCluster;
+use corelog_tools::{Error, StopRequest};
 use corelog_tuning::scenario::{
-    BrokerAction, GroupPhaseResult, LatencySummary, Phase, PhaseResult, Scenario,
+    AppliedEvent, BrokerAction, GroupPhaseResult, LatencySummary, Phase, PhaseResult, Scenario,
 };
 use indicatif::ProgressBar;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, LocalSet};
 
 use super::load::SharedLoad;
 use super::process_usage::ProcessUsage;
 use super::slow_disk::SlowDisk;
-use crate::cluster::BenchCluster;
-use crate::{Error, StopRequest};
+use super::{consumer, producer};
+use crate::connect;
 
 /// How often events, consumer lag and signals are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -28,26 +31,48 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MB: f64 = 1e6;
 const GB: f64 = 1e9;
 
-/// Drives the load through the phases of a scenario.
-pub struct Runner<'a> {
-    pub scenario: &'a Scenario,
-    pub load: SharedLoad,
-    pub client: Client,
+/// The topic under load, which must exist, and how to reach it.
+#[derive(Clone, Copy, Debug)]
+pub struct LoadTarget<'a> {
+    /// Comma-separated `HOST:PORT` addresses of brokers.
+    pub bootstrap: &'a str,
+    /// TLS and credentials for all connections.
+    pub client: &'a ClientSettings,
+    /// The topic. Each group is named after it, as in `TOPIC-GROUP`.
     pub topic: &'a str,
+}
+
+/// Runs the producers and consumers of a scenario, and drives them through its phases.
+pub struct Runner<'a> {
+    scenario: &'a Scenario,
+    load: SharedLoad,
+    pub(super) client: Client,
+    topic: &'a str,
     /// Expired records that were still stored at the last check.
-    pub retention_overdue: u64,
+    pub(super) retention_overdue: u64,
     // Dropped before the brokers, whose directory and processes it uses.
-    pub slow_disks: BTreeMap<u32, SlowDisk>,
+    slow_disks: BTreeMap<u32, SlowDisk>,
+    supervision: Supervision,
+    producers: Vec<JoinHandle<Result<(), Error>>>,
+    consumers: Vec<JoinHandle<()>>,
+    broker_usage: ProcessUsage,
+    pub(super) events: Vec<AppliedEvent>,
+}
+
+/// What a run watches and updates besides its load.
+pub(super) struct Supervision {
     /// The brokers started for this run, if any.
-    pub brokers: Option<BenchCluster>,
+    pub cluster: Option<TemporaryCluster>,
     /// The process IDs of the brokers under load.
     pub broker_pids: Vec<u32>,
-    pub producers: Vec<JoinHandle<Result<(), Error>>>,
     pub stop: StopRequest,
     pub bar: ProgressBar,
-    pub broker_usage: ProcessUsage,
-    /// Applied events, with their time in seconds since the start of the first phase.
-    pub events: Vec<(f64, String)>,
+}
+
+/// The measurements of all phases.
+pub(super) struct RunOutcome {
+    pub steady_records_per_s: f64,
+    pub phases: Vec<PhaseResult>,
 }
 
 /// Values captured at the end of a phase. Latencies are excluded, because they may still arrive
@@ -62,48 +87,121 @@ struct PhaseSummary {
     generator_cpu_s: f64,
 }
 
-impl Runner<'_> {
-    /// Runs all phases. Measures the steady rate first if none is given. Returns that rate and the
-    /// result of each phase.
-    pub async fn run(
+impl<'a> Runner<'a> {
+    /// Connects the producers and consumers of `scenario`, which run on `local` and report to `load`.
+    /// They stay idle until [`Runner::warm_up`]. `client` queries the offsets of the topic.
+    ///
+    /// # Errors
+    /// If a producer cannot connect.
+    pub async fn start(
+        scenario: &'a Scenario,
+        target: LoadTarget<'a>,
+        client: Client,
+        load: &SharedLoad,
+        local: &LocalSet,
+    ) -> Result<Self, Error> {
+        let LoadTarget {
+            bootstrap, topic, ..
+        } = target;
+        let mut producers = Vec::new();
+        let settings = producer::producer_settings(scenario);
+        for index in 0..scenario.load.producers as usize {
+            let client = connect(bootstrap, target.client).await?;
+            let task =
+                producer::publish(client, settings, index, topic.to_owned(), Rc::clone(load));
+            producers.push(local.spawn_local(task));
+        }
+        let mut consumers = Vec::new();
+        for (index, group) in scenario.groups.iter().enumerate() {
+            for _ in 0..group.consumers {
+                consumers.push(local.spawn_local(consumer::consume(
+                    bootstrap.to_owned(),
+                    target.client.clone(),
+                    index,
+                    format!("{topic}-{}", group.name),
+                    topic.to_owned(),
+                    Rc::clone(load),
+                )));
+            }
+        }
+        Ok(Self {
+            scenario,
+            load: Rc::clone(load),
+            client,
+            topic,
+            retention_overdue: 0,
+            slow_disks: BTreeMap::new(),
+            supervision: Supervision {
+                cluster: None,
+                broker_pids: Vec::new(),
+                stop: StopRequest::default(),
+                bar: ProgressBar::hidden(),
+            },
+            producers,
+            consumers,
+            broker_usage: ProcessUsage::default(),
+            events: Vec::new(),
+        })
+    }
+
+    /// Runs all phases under `supervision`. Measures the steady rate first if none is given.
+    pub(super) async fn run(
         &mut self,
         steady_records_per_s: Option<f64>,
-    ) -> Result<(f64, Vec<PhaseResult>), Error> {
+        supervision: Supervision,
+    ) -> Result<RunOutcome, Error> {
+        self.supervision = supervision;
         let steady = self.warm_up(steady_records_per_s).await?;
         let first = self.load.borrow().phases.len();
         let started_at = Instant::now();
         let mut summaries = Vec::new();
         for phase in &self.scenario.phases {
-            if self.stop.is_requested() {
+            if self.supervision.stop.is_requested() {
                 break;
             }
             summaries.push(self.run_phase(phase, steady, started_at).await?);
         }
         self.slow_disks.clear();
-        self.bar.set_message("consuming remaining records");
+        self.supervision
+            .bar
+            .set_message("consuming remaining records");
         self.drain().await?;
-        Ok((steady, self.results(first, summaries)))
+        let phases = self.results(first, summaries);
+        self.wait_for_consumers().await;
+        Ok(RunOutcome {
+            steady_records_per_s: steady,
+            phases,
+        })
     }
 
     /// Warms up the producers and consumers, and measures the steady rate if none is given.
+    ///
+    /// # Errors
+    /// If a producer fails, or no record is acknowledged.
     pub async fn warm_up(&mut self, steady: Option<f64>) -> Result<f64, Error> {
         let producers = self.scenario.load.producers;
         self.load.borrow_mut().begin_phase(steady, producers);
         let started_at = Instant::now();
         let steady = match steady {
             Some(steady) => {
-                self.bar.set_message("waiting for consumers to join");
+                self.supervision
+                    .bar
+                    .set_message("waiting for consumers to join");
                 while !self.all_consumers_active() && started_at.elapsed() < STALL_TIMEOUT {
                     self.tick().await?;
                 }
                 steady
             }
             None => {
-                self.bar.set_message("measuring the maximum rate");
+                self.supervision
+                    .bar
+                    .set_message("measuring the maximum rate");
                 let load = Rc::clone(&self.load);
                 let acknowledged = || load.borrow().delivery.acknowledged();
                 let (mut before, mut since) = (0, started_at);
-                while started_at.elapsed() < MAX_RATE_PROBE_DURATION && !self.stop.is_requested() {
+                while started_at.elapsed() < MAX_RATE_PROBE_DURATION
+                    && !self.supervision.stop.is_requested()
+                {
                     if started_at.elapsed() < MAX_RATE_PROBE_DURATION / 3 {
                         (before, since) = (acknowledged(), Instant::now());
                     }
@@ -113,7 +211,7 @@ impl Runner<'_> {
                 records as f64 / since.elapsed().as_secs_f64() * STEADY_RATE_FRACTION
             }
         };
-        if self.stop.is_requested() {
+        if self.supervision.stop.is_requested() {
             return Err(Error::new("interrupted before the first phase"));
         }
         if self.load.borrow().delivery.acknowledged() == 0 {
@@ -130,7 +228,7 @@ impl Runner<'_> {
         let started_at = Instant::now();
         while self.load.borrow().pending_records() > 0
             && started_at.elapsed() < STALL_TIMEOUT
-            && !self.stop.is_requested()
+            && !self.supervision.stop.is_requested()
         {
             self.tick().await?;
         }
@@ -163,7 +261,7 @@ impl Runner<'_> {
         let phase_started_at = Instant::now();
         let duration = Duration::from_secs_f64(phase.seconds);
         let phase_offset_s = (phase_started_at - started_at).as_secs();
-        while phase_started_at.elapsed() < duration && !self.stop.is_requested() {
+        while phase_started_at.elapsed() < duration && !self.supervision.stop.is_requested() {
             self.apply_due_events(started_at)?;
             self.tick().await?;
             let (backlog, ack_latency) = {
@@ -174,9 +272,10 @@ impl Runner<'_> {
             if phase.until_drained && backlog as f64 <= scheduled_records_per_s {
                 break;
             }
-            self.bar
+            self.supervision
+                .bar
                 .set_position(phase_offset_s + phase_started_at.elapsed().as_secs());
-            self.bar.set_message(format!(
+            self.supervision.bar.set_message(format!(
                 "{}: {scheduled_records_per_s:.0} records/s, ack p99 {:.1} ms, lag {backlog} records",
                 phase.name,
                 ack_latency.p99_us as f64 / 1e3
@@ -203,12 +302,12 @@ impl Runner<'_> {
     /// Sleeps for one poll interval and samples broker usage. Fails if a producer has failed or a
     /// broker has exited unexpectedly.
     async fn tick(&mut self) -> Result<(), Error> {
-        let _ = tokio::time::timeout(POLL_INTERVAL, self.stop.until_requested()).await;
-        if let Some(brokers) = &mut self.brokers {
-            brokers.check()?;
-            self.broker_pids = brokers.processes().0;
+        let _ = tokio::time::timeout(POLL_INTERVAL, self.supervision.stop.until_requested()).await;
+        if let Some(cluster) = &mut self.supervision.cluster {
+            cluster.brokers.check()?;
+            self.supervision.broker_pids = cluster.brokers.pids();
         }
-        self.broker_usage.sample(&self.broker_pids);
+        self.broker_usage.sample(&self.supervision.broker_pids);
         while let Some(finished) = self.producers.iter().position(JoinHandle::is_finished) {
             let finished = self.producers.swap_remove(finished).await;
             finished.map_err(|error| Error::new(error.to_string()))??;
@@ -222,7 +321,7 @@ impl Runner<'_> {
         while let Some(event) = self.scenario.events.get(self.events.len())
             && event.at_s <= at_s
         {
-            let Some(cluster) = &mut self.brokers else {
+            let Some(cluster) = &mut self.supervision.cluster else {
                 return Ok(());
             };
             let id = event.broker;
@@ -231,7 +330,7 @@ impl Runner<'_> {
                 BrokerAction::Kill => cluster.brokers.kill(id)?,
                 BrokerAction::Restart => cluster.brokers.restart(id, &[])?,
                 BrokerAction::SlowDisk => {
-                    let running = cluster.running();
+                    let running = cluster.brokers.broker_infos();
                     let broker = running.iter().find(|broker| broker.id == id);
                     let pid = broker.map_or(0, |broker| broker.pid);
                     let slow = SlowDisk::start(pid, cluster.directory())?;
@@ -240,7 +339,7 @@ impl Runner<'_> {
                 }
                 BrokerAction::NormalDisk => drop(self.slow_disks.remove(&id)),
             }
-            self.events.push((at_s, description));
+            self.events.push(AppliedEvent { at_s, description });
         }
         Ok(())
     }
@@ -251,7 +350,7 @@ impl Runner<'_> {
         let partitions = self.scenario.topic.partitions;
         let groups = self.scenario.groups.iter();
         let consumers: u32 = groups.map(|group| group.consumers.min(partitions)).sum();
-        self.stop.is_requested() || self.load.borrow().active_consumers >= consumers
+        self.supervision.stop.is_requested() || self.load.borrow().active_consumers >= consumers
     }
 
     /// Waits until every group has read all retained records and the brokers have deleted the expired ones, or until
@@ -259,7 +358,7 @@ impl Runner<'_> {
     async fn wait_until_consumed(&mut self) -> Result<(), Error> {
         let (mut remaining_min, mut since) = (u64::MAX, Instant::now());
         let load_ended_s = self.load.borrow().elapsed_s(since);
-        while !self.stop.is_requested() && since.elapsed() < STALL_TIMEOUT {
+        while !self.supervision.stop.is_requested() && since.elapsed() < STALL_TIMEOUT {
             self.check_retention(load_ended_s).await;
             let groups = 0..self.scenario.groups.len();
             let unread: u64 = groups
@@ -299,6 +398,9 @@ impl Runner<'_> {
     }
 
     /// Waits for the producers to complete all due records and for the groups to consume them.
+    ///
+    /// # Errors
+    /// If a producer fails.
     pub async fn drain(&mut self) -> Result<(), Error> {
         let producers = self.scenario.load.producers;
         {
@@ -309,12 +411,20 @@ impl Runner<'_> {
             }
             load.stop_producers = true;
         }
-        while !self.producers.is_empty() && !self.stop.is_requested() {
+        while !self.producers.is_empty() && !self.supervision.stop.is_requested() {
             self.tick().await?;
         }
         self.wait_until_consumed().await?;
         self.load.borrow_mut().stop_consumers = true;
         Ok(())
+    }
+
+    /// Waits until the consumers have left their groups, which they do after [`Runner::drain`].
+    pub async fn wait_for_consumers(&mut self) {
+        for consumer in self.consumers.drain(..) {
+            // A consumer's progress is already recorded, even if its task failed.
+            let _ = consumer.await;
+        }
     }
 
     /// Builds the result of each phase. `first` is the index of the first phase after the warm-up.

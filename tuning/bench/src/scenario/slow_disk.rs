@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use crate::Error;
-use crate::cluster::device_of;
+use corelog_cluster::device_of;
+use corelog_tools::Error;
 
 /// The write IOPS limit, typical of a spinning disk.
 const WRITES_PER_S: u32 = 100;

@@ -1,8 +1,16 @@
 use corelog_tuning::scenario::DeliveryResult;
 
-use super::delivery::{DeliveryTracker, ReadOutcome};
-use super::record::RecordGenerator;
-use super::schedule::Schedule;
+use super::delivery::{DeliveryTracker, ReadOutcome, RecordPosition};
+use super::record::{RecordGenerator, RecordId};
+use crate::schedule::Schedule;
+
+fn at(partition: usize, offset: i64) -> RecordPosition {
+    RecordPosition { partition, offset }
+}
+
+fn id(producer: u32, sequence: u64) -> RecordId {
+    RecordId { producer, sequence }
+}
 
 #[test]
 fn rate_change_preserves_overdue_send_times() {
@@ -51,19 +59,19 @@ fn tracker_classifies_lost_duplicate_reordered_and_corrupt_records() {
     // Record 150 is unacknowledged and may be missing, but 7 must not be. Record 9 arrives after
     // later records of its partition.
     for sequence in (0..200).filter(|sequence| ![7, 9, 150].contains(sequence)) {
-        let position = ((sequence % 2) as usize, sequence as i64);
-        let outcome = delivery.record_read(0, position, Some((1, sequence)));
+        let position = at((sequence % 2) as usize, sequence as i64);
+        let outcome = delivery.record_read(0, position, Some(id(1, sequence)));
         assert_eq!(outcome, ReadOutcome::New, "{sequence}");
     }
     assert_eq!(delivery.backlog(0), 2);
     for (position, record, outcome) in [
-        ((1, 200), Some((1, 9)), ReadOutcome::OutOfOrder),
-        ((1, 11), Some((1, 11)), ReadOutcome::Redelivered),
-        ((1, 201), Some((1, 11)), ReadOutcome::Duplicate),
-        ((1, 202), Some((1, 200)), ReadOutcome::Corrupt),
-        ((1, 203), Some((2, 0)), ReadOutcome::Corrupt),
-        ((2, 0), Some((1, 7)), ReadOutcome::Corrupt),
-        ((0, 200), None, ReadOutcome::Corrupt),
+        (at(1, 200), Some(id(1, 9)), ReadOutcome::OutOfOrder),
+        (at(1, 11), Some(id(1, 11)), ReadOutcome::Redelivered),
+        (at(1, 201), Some(id(1, 11)), ReadOutcome::Duplicate),
+        (at(1, 202), Some(id(1, 200)), ReadOutcome::Corrupt),
+        (at(1, 203), Some(id(2, 0)), ReadOutcome::Corrupt),
+        (at(2, 0), Some(id(1, 7)), ReadOutcome::Corrupt),
+        (at(0, 200), None, ReadOutcome::Corrupt),
     ] {
         assert_eq!(
             delivery.record_read(0, position, record),
@@ -92,11 +100,15 @@ fn value_identifies_record_and_exposes_corruption() {
     let mut value = Vec::new();
     generator.write(7, 123_456, &mut value);
     assert_eq!(value.len(), 100);
-    assert_eq!(generator.read(&value), Some((7, 123_456)));
+    assert_eq!(generator.read(&value), Some(id(7, 123_456)));
     for index in [0, 5, 50, 99] {
         let mut changed = value.clone();
         changed[index] ^= 1;
-        assert_ne!(generator.read(&changed), Some((7, 123_456)), "byte {index}");
+        assert_ne!(
+            generator.read(&changed),
+            Some(id(7, 123_456)),
+            "byte {index}"
+        );
     }
     assert_eq!(generator.read(&value[..99]), None);
     assert_eq!(generator.key(0, 0), None);

@@ -31,34 +31,46 @@ fn divide_by_rate(amount: f64, rate: Interval) -> Estimate {
     }
 }
 
-/// Returns the name, publish rate and total read rate of the peak and catch-up phases, in bytes per
-/// second.
-fn phases(demand: &Demand) -> [(&'static str, f64, f64); 2] {
+/// The traffic during one part of the day, in bytes per second.
+#[derive(Clone, Copy)]
+struct Phase {
+    name: &'static str,
+    published: f64,
+    /// The total of all consumer groups.
+    read: f64,
+}
+
+/// Returns the peak and the catch-up after it.
+fn phases(demand: &Demand) -> [Phase; 2] {
     let groups = f64::from(demand.consumer_groups) * demand.record_bytes;
     // Without a backlog, consumers cannot read faster than the publish rate.
     let read_in_peak = demand
         .peak_consumed_records_per_s
         .min(demand.peak_records_per_s);
     let falls_behind = demand.peak_consumed_records_per_s < demand.peak_records_per_s;
-    let end_to_end_latency = if falls_behind {
+    let read_after_peak = if falls_behind {
         demand.catch_up_records_per_s
     } else {
         demand.steady_records_per_s
     };
     [
-        ("the peak", demand.peak_bytes_per_s(), read_in_peak * groups),
-        (
-            "catching up after the peak",
-            demand.steady_bytes_per_s(),
-            end_to_end_latency * groups,
-        ),
+        Phase {
+            name: "the peak",
+            published: demand.peak_bytes_per_s(),
+            read: read_in_peak * groups,
+        },
+        Phase {
+            name: "catching up after the peak",
+            published: demand.steady_bytes_per_s(),
+            read: read_after_peak * groups,
+        },
     ]
 }
 
 /// Returns the phase that maximizes `load`.
-fn busiest_phase(demand: &Demand, load: impl Fn(f64, f64) -> f64) -> (&'static str, f64, f64) {
+fn busiest_phase(demand: &Demand, load: impl Fn(Phase) -> f64) -> Phase {
     let [peak, after] = phases(demand);
-    if load(after.1, after.2) > load(peak.1, peak.2) {
+    if load(after) > load(peak) {
         after
     } else {
         peak

@@ -1,6 +1,6 @@
 //! Network bandwidth requirements.
 
-use super::busiest_phase;
+use super::{Phase, busiest_phase};
 use crate::plan::item::{Estimate, PlanItem};
 use crate::plan::quantity::Unit;
 use crate::plan::{Demand, Section};
@@ -29,7 +29,9 @@ pub fn network(demand: &Demand) -> Section {
     )
     .with_input("network_in_bytes_per_s", published, Unit::BytesPerS)
     .with_input("replicas", replicas, Unit::Count);
-    let (phase, _, read) = busiest_phase(demand, |_, read| read);
+    let Phase {
+        name: phase, read, ..
+    } = busiest_phase(demand, |phase| phase.read);
     let groups = f64::from(demand.consumer_groups);
     let to_consumers = PlanItem::new(
         "network_consumers_bytes_per_s",
@@ -46,8 +48,11 @@ pub fn network(demand: &Demand) -> Section {
     .limited_by(phase);
     let sent_copies = replicas - 1.0 + demand.uploads();
     // Leaders are spread evenly, so all zones send and receive the same amount.
-    let (phase, published, read) =
-        busiest_phase(demand, |published, read| published * sent_copies + read);
+    let Phase {
+        name: phase,
+        published,
+        read,
+    } = busiest_phase(demand, |phase| phase.published * sent_copies + phase.read);
     let outbound = PlanItem::new(
         "network_out_bytes_per_s",
         Unit::BytesPerS,

@@ -24,7 +24,11 @@ pub fn partitions(demand: &Demand, capacity: &Capacity) -> Section {
             return Section { title, items };
         }
     };
-    let (by_bytes, by_records, unrounded) = unrounded_partitions(demand, capacity);
+    let PartitionCounts {
+        by_bytes,
+        by_records,
+        unrounded,
+    } = unrounded_partitions(demand, capacity);
     let mut items = Vec::new();
     if let (Some(estimate), Some(rate)) = (by_bytes, capacity.bytes_per_s) {
         let formula = "ceil(peak_bytes_per_s / partition_bytes_per_s)";
@@ -116,12 +120,18 @@ pub fn partitions(demand: &Demand, capacity: &Capacity) -> Section {
     }
 }
 
-/// Returns the partitions needed for the byte rate, those needed for the record rate, and the
-/// larger of the two.
+/// The fractional numbers of partitions that the peak needs.
+pub(super) struct PartitionCounts {
+    by_bytes: Option<Estimate>,
+    by_records: Option<Estimate>,
+    /// The larger of the two.
+    pub unrounded: Estimate,
+}
+
 pub(super) fn unrounded_partitions(
     demand: &Demand,
     capacity: &PartitionCapacity,
-) -> (Option<Estimate>, Option<Estimate>, Estimate) {
+) -> PartitionCounts {
     let by_bytes = capacity
         .bytes_per_s
         .map(|rate| divide_by_rate(demand.peak_bytes_per_s(), rate));
@@ -135,7 +145,11 @@ pub(super) fn unrounded_partitions(
         low: bytes.low.max(records.low),
         high: bytes.high.max(records.high),
     };
-    (by_bytes, by_records, unrounded)
+    PartitionCounts {
+        by_bytes,
+        by_records,
+        unrounded,
+    }
 }
 
 fn next_power_of_two(value: f64) -> f64 {

@@ -2,7 +2,7 @@
 
 use super::partitions::unrounded_partitions;
 use super::{divide_by_rate, round_up};
-use crate::plan::capacity::{Capacity, ClusterCapacity, bound};
+use crate::plan::capacity::{Capacity, Caveats, ClusterCapacity, bound};
 use crate::plan::item::{Bound, Estimate, PlanItem};
 use crate::plan::quantity::{Unit, pluralize};
 use crate::plan::{Demand, Hardware, Section};
@@ -25,7 +25,7 @@ pub fn processors(demand: &Demand, capacity: &Capacity, hardware: &Hardware) -> 
             let exact_cores = divide_by_rate(peak * measured_cores, brokers.records_per_s);
             let broker_cores = f64::from(brokers.cores);
             let per_zone = exact_cores.map(|cores| round_up(cores / broker_cores / zones));
-            let (bound, notes) = scaling_bound(demand, brokers, per_zone.median * zones);
+            let Caveats { bound, notes } = scaling_bound(demand, brokers, per_zone.median * zones);
             let core_rate = brokers.records_per_s.median / measured_cores;
             let brokers_item = PlanItem::new("brokers_per_zone", Unit::Count, per_zone, PER_ZONE)
                 .with_input(
@@ -52,7 +52,7 @@ pub fn processors(demand: &Demand, capacity: &Capacity, hardware: &Hardware) -> 
         (Err(reason), Ok(partition)) if partition.limited_by.is_none() => {
             // Each replica runs on one core, so a core sustains at least the throughput of one
             // partition.
-            let (_, _, unrounded) = unrounded_partitions(demand, partition);
+            let unrounded = unrounded_partitions(demand, partition).unrounded;
             let with_headroom =
                 unrounded.map(|partitions| round_up(partitions * (1.0 + demand.headroom)));
             let cores = with_headroom.map(|partitions| partitions * zones);
@@ -101,12 +101,8 @@ pub fn processors(demand: &Demand, capacity: &Capacity, hardware: &Hardware) -> 
 }
 
 /// Returns the bound and caveats for a broker count, which may exceed the measured cluster size.
-fn scaling_bound(
-    demand: &Demand,
-    measured: &ClusterCapacity,
-    brokers: f64,
-) -> (Bound, Vec<String>) {
-    let (replica_bound, mut notes) = bound(
+fn scaling_bound(demand: &Demand, measured: &ClusterCapacity, brokers: f64) -> Caveats {
+    let Caveats { bound, mut notes } = bound(
         measured.measured_replicas,
         demand.replicas,
         &measured.limited_by,
@@ -116,7 +112,7 @@ fn scaling_bound(
         notes.push(note.to_owned());
     }
     if brokers <= f64::from(measured.count) {
-        return (replica_bound, notes);
+        return Caveats { bound, notes };
     }
     notes.push(format!(
         "{}, with {} each; larger clusters may not scale linearly, so more may be needed",
@@ -127,5 +123,8 @@ fn scaling_bound(
         ),
         pluralize(measured.cores.into(), "core", "cores")
     ));
-    (replica_bound.combine(Bound::AtLeast), notes)
+    Caveats {
+        bound: bound.combine(Bound::AtLeast),
+        notes,
+    }
 }

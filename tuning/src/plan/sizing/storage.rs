@@ -1,6 +1,6 @@
 //! Disk and object storage requirements.
 
-use super::{busiest_phase, round_up};
+use super::{Phase, busiest_phase, round_up};
 use crate::plan::demand::DAY_S;
 use crate::plan::item::{Bound, Estimate, PlanItem};
 use crate::plan::quantity::Unit;
@@ -63,8 +63,11 @@ pub fn disks(demand: &Demand, hardware: &Hardware) -> Section {
         None => size,
     };
     let copies = replicas + demand.uploads();
-    let (phase, published, read) =
-        busiest_phase(demand, |published, read| published * copies + read);
+    let Phase {
+        name: phase,
+        published,
+        read,
+    } = busiest_phase(demand, |phase| phase.published * copies + phase.read);
     let bytes_per_s = published * copies + read;
     let speed = PlanItem::new(
         "disk_bytes_per_s",

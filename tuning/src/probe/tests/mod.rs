@@ -39,7 +39,8 @@ fn full_ring() -> RingProbe {
 }
 
 /// Successful check results for a two-core broker.
-fn passing_checks(device: (u32, u32)) -> RuntimeChecks {
+fn passing_checks((major, minor): (u32, u32)) -> RuntimeChecks {
+    let device = super::DeviceNumber { major, minor };
     RuntimeChecks {
         directory: DataDirectory {
             path: String::from("/srv/corelog"),

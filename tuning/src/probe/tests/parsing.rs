@@ -2,6 +2,11 @@
 
 use super::readings::{cgroup_limit_paths, parse_cpu_list};
 use super::*;
+use crate::probe::DeviceNumber;
+
+fn device(major: u32, minor: u32) -> DeviceNumber {
+    DeviceNumber { major, minor }
+}
 
 #[test]
 fn cpu_list_parser_rejects_malformed_input() {
@@ -72,11 +77,11 @@ fn innermost_mount_is_found_with_escaped_spaces() {
         (mount.mount_point, mount.options.len())
     };
     assert_eq!(
-        mount_for("/srv/two words/a", (8, 3)),
+        mount_for("/srv/two words/a", device(8, 3)),
         ("/srv/two words".into(), 2)
     );
-    assert_eq!(mount_for("/srv/other", (8, 2)), ("/srv".into(), 1));
-    assert_eq!(mount_for("/srvother", (8, 1)), ("/".into(), 1));
+    assert_eq!(mount_for("/srv/other", device(8, 2)), ("/srv".into(), 1));
+    assert_eq!(mount_for("/srvother", device(8, 1)), ("/".into(), 1));
 }
 
 #[test]

@@ -1,0 +1,303 @@
+//! The faults of brokers, links and disks. Each returns the evidence that it happened.
+
+use corelog_client::batch::{BatchBuilder, BatchOptions};
+use corelog_client::transport::wall_ms;
+use corelog_client::wire::{
+    ErrorCode, PartitionProduceData, ProduceRequest, Records, TopicProduceData,
+};
+use corelog_tools::Error;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::api::{items, number, wait_for, wait_until};
+use super::checks::Rule;
+use super::cluster::BROKERS;
+use super::proxy::Hold;
+use super::round::{DUPLICATES, PARTITIONS, RECORDS_PER_S, Round};
+
+/// How long a stale leader may try to commit a publish.
+const STALE_PUBLISH_TIMEOUT_MS: i32 = 1_000;
+const RESPONSE_TIMEOUT_MS: u64 = 60_000;
+
+/// A publish to partition 0. The readers of the background load report its record as corrupt.
+fn foreign_publish(topic: &str) -> Result<ProduceRequest, Error> {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let appended = builder.append(wall_ms(), None, Some(b"stale"), &[]);
+    let batch = appended.and_then(|_| builder.build());
+    let batch = batch.map_err(|error| Error::new(format!("failed to build a batch: {error}")))?;
+    Ok(ProduceRequest {
+        acks: -1,
+        timeout_ms: STALE_PUBLISH_TIMEOUT_MS,
+        topic_data: vec![TopicProduceData {
+            name: topic.into(),
+            partition_data: vec![PartitionProduceData {
+                index: 0,
+                records: Records::Chunk(batch.freeze()),
+            }],
+            ..TopicProduceData::default()
+        }],
+        ..ProduceRequest::default()
+    })
+}
+
+/// The state of the background load's partitions. The numbers are sums over the partitions.
+#[derive(Debug, Default)]
+pub struct Partitions {
+    pub leaders: Vec<u32>,
+    epochs: u64,
+    high_watermarks: u64,
+    end_offsets: u64,
+    log_bytes: u64,
+}
+
+impl Round<'_> {
+    /// Describes the partitions as `broker` sees them. Returns `None` if one is unavailable.
+    pub async fn partitions(&self, broker: u32) -> Option<Partitions> {
+        self.describe(&self.topic, broker).await
+    }
+
+    /// Like [`Round::partitions`], for any topic with as many partitions.
+    pub async fn describe(&self, topic: &str, broker: u32) -> Option<Partitions> {
+        let (api, path) = (self.cluster.user(0, broker), format!("/v1/topics/{topic}"));
+        let reply = api.send("GET", &path, &Value::Null).await;
+        let mut sums = Partitions::default();
+        for partition in items(&reply.json["partition_states"]) {
+            let mut replicas = items(&partition["replicas"]).iter();
+            let leader = replicas.find(|replica| replica["role"] == "leader")?;
+            sums.leaders.push(number(&leader["broker"]) as u32);
+            sums.epochs += partition["leader_epoch"].as_u64()?;
+            sums.high_watermarks += partition["high_watermark"].as_u64()?;
+            sums.end_offsets += partition["log_end_offset"].as_u64()?;
+            sums.log_bytes += partition["log_bytes"].as_u64()?;
+        }
+        (sums.leaders.len() == PARTITIONS as usize).then_some(sums)
+    }
+
+    async fn wait_for_partitions(
+        &self,
+        subject: &str,
+        broker: u32,
+        condition: impl Fn(&Partitions) -> bool,
+    ) -> Result<Partitions, Error> {
+        let probe = async || Ok(self.partitions(broker).await.filter(&condition));
+        wait_for(subject, probe).await
+    }
+
+    /// Waits until other brokers lead the partitions and acknowledge publishes.
+    async fn wait_for_failover(&self) -> Result<String, Error> {
+        let has_moved = |partitions: &Partitions| !partitions.leaders.contains(&self.victim);
+        let partitions = self.wait_for_partitions("new leaders", self.observer, has_moved);
+        let (leaders, before) = (partitions.await?.leaders, self.acknowledged());
+        self.wait_for_progress().await?;
+        Ok(format!(
+            "the new leaders {leaders:?} acknowledged {} records",
+            self.acknowledged() - before
+        ))
+    }
+
+    /// Starts to hold traffic at a moment when no publish is in flight. Returns the state at that moment.
+    async fn hold_when_idle(&self, hold: Hold) -> Result<Partitions, Error> {
+        self.set_rate(0.0);
+        let is_idle = async || Ok(self.load.borrow().pending_records() == 0);
+        wait_until("the producers to be idle", is_idle).await?;
+        // On a slow machine, an election may have replaced the leader since the setup.
+        Box::pin(self.wait_until_victim_leads()).await?;
+        self.cluster.scrape(&BROKERS).await?;
+        let is_committed = |partitions: &Partitions| {
+            let is_leader = partitions
+                .leaders
+                .iter()
+                .all(|leader| *leader == self.victim);
+            is_leader && partitions.high_watermarks == partitions.end_offsets
+        };
+        let before = self.wait_for_partitions("an idle leader", self.victim, is_committed);
+        let before = before.await?;
+        self.cluster.hold(hold);
+        self.set_rate(RECORDS_PER_S);
+        Ok(before)
+    }
+
+    /// Waits until the leader has appended records that it cannot commit. Returns their number.
+    async fn wait_for_uncommitted(&self) -> Result<u64, Error> {
+        let is_ahead =
+            |partitions: &Partitions| partitions.end_offsets > partitions.high_watermarks;
+        let state = self.wait_for_partitions("an uncommitted append", self.victim, is_ahead);
+        state
+            .await
+            .map(|partitions| partitions.end_offsets - partitions.high_watermarks)
+    }
+
+    async fn crash(&self) -> Result<String, Error> {
+        self.cluster.kill(self.victim)?;
+        self.cluster.release();
+        self.wait_for_failover().await
+    }
+
+    /// Crashes the leader, and waits until its successors have discarded a retry as a duplicate.
+    async fn crash_with_duplicates(&self) -> Result<String, Error> {
+        let survivors: Vec<_> = BROKERS
+            .into_iter()
+            .filter(|id| *id != self.victim)
+            .collect();
+        let before = self.cluster.metrics().increase(DUPLICATES);
+        let failover = self.crash().await?;
+        let duplicates = wait_for("a retry to be detected as a duplicate", async || {
+            self.cluster.scrape(&survivors).await?;
+            let after = self.cluster.metrics().increase(DUPLICATES);
+            Ok((after > before).then(|| after - before))
+        });
+        let duplicates = duplicates.await?;
+        Ok(format!(
+            "{failover} and discarded {duplicates} retried batches"
+        ))
+    }
+
+    /// The size of the background load's logs on the observer, which is a follower.
+    async fn follower_bytes(&self) -> Result<u64, Error> {
+        self.cluster.scrape(&[self.observer]).await?;
+        let selector = format!("corelog_topic_log_bytes{{topic=\"{}\"}}", self.topic);
+        let pid = self.cluster.broker(self.observer).pid;
+        Ok(self.cluster.metrics().value(pid, &selector))
+    }
+
+    pub async fn crash_before_replication(&self) -> Result<String, Error> {
+        let hold = Hold::ReplicationFrom(self.victim);
+        let before = self.hold_when_idle(hold).await?;
+        let records = self.wait_for_uncommitted().await?;
+        if self.follower_bytes().await? > before.log_bytes {
+            return Err(Error::new(
+                "a follower received an append despite the proxy",
+            ));
+        }
+        let failover = self.crash().await?;
+        Ok(format!(
+            "only the leader had {records} records when it died; {failover}"
+        ))
+    }
+
+    pub async fn crash_after_commit(&self) -> Result<String, Error> {
+        let before = self
+            .hold_when_idle(Hold::ReplicationTo(self.victim))
+            .await?;
+        let is_replicated = async || Ok(self.follower_bytes().await? > before.log_bytes);
+        wait_until("a follower to store a batch", is_replicated).await?;
+        let records = self.wait_for_uncommitted().await?;
+        let failover = self.crash_with_duplicates().await?;
+        Ok(format!(
+            "the leader died with {records} unacknowledged records, which had begun to reach a follower; {failover}"
+        ))
+    }
+
+    pub async fn crash_before_response(&self) -> Result<String, Error> {
+        let before = self
+            .hold_when_idle(Hold::ResponsesFrom(self.victim))
+            .await?;
+        let has_advanced =
+            |partitions: &Partitions| partitions.high_watermarks > before.high_watermarks;
+        let state = self.wait_for_partitions("a commit", self.victim, has_advanced);
+        let records = state.await?.high_watermarks - before.high_watermarks;
+        let failover = self.crash_with_duplicates().await?;
+        Ok(format!(
+            "the leader died with {records} committed, unacknowledged records; {failover}"
+        ))
+    }
+
+    pub async fn lose_zone(&self) -> Result<String, Error> {
+        self.cluster.scrape(&[self.victim]).await?;
+        self.cluster.hold(Hold::All(self.victim));
+        self.cluster.kill(self.victim)?;
+        let failover = self.wait_for_failover().await?;
+        let zone = self.cluster.broker(self.victim).zone;
+        Ok(format!("without zone {zone}, {failover}"))
+    }
+
+    pub async fn partition_network(&self) -> Result<String, Error> {
+        self.cluster.hold(Hold::Peers(self.victim));
+        let failover = self.wait_for_failover().await?;
+        self.cluster
+            .operator(self.victim)
+            .get("/health/live")
+            .await?;
+        Ok(format!("while the old leader ran in isolation, {failover}"))
+    }
+
+    pub async fn suspend_leader(&self) -> Result<String, Error> {
+        let client = self.cluster.connect().await?;
+        let address = self.cluster.broker(self.victim).kafka;
+        let mut connection = client.connect_address(&address).await?;
+        self.cluster.signal(self.victim, Signal::STOP)?;
+        let failover = self.wait_for_failover().await?;
+        // Without the hold, the broker could learn of the election before it reads the old requests.
+        self.cluster.hold(Hold::Peers(self.victim));
+        let request = foreign_publish(&self.topic)?;
+        let (response, resumed) =
+            tokio::join!(connection.call(&request, RESPONSE_TIMEOUT_MS), async {
+                self.cluster.signal(self.victim, Signal::CONT)
+            });
+        resumed?;
+        let topics = response?.responses;
+        let outcome = topics
+            .iter()
+            .flat_map(|topic| &topic.partition_responses)
+            .next();
+        let outcome = outcome.ok_or_else(|| Error::new("the Produce response has no partition"))?;
+        let code = outcome.error_code;
+        self.observations.borrow_mut().stale_requests += 1;
+        if code == ErrorCode::NONE {
+            self.observations.borrow_mut().stale_accepted += 1;
+        } else {
+            let mut load = self.load.borrow_mut();
+            *load.produce_errors.entry(code.name()).or_default() += 1;
+        }
+        self.wait_for_progress().await?;
+        Ok(format!(
+            "{failover} before the old leader resumed and answered a publish with {}",
+            code.name()
+        ))
+    }
+
+    pub async fn fill_disk(&self) -> Result<String, Error> {
+        let (cluster, victim) = (self.cluster, self.victim);
+        self.move_leaders(self.observer).await?;
+        self.wait_for_progress().await?;
+        cluster.scrape(&[victim]).await?;
+        cluster.kill(victim)?;
+        cluster.restart(victim, &["--disk-full-free-bytes=1000TiB"])?;
+        cluster.wait_until_healthy().await?;
+        let pid = cluster.broker(victim).pid;
+        wait_until("the disk level to be full", async || {
+            cluster.scrape(&[victim]).await?;
+            Ok(cluster
+                .metrics()
+                .value(pid, "corelog_disk_level{level=\"full\"}")
+                == 1)
+        })
+        .await?;
+
+        let (api, topic) = (
+            cluster.user(0, victim),
+            format!("/v1/topics/{}", self.jobs.topic),
+        );
+        let message = json!({"messages": [{"payload": "rejected"}]});
+        let path = format!("{topic}/messages:publish");
+        api.send("POST", &path, &message)
+            .await
+            .require_error("storage_full")?;
+        api.get(&format!("{topic}/partitions/0/messages/0")).await?;
+        let metric = "corelog_admission_rejections_total{reason=\"disk_level\"}";
+        self.record_event("publish to a full disk", 1, metric, Rule::Cause);
+
+        let before = self.wait_for_partitions("leaders", self.observer, |_| true);
+        let before = before.await?;
+        self.move_leaders(victim).await?;
+        let has_changed = |partitions: &Partitions| partitions.epochs > before.epochs;
+        let subject = "the full broker to lead";
+        self.wait_for_partitions(subject, self.observer, has_changed)
+            .await?;
+        let failover = self.wait_for_failover().await?;
+        cluster.scrape(&[victim]).await?;
+        Ok(format!(
+            "the broker rejected a publish, served a read and gave up its leadership; {failover}"
+        ))
+    }
+}

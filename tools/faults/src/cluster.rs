@@ -1,0 +1,317 @@
+//! The secured three-zone cluster, and the faults that can be applied to its brokers.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::fs::{self, DirEntry};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use corelog_client::tokio::Client;
+use corelog_cluster::{BrokerInfo, LocalClusterOptions, TemporaryCluster, TemporaryDirectory};
+use corelog_tools::http::HttpAccess;
+use corelog_tools::{Error, StopRequest};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::api::{Api, HttpErrors, items, number, wait_for, wait_until};
+use super::metrics::Metrics;
+use super::proxy::{Hold, Proxy};
+use super::{FaultOptions, Security, TENANTS};
+
+/// The ids of the brokers.
+pub const BROKERS: [u32; 3] = [1, 2, 3];
+
+/// Small caches and a short producer horizon let the memory reach its final size early in a soak.
+/// Short lifetimes let a row see the deletion of an object.
+const SETTINGS: [&str; 8] = [
+    "--memory-bytes-per-core=64MiB",
+    "--tail-cache-bytes-per-core=4MiB",
+    "--remote-cache-bytes-per-core=4MiB",
+    "--producer-horizon-ms=180000",
+    "--preallocation-bytes=256MiB",
+    "--object-url-ttl-ms=6000",
+    "--object-grace-ms=7000",
+    "--auto-create-topics=false",
+];
+
+/// The arguments of the brokers of a cluster. Creates its object store in `directory`.
+pub fn serve_arguments(security: &Security, directory: &Path) -> Result<Vec<String>, Error> {
+    let store = directory.join("objects");
+    fs::create_dir_all(&store).map_err(|error| Error::io(store.display(), &error))?;
+    let mut arguments = security.serve_arguments.clone();
+    arguments.extend(SETTINGS.map(String::from));
+    arguments.push(format!("--object-store-url=file://{}", store.display()));
+    Ok(arguments)
+}
+
+/// Creates a tenant with an admin of the same name.
+pub async fn create_tenant(operator: &Api, name: &str, password: &str) -> Result<(), Error> {
+    operator.post("/v1/tenants", json!({"name": name})).await?;
+    let user = json!({"name": name, "tenant": name, "role": "admin", "password": password});
+    operator.post("/v1/users", user).await.map(drop)
+}
+
+/// The entries of a directory and of its subdirectories.
+fn walk(directory: PathBuf) -> Vec<DirEntry> {
+    let (mut directories, mut entries) = (vec![directory], Vec::new());
+    while let Some(directory) = directories.pop() {
+        // The brokers create and delete entries concurrently.
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            directories.push(entry.path());
+            entries.push(entry);
+        }
+    }
+    entries
+}
+
+/// The brokers behind their proxies, with their metrics and the errors of their HTTP clients.
+pub struct Cluster {
+    local: RefCell<TemporaryCluster>,
+    proxy: Proxy,
+    pub security: Security,
+    pub directory: PathBuf,
+    metrics: RefCell<Metrics>,
+    /// The errors that the tenants' users received since [`Cluster::reset_counters`].
+    pub user_errors: Rc<RefCell<HttpErrors>>,
+    /// The same for the operator, who injects the faults and polls the brokers.
+    pub operator_errors: Rc<RefCell<HttpErrors>>,
+    /// The broker that is dead or runs with other settings.
+    needs_restart: Cell<Option<u32>>,
+}
+
+impl Cluster {
+    /// Starts the brokers, and blocks until they are ready.
+    pub fn start(options: &FaultOptions<'_>, stop: &StopRequest) -> Result<Self, Error> {
+        let directory = TemporaryDirectory::new(options.data_dir)?;
+        let io_error = |error: std::io::Error| Error::io(directory.path.display(), &error);
+        let path = std::path::absolute(&directory.path).map_err(io_error)?;
+        let security = (options.secure)(&path)?;
+        let options = LocalClusterOptions {
+            cores: 1,
+            arguments: vec![serve_arguments(&security, &path)?],
+            is_proxied: true,
+            http_access: security.operator.clone(),
+            ..LocalClusterOptions::default()
+        };
+        let mut local = TemporaryCluster::spawn(directory, BROKERS.len() as u16, options)?;
+        let proxy = Proxy::start(&local.brokers.broker_infos())?;
+        local.brokers.wait_until_ready(stop)?;
+        Ok(Self {
+            local: RefCell::new(local),
+            proxy,
+            security,
+            directory: path,
+            metrics: RefCell::default(),
+            user_errors: Rc::default(),
+            operator_errors: Rc::default(),
+            needs_restart: Cell::new(None),
+        })
+    }
+
+    /// Creates the tenants, and waits until all brokers know them.
+    pub async fn create_tenants(&self) -> Result<(), Error> {
+        self.wait_until_healthy().await?;
+        for name in TENANTS {
+            create_tenant(&self.operator(1), name, &self.security.password).await?;
+        }
+        for id in BROKERS {
+            let path = format!("/v1/users/{}", TENANTS[1]);
+            wait_until("the users to reach all brokers", async || {
+                let reply = self.operator(id).send("GET", &path, &Value::Null).await;
+                Ok(reply.is_success())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    pub fn bootstrap(&self) -> String {
+        self.local.borrow().brokers.bootstrap()
+    }
+
+    /// Connects as the admin of the first tenant.
+    pub async fn connect(&self) -> Result<Client, Error> {
+        let settings = self.security.users[0].client.clone();
+        Ok(Client::connect(&self.bootstrap(), settings).await?)
+    }
+
+    /// Describes one of [`BROKERS`].
+    pub fn broker(&self, id: u32) -> BrokerInfo {
+        self.local
+            .borrow()
+            .brokers
+            .broker_infos()
+            .swap_remove(id as usize - 1)
+    }
+
+    pub fn operator(&self, broker: u32) -> Api {
+        self.api(&self.security.operator, broker, &self.operator_errors)
+    }
+
+    /// The API of a broker as the admin of the tenant with this index in [`TENANTS`].
+    pub fn user(&self, tenant: usize, broker: u32) -> Api {
+        self.api(&self.security.users[tenant].http, broker, &self.user_errors)
+    }
+
+    fn api(&self, access: &HttpAccess, broker: u32, errors: &Rc<RefCell<HttpErrors>>) -> Api {
+        Api {
+            access: access.clone(),
+            address: self.broker(broker).http,
+            errors: Rc::clone(errors),
+        }
+    }
+
+    pub async fn controller(&self) -> Result<u32, Error> {
+        wait_for("a controller", async || {
+            let id = number(&self.operator(1).get("/v1/cluster").await?["controller_id"]);
+            Ok(BROKERS.into_iter().find(|broker| u64::from(*broker) == id))
+        })
+        .await
+    }
+
+    pub fn metrics(&self) -> Ref<'_, Metrics> {
+        self.metrics.borrow()
+    }
+
+    /// Updates the metrics of these brokers.
+    pub async fn scrape(&self, brokers: &[u32]) -> Result<(), Error> {
+        for &id in brokers {
+            let subject = format!("the metrics of broker {id}");
+            let text = wait_for(&subject, async || {
+                let reply = self
+                    .operator(id)
+                    .send("GET", "/metrics", &Value::Null)
+                    .await;
+                // A broker omits the counters of a core that is starting or slow.
+                Ok(Some(reply.body).filter(|body| body.contains("corelog_core_ready{")))
+            });
+            let text = text.await?;
+            self.metrics.borrow_mut().record(self.broker(id).pid, &text);
+        }
+        Ok(())
+    }
+
+    /// Starts to count from zero, in the brokers and in the clients.
+    pub async fn reset_counters(&self) -> Result<(), Error> {
+        self.user_errors.take();
+        self.operator_errors.take();
+        self.scrape(&BROKERS).await?;
+        let pids = BROKERS.map(|id| self.broker(id).pid);
+        self.metrics.borrow_mut().reset(&pids);
+        Ok(())
+    }
+
+    pub fn hold(&self, hold: Hold) {
+        self.proxy.hold(Some(hold));
+    }
+
+    pub fn release(&self) {
+        self.proxy.hold(None);
+    }
+
+    pub fn signal(&self, broker: u32, signal: Signal) -> Result<(), Error> {
+        self.local.borrow_mut().brokers.signal(broker, signal)
+    }
+
+    /// Kills a broker. Its counters end at its last scrape, and its held bytes are discarded.
+    pub fn kill(&self, broker: u32) -> Result<(), Error> {
+        self.local.borrow_mut().brokers.kill(broker)?;
+        self.proxy.set_process(broker, None);
+        self.needs_restart.set(Some(broker));
+        Ok(())
+    }
+
+    /// Starts a killed broker with extra arguments, which last until [`Cluster::restore`].
+    pub fn restart(&self, broker: u32, arguments: &[&str]) -> Result<(), Error> {
+        self.local.borrow_mut().brokers.restart(broker, arguments)?;
+        self.proxy
+            .set_process(broker, Some(self.broker(broker).pid));
+        Ok(())
+    }
+
+    /// Releases all traffic, and resumes a suspended broker.
+    ///
+    /// # Errors
+    /// If a broker has exited by itself.
+    pub fn resume(&self) -> Result<(), Error> {
+        self.local.borrow_mut().brokers.check()?;
+        self.release();
+        // A killed broker has no process to signal.
+        let mut running = BROKERS
+            .into_iter()
+            .filter(|id| Some(*id) != self.needs_restart.get());
+        running.try_for_each(|id| self.signal(id, Signal::CONT))
+    }
+
+    /// Ends all faults and waits until the cluster tolerates the next one.
+    pub async fn restore(&self) -> Result<(), Error> {
+        self.resume()?;
+        if let Some(broker) = self.needs_restart.get() {
+            self.kill(broker)?;
+            self.restart(broker, &[])?;
+            self.needs_restart.set(None);
+        }
+        for broker in self.wait_until_healthy().await? {
+            let change = json!({"change": "uncordon", "broker": broker});
+            self.operator(1).post("/v1/cluster/changes", change).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until every broker sees all replicas in sync. Returns the cordoned brokers.
+    pub async fn wait_until_healthy(&self) -> Result<Vec<u64>, Error> {
+        wait_for("all replicas to be in sync", async || {
+            self.local.borrow_mut().brokers.check()?;
+            let mut cordoned = Vec::new();
+            for id in BROKERS {
+                let reply = self
+                    .operator(id)
+                    .send("GET", "/v1/cluster", &Value::Null)
+                    .await;
+                let (status, brokers) = (&reply.json, items(&reply.json["brokers"]));
+                let in_state = |state: &'static str| {
+                    let matching = brokers
+                        .iter()
+                        .filter(move |broker| broker["state"] == state);
+                    matching.map(|broker| number(&broker["id"]))
+                };
+                cordoned = in_state("cordoned").collect();
+                if in_state("up").count() + cordoned.len() != BROKERS.len()
+                    || status["controller_id"].is_null()
+                    || status["leaderless"] != 0
+                    || status["under_replicated"] != 0
+                {
+                    return Ok(None);
+                }
+            }
+            Ok(Some(cordoned))
+        })
+        .await
+    }
+
+    /// Finds the file of an object in the store.
+    pub fn find_object(&self, name: &str) -> Option<PathBuf> {
+        let mut entries = walk(self.directory.join("objects")).into_iter();
+        entries
+            .find(|entry| entry.file_name() == name)
+            .map(|entry| entry.path())
+    }
+
+    /// The disk space of the whole run, in MB (10^6 bytes).
+    pub fn disk_mb(&self) -> u64 {
+        let entries = walk(self.directory.clone()).into_iter();
+        let blocks = entries.filter_map(|entry| Some(entry.metadata().ok()?.blocks()));
+        blocks.sum::<u64>() * 512 / 1_000_000
+    }
+
+    /// Copies the brokers' logs, which are otherwise removed with their data.
+    pub fn save_logs(&self, directory: &Path) -> Result<(), Error> {
+        for id in BROKERS {
+            let BrokerInfo { zone, log_file, .. } = self.broker(id);
+            let name = format!("zone-{zone}.log");
+            fs::copy(log_file, directory.join(&name))
+                .map_err(|error| Error::io(format!("failed to save {name}"), &error))?;
+        }
+        Ok(())
+    }
+}

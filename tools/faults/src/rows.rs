@@ -1,0 +1,179 @@
+//! The rows of the fault matrix.
+
+use corelog_tools::Error;
+use serde::Serialize;
+
+use super::round::Round;
+
+/// What a row injects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    CrashBeforeReplication,
+    CrashAfterCommit,
+    CrashBeforeResponse,
+    ZoneLoss,
+    NetworkPartition,
+    FullDisk,
+    StaleLeader,
+    HotKey,
+    TriplePeak,
+    ConsumerCrash { has_committed: bool },
+    StaleCommit,
+    PoisonMessage,
+    FailedPublish,
+    ObjectReadFailure,
+    Redrive,
+}
+
+/// What a fault applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// A broker that leads the row's partitions and groups. It is killed, and loses its latest counts.
+    KilledLeader,
+    /// Such a broker, which keeps running.
+    Leader,
+    /// A broker that is restarted right after a scrape.
+    RestartedBroker,
+    /// The load, the clients or the object store.
+    Clients,
+}
+
+/// A row of the fault matrix.
+#[derive(Debug, Serialize)]
+pub struct Row {
+    /// The name for `--row`.
+    pub name: &'static str,
+    /// How the fault is injected.
+    pub injection: &'static str,
+    #[serde(skip)]
+    pub(super) fault: Fault,
+    #[serde(skip)]
+    pub(super) target: Target,
+}
+
+/// All rows, in the order in which they run.
+pub static ROWS: [Row; 16] = [
+    Row {
+        name: "crash-before-replication",
+        injection: "A proxy holds the leader's appends to its followers. Once it has appended a batch, it gets SIGKILL.",
+        fault: Fault::CrashBeforeReplication,
+        target: Target::KilledLeader,
+    },
+    Row {
+        name: "crash-after-commit",
+        injection: "A proxy holds the followers' acknowledgments. Once a majority has a batch, the leader gets SIGKILL.",
+        fault: Fault::CrashAfterCommit,
+        target: Target::KilledLeader,
+    },
+    Row {
+        name: "crash-before-response",
+        injection: "A proxy holds the leader's responses. Once its high watermark has advanced, it gets SIGKILL.",
+        fault: Fault::CrashBeforeResponse,
+        target: Target::KilledLeader,
+    },
+    Row {
+        name: "zone-loss",
+        injection: "The only broker of a zone gets SIGKILL, and a proxy keeps its connections open and silent.",
+        fault: Fault::ZoneLoss,
+        target: Target::KilledLeader,
+    },
+    Row {
+        name: "network-partition",
+        injection: "A proxy holds all traffic between the leader and the other brokers. Clients still reach it.",
+        fault: Fault::NetworkPartition,
+        target: Target::Leader,
+    },
+    Row {
+        name: "full-disk",
+        injection: "A broker restarts with disk_full_free_bytes above the size of its disk, and is made the leader.",
+        fault: Fault::FullDisk,
+        target: Target::RestartedBroker,
+    },
+    Row {
+        name: "stale-leader",
+        injection: "The leader gets SIGSTOP. After the failover it gets SIGCONT and a publish, at first without contact to its peers.",
+        fault: Fault::StaleLeader,
+        target: Target::Leader,
+    },
+    Row {
+        name: "hot-key",
+        injection: "Nine of ten records have the same key.",
+        fault: Fault::HotKey,
+        target: Target::Clients,
+    },
+    Row {
+        name: "triple-peak",
+        injection: "The producers triple their rate.",
+        fault: Fault::TriplePeak,
+        target: Target::Clients,
+    },
+    Row {
+        name: "consumer-crash-before-commit",
+        injection: "A share worker and a group member abandon their messages before their business commit.",
+        fault: Fault::ConsumerCrash {
+            has_committed: false,
+        },
+        target: Target::Clients,
+    },
+    Row {
+        name: "consumer-crash-after-commit",
+        injection: "A share worker and a group member abandon their messages after their business commit.",
+        fault: Fault::ConsumerCrash {
+            has_committed: true,
+        },
+        target: Target::Clients,
+    },
+    Row {
+        name: "stale-commit",
+        injection: "Former members and generations commit while a new member waits for its partition, and afterward.",
+        fault: Fault::StaleCommit,
+        target: Target::Clients,
+    },
+    Row {
+        name: "poison-message",
+        injection: "A worker fails one message until it is dead-lettered. The message is then skipped.",
+        fault: Fault::PoisonMessage,
+        target: Target::Clients,
+    },
+    Row {
+        name: "upload-without-publish",
+        injection: "A payload is uploaded, and its publish is rejected for an invalid timestamp.",
+        fault: Fault::FailedPublish,
+        target: Target::Clients,
+    },
+    Row {
+        name: "object-read-failure",
+        injection: "The file of a large payload is moved out of the object store, and later moved back.",
+        fault: Fault::ObjectReadFailure,
+        target: Target::Clients,
+    },
+    Row {
+        name: "redrive",
+        injection: "A dead letter that blocks its key is redriven twice to a repaired worker.",
+        fault: Fault::Redrive,
+        target: Target::Clients,
+    },
+];
+
+impl Round<'_> {
+    /// Injects a fault and returns the evidence that it happened. The caller restores the cluster.
+    pub async fn inject(&self, fault: Fault) -> Result<String, Error> {
+        match fault {
+            Fault::CrashBeforeReplication => self.crash_before_replication().await,
+            Fault::CrashAfterCommit => self.crash_after_commit().await,
+            Fault::CrashBeforeResponse => self.crash_before_response().await,
+            Fault::ZoneLoss => self.lose_zone().await,
+            Fault::NetworkPartition => self.partition_network().await,
+            Fault::FullDisk => self.fill_disk().await,
+            Fault::StaleLeader => self.suspend_leader().await,
+            Fault::HotKey => self.find_hot_key().await,
+            Fault::TriplePeak => self.triple_rate().await,
+            Fault::ConsumerCrash { has_committed } => self.crash_consumers(has_committed).await,
+            Fault::StaleCommit => self.commit_during_rebalance().await,
+            Fault::PoisonMessage => self.skip_poison_message().await,
+            Fault::FailedPublish => self.fail_publish_of_upload().await,
+            Fault::ObjectReadFailure => self.hide_object().await,
+            Fault::Redrive => self.redrive_dead_letter().await,
+        }
+    }
+}
