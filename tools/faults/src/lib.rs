@@ -13,6 +13,7 @@ mod checks;
 mod client_faults;
 mod cluster;
 mod companions;
+mod features;
 mod groups;
 mod metrics;
 mod proxy;

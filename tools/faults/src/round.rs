@@ -17,9 +17,9 @@ use tokio::task::{LocalSet, spawn_local};
 use super::api::{Api, wait_until, wait_within};
 use super::checks::{Attribution, Observations, Rule};
 use super::cluster::{BROKERS, Cluster};
+use super::features::Features;
 use super::groups::{FencedGroup, Jobs, LONG_MS, Member};
 use super::rows::{Fault, Row, Target};
-use super::soak::Features;
 use super::{RowResult, TENANTS};
 
 /// The steady rate of the background load.
@@ -237,7 +237,10 @@ async fn execute(
     };
     let traffic = async {
         match features.zip(tasks.as_ref()) {
-            Some((features, tasks)) => Box::pin(features.run(&round, tasks, &is_recovered)).await,
+            Some((features, tasks)) => {
+                let api = cluster.user(1, observer);
+                Box::pin(features.run(&api, tasks, &round.observations, &is_recovered)).await
+            }
             None => Ok(()),
         }
     };
@@ -282,6 +285,27 @@ async fn execute(
 }
 
 impl Round<'_> {
+    /// Injects a fault and returns the evidence that it happened. The caller restores the cluster.
+    async fn inject(&self, fault: Fault) -> Result<String, Error> {
+        match fault {
+            Fault::CrashBeforeReplication => self.crash_before_replication().await,
+            Fault::CrashAfterCommit => self.crash_after_commit().await,
+            Fault::CrashBeforeResponse => self.crash_before_response().await,
+            Fault::ZoneLoss => self.lose_zone().await,
+            Fault::NetworkPartition => self.partition_network().await,
+            Fault::FullDisk => self.fill_disk().await,
+            Fault::StaleLeader => self.suspend_leader().await,
+            Fault::HotKey => self.find_hot_key().await,
+            Fault::TriplePeak => self.triple_rate().await,
+            Fault::ConsumerCrash { has_committed } => self.crash_consumers(has_committed).await,
+            Fault::StaleCommit => self.commit_during_rebalance().await,
+            Fault::PoisonMessage => self.skip_poison_message().await,
+            Fault::FailedPublish => self.fail_publish_of_upload().await,
+            Fault::ObjectReadFailure => self.hide_object().await,
+            Fault::Redrive => self.redrive_dead_letter().await,
+        }
+    }
+
     /// The consumer group of the background load.
     fn group(&self) -> String {
         format!("{}-billing", self.topic)

@@ -1,9 +1,6 @@
 //! The rows of the fault matrix.
 
-use corelog_tools::Error;
 use serde::Serialize;
-
-use super::round::Round;
 
 /// What a row injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,26 +151,3 @@ pub static ROWS: [Row; 16] = [
         target: Target::Clients,
     },
 ];
-
-impl Round<'_> {
-    /// Injects a fault and returns the evidence that it happened. The caller restores the cluster.
-    pub async fn inject(&self, fault: Fault) -> Result<String, Error> {
-        match fault {
-            Fault::CrashBeforeReplication => self.crash_before_replication().await,
-            Fault::CrashAfterCommit => self.crash_after_commit().await,
-            Fault::CrashBeforeResponse => self.crash_before_response().await,
-            Fault::ZoneLoss => self.lose_zone().await,
-            Fault::NetworkPartition => self.partition_network().await,
-            Fault::FullDisk => self.fill_disk().await,
-            Fault::StaleLeader => self.suspend_leader().await,
-            Fault::HotKey => self.find_hot_key().await,
-            Fault::TriplePeak => self.triple_rate().await,
-            Fault::ConsumerCrash { has_committed } => self.crash_consumers(has_committed).await,
-            Fault::StaleCommit => self.commit_during_rebalance().await,
-            Fault::PoisonMessage => self.skip_poison_message().await,
-            Fault::FailedPublish => self.fail_publish_of_upload().await,
-            Fault::ObjectReadFailure => self.hide_object().await,
-            Fault::Redrive => self.redrive_dead_letter().await,
-        }
-    }
-}

@@ -4,7 +4,6 @@ use super::demand::Demand;
 use super::item::Bound;
 use super::quantity::{Unit, format_number, pluralize};
 use crate::calibration::{Calibration, Cell, Interval, Workload};
-use crate::prediction::Prediction;
 
 /// The bottleneck of a cell in which the load generator saturated before the brokers.
 const GENERATOR: &str = "generator";
@@ -143,11 +142,9 @@ fn partition(
 ) -> Result<PartitionCapacity, String> {
     let workload = workload(calibration, demand, profile, |partitions| partitions == 1)
         .ok_or("the calibration has no single-partition workload")?;
-    let Prediction {
-        records_per_s,
-        limited_by,
-        ..
-    } = predict(calibration, &workload)?;
+    let prediction = calibration.predict(&workload);
+    let prediction = prediction.map_err(|reason| reason.to_string())?;
+    let (records_per_s, limited_by) = (prediction.records_per_s, prediction.limited_by);
     let measured_replicas = calibration.brokers.count.min(REPLICAS_MAX);
     let bytes = |records: f64| records * demand.record_bytes;
     let Caveats { bound, mut notes } = bound(measured_replicas, demand.replicas, &limited_by);
@@ -185,7 +182,8 @@ fn brokers(
     let (records_per_s, limited_by) = match many_keys {
         Some(cell) => (cell.records_per_s, cell.limited_by.clone()),
         None => {
-            let prediction = predict(calibration, &workload)?;
+            let prediction = calibration.predict(&workload);
+            let prediction = prediction.map_err(|reason| reason.to_string())?;
             (prediction.records_per_s, prediction.limited_by)
         }
     };
@@ -311,9 +309,4 @@ fn describe(workload: &Workload) -> String {
         pluralize(workload.producers.into(), "producer", "producers"),
         pluralize(workload.keys, "key", "keys")
     )
-}
-
-fn predict(calibration: &Calibration, workload: &Workload) -> Result<Prediction, String> {
-    let prediction = calibration.predict(workload);
-    prediction.map_err(|reason| reason.to_string())
 }
