@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::{env, fs};
 
 use clap::Args;
-use corelog_bench::http::HttpAccess;
 use corelog_client::admin::{AdminSettings, Login, load_tls};
 use corelog_client::core::{Credentials, Mechanism};
 use corelog_client::transport::{CertificateFiles, ClientSettings, Tls, TlsSettings};
+use corelog_tools::http::HttpAccess;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
