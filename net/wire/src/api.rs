@@ -7,11 +7,11 @@
 use bytes::Bytes;
 
 use crate::error::{DecodeError, EncodeError};
+use crate::layout::{Field, Layout};
 use crate::limits::DecodeLimits;
 use crate::messages::*;
+use crate::primitives::failure::Failure;
 use crate::primitives::{EncodedBytes, Encoding, Reader, Value, Writer};
-use crate::rejection::Failure;
-use crate::schema::{Field, Layout};
 
 /// The version range of one API. All bounds are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -48,8 +48,8 @@ macro_rules! structures {
 
         impl $crate::primitives::Value for $name {
             #[allow(unused_variables)]
-            const LAYOUT: $crate::schema::Layout = $crate::schema::Layout::Structure(&[$(
-                $crate::schema::Field {
+            const LAYOUT: $crate::layout::Layout = $crate::layout::Layout::Structure(&[$(
+                $crate::layout::Field {
                     name: stringify!($field),
                     layout: &<$ty as $crate::primitives::Value>::LAYOUT,
                     is_present: |version| ($versions).contains(&version),
@@ -63,7 +63,7 @@ macro_rules! structures {
                 0 $(+ $crate::primitives::Value::heap_bytes(&self.$field))*
             }
 
-            fn fail(&mut self, failure: &$crate::rejection::Failure) -> bool {
+            fn fail(&mut self, failure: &$crate::primitives::failure::Failure) -> bool {
                 let mut has_code = false;
                 $(if ($versions).contains(&failure.version) {
                     has_code |= $crate::definition::fail_field!($field, self.$field, failure);

@@ -21,6 +21,7 @@ mod definition;
 mod error;
 pub mod error_code;
 pub mod frame;
+mod layout;
 mod limits;
 pub mod messages;
 pub mod primitives;

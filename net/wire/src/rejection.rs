@@ -6,18 +6,8 @@ use crate::api::{AnyRequest, AnyResponse, ApiKey};
 use crate::error::Limit;
 use crate::error_code::ErrorCode;
 use crate::limits::DecodeLimits;
-use crate::primitives::WireString;
 
-/// The error of a rejected request.
-#[derive(Debug, Clone)]
-pub struct Failure {
-    /// The version of the response.
-    pub version: i16,
-    /// The value of every `error_code` field.
-    pub code: ErrorCode,
-    /// The value of every `error_message` field.
-    pub message: WireString,
-}
+pub use crate::primitives::failure::Failure;
 
 /// Builds the response to a request that [`crate::schema::measure`] has found to exceed `limit`.
 ///

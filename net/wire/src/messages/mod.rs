@@ -11,6 +11,7 @@ mod group_heartbeat;
 mod group_offsets;
 mod logs;
 mod mirror;
+mod nullable;
 mod objects;
 mod offsets;
 mod produce;

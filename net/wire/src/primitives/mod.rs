@@ -1,5 +1,6 @@
 //! The protocol's primitive types and their encodings.
 
+pub(crate) mod failure;
 mod reader;
 mod records;
 mod string;

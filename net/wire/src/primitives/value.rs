@@ -4,11 +4,10 @@ use bytes::Bytes;
 
 use crate::error::DecodeError;
 use crate::error_code::ErrorCode;
+use crate::layout::Layout;
 use crate::limits::ARRAY_RESERVE_ELEMENTS_MAX;
-use crate::messages::{HeartbeatAssignment, TopicPartitionsCursor};
+use crate::primitives::failure::Failure;
 use crate::primitives::{Reader, Records, Uuid, WireString, Writer};
-use crate::rejection::Failure;
-use crate::schema::Layout;
 
 /// The version of a message and whether it is flexible (KIP-482): compact lengths and a section of
 /// tagged fields after each structure.
@@ -236,36 +235,3 @@ impl<T: Value> Value for Option<Vec<T>> {
         self.as_ref().map_or(0, Value::heap_bytes)
     }
 }
-
-/// A nullable struct is preceded by a presence byte.
-macro_rules! nullable_structures {
-    ($($name:ident),*) => {$(
-        impl Value for Option<$name> {
-            const LAYOUT: Layout = $name::LAYOUT;
-
-            fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
-                if nullable && reader.read_i8()? < 0 {
-                    return Ok(None);
-                }
-                $name::read(reader, encoding, false).map(Some)
-            }
-
-            fn write(&self, writer: &mut Writer, encoding: Encoding, nullable: bool) {
-                if nullable {
-                    writer.write_i8(if self.is_some() { 1 } else { -1 });
-                }
-                match self {
-                    None if nullable => {}
-                    None => $name::default().write(writer, encoding, false),
-                    Some(value) => value.write(writer, encoding, false),
-                }
-            }
-
-            fn heap_bytes(&self) -> usize {
-                self.as_ref().map_or(0, Value::heap_bytes)
-            }
-        }
-    )*};
-}
-
-nullable_structures!(HeartbeatAssignment, TopicPartitionsCursor);
