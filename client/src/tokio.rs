@@ -86,3 +86,52 @@ impl<T> Exclusive<T> for Mutex<T> {
         action(&mut self.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
+
+/// Fails to compile unless the futures of these types are `Send`.
+#[cfg(test)]
+#[allow(dead_code)]
+mod futures_are_send {
+    use super::*;
+    use crate::core::ProducerRecord;
+    use crate::transport::GroupOffsets;
+
+    fn consumer(mut consumer: Consumer) -> impl Future + Send {
+        async move {
+            let records = consumer.next(0).await;
+            if let Ok(Some(batch)) = &records {
+                let read = consumer.read_payload(batch, &batch.records[0], |_| Ok(()));
+                let _ = read.await;
+            }
+            (records, consumer.commit().await, consumer.leave().await)
+        }
+    }
+
+    fn share_consumer(mut consumer: ShareConsumer) -> impl Future + Send {
+        async move {
+            let _ = (consumer.fetch(1, 0).await, consumer.flush().await);
+            Worker::new(consumer, 1)
+                .run(|_| async { Ok(()) }, async {})
+                .await
+        }
+    }
+
+    fn producer(producer: Producer) -> impl Future + Send {
+        async move {
+            let (record, source) = (ProducerRecord::to(""), io::empty());
+            let _ = producer.publish(&record).await;
+            let _ = producer.enqueue_from(&record, source, |_, _| {}).await;
+        }
+    }
+
+    fn transactional_producer(
+        mut producer: TransactionalProducer,
+        offsets: GroupOffsets,
+    ) -> impl Future + Send {
+        async move {
+            let mut transaction = producer.begin().await?;
+            transaction.send(&ProducerRecord::to("")).await?;
+            transaction.send_offsets(&offsets).await?;
+            transaction.commit().await
+        }
+    }
+}

@@ -481,17 +481,3 @@ fn added_partition_start(start: StartAt) -> StartAt {
         StartAt::Earliest | StartAt::Latest | StartAt::Offset(_) => StartAt::Earliest,
     }
 }
-
-/// Fails to compile unless the consumer's futures are `Send` on tokio.
-#[cfg(all(test, feature = "tokio"))]
-#[allow(dead_code)]
-fn assert_consumer_futures_are_send(mut consumer: crate::tokio::Consumer) -> impl Future + Send {
-    async move {
-        let records = consumer.next(0).await;
-        if let Ok(Some(batch)) = &records {
-            let read = consumer.read_payload(batch, &batch.records[0], |_| Ok(()));
-            let _ = read.await;
-        }
-        (records, consumer.commit().await, consumer.leave().await)
-    }
-}

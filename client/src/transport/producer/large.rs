@@ -160,14 +160,3 @@ fn failed(error: PayloadError) -> PublishError {
 fn source_failure(error: io::Error) -> PublishError {
     failed(source_error(&error))
 }
-
-/// Fails to compile unless the futures are `Send` on tokio.
-#[cfg(all(test, feature = "tokio"))]
-#[allow(dead_code)]
-fn assert_futures_are_send(producer: crate::tokio::Producer) -> impl Future + Send {
-    async move {
-        let (record, source) = (ProducerRecord::to(""), io::empty());
-        let _ = producer.publish(&record).await;
-        let _ = producer.enqueue_from(&record, source, |_, _| {}).await;
-    }
-}

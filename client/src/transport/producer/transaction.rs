@@ -561,18 +561,3 @@ impl<R: Runtime> Coordinators<R> {
         }
     }
 }
-
-/// Fails to compile unless the futures are `Send` on tokio.
-#[cfg(all(test, feature = "tokio"))]
-#[allow(dead_code)]
-fn assert_futures_are_send(
-    mut producer: crate::tokio::TransactionalProducer,
-    offsets: GroupOffsets,
-) -> impl Future + Send {
-    async move {
-        let mut transaction = producer.begin().await?;
-        transaction.send(&ProducerRecord::to("")).await?;
-        transaction.send_offsets(&offsets).await?;
-        transaction.commit().await
-    }
-}

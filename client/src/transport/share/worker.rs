@@ -300,15 +300,3 @@ impl<F: Future<Output = Settlement>> Handler<F> {
         })
     }
 }
-
-/// Fails to compile unless the futures are `Send` on tokio.
-#[cfg(all(test, feature = "tokio"))]
-#[allow(dead_code)]
-fn assert_futures_are_send(mut consumer: crate::tokio::ShareConsumer) -> impl Future + Send {
-    async move {
-        let _ = (consumer.fetch(1, 0).await, consumer.flush().await);
-        Worker::new(consumer, 1)
-            .run(|_| async { Ok(()) }, async {})
-            .await
-    }
-}
