@@ -23,21 +23,21 @@ use std::time::Duration;
 use corelog_metadata::BROKERS_MAX;
 use openraft::Raft;
 use openraft::raft::AppendEntriesRequest;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::control::stopped;
 use crate::database::Database;
-use crate::error::ControlError;
+use crate::error::{ControlError, stopped};
 use crate::handshake::ConnectionKind;
-use crate::join::{self, DUPLICATE_TIMEOUT, PeerOptions};
+use crate::leader::leader;
 use crate::log_storage::blocking;
+use crate::member_state::{MemberState, Recipient, Status};
 use crate::network::Network;
+use crate::options::PeerOptions;
 use crate::rpc::{Request, Response};
-use crate::types::{LogId, Membership, TypeConfig, Vote};
-use crate::validation::{Invalid, Position};
+use crate::types::{LogId, Membership, Position, TypeConfig, Vote};
+use crate::validation::Invalid;
 
 /// Interval between status exchanges, and the timeout of a status request.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,75 +56,11 @@ const GENERATION_INTERVAL: Duration = Duration::from_secs(5);
 /// A new store skips this many generations: a peer that is down may have seen later ones of the previous store.
 const GENERATION_GAP: u64 = 1 << 20;
 
+/// How long to wait for another process with the same broker id to exit.
+pub(crate) const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A process stops when the leader has listed another address, or none, for its broker in this many exchanges in a row.
 const REPLACED_EXCHANGES: u32 = 3;
-
-/// The durable state of this module.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct MemberState {
-    pub(crate) generation: u64,
-    /// The highest generation seen of each other member.
-    pub(crate) peer_generations: BTreeMap<u64, u64>,
-    /// Invariant 3.
-    pub(crate) is_rolled_back: bool,
-    /// Invariant 5.
-    pub(crate) is_joining: bool,
-    /// Addresses to join through, in addition to the configured ones.
-    pub(crate) seeds: Vec<String>,
-    /// The partition replicas were rolled back with the previous store, and are not yet marked as lost.
-    pub(crate) has_stale_replicas: bool,
-}
-
-/// The state of a member and its view of the recipient. Both the request and the response of an exchange.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Status {
-    broker: u64,
-    address: String,
-    generation: u64,
-    position: Position,
-    membership: Membership,
-    is_leader: bool,
-    /// Whether it has a log and, as far as it knows, has lost nothing.
-    is_intact: bool,
-    /// Whether it is an intact voter that may campaign.
-    is_voter: bool,
-    /// Only in a response.
-    recipient: Option<Recipient>,
-    /// Only in a response: the address in the previous status of the recipient's broker, if it differs (invariant 6).
-    rival: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-struct Recipient {
-    generation: u64,
-    acknowledged: Position,
-    /// Another live process has the recipient's broker id.
-    is_duplicate: bool,
-}
-
-impl Status {
-    /// Describes the proof, if there is any, that the recipient `node` has lost state.
-    fn rollback_proof(&self, node: u64, generation: u64, position: Position) -> Option<String> {
-        let (peer, seen) = (self.broker, self.recipient?);
-        if seen.generation > generation {
-            let seen = seen.generation;
-            return Some(format!(
-                "it has generation {generation}, but broker {peer} has seen generation {seen}"
-            ));
-        }
-        let written = self.position.log.filter(|id| id.leader_id.node_id == node);
-        let written = written.map(|id| Position {
-            vote: id.leader_id,
-            log: Some(id),
-        });
-        let reached = seen.acknowledged.max(written.unwrap_or_default());
-        let entry = reached.log.filter(|_| reached > position)?;
-        Some(format!(
-            "broker {peer} has seen it store metadata entry {entry}, which is missing"
-        ))
-    }
-}
 
 #[derive(Default)]
 struct State {
@@ -243,7 +179,7 @@ impl Admission {
                 vote: metrics.vote.leader_id,
                 log,
             },
-            is_leader: join::leader(&metrics).is_some_and(|id| u64::from(id.get()) == self.node),
+            is_leader: leader(&metrics).is_some_and(|id| u64::from(id.get()) == self.node),
             is_intact,
             is_voter: is_intact
                 && !stored.is_joining

@@ -1,7 +1,6 @@
 //! Startup, shutdown and the public API of the control plane.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -9,38 +8,33 @@ use std::time::Duration;
 
 use corelog_base::ids::{BrokerId, IncarnationId, TopicId};
 use corelog_base::rejection::DetailedRejection;
-use corelog_metadata::{Broker, FeatureRange, Image, MetadataRecord};
+use corelog_metadata::{Broker, Image, MetadataRecord};
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::admission::{Admission, MemberState};
-use crate::counters::FaultCounters;
+use crate::admission::Admission;
 use crate::database::CloseHandle;
-use crate::error::ControlError;
+use crate::error::{ControlError, stopped};
 use crate::handshake::{Caller, ConnectionKind};
+use crate::inbound::Inbound;
 use crate::incarnations::Incarnations;
-use crate::join::{self, JoiningMember, PeerOptions};
+use crate::join::{self, JoiningMember};
+use crate::leader::watch_leader;
 use crate::log_storage::LogStorage;
+use crate::member_state::MemberState;
 use crate::members::{Candidate, Members};
 use crate::network::Network;
+use crate::options::ControlOptions;
 use crate::proposer::{Change, PendingProposal, Proposer};
-use crate::quorum::{self, QuorumDescription};
-use crate::rpc::{Request, Response};
+use crate::rpc::{QuorumDescription, Request, Response};
 use crate::rpc_client::Identity;
-use crate::server::{Inbound, Server};
+use crate::server::Server;
 use crate::state_machine::{AppliedIndex, Shared, Subscription};
 use crate::store::Store;
 use crate::types::TypeConfig;
 use crate::validation::Receiver;
-use crate::{discovery, log_size};
-
-/// Name of the redb file within the directory.
-pub const METADATA_FILE_NAME: &str = "metadata.redb";
-
-/// Log entries retained before the snapshot, for lagging brokers. A broker that needs the snapshot
-/// itself has to restart.
-const RETAINED_ENTRIES: u64 = 100_000;
+use crate::{discovery, log_size, quorum};
 
 /// A standalone broker elects itself immediately, so reaching this timeout indicates a failure.
 const STANDALONE_ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,53 +42,6 @@ const STANDALONE_ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A boxed future. Boxing compiles the Raft code once, in this crate, instead of in every crate
 /// that awaits it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// Options for [`Control::open`].
-#[derive(Clone, Debug)]
-pub struct ControlOptions {
-    /// The directory of the metadata store. Created if it does not exist.
-    pub directory: PathBuf,
-    /// The id of this broker.
-    pub broker: BrokerId,
-    /// The number of entries after which a snapshot is taken and the log before it is purged.
-    pub snapshot_entries: u64,
-    /// The bytes of records after which a snapshot is taken. The log holds about twice as much at most,
-    /// regardless of `retained_entries`.
-    pub snapshot_bytes: u64,
-    /// The encoded size of the image above which requests cannot enlarge it, in bytes.
-    pub metadata_bytes_max: usize,
-    /// Entries that a member of a cluster keeps before its snapshot.
-    pub retained_entries: u64,
-    /// Receives the counts of faults.
-    pub counters: Arc<FaultCounters>,
-    /// Maximum number of queued proposals.
-    pub pending_proposals_max: usize,
-    /// Maximum number of applied records queued for one subscriber.
-    pub pending_records_max: usize,
-    /// Cluster options, or `None` for a standalone broker.
-    pub peers: Option<PeerOptions>,
-    /// The feature levels that this broker announces when it joins.
-    pub feature_levels: FeatureRange,
-}
-
-impl ControlOptions {
-    /// Returns the default options for a standalone broker.
-    pub fn new(directory: impl Into<PathBuf>, broker: BrokerId) -> Self {
-        Self {
-            directory: directory.into(),
-            broker,
-            snapshot_entries: 5_000,
-            snapshot_bytes: 128 << 20,
-            metadata_bytes_max: corelog_base::limits::METADATA_BYTES_MAX,
-            retained_entries: RETAINED_ENTRIES,
-            counters: Arc::default(),
-            pending_proposals_max: 16_384,
-            pending_records_max: 16_384,
-            peers: None,
-            feature_levels: FeatureRange::SUPPORTED,
-        }
-    }
-}
 
 /// A cloneable handle to the control plane of one broker. Dropping all handles without
 /// [`Control::shutdown`] loses no data.
@@ -255,7 +202,7 @@ impl Control {
             options.snapshot_bytes,
         )));
         let (leader_tx, leader) = watch::channel(None);
-        tasks.push(tokio::spawn(join::watch_leader(raft.clone(), leader_tx)));
+        tasks.push(tokio::spawn(watch_leader(raft.clone(), leader_tx)));
         Ok(Self {
             raft,
             shared,
@@ -551,10 +498,6 @@ impl Control {
     }
 }
 
-pub(crate) fn stopped(error: impl std::fmt::Display) -> ControlError {
-    ControlError::Stopped(error.to_string())
-}
-
 /// The sender of messages from this broker to itself.
 fn local_caller(identity: &Identity) -> Caller {
     Caller {
@@ -631,6 +574,7 @@ mod tests {
     use super::*;
     use crate::database::Database;
     use crate::entry_codec;
+    use crate::options::METADATA_FILE_NAME;
     use crate::types::{Entry, LogId, Proposal};
 
     /// openraft reads all unapplied entries in one call.

@@ -24,9 +24,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use crate::admission::MemberState;
 use crate::entry_codec;
 use crate::error::ControlError;
+use crate::member_state::MemberState;
 use crate::retrying_file::RetryingFile;
 use crate::types::{Entry, LogId, SnapshotMeta, Vote};
 

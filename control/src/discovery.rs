@@ -8,13 +8,11 @@
 //! 1. A discovered address is only a fallback: the recorded address is tried first.
 //! 2. A request for a member is never sent to a peer that identifies as another broker, so no vote counts twice.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_base::ids::BrokerId;
-use corelog_metadata::{BROKERS_MAX, STRING_BYTES_MAX};
 use openraft::Raft;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
@@ -27,51 +25,6 @@ use crate::transport::handshake_error;
 use crate::types::TypeConfig;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The most recently discovered address of each broker. Clones share the table.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct AddressBook(Arc<Mutex<HashMap<u64, Discovered>>>);
-
-#[derive(Debug)]
-struct Discovered {
-    address: String,
-    /// The `host:port` that resolved to `address`, for verifying the broker's certificate.
-    resolved_from: Option<String>,
-}
-
-impl AddressBook {
-    pub(crate) fn insert(&self, broker: BrokerId, address: String, resolved_from: Option<String>) {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let node = u64::from(broker.get());
-        if address.len() <= STRING_BYTES_MAX
-            && (table.len() < BROKERS_MAX || table.contains_key(&node))
-        {
-            table.insert(
-                node,
-                Discovered {
-                    address,
-                    resolved_from,
-                },
-            );
-        }
-    }
-
-    pub(crate) fn addresses(&self) -> Vec<String> {
-        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        table.values().map(|entry| entry.address.clone()).collect()
-    }
-
-    pub(crate) fn get(&self, node: u64) -> Option<String> {
-        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        table.get(&node).map(|entry| entry.address.clone())
-    }
-
-    pub(crate) fn resolved_from(&self, address: &str) -> Option<String> {
-        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let entry = table.values().find(|entry| entry.address == address)?;
-        entry.resolved_from.clone()
-    }
-}
 
 /// Announces `advertised` to all `peers` until the membership records it and a new entry is applied, which proves a quorum.
 pub(crate) async fn run(

@@ -123,3 +123,7 @@ impl From<DecodeError> for ControlError {
         Self::Decode(error)
     }
 }
+
+pub(crate) fn stopped(error: impl std::fmt::Display) -> ControlError {
+    ControlError::Stopped(error.to_string())
+}

@@ -1,4 +1,4 @@
-//! Joins the Raft group at startup and tracks its leader.
+//! Joins the Raft group at startup.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,22 +8,20 @@ use std::time::Duration;
 
 use corelog_base::ids::{BrokerId, ClusterId, IncarnationId};
 use corelog_metadata::{ApplyError, FeatureLevel, FeatureRange};
-use openraft::{BasicNode, Raft, RaftMetrics};
+use openraft::{BasicNode, Raft};
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admission::Admission;
-use crate::counters::FaultCounters;
-use crate::discovery::AddressBook;
+use crate::address_book::AddressBook;
+use crate::admission::{Admission, DUPLICATE_TIMEOUT};
 use crate::error::ControlError;
 use crate::handshake::{ConnectionKind, Secret};
 use crate::members::Members;
 use crate::network::Network;
+use crate::options::PeerOptions;
 use crate::proposer::LEADER_TIMEOUT;
 use crate::rpc::{Request, Response};
 use crate::rpc_client::{Identity, connect};
-use crate::server::Inbound;
 use crate::stream::ControlTls;
 use crate::transport::Outcome;
 use crate::types::TypeConfig;
@@ -34,60 +32,12 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before retrying a peer that is unreachable or is not the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long to wait for another process with the same broker id to exit.
-pub(crate) const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Interval between log messages while startup waits for other brokers.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-
-/// A leader that no quorum has acknowledged for this many milliseconds stops reporting itself as
-/// leader. By then the other voters have elected a successor if they can.
-const QUORUM_TIMEOUT_MS: u64 = 2_000;
 
 /// How long to retry binding an address that is in use, since the previous process may still be
 /// exiting.
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Network and membership options for the control plane of a clustered broker.
-#[derive(Clone, Debug)]
-pub struct PeerOptions {
-    /// The address to listen on.
-    pub listen: SocketAddr,
-    /// The `host:port` that other brokers connect to.
-    pub advertised: String,
-    /// The secret shared by all brokers of the cluster.
-    pub secret: Secret,
-    /// `None` if TLS is off.
-    pub tls: Option<ControlTls>,
-    /// The cluster id.
-    pub cluster: ClusterId,
-    /// The incarnation id of this broker process.
-    pub incarnation: IncarnationId,
-    /// Addresses of the brokers to join through; empty for the first broker of a cluster. Also used
-    /// to find members whose addresses changed.
-    pub seeds: Vec<String>,
-    /// Maximum number of voters: one, three or five.
-    pub voters_max: usize,
-    /// Generates handshake nonces.
-    pub random_id: fn() -> [u8; 16],
-    /// Receives messages and disconnect events from other brokers.
-    pub inbound: mpsc::Sender<Inbound>,
-}
-
-impl PeerOptions {
-    pub(crate) fn identity(&self, broker: BrokerId, counters: &Arc<FaultCounters>) -> Identity {
-        Identity {
-            secret: self.secret.clone(),
-            tls: self.tls.clone(),
-            counters: Arc::clone(counters),
-            cluster: self.cluster,
-            broker,
-            incarnation: self.incarnation,
-            random_id: self.random_id,
-            discovered: AddressBook::default(),
-        }
-    }
-}
 
 pub(crate) async fn listen(address: SocketAddr) -> Result<TcpListener, ControlError> {
     let deadline = Instant::now() + BIND_TIMEOUT;
@@ -349,57 +299,6 @@ impl JoiningMember<'_> {
                 Err(error) => Response::Failed(error.to_string()),
             },
             None => Response::NotLeader(None),
-        }
-    }
-}
-
-fn has_other_voters(metrics: &RaftMetrics<u64, BasicNode>) -> bool {
-    metrics.membership_config.voter_ids().nth(1).is_some()
-}
-
-/// The Raft leader as known to this member. Returns `None` on a leader that has lost contact with
-/// its quorum: it cannot commit, and a successor may have been elected.
-pub(crate) fn leader(metrics: &RaftMetrics<u64, BasicNode>) -> Option<BrokerId> {
-    let is_leader = metrics.current_leader == Some(metrics.id);
-    let since_ack_ms = metrics.millis_since_quorum_ack.unwrap_or(0);
-    if is_leader && has_other_voters(metrics) && since_ack_ms > QUORUM_TIMEOUT_MS {
-        return None;
-    }
-    let leader = metrics.current_leader?;
-    u32::try_from(leader).ok().map(BrokerId)
-}
-
-/// Publishes every leader change to `leader_tx`.
-pub(crate) async fn watch_leader(
-    raft: Raft<TypeConfig>,
-    leader_tx: watch::Sender<Option<BrokerId>>,
-) {
-    let mut metrics = raft.metrics();
-    let quorum_timeout = Duration::from_millis(QUORUM_TIMEOUT_MS);
-    loop {
-        let leader = leader(&metrics.borrow_and_update());
-        leader_tx.send_if_modified(|known| {
-            let has_changed = *known != leader;
-            *known = leader;
-            has_changed
-        });
-        // A healthy leader updates its metrics continuously. Otherwise it has stalled, for example
-        // on a full disk.
-        match timeout(quorum_timeout, metrics.changed()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => return,
-            Err(_) => {
-                let is_leader = {
-                    let metrics = metrics.borrow();
-                    metrics.current_leader == Some(metrics.id) && has_other_voters(&metrics)
-                };
-                if is_leader {
-                    leader_tx.send_if_modified(|known| known.take().is_some());
-                }
-                if metrics.changed().await.is_err() {
-                    return;
-                }
-            }
         }
     }
 }

@@ -16,8 +16,10 @@
 //! 4. Log entries and votes are durable before they are reported to Raft as stored.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+mod address_book;
 mod admission;
 mod join;
+mod inbound;
 mod incarnations;
 mod control;
 mod counters;
@@ -29,10 +31,13 @@ mod error;
 mod rpc;
 pub mod handshake;
 mod rpc_client;
+mod leader;
 mod log_storage;
+mod member_state;
 mod members;
 mod network;
 mod offline;
+mod options;
 mod retrying_file;
 pub mod pending;
 mod proposer;
@@ -42,17 +47,20 @@ mod sockets;
 mod state_machine;
 mod log_size;
 mod store;
+mod stored_state;
 mod stream;
 pub mod transport;
 mod types;
 mod validation;
 
-pub use control::{BoxFuture, Control, ControlOptions, METADATA_FILE_NAME};
+pub use control::{BoxFuture, Control};
 pub use counters::FaultCounters;
 pub use error::ControlError;
-pub use join::{PeerOptions, discover_cluster_id};
-pub use offline::{OfflineStore, StoredState};
-pub use quorum::{QuorumDescription, QuorumMember};
-pub use server::Inbound;
+pub use inbound::Inbound;
+pub use join::discover_cluster_id;
+pub use offline::OfflineStore;
+pub use options::{ControlOptions, METADATA_FILE_NAME, PeerOptions};
+pub use rpc::{QuorumDescription, QuorumMember};
 pub use state_machine::{AppliedIndex, AppliedRecord, Subscription};
+pub use stored_state::StoredState;
 pub use stream::ControlTls;

@@ -17,8 +17,8 @@ use crate::counters::FaultCounters;
 use crate::handshake::ConnectionKind;
 use crate::rpc::{Request, Response};
 use crate::rpc_client::{Identity, RpcClient, Target};
-use crate::types::TypeConfig;
-use crate::validation::{Acknowledged, Invalid, Position, check_append_response, response_vote};
+use crate::types::{Position, TypeConfig};
+use crate::validation::{Acknowledged, Invalid, check_append_response, response_vote};
 
 /// Delay before retrying an unreachable member.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -22,11 +22,7 @@ use crate::handshake::ConnectionKind;
 use crate::network::Network;
 use crate::rpc::{Request, Response};
 use crate::state_machine::{AppliedIndex, Shared};
-use crate::types::{Proposal, TypeConfig};
-
-/// Maximum size of the records of one decision, in bytes.
-pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
-const _: () = assert!(ENTRY_BYTES_MAX > corelog_metadata::record::RECORD_BYTES_MAX);
+use crate::types::{ENTRY_BYTES_MAX, Proposal, TypeConfig};
 
 /// A batch accepts no more decisions once it has reached this size in bytes.
 const ENTRY_BYTES_TARGET: usize = 1 << 20;

@@ -3,40 +3,15 @@
 use std::time::Duration;
 
 use openraft::Raft;
-use serde::{Deserialize, Serialize};
 
 use crate::error::ControlError;
 use crate::handshake::ConnectionKind;
 use crate::network::Network;
-use crate::rpc::{Request, Response};
+use crate::rpc::{QuorumDescription, QuorumMember, Request, Response};
 use crate::types::TypeConfig;
 
 /// Timeout for the leader to confirm its leadership with a quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The state of the metadata quorum. Offsets count log entries and are exclusive.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct QuorumDescription {
-    /// The broker id of the leader.
-    pub leader: u64,
-    /// The leader's Raft term.
-    pub term: u64,
-    /// The end of the entries that the leader has committed and applied.
-    pub high_watermark: u64,
-    /// All voters and learners, ordered by broker id.
-    pub members: Vec<QuorumMember>,
-}
-
-/// One member of the metadata quorum.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct QuorumMember {
-    /// The broker id.
-    pub broker: u64,
-    /// Whether the member is a voter rather than a learner.
-    pub is_voter: bool,
-    /// The end of the member's log, or `None` if the member has not responded to this leader.
-    pub log_end_offset: Option<u64>,
-}
 
 /// Describes the quorum if this member leads it and a majority confirms that.
 pub(crate) async fn describe_as_leader(raft: &Raft<TypeConfig>) -> Option<QuorumDescription> {

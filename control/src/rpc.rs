@@ -12,13 +12,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::admission::Status;
-use crate::quorum::QuorumDescription;
-use crate::types::TypeConfig;
+use crate::member_state::Status;
+use crate::types::{ENTRY_BYTES_MAX, TypeConfig, byte_string};
 
 /// Maximum frame body in bytes. Fits an append that ends with an entry of the maximum size, or a snapshot chunk.
 const BODY_BYTES_MAX: usize = 64 << 20;
-const _: () = assert!(BODY_BYTES_MAX > APPEND_BYTES_TARGET + 2 * crate::proposer::ENTRY_BYTES_MAX);
+const _: () = assert!(BODY_BYTES_MAX > APPEND_BYTES_TARGET + 2 * ENTRY_BYTES_MAX);
 
 /// An append takes no further entry once it has this many bytes. openraft limits only their number, and waits only one
 /// heartbeat interval for the response.
@@ -92,6 +91,30 @@ pub(crate) enum Response {
     Status(Box<Status>),
 }
 
+/// The state of the metadata quorum. Offsets count log entries and are exclusive.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct QuorumDescription {
+    /// The broker id of the leader.
+    pub leader: u64,
+    /// The leader's Raft term.
+    pub term: u64,
+    /// The end of the entries that the leader has committed and applied.
+    pub high_watermark: u64,
+    /// All voters and learners, ordered by broker id.
+    pub members: Vec<QuorumMember>,
+}
+
+/// One member of the metadata quorum.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct QuorumMember {
+    /// The broker id.
+    pub broker: u64,
+    /// Whether the member is a voter rather than a learner.
+    pub is_voter: bool,
+    /// The end of the member's log, or `None` if the member has not responded to this leader.
+    pub log_end_offset: Option<u64>,
+}
+
 pub(crate) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
     postcard::to_allocvec(message).map_err(io::Error::other)
 }
@@ -143,30 +166,6 @@ pub(crate) async fn read_frame(
     Ok((correlation_id, body))
 }
 
-/// Copies a `Vec<u8>` as a whole. Serde otherwise visits each byte, which is slow for the large entry that
-/// creates thousands of partitions. Postcard encodes both forms identically.
-pub(crate) mod byte_string {
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_bytes(bytes)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        <&[u8]>::deserialize(from).map(Vec::from)
-    }
-
-    #[test]
-    fn encoding_equals_that_of_a_sequence() {
-        let records: Vec<u8> = (0..=255).collect();
-        let sequence = super::encode(&records).ok();
-        assert_eq!(
-            super::encode(&crate::types::Proposal { records }).ok(),
-            sequence
-        );
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
@@ -175,6 +174,13 @@ mod tests {
 
     use super::*;
     use crate::types::{Entry, LogId, Proposal};
+
+    #[test]
+    fn byte_string_is_encoded_like_a_sequence() {
+        let records: Vec<u8> = (0..=255).collect();
+        let sequence = encode(&records).ok();
+        assert_eq!(encode(&Proposal { records }).ok(), sequence);
+    }
 
     #[tokio::test]
     async fn raft_messages_round_trip() {

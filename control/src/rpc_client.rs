@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use crate::address_book::AddressBook;
 use crate::counters::FaultCounters;
-use crate::discovery::AddressBook;
 use crate::handshake::{Caller, ConnectionKind, Secret};
 use crate::rpc::{Request, Response, decode, encode, read_frame, write_frame};
 use crate::stream::{ControlTls, Stream};

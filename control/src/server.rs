@@ -20,6 +20,7 @@ use crate::admission::Admission;
 use crate::counters::FaultCounters;
 use crate::early_election::replace_exited_leader;
 use crate::handshake::{Caller, ConnectionKind};
+use crate::inbound::Inbound;
 use crate::incarnations::Incarnations;
 use crate::members::Members;
 use crate::pending::PendingSockets;
@@ -55,22 +56,6 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Delay after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-
-/// An event from the control-plane listener that the broker must handle.
-#[derive(Debug)]
-pub enum Inbound {
-    /// A controller message that expects a response.
-    Message {
-        /// The sender.
-        from: Caller,
-        /// The encoded message, which is opaque to the control plane.
-        payload: Vec<u8>,
-        /// The channel for the response. If it is dropped, a remote sender times out.
-        response: oneshot::Sender<Vec<u8>>,
-    },
-    /// A broker closed its last message connection, so its process has most likely exited.
-    Disconnected(Caller),
-}
 
 /// Handles requests from other brokers.
 #[derive(Clone)]

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use crate::database::Database;
 use crate::error::ControlError;
 use crate::log_storage::blocking;
-use crate::offline::StoredState;
+use crate::stored_state::StoredState;
 use crate::types::{
     Entry, LogId, Membership, Outcome, Proposal, Snapshot, SnapshotMeta, StorageError,
     StorageIoError, TypeConfig,

@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 
 use corelog_metadata::DecodeError;
 
-use crate::admission::MemberState;
-use crate::control::{ControlOptions, METADATA_FILE_NAME, stopped};
 use crate::database::Database;
-use crate::error::ControlError;
+use crate::error::{ControlError, stopped};
+use crate::member_state::MemberState;
+use crate::options::{ControlOptions, METADATA_FILE_NAME};
 use crate::state_machine::StateMachine;
 use crate::types::Vote;
 

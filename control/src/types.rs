@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::Cursor;
 
-use openraft::BasicNode;
+use openraft::{BasicNode, LeaderId};
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
@@ -29,7 +29,7 @@ pub(crate) type Vote = openraft::Vote<u64>;
 /// The payload of a log entry: concatenated encoded metadata records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
-    #[serde(with = "crate::rpc::byte_string")]
+    #[serde(with = "byte_string")]
     pub(crate) records: Vec<u8>,
 }
 
@@ -44,4 +44,30 @@ impl fmt::Display for Proposal {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     pub(crate) rejected: Vec<(u32, String)>,
+}
+
+/// The vote and the last log entry of a member. A log is truncated only under a higher vote, so a member with intact
+/// storage is never below a position that it has acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub(crate) vote: LeaderId<u64>,
+    pub(crate) log: Option<LogId>,
+}
+
+/// Maximum size of the records of one decision, in bytes.
+pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
+const _: () = assert!(ENTRY_BYTES_MAX > corelog_metadata::record::RECORD_BYTES_MAX);
+
+/// Copies a `Vec<u8>` as a whole. Serde otherwise visits each byte, which is slow for the large entry that
+/// creates thousands of partitions. Postcard encodes both forms identically.
+pub(crate) mod byte_string {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(bytes)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        <&[u8]>::deserialize(from).map(Vec::from)
+    }
 }

@@ -19,14 +19,14 @@ use openraft::raft::{
     VoteRequest,
 };
 use openraft::{BasicNode, EntryPayload, LeaderId, LogIdOptionExt, Raft, SnapshotSegmentId};
-use serde::{Deserialize, Serialize};
 
 use crate::database::Database;
 use crate::log_storage::blocking;
-use crate::proposer::ENTRY_BYTES_MAX;
 use crate::rpc::Response;
 use crate::state_machine;
-use crate::types::{LogId, Proposal, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use crate::types::{
+    ENTRY_BYTES_MAX, LogId, Position, Proposal, Snapshot, SnapshotMeta, TypeConfig, Vote,
+};
 
 /// Largest accepted term and log index. Incrementing either cannot overflow in practice.
 const NUMBER_MAX: u64 = 1 << 62;
@@ -45,14 +45,6 @@ macro_rules! require {
             return Err(format!($($reason)+));
         }
     };
-}
-
-/// The vote and the last log entry of a member. A log is truncated only under a higher vote, so a member with intact
-/// storage is never below a position that it has acknowledged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Position {
-    pub(crate) vote: LeaderId<u64>,
-    pub(crate) log: Option<LogId>,
 }
 
 impl Position {

@@ -6,9 +6,9 @@ use corelog_base::ids::BrokerId;
 use openraft::Config;
 
 use super::*;
-use crate::control::ControlOptions;
 use crate::log_storage::LogStorage;
 use crate::network::Network;
+use crate::options::ControlOptions;
 use crate::store::Store;
 use crate::types::{Entry, Membership};
 

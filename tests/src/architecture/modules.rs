@@ -10,12 +10,6 @@ use super::source::{SourceFile, code_only, without_tests};
 
 /// The modules that are still part of a cycle, by source directory. Entries may only be removed.
 const KNOWN_CYCLES: &[(&str, &str)] = &[
-    ("client/src/", "tokio transport"),
-    (
-        "control/src/",
-        "admission control database discovery early_election join log_size log_storage members \
-         network offline proposer quorum rpc rpc_client server state_machine store validation",
-    ),
     (
         "engine/batch/src/",
         "build codecs decompression error header headers records varint",
@@ -36,10 +30,6 @@ const KNOWN_CYCLES: &[(&str, &str)] = &[
          request share state_log transaction",
     ),
     ("net/src/", "auth http kafka"),
-    (
-        "net/wire/src/",
-        "api definition messages primitives rejection schema",
-    ),
     (
         "shard/runtime/src/",
         "blocking_pool buffer channel core memory reactor ring stream tasks tcp tenants timers \
