@@ -2,7 +2,7 @@
 //! `CoreState::step` per published batch with two followers, summed over all events from request to
 //! response.
 //!
-//! `cargo run --release -p corelog-tests --example replicated_publish -- 200000` (batches)
+//! `cargo run --release -p corelog-simulator --example replicated_publish -- 200000` (batches)
 //!
 //! Three single-core brokers exchange messages in memory. Disk operations complete immediately and
 //! store nothing.

@@ -1,10 +1,10 @@
-//! The libFuzzer entry point for all targets of `corelog_tests::fuzz`. The binary name selects the
+//! The libFuzzer entry point for all targets of `corelog_fuzzer`. The binary name selects the
 //! target.
 #![no_main]
 
 use std::sync::LazyLock;
 
-use corelog_tests::fuzz::{Target, target_named};
+use corelog_fuzzer::{Target, target_named};
 use libfuzzer_sys::fuzz_target;
 
 static TARGET: LazyLock<Option<Target>> = LazyLock::new(|| target_named(env!("CARGO_BIN_NAME")));

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::http::Connection;
-use corelog_tests::scratch::Scratch;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::http::Connection;
+use corelog_harness::scratch::Scratch;
 
 /// Responds with 200 to every GET on the HTTP port. `/chunked` uses chunked transfer encoding.
 const STUB_BROKER: &str = r#"#!/usr/bin/env python3

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use corelog_tests::broker::binary;
-use corelog_tests::scratch::Scratch;
+use corelog_harness::broker::binary;
+use corelog_harness::scratch::Scratch;
 use toml::{Table, Value};
 
 /// Timeout for the first search, allowing for a machine that is busy with other tests.

@@ -6,10 +6,10 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use corelog_tests::broker::{Broker, Options, binary, free_ports};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::{BrokerSpec, TestCluster, get_json};
-use corelog_tests::{http, wait};
+use corelog_harness::broker::{Broker, Options, binary, free_ports};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::{BrokerSpec, TestCluster, get_json};
+use corelog_harness::{http, wait};
 use serde_json::{Value, json};
 
 use crate::readme;
@@ -206,7 +206,7 @@ fn broker_without_a_partition_gets_one() {
     let mut canary = Canary::new(cluster.addresses().join(","));
     canary.start(FAST);
     // Either broker 1 or broker 4 has no replica, as if it had just been added.
-    let metadata = corelog_tests::zones::metadata(&cluster.addresses()).unwrap();
+    let metadata = corelog_harness::zones::metadata(&cluster.addresses()).unwrap();
     let mut topics = metadata.topics.iter();
     let topic = topics
         .find(|topic| topic.name.as_deref() == Some(NAME))

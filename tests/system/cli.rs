@@ -5,9 +5,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use corelog_tests::broker::{Broker, Options, binary, free_ports};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
+use corelog_harness::broker::{Broker, Options, binary, free_ports};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
 use serde_json::Value;
 
 /// Runs commands against a test broker.

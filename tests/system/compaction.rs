@@ -4,10 +4,10 @@ use std::fs;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, batches, decompress, records};
-use corelog_tests::broker::Broker;
-use corelog_tests::kafka::Connection;
-use corelog_tests::wait;
-use corelog_tests::zones::leader;
+use corelog_harness::broker::Broker;
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
+use corelog_harness::zones::leader;
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 

@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use corelog_tests::broker::{Broker, Options, free_ports};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::network::Isolation;
-use corelog_tests::zones::{TestCluster, get_json};
+use corelog_harness::broker::{Broker, Options, free_ports};
+use corelog_harness::network::Isolation;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::{TestCluster, get_json};
 use serde_json::{Value, json};
 
 use crate::security::cli::SecureDev;

@@ -2,13 +2,13 @@
 
 use std::process::Command;
 
-use corelog_tests::broker::{Broker, Options, binary};
-use corelog_tests::container::Sandbox;
-use corelog_tests::http::Connection;
-use corelog_tests::message_api;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::TestCluster;
-use corelog_tests::zones::load::Load;
+use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::container::Sandbox;
+use corelog_harness::http::Connection;
+use corelog_harness::message_api;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::TestCluster;
+use corelog_harness::zones::load::Load;
 
 const WARNING: &str = "falling back to epoll";
 

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use corelog_tests::broker::{BINARY_VARIABLE, binary};
-use corelog_tests::scratch::Scratch;
+use corelog_harness::broker::{BINARY_VARIABLE, binary};
+use corelog_harness::scratch::Scratch;
 
 fn run(script: &str) {
     let scratch = Scratch::new("deployment").unwrap();

@@ -27,10 +27,10 @@ use std::process::Command;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef};
-use corelog_tests::access::Access;
-use corelog_tests::broker::{Broker, Options, binary};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::{http, kafka, message_api, wait};
+use corelog_harness::access::Access;
+use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::{http, kafka, message_api, wait};
 use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, ErrorCode};
 use serde_json::{Value, json};
 
@@ -547,7 +547,7 @@ fn assert_tenant(broker: &Broker, manifest: &Manifest, phase: &str) {
     assert_eq!(denied, ErrorCode::TOPIC_AUTHORIZATION_FAILED, "{phase}");
     assert_offsets(&mut alice, manifest, phase);
     assert_producers(&mut alice, manifest, phase);
-    let quotas = corelog_tests::zones::get_json(broker, "/v1/tenants/shop/quotas");
+    let quotas = corelog_harness::zones::get_json(broker, "/v1/tenants/shop/quotas");
     assert_eq!(quotas, Some(json!({ "partitions": 7 })), "{phase}");
 }
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::http::Connection;
-use corelog_tests::message_api::{self, Message};
-use corelog_tests::package_index::{KeyedLine, keyed_lines};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::http::Connection;
+use corelog_harness::message_api::{self, Message};
+use corelog_harness::package_index::{KeyedLine, keyed_lines};
 
 const LINES: usize = 120_000;
 const PARTITIONS: u32 = 8;

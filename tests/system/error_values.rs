@@ -3,9 +3,9 @@
 use std::process::Command;
 
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::broker::{Broker, Options, binary};
-use corelog_tests::zones::TestCluster;
-use corelog_tests::{http, kafka, message_api};
+use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::zones::TestCluster;
+use corelog_harness::{http, kafka, message_api};
 use serde_json::{Value, json};
 
 #[track_caller]

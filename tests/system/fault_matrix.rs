@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use corelog_tests::broker::binary;
-use corelog_tests::scratch::Scratch;
+use corelog_harness::broker::binary;
+use corelog_harness::scratch::Scratch;
 use serde_json::Value;
 
 use crate::is_long;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::wait;
-use corelog_tests::{http, kafka, message_api};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::wait;
+use corelog_harness::{http, kafka, message_api};
 use corelog_wire::frame::{decode_response, encode_request};
 use corelog_wire::{
     DecodeLimits, ErrorCode, FetchPartition, FetchRequest, FetchTopic, PartitionProduceData,

@@ -1,7 +1,7 @@
 //! When a consumer group gets an added partition, and where it starts to read it (`docs/partitions.md`).
 
 use corelog_client::core::{ConsumerSettings, StartAt};
-use corelog_tests::wait;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use crate::delivery::transactions::transact;

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::clients::PROGRAMS_VARIABLE;
-use corelog_tests::zones::TestCluster;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::clients::PROGRAMS_VARIABLE;
+use corelog_harness::zones::TestCluster;
 use serde_json::Value;
 
 const TOPICS: &str = "TopicCommand";

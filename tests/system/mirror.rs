@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::broker::{Broker, binary};
-use corelog_tests::zones::load::{self, Load};
-use corelog_tests::{http, wait};
+use corelog_harness::broker::{Broker, binary};
+use corelog_harness::zones::load::{self, Load};
+use corelog_harness::{http, wait};
 use corelog_wire::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
     DescribeMirrorRequest, ErrorCode, ListGroupsRequest, OffsetCommitRequest,

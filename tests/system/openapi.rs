@@ -5,10 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::http::Connection;
-use corelog_tests::message_api;
-use corelog_tests::scratch::Scratch;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::http::Connection;
+use corelog_harness::message_api;
+use corelog_harness::scratch::Scratch;
 use serde_json::{Value, json};
 
 /// Environment variable with the path of the schemathesis executable.

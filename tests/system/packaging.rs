@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use corelog_tests::access::Access;
-use corelog_tests::broker::binary;
-use corelog_tests::certificates::Authority;
-use corelog_tests::http::Connection;
-use corelog_tests::scratch::Scratch;
+use corelog_harness::access::Access;
+use corelog_harness::broker::binary;
+use corelog_harness::certificates::Authority;
+use corelog_harness::http::Connection;
+use corelog_harness::scratch::Scratch;
 
 /// Timeout for all brokers to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,9 +12,9 @@ use corelog_client::core::{
 use corelog_client::tokio::{Client, Consumer, Producer};
 use corelog_client::transport::{ClientSettings, wall_ms};
 use corelog_client::wire::ErrorCode;
-use corelog_tests::http::Connection;
-use corelog_tests::wait;
-use corelog_tests::zones::leader;
+use corelog_harness::http::Connection;
+use corelog_harness::wait;
+use corelog_harness::zones::leader;
 use serde_json::{Value, json};
 
 use crate::delivery::{Fixture, payloads, receipts};
@@ -712,7 +712,7 @@ fn kafka_consumers_drain_the_source_first() {
     grow(&fixture, 2);
     fixture.publish("t", &[(&key, "new")]);
     let bootstrap = fixture.cluster.addresses().join(",");
-    for classic in corelog_tests::clients::installed() {
+    for classic in corelog_harness::clients::installed() {
         let incremental = classic.with_consumer_protocol();
         for (index, client) in [classic].into_iter().chain(&incremental).enumerate() {
             let group = format!("{}-{index}", client.name);

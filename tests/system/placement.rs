@@ -7,8 +7,8 @@ use std::process::{Command, Output, Stdio};
 use corelog_batch::{BatchBuilder, BatchOptions, KeyHash};
 use corelog_client::core::{ProducerRecord, ProducerSettings};
 use corelog_client::tokio::Producer;
-use corelog_tests::clients::{self, Load};
-use corelog_tests::wait;
+use corelog_harness::clients::{self, Load};
+use corelog_harness::wait;
 use corelog_wire::{ApiVersionsRequest, ErrorCode};
 use serde_json::{Value, json};
 

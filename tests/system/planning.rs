@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use corelog_tests::broker::binary;
-use corelog_tests::scratch::Scratch;
+use corelog_harness::broker::binary;
+use corelog_harness::scratch::Scratch;
 use serde_json::Value;
 
 fn run(arguments: &[&str]) -> Output {

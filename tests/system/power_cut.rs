@@ -10,8 +10,8 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use corelog_tests::power_cut::{Options, PowerCut, control};
-use corelog_tests::scratch::Scratch;
+use corelog_harness::power_cut::{Options, PowerCut, control};
+use corelog_harness::scratch::Scratch;
 
 /// A file system mounted in a scratch directory. It is unmounted before the directory is removed.
 struct Fixture {

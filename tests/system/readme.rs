@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use corelog_tests::broker::{Broker, Options, binary};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
-use corelog_tests::zones::TestCluster;
+use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
+use corelog_harness::zones::TestCluster;
 
 use crate::security::cli::SecureDev;
 

@@ -9,12 +9,12 @@ use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{ManifestSummary, RemoteLog, TopicSettings};
 use corelog_engine::tier::TopicState;
 use corelog_engine::tier::format::{Manifest, ObjectName, TopicDescription, decode, encode};
-use corelog_tests::broker::{Broker, Options, binary};
-use corelog_tests::kafka::Connection;
-use corelog_tests::object_store::{S3Server, directory_arguments, files};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
-use corelog_tests::zones::{BrokerSpec, TestCluster, leader};
+use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::kafka::Connection;
+use corelog_harness::object_store::{S3Server, directory_arguments, files};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
+use corelog_harness::zones::{BrokerSpec, TestCluster, leader};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use corelog_tests::broker::binary;
+use corelog_harness::broker::binary;
 use serde_json::Value;
 
 /// Timeout for steps that complete immediately on an idle machine.

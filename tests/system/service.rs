@@ -5,8 +5,8 @@ use std::net::TcpStream;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::{http, kafka, message_api, wait};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::{http, kafka, message_api, wait};
 use corelog_wire::frame::encode_request;
 use corelog_wire::{
     DescribeGroupsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic, JoinGroupRequest,

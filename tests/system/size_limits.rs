@@ -8,12 +8,12 @@ use corelog_batch::{
     Compression, HEADER_BYTES, HeaderRef, batches, decompress, recompress, record_refs,
 };
 use corelog_engine::limits::{SETTING_VALUE_BYTES_MAX, TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::kafka::Connection;
-use corelog_tests::object_store::directory_arguments;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
-use corelog_tests::zones::{TestCluster, leader};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::kafka::Connection;
+use corelog_harness::object_store::directory_arguments;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
+use corelog_harness::zones::{TestCluster, leader};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 

@@ -8,14 +8,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use corelog_tests::http;
-use corelog_tests::kafka::Connection;
-use corelog_tests::power_cut::{self, PowerCut};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::load::{Load, ProducerHistory, batch, read, value};
-use corelog_tests::zones::network::Network;
-use corelog_tests::zones::slow_links::SlowLinks;
-use corelog_tests::zones::{BrokerSpec, TestCluster, get_json, leader, partition_states};
+use corelog_harness::http;
+use corelog_harness::kafka::Connection;
+use corelog_harness::network::Network;
+use corelog_harness::power_cut::{self, PowerCut};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::load::{Load, ProducerHistory, batch, read, value};
+use corelog_harness::zones::slow_links::SlowLinks;
+use corelog_harness::zones::{BrokerSpec, TestCluster, get_json, leader, partition_states};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
@@ -637,7 +637,7 @@ fn last_surviving_zone_returns_only_retriable_errors() {
         // Keep fetching until after the survivor has given up its leaderships.
         while rejected == 0 || started_at.elapsed() < Duration::from_secs(5) {
             assert!(
-                started_at.elapsed() < corelog_tests::wait::TIMEOUT,
+                started_at.elapsed() < corelog_harness::wait::TIMEOUT,
                 "no fetch was rejected"
             );
             for partition in 0..PARTITIONS {

@@ -1,7 +1,7 @@
 //! Parsers and state machines for client authentication. Callers supply the time and randomness.
 //!
 //! Invariants:
-//! 1. No input causes a panic. `tests/src/fuzz/authentication.rs` fuzzes every parser.
+//! 1. No input causes a panic. `tests/fuzzer/src/authentication.rs` fuzzes every parser.
 //! 2. Secrets are compared in constant time, and appear in no error or `Debug` output.
 //! 3. An unknown user causes the same work and the same messages as a wrong password.
 

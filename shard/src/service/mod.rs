@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! 1. Adapters reach cores, the control plane and the metadata image only through this module.
-//!    `tests/src/architecture/rules.rs` enforces this.
+//!    `tests/architecture/src/rules.rs` enforces this.
 //! 2. Every operation is authorized on the core that received it, before any part of it is sent.
 //!    Holding a [`PartitionId`] grants no access. It is authorized again by a broker to which it is
 //!    forwarded, before a retry, and after a wait for records or for a rebalance.

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::http::Connection;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::TestCluster;
-use corelog_tests::{message_api, power_cut, wait};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::http::Connection;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::TestCluster;
+use corelog_harness::{message_api, power_cut, wait};
 use serde_json::{Value, json};
 
 use super::{Disk, fetch_count};

@@ -3,15 +3,15 @@
 use std::fs;
 use std::time::Duration;
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::crash::ledger::History;
-use corelog_tests::crash::load::{Addresses, Load};
-use corelog_tests::crash::{PARTITIONS, TOPIC, check};
-use corelog_tests::http::Connection;
-use corelog_tests::object_store::files;
-use corelog_tests::power_cut::rng::SplitMix64;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::{kafka, message_api, power_cut, wait};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::crash::ledger::History;
+use corelog_harness::crash::load::{Addresses, Load};
+use corelog_harness::crash::{PARTITIONS, TOPIC, check};
+use corelog_harness::http::Connection;
+use corelog_harness::object_store::files;
+use corelog_harness::power_cut::rng::SplitMix64;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::{kafka, message_api, power_cut, wait};
 use serde_json::json;
 
 use super::Disk;

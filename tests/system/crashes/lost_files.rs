@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::broker::{Broker, Options, binary};
-use corelog_tests::object_store::files;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
-use corelog_tests::zones::{BrokerSpec, TestCluster};
+use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::object_store::files;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
+use corelog_harness::zones::{BrokerSpec, TestCluster};
 use corelog_wire::{ErrorCode, FetchPartition, FetchRequest, FetchTopic};
 use serde_json::{Value, json};
 

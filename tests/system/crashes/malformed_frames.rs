@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::{http, kafka, message_api};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::{http, kafka, message_api};
 use corelog_wire::{API_VERSIONS, ErrorCode};
 
 const TOPIC: &str = "orders";

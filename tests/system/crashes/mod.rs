@@ -14,11 +14,11 @@ mod restarts;
 
 use std::fs;
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::http::Connection;
-use corelog_tests::message_api;
-use corelog_tests::power_cut::{self, PowerCut};
-use corelog_tests::scratch::Scratch;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::http::Connection;
+use corelog_harness::message_api;
+use corelog_harness::power_cut::{self, PowerCut};
+use corelog_harness::scratch::Scratch;
 
 /// A power-cut file system in a scratch directory. It is unmounted before the directory is removed.
 struct Disk {

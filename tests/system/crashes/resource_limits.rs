@@ -7,10 +7,10 @@ use std::{fs, thread};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::message_api::{self, create_topic};
-use corelog_tests::wait;
-use corelog_tests::{http, kafka};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::message_api::{self, create_topic};
+use corelog_harness::wait;
+use corelog_harness::{http, kafka};
 use corelog_wire::frame::encode_request;
 use corelog_wire::{
     ErrorCode, FetchPartition, FetchRequest, FetchTopic, MetadataRequest, PartitionProduceData,

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::http::Connection;
-use corelog_tests::message_api;
-use corelog_tests::wait;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::http::Connection;
+use corelog_harness::message_api;
+use corelog_harness::wait;
 
 use super::fetch_count;
 

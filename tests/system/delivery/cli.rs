@@ -1,7 +1,7 @@
 //! `consume --share`, `dlq` and the `group` commands for share groups.
 
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
 use corelog_wire::{
     ErrorCode, OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };

@@ -1,6 +1,6 @@
 //! Dead letters and redrives, as specified in `docs/dead-letters.md`.
 
-use corelog_tests::wait;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::{Fixture, payloads};

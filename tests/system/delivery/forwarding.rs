@@ -3,8 +3,8 @@
 use corelog_batch::headers::{self, dead_letter};
 use corelog_batch::payload::PayloadRef;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, batches};
-use corelog_tests::kafka::Connection;
-use corelog_tests::wait;
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
 use corelog_wire::*;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use corelog_client::batch::partition_for_key;
-use corelog_tests::wait;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::{Fixture, payloads};

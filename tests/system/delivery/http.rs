@@ -7,9 +7,9 @@ use std::time::UNIX_EPOCH;
 
 use corelog_batch::headers::DELIVER_AT;
 use corelog_batch::{BatchBuilder, BatchOptions, HeaderRef};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::wait;
-use corelog_tests::zones::TestCluster;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::wait;
+use corelog_harness::zones::TestCluster;
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 

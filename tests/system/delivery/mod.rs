@@ -15,9 +15,9 @@ pub mod transactions;
 mod sqlite_examples;
 mod zone_failures;
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::wait;
-use corelog_tests::zones::{TestCluster, leader};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::wait;
+use corelog_harness::zones::{TestCluster, leader};
 use serde_json::{Value, json};
 
 /// A lease that does not expire during a test, in milliseconds.

@@ -14,7 +14,7 @@ use corelog_client::transport::{
     Client, ClientSettings, Producer, Runtime, ShareConsumer, Worker, wall_ms,
 };
 use corelog_client::wire::ErrorCode;
-use corelog_tests::{wait, zones};
+use corelog_harness::{wait, zones};
 use serde_json::json;
 
 use super::{Fixture, LONG_LEASE_MS};

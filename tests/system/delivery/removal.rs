@@ -1,6 +1,6 @@
 //! Messages that retention, DeleteRecords or compaction removes before a share group has finished them.
 
-use corelog_tests::wait;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::{Fixture, payloads};

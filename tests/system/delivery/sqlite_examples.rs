@@ -3,7 +3,7 @@
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Output};
 
-use corelog_tests::scratch::Scratch;
+use corelog_harness::scratch::Scratch;
 use serde_json::json;
 
 use super::Fixture;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use corelog_tests::wait;
+use corelog_harness::wait;
 use corelog_wire::*;
 use serde_json::Value::Null;
 use serde_json::{Value, json};

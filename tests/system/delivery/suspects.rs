@@ -1,6 +1,6 @@
 //! The isolation of suspects for HTTP workers that identify themselves.
 
-use corelog_tests::wait;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::{Fixture, LONG_LEASE_MS, payloads};

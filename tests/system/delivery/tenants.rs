@@ -1,6 +1,6 @@
 //! Quotas and access control for the workers of a share group.
 
-use corelog_tests::wait;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::{LONG_LEASE_MS, receipts};

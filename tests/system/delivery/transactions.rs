@@ -1,8 +1,8 @@
 //! Share groups on a topic with transactions and compaction.
 
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::kafka::Connection;
-use corelog_tests::wait;
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
 use corelog_wire::*;
 use serde_json::{Value, json};
 

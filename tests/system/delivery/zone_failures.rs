@@ -4,13 +4,13 @@
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
-use corelog_tests::delivery::{
+use corelog_delivery_checker::{
     Action, Cause, Content, DeadLetter, Delivery, History, Message, Order, Policy, Received,
     Redrive, Reply, Settlement, Span, Status,
 };
-use corelog_tests::http::Connection;
-use corelog_tests::sim::rng::Rng;
-use corelog_tests::wait;
+use corelog_harness::http::Connection;
+use corelog_harness::power_cut::rng::SplitMix64;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::Fixture;
@@ -158,7 +158,7 @@ impl Workload {
     }
 
     /// Sends one request to a random running broker. Returns `Null` if there is no response.
-    fn send(&self, verb: &str, body: &Value, rng: &mut Rng) -> Value {
+    fn send(&self, verb: &str, body: &Value, rng: &mut SplitMix64) -> Value {
         let addresses = self.addresses.iter().cycle().skip(rng.below(3) as usize);
         let connection = addresses
             .take(3)
@@ -175,7 +175,7 @@ impl Workload {
     }
 
     /// Fetches and processes some messages. `receipts` has the worker's earlier deliveries.
-    fn work(&self, receipts: &mut Vec<(Value, usize)>, rng: &mut Rng) {
+    fn work(&self, receipts: &mut Vec<(Value, usize)>, rng: &mut SplitMix64) {
         std::thread::sleep(Duration::from_millis(20));
         if self.state().is_paused {
             return;
@@ -222,7 +222,7 @@ impl Workload {
         }
     }
 
-    fn settle(&self, (message, index): &(Value, usize), action: Action, rng: &mut Rng) {
+    fn settle(&self, (message, index): &(Value, usize), action: Action, rng: &mut SplitMix64) {
         let (verb, mut request) = match action {
             Action::Extend(lease_ms) => ("extend", json!({ "lease_ms": lease_ms })),
             Action::Nack(Cause::Permanent, _) => ("nack", json!({ "error_class": "permanent" })),
@@ -394,7 +394,7 @@ fn delivery_invariants_hold_when_zones_fail_during_retries_and_redrives() {
     let workers = (0..12).map(|seed| {
         let (workload, running) = (workloads[seed % 4].clone(), Arc::downgrade(&running));
         std::thread::spawn(move || {
-            let (mut receipts, mut rng) = (Vec::new(), Rng::new(seed as u64));
+            let (mut receipts, mut rng) = (Vec::new(), SplitMix64::new(seed as u64));
             while running.strong_count() > 0 {
                 workload.work(&mut receipts, &mut rng);
             }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use corelog_tests::broker::Broker;
-use corelog_tests::scratch::Scratch;
+use corelog_harness::broker::Broker;
+use corelog_harness::scratch::Scratch;
 use serde_json::{Value, json};
 
 use crate::health::get;

@@ -7,14 +7,14 @@ mod series;
 
 use std::process::Command;
 
-use corelog_tests::broker::{Broker, Options, binary};
-use corelog_tests::http::Connection;
-use corelog_tests::message_api;
-use corelog_tests::power_cut::{self, PowerCut};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
-use corelog_tests::zones::network::Network;
-use corelog_tests::zones::{BrokerSpec, TestCluster, partition_states};
+use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::http::Connection;
+use corelog_harness::message_api;
+use corelog_harness::network::Network;
+use corelog_harness::power_cut::{self, PowerCut};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
+use corelog_harness::zones::{BrokerSpec, TestCluster, partition_states};
 use serde_json::{Value, json};
 
 use crate::health::alerts::Scrape;

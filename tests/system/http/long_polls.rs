@@ -3,7 +3,7 @@
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::Duration;
 
-use corelog_tests::http::Connection;
+use corelog_harness::http::Connection;
 use serde_json::{Value, json};
 
 use super::{Fixture, payloads};

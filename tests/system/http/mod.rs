@@ -11,9 +11,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::http::{Connection, Response};
-use corelog_tests::wait;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::http::{Connection, Response};
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 /// A broker and a connection to it.

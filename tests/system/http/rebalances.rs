@@ -1,6 +1,6 @@
 //! Incremental rebalances of HTTP members.
 
-use corelog_tests::wait;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::long_polls::{JOIN, long_poll, post_in_background};

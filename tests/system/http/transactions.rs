@@ -6,7 +6,7 @@ use std::process::Stdio;
 use corelog_client::core::ProducerSettings;
 use corelog_client::tokio::{Client, TransactionalProducer};
 use corelog_client::transport::{ClientSettings, GroupOffsets, TransactionSettings};
-use corelog_tests::wait;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::Fixture;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use corelog_tests::kafka::Connection;
-use corelog_tests::{http, message_api};
+use corelog_harness::kafka::Connection;
+use corelog_harness::{http, message_api};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterableConfig, CreatePartitionsAssignment,
     CreatePartitionsRequest, CreatePartitionsTopic, DeleteRecordsPartition, DeleteRecordsRequest,

@@ -1,7 +1,7 @@
 //! Admin requests that describe topics, log directories and producers.
 
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::kafka::Connection;
+use corelog_harness::kafka::Connection;
 use corelog_wire::{
     ApiVersionsRequest, DescribeLogDirsRequest, DescribeProducersRequest,
     DescribeProducersRequestTopic, DescribeTopicPartitionsRequest, ErrorCode, MetadataRequest,

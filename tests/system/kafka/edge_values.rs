@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use corelog_tests::broker::{Broker, Options};
+use corelog_harness::broker::{Broker, Options};
 
 use crate::native_client::kafka::Kafka;
 

@@ -3,9 +3,9 @@
 use std::thread;
 
 use bytes::Bytes;
-use corelog_tests::broker::Broker;
-use corelog_tests::kafka::Connection;
-use corelog_tests::zones::get_json;
+use corelog_harness::broker::Broker;
+use corelog_harness::kafka::Connection;
+use corelog_harness::zones::get_json;
 use corelog_wire::consumer_protocol::encode_subscription;
 use corelog_wire::{
     ErrorCode, HeartbeatRequest, JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,

@@ -14,8 +14,8 @@ use std::net::TcpStream;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::broker::{Broker, Options, free_ports};
-use corelog_tests::{http, kafka, message_api};
+use corelog_harness::broker::{Broker, Options, free_ports};
+use corelog_harness::{http, kafka, message_api};
 use corelog_wire::{
     ApiVersionsRequest, ErrorCode, FetchPartition, FetchPartitionData, FetchRequest, FetchTopic,
     LeaderEpochEndOffset, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::{http, kafka, message_api};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::{http, kafka, message_api};
 use corelog_wire::{ErrorCode, InitProducerIdRequest};
 
 use super::{Fixture, TOPIC};

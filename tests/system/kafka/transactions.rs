@@ -10,10 +10,10 @@ use std::fs;
 
 use corelog_batch::transaction::Visibility;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::kafka::Connection;
-use corelog_tests::zones::{TestCluster, leader};
-use corelog_tests::{http, message_api, wait};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::kafka::Connection;
+use corelog_harness::zones::{TestCluster, leader};
+use corelog_harness::{http, message_api, wait};
 use corelog_wire::*;
 
 use super::{Fixture, TOPIC};

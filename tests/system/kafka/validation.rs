@@ -1,6 +1,6 @@
 //! Validation of topic names and configs, and the resulting error messages.
 
-use corelog_tests::kafka::Connection;
+use corelog_harness::kafka::Connection;
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterableConfig, CreatableTopic,
     CreatableTopicConfig, CreatableTopicResult, CreateTopicsRequest, DescribeConfigsRequest,

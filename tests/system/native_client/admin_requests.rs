@@ -1,9 +1,9 @@
 //! Admin requests whose behavior Kafka defines. The same checks run against Apache Kafka.
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::kafka::Connection;
-use corelog_tests::wait;
-use corelog_tests::zones::TestCluster;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
+use corelog_harness::zones::TestCluster;
 use corelog_wire::*;
 
 const TOPIC: &str = "administered";

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use corelog_client::tokio::Tokio;
-use corelog_tests::broker::binary;
+use corelog_harness::broker::binary;
 
 use crate::runtimes::on_tokio;
 

@@ -9,7 +9,7 @@ use corelog_client::core::{
     ConsumerSettings, FetchError, GroupError, GroupSettings, ProducerSettings, StartAt,
 };
 use corelog_client::transport::{Client, ClientError, Consumer, NewTopic, Producer, Runtime};
-use corelog_tests::broker::Broker;
+use corelog_harness::broker::Broker;
 use corelog_wire::{CreatePartitionsRequest, CreatePartitionsTopic};
 
 use super::{
@@ -297,7 +297,7 @@ on_both_runtimes!(
 );
 async fn classic_member_consumes_while_its_group_is_converted_and_back<R: Runtime>(broker: Broker) {
     let (mut native, _) = active_and_joining_members::<R>(&broker).await;
-    let open = || corelog_tests::http::Connection::open(&broker.http_address()).unwrap();
+    let open = || corelog_harness::http::Connection::open(&broker.http_address()).unwrap();
     let (mut http, mut joiner) = (open(), open());
     let join = serde_json::json!({ "topics": [TOPIC], "session_timeout_ms": 600_000, "instance_id": "http" });
     let joining = std::thread::spawn(move || {

@@ -14,7 +14,7 @@ use corelog_client::tokio::Tokio;
 use corelog_client::transport::{
     Client, ClientError, ClientSettings, Consumer, NewTopic, Producer, Runtime, Tls, TlsSettings,
 };
-use corelog_tests::scratch::Scratch;
+use corelog_harness::scratch::Scratch;
 use corelog_wire::MetadataRequest;
 use serde_json::Value;
 

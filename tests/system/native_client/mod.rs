@@ -19,7 +19,7 @@ use corelog_client::monoio::Monoio;
 use corelog_client::transport::{
     Client, ClientSettings, Consumer, NewTopic, Producer, Runtime, wall_ms,
 };
-use corelog_tests::broker::{Broker, Options, free_ports};
+use corelog_harness::broker::{Broker, Options, free_ports};
 
 use crate::runtimes::{on_both_runtimes, on_monoio};
 

@@ -11,7 +11,7 @@ use corelog_client::core::{
     ProducerSettings, PublishError, PublishFailure, StartAt,
 };
 use corelog_client::transport::{Consumer, Producer, Runtime};
-use corelog_tests::broker::Broker;
+use corelog_harness::broker::Broker;
 
 use crate::native_client::{PARTITIONS, TOPIC, WAIT_MS, connect, create_topic, results, sorted};
 use crate::runtimes::on_both_runtimes;

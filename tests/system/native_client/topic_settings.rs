@@ -12,12 +12,12 @@ use corelog_batch::{BatchBuilder, BatchOptions, Codec, decompress, verify_stored
 use corelog_client::tokio::Tokio;
 use corelog_client::transport::{Client, ClientError, ClientSettings, NewTopic, wall_ms};
 use corelog_engine::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX};
-use corelog_tests::broker::{Broker, binary};
-use corelog_tests::kafka::Connection;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
-use corelog_tests::zones::{TestCluster, get_json, leader};
-use corelog_tests::{http, message_api};
+use corelog_harness::broker::{Broker, binary};
+use corelog_harness::kafka::Connection;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
+use corelog_harness::zones::{TestCluster, get_json, leader};
+use corelog_harness::{http, message_api};
 use corelog_wire::{DescribeConfigsRequest, DescribeConfigsResource, ErrorCode};
 use serde_json::{Value, json};
 

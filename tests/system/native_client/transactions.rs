@@ -11,8 +11,8 @@ use corelog_client::transport::{
     TransactionError, TransactionSettings, TransactionalProducer,
 };
 use corelog_client::wire::{ErrorCode, FindCoordinatorRequest};
-use corelog_tests::broker::Broker;
-use corelog_tests::zones::TestCluster;
+use corelog_harness::broker::Broker;
+use corelog_harness::zones::TestCluster;
 
 use super::{TOPIC, WAIT_MS, number, publish, results, sorted, start_broker};
 use crate::runtimes::{on_both_runtimes, on_tokio};

@@ -17,8 +17,8 @@ use corelog_client::transport::{
     WorkerEvent,
 };
 use corelog_client::wire::ErrorCode;
-use corelog_tests::object_store::{Fault, S3Server};
-use corelog_tests::wait;
+use corelog_harness::object_store::{Fault, S3Server};
+use corelog_harness::wait;
 use serde_json::json;
 
 use super::{Fixture, LARGE_BYTES, sample};

@@ -5,9 +5,9 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
-use corelog_tests::http::Connection;
-use corelog_tests::object_store::Fault;
-use corelog_tests::wait;
+use corelog_harness::http::Connection;
+use corelog_harness::object_store::Fault;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::{

@@ -10,11 +10,11 @@ mod tenants;
 use std::path::PathBuf;
 
 use corelog_batch::payload::hex;
-use corelog_tests::access::Access;
-use corelog_tests::http::{Connection, Response};
-use corelog_tests::object_store::{all_files, directory_arguments};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
+use corelog_harness::access::Access;
+use corelog_harness::http::{Connection, Response};
+use corelog_harness::object_store::{all_files, directory_arguments};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use crate::security::{OPERATOR, Secured, Setup};

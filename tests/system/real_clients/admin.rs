@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::clients::{Client, Load};
-use corelog_tests::kafka;
-use corelog_tests::wait;
-use corelog_tests::zones::leader;
+use corelog_harness::clients::{Client, Load};
+use corelog_harness::kafka;
+use corelog_harness::wait;
+use corelog_harness::zones::leader;
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_tests::clients::{Admin, Client};
+use corelog_harness::clients::{Admin, Client};
 use serde_json::Value;
 
 use super::cluster::ClusterFixture;

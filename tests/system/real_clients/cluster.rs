@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use corelog_tests::broker::{Broker, Options, free_ports};
-use corelog_tests::http::Connection;
-use corelog_tests::message_api;
-use corelog_tests::zones::{BrokerSpec, TestCluster, get_json};
+use corelog_harness::broker::{Broker, Options, free_ports};
+use corelog_harness::http::Connection;
+use corelog_harness::message_api;
+use corelog_harness::zones::{BrokerSpec, TestCluster, get_json};
 
 /// The brokers under test and their bootstrap addresses.
 pub struct ClusterFixture {

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use corelog_tests::clients::{Client, Consumer, Load, installed};
-use corelog_tests::{kafka, wait};
+use corelog_harness::clients::{Client, Consumer, Load, installed};
+use corelog_harness::{kafka, wait};
 use corelog_wire::ListGroupsRequest;
 
 use super::cluster::ClusterFixture;

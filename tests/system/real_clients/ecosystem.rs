@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::clients::PROGRAMS_VARIABLE;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::TestCluster;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::clients::PROGRAMS_VARIABLE;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::TestCluster;
 
 /// Runs a scenario, and kills and restarts brokers at its request.
 fn run(mut cluster: TestCluster, arguments: &[&str]) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_tests::clients::{Client, Load, Record};
+use corelog_harness::clients::{Client, Load, Record};
 use serde_json::{Value, json};
 
 use super::admin_checker::AdminChecker;

@@ -5,9 +5,9 @@ use std::fs;
 
 use bytes::Bytes;
 use corelog_batch::{Codec, batches, decompress, records};
-use corelog_tests::broker::Broker;
-use corelog_tests::clients::{CODECS, Client, Load, Record};
-use corelog_tests::message_api;
+use corelog_harness::broker::Broker;
+use corelog_harness::clients::{CODECS, Client, Load, Record};
+use corelog_harness::message_api;
 
 use super::cluster::ClusterFixture;
 use super::for_each_client;

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use corelog_tests::clients::{CODECS, Client, Load};
-use corelog_tests::zones::{TestCluster, partition_states};
+use corelog_harness::clients::{CODECS, Client, Load};
+use corelog_harness::zones::{TestCluster, partition_states};
 use serde_json::{Value, json};
 
 use super::cluster::ClusterFixture;

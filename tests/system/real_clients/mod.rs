@@ -16,7 +16,7 @@ mod offsets;
 use std::thread;
 use std::time::Instant;
 
-use corelog_tests::clients::{Client, installed};
+use corelog_harness::clients::{Client, installed};
 
 use cluster::ClusterFixture;
 

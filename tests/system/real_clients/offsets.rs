@@ -1,7 +1,7 @@
 //! Offset commits that only some clients send.
 
-use corelog_tests::clients::{Client, Load, installed};
-use corelog_tests::wait;
+use corelog_harness::clients::{Client, Load, installed};
+use corelog_harness::wait;
 use serde_json::json;
 
 use super::cluster::ClusterFixture;

@@ -1,7 +1,7 @@
 //! Creates topics and configures groups through the Kafka API, for tests that also run on Apache Kafka.
 
-use corelog_tests::kafka::Connection;
-use corelog_tests::wait;
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
 use corelog_wire::{
     CreatableTopic, CreateTopicsRequest, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterableConfig, WireString,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::thread;
 
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, headers};
-use corelog_tests::clients::{CODECS, Client, Consumer, Load, installed};
-use corelog_tests::{kafka, wait, zones};
+use corelog_harness::clients::{CODECS, Client, Consumer, Load, installed};
+use corelog_harness::{kafka, wait, zones};
 use corelog_wire::{DescribeShareGroupOffsetsRequest, DescribeShareOffsetsGroup};
 use serde_json::json;
 

@@ -7,15 +7,15 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::http::{Connection, Response};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
 use corelog_net::auth::LOGIN_BYTES_MAX;
 use corelog_net::http::limits::{
     ENTRY_BYTES, HEADERS_MAX, NAME_BYTES_MAX, PAGE_BYTES_MAX, PATH_BYTES_MAX,
 };
 use corelog_net::http::{JsonBody, ROUTES, RouteSpec, openapi_response};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::http::{Connection, Response};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
 use corelog_wire::ListGroupsRequest;
 use corelog_wire::consumer_protocol::{Assignment, encode_assignment, encode_subscription};
 use serde_json::{Value, json};

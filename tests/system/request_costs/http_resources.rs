@@ -3,9 +3,9 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
+use corelog_harness::wait;
 use corelog_net::http::RouteSpec;
 use corelog_net::http::limits::{NAME_BYTES_MAX, RECEIPTS_MAX};
-use corelog_tests::wait;
 use serde_json::{Value, json};
 
 use super::{ADMIN, Fixture, TENANT};

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_engine::tenant::limits::{ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX};
-use corelog_tests::access::Access;
-use corelog_tests::object_store::directory_arguments;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
+use corelog_harness::access::Access;
+use corelog_harness::object_store::directory_arguments;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
 use corelog_wire::frame::{RequestHeader, encode_request};
 use corelog_wire::schema::measure;
 use corelog_wire::*;

@@ -3,9 +3,9 @@
 use std::io::Write;
 use std::net::TcpStream;
 
+use corelog_harness::access::Access;
+use corelog_harness::wait;
 use corelog_net::http::limits::NAME_BYTES_MAX;
-use corelog_tests::access::Access;
-use corelog_tests::wait;
 use corelog_wire::ListGroupsRequest;
 
 use super::{Fixture, GROUP, TOPIC};

@@ -16,8 +16,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use bytes::Bytes;
-use corelog_tests::access::Access;
-use corelog_tests::scratch::Scratch;
+use corelog_harness::access::Access;
+use corelog_harness::scratch::Scratch;
 use corelog_wire::{
     JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse, SyncGroupRequest,
     SyncGroupRequestAssignment,

@@ -1,7 +1,7 @@
 //! Reads everything that the tenant has stored, through every reader.
 
+use corelog_harness::{http, kafka};
 use corelog_net::http::ROUTES;
-use corelog_tests::{http, kafka};
 use corelog_wire::*;
 use serde_json::{Value, json};
 

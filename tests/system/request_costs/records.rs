@@ -7,9 +7,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use corelog_batch::headers::{APPLICATION_HEADERS_MAX, DELIVER_AT, MESSAGE_ID, OBJECT};
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec, HeaderRef};
-use corelog_tests::access::Access;
-use corelog_tests::broker::Broker;
-use corelog_tests::{kafka, wait};
+use corelog_harness::access::Access;
+use corelog_harness::broker::Broker;
+use corelog_harness::{kafka, wait};
 use corelog_wire::*;
 use serde_json::{Value, json};
 

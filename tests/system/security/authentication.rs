@@ -4,9 +4,9 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, SystemTime};
 
-use corelog_tests::access::{Access, Stream};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::{kafka, wait};
+use corelog_harness::access::{Access, Stream};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::{kafka, wait};
 use corelog_wire::frame::encode_request;
 use corelog_wire::{
     ErrorCode, FetchPartition, FetchRequest, FetchTopic, MetadataRequest, Request,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use std::{fs, thread};
 
-use corelog_tests::access::Access;
-use corelog_tests::{kafka, wait};
+use corelog_harness::access::Access;
+use corelog_harness::{kafka, wait};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, DeleteTopicState, DeleteTopicsRequest,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeGroupsRequest, ErrorCode,

@@ -10,11 +10,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_engine::tenant::Quota;
-use corelog_tests::broker::{Broker, Options, binary, free_ports};
-use corelog_tests::certificates::Authority;
-use corelog_tests::issuer::{AUDIENCE, ISSUER, IssuerKey};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
+use corelog_harness::broker::{Broker, Options, binary, free_ports};
+use corelog_harness::certificates::Authority;
+use corelog_harness::issuer::{AUDIENCE, ISSUER, IssuerKey};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::{OPERATOR, Setup};

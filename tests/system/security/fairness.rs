@@ -7,7 +7,7 @@ use std::thread;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::{kafka, wait};
+use corelog_harness::{kafka, wait};
 use corelog_wire::frame::encode_request;
 use corelog_wire::{
     ErrorCode, FetchPartition, FetchRequest, FetchTopic, MetadataRequest, PartitionProduceData,

@@ -1,6 +1,6 @@
 //! Hot keys are reported only to users who may read the topic.
 
-use corelog_tests::wait;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::{OPERATOR, Setup};

@@ -3,10 +3,10 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
-use corelog_tests::access::{Access, Stream};
-use corelog_tests::fuzz::{mutation::mutate, target_named};
-use corelog_tests::power_cut::rng::SplitMix64;
-use corelog_tests::{http, wait};
+use corelog_fuzzer::{mutation::mutate, target_named};
+use corelog_harness::access::{Access, Stream};
+use corelog_harness::power_cut::rng::SplitMix64;
+use corelog_harness::{http, wait};
 use corelog_wire::frame::encode_request;
 use corelog_wire::{ApiVersionsRequest, Request, SaslAuthenticateRequest, SaslHandshakeRequest};
 

@@ -27,12 +27,12 @@ use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::access::Access;
-use corelog_tests::broker::{Broker, Options, binary};
-use corelog_tests::certificates::Authority;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::{BrokerSpec, TestCluster};
-use corelog_tests::{http, kafka, wait};
+use corelog_harness::access::Access;
+use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::certificates::Authority;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::{BrokerSpec, TestCluster};
+use corelog_harness::{http, kafka, wait};
 use serde_json::{Value, json};
 
 /// The name of the first operator.

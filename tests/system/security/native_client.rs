@@ -16,8 +16,8 @@ use corelog_client::transport::{
     NewTopic, PatternType, Producer, ResourceType, Runtime, ShareConsumer, Tls, TlsSettings,
     Worker,
 };
-use corelog_tests::certificates::{Authority, Identity};
-use corelog_tests::wait;
+use corelog_harness::certificates::{Authority, Identity};
+use corelog_harness::wait;
 use corelog_wire::ErrorCode;
 use serde_json::json;
 

@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use corelog_tests::access::Access;
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::certificates::Authority;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::TestCluster;
-use corelog_tests::zones::network::Network;
-use corelog_tests::{http, kafka, wait};
+use corelog_harness::access::Access;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::certificates::Authority;
+use corelog_harness::network::Network;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::TestCluster;
+use corelog_harness::{http, kafka, wait};
 use serde_json::json;
 
 use super::authentication::{is_served, whoami};

@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::access::Access;
-use corelog_tests::{http, kafka, wait};
+use corelog_harness::access::Access;
+use corelog_harness::{http, kafka, wait};
 use corelog_wire::{
     CreatableTopic, CreateTopicsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic,
     HeartbeatRequest, JoinGroupRequest, MetadataRequest, PartitionProduceData, ProduceRequest,

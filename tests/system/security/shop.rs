@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use corelog_tests::issuer::{AUDIENCE, ISSUER, IssuerKey};
-use corelog_tests::scratch::Scratch;
+use corelog_harness::issuer::{AUDIENCE, ISSUER, IssuerKey};
+use corelog_harness::scratch::Scratch;
 
 use super::{Secured, Setup};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use std::{fs, thread};
 
-use corelog_tests::clients::{Client, Load, installed};
+use corelog_harness::clients::{Client, Load, installed};
 use serde_json::json;
 
 use super::shop::{Shop, TENANT, token};

@@ -6,11 +6,11 @@ use std::net::TcpStream;
 use std::os::unix::fs::symlink;
 use std::sync::Arc;
 
-use corelog_tests::access::{Access, Stream};
-use corelog_tests::broker::{Broker, Options, free_ports};
-use corelog_tests::certificates::{Authority, Identity};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::{http, kafka, wait};
+use corelog_harness::access::{Access, Stream};
+use corelog_harness::broker::{Broker, Options, free_ports};
+use corelog_harness::certificates::{Authority, Identity};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::{http, kafka, wait};
 use corelog_wire::{ErrorCode, MetadataRequest};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;

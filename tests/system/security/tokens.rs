@@ -5,12 +5,12 @@ use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
-use corelog_tests::access::Login;
-use corelog_tests::certificates::Authority;
-use corelog_tests::issuer::{AUDIENCE, ISSUER, IssuerKey, claims};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
-use corelog_tests::zones::network::Isolation;
+use corelog_harness::access::Login;
+use corelog_harness::certificates::Authority;
+use corelog_harness::issuer::{AUDIENCE, ISSUER, IssuerKey, claims};
+use corelog_harness::network::Isolation;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};

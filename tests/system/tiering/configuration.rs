@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use corelog_tests::broker::free_ports;
-use corelog_tests::object_store::{Fault, S3Server, directory_arguments};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::BrokerSpec;
+use corelog_harness::broker::free_ports;
+use corelog_harness::object_store::{Fault, S3Server, directory_arguments};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::BrokerSpec;
 use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 
 use super::*;
@@ -145,11 +145,11 @@ fn minio_fails_the_probe_if_it_accepts_forged_signatures() {
 #[test]
 fn missing_store_directory_is_unavailable_and_not_empty() {
     // Without its default store, which is part of the data directory, a broker does not start.
-    let mount = corelog_tests::scratch::Scratch::new("corelog-store").unwrap();
+    let mount = corelog_harness::scratch::Scratch::new("corelog-store").unwrap();
     let store = mount.path().join("objects");
     fs::create_dir(&store).unwrap();
     let mut fixture = start(
-        corelog_tests::object_store::directory_arguments(&store),
+        corelog_harness::object_store::directory_arguments(&store),
         None,
     );
     let mut partition = Partition::create(&fixture, "a");

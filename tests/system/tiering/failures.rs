@@ -5,10 +5,10 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use corelog_tests::broker::binary;
+use corelog_harness::broker::binary;
 
-use corelog_tests::object_store::{Fault, S3Server, directory_arguments};
-use corelog_tests::scratch::Scratch;
+use corelog_harness::object_store::{Fault, S3Server, directory_arguments};
+use corelog_harness::scratch::Scratch;
 
 use super::*;
 

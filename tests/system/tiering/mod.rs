@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, batches, decompress, records};
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::kafka::Connection;
-use corelog_tests::object_store::files;
-use corelog_tests::wait;
-use corelog_tests::zones::{TestCluster, leader};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::kafka::Connection;
+use corelog_harness::object_store::files;
+use corelog_harness::wait;
+use corelog_harness::zones::{TestCluster, leader};
 use corelog_wire::{ErrorCode, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use serde_json::{Value, json};
 

@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use corelog_tests::broker::binary;
-use corelog_tests::clients::installed;
-use corelog_tests::object_store::directory_arguments;
-use corelog_tests::scratch::Scratch;
+use corelog_harness::broker::binary;
+use corelog_harness::clients::installed;
+use corelog_harness::object_store::directory_arguments;
+use corelog_harness::scratch::Scratch;
 use corelog_wire::DescribeLogDirsRequest;
 
 use super::*;

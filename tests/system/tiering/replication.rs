@@ -3,10 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use corelog_tests::broker::binary;
-use corelog_tests::object_store::directory_arguments;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::BrokerSpec;
+use corelog_harness::broker::binary;
+use corelog_harness::object_store::directory_arguments;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::BrokerSpec;
 
 use super::*;
 

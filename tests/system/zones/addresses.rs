@@ -2,11 +2,11 @@
 
 use std::net::TcpListener;
 
-use corelog_tests::broker::free_ports;
-use corelog_tests::kafka::Connection;
-use corelog_tests::wait;
-use corelog_tests::zones::load::Load;
-use corelog_tests::zones::{BrokerSpec, TestCluster, metadata};
+use corelog_harness::broker::free_ports;
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
+use corelog_harness::zones::load::Load;
+use corelog_harness::zones::{BrokerSpec, TestCluster, metadata};
 use corelog_wire::FindCoordinatorRequest;
 
 use super::recovery::corelog;

@@ -1,9 +1,9 @@
 //! Placement and leader balancing by measured load. These tests need `CORELOG_LONG=1`, because they
 //! sustain megabytes per second for up to two minutes.
 
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::wait;
-use corelog_tests::zones::{TestCluster, leader, partition_states};
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::wait;
+use corelog_harness::zones::{TestCluster, leader, partition_states};
 use serde_json::json;
 
 use crate::is_long;

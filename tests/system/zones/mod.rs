@@ -15,13 +15,13 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::broker::{Broker, binary};
-use corelog_tests::http;
-use corelog_tests::kafka::Connection;
-use corelog_tests::message_api;
-use corelog_tests::wait;
-use corelog_tests::zones::load::{Load, ProducerHistory, batch};
-use corelog_tests::zones::{TestCluster, leader, metadata, partition_states};
+use corelog_harness::broker::{Broker, binary};
+use corelog_harness::http;
+use corelog_harness::kafka::Connection;
+use corelog_harness::message_api;
+use corelog_harness::wait;
+use corelog_harness::zones::load::{Load, ProducerHistory, batch};
+use corelog_harness::zones::{TestCluster, leader, metadata, partition_states};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterPartitionReassignmentsRequest, AlterableConfig,
     ElectLeadersRequest, ElectLeadersTopic, ErrorCode, ListOffsetsPartition, ListOffsetsRequest,

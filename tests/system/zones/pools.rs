@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use corelog_tests::broker::binary;
-use corelog_tests::wait;
-use corelog_tests::zones::load::Load;
-use corelog_tests::zones::{BrokerSpec, TestCluster};
+use corelog_harness::broker::binary;
+use corelog_harness::wait;
+use corelog_harness::zones::load::Load;
+use corelog_harness::zones::{BrokerSpec, TestCluster};
 
 #[test]
 fn tenant_moves_to_its_pool_under_load() {

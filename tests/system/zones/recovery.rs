@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use corelog_tests::broker::{Broker, binary};
-use corelog_tests::kafka::Connection;
-use corelog_tests::wait;
-use corelog_tests::zones::load::{Load, batch, read, value};
-use corelog_tests::zones::{BrokerSpec, TestCluster, cluster_status, leader};
+use corelog_harness::broker::{Broker, binary};
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
+use corelog_harness::zones::load::{Load, batch, read, value};
+use corelog_harness::zones::{BrokerSpec, TestCluster, cluster_status, leader};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
@@ -147,7 +147,7 @@ fn stale_survivor_serves_its_data_and_rejects_former_members() {
     });
     wait::until("health reports the rejected publishes", || {
         let health =
-            corelog_tests::zones::get_json(survivor, "/v1/cluster/health").unwrap_or_default();
+            corelog_harness::zones::get_json(survivor, "/v1/cluster/health").unwrap_or_default();
         health["status"] == "unavailable" && health.to_string().contains("corelog.durability")
     });
     let fresh = new_producer(survivor);

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use corelog_tests::broker::binary;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
-use corelog_tests::zones::load::Load;
-use corelog_tests::zones::{TestCluster, get_json};
+use corelog_harness::broker::binary;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
+use corelog_harness::zones::load::Load;
+use corelog_harness::zones::{TestCluster, get_json};
 use serde_json::{Value, json};
 
 use super::{PARTITIONS, TOPIC, print_longest_gap};

@@ -11,7 +11,7 @@
 //! 3. A file is not truncated while it is extended, because its length would be unknown.
 //! 4. Unless the files were corrupted, no read is empty and no extension overwrites data.
 //!
-//! `corelog-tests` and the engine's tests include this file by path. Unlike a Cargo feature, that neither compiles the
+//! The simulator, the fuzzer and the engine's tests include this file by path. Unlike a Cargo feature, that neither compiles the
 //! log twice nor reaches a release build through feature unification.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Behavior that KIP-848 and KIP-932 define, checked on both corelog and Apache Kafka.
 
-use corelog_tests::{kafka, wait};
+use corelog_harness::{kafka, wait};
 use corelog_wire::*;
 
 use super::{ACCEPT, MEMBER_ID, Member, RELEASE, message, partition, range};

@@ -5,7 +5,7 @@ mod sessions;
 mod settings;
 mod suspects;
 
-use corelog_tests::{kafka, wait};
+use corelog_harness::{kafka, wait};
 use corelog_wire::*;
 
 use crate::security::authorization::message;

@@ -1,6 +1,6 @@
 //! The guarantees of share sessions that go beyond KIP-932, and requests with receipts.
 
-use corelog_tests::{wait, zones};
+use corelog_harness::{wait, zones};
 use corelog_wire::*;
 use serde_json::json;
 
@@ -26,7 +26,7 @@ fn members(fixture: &Fixture, name: &'static str, contract: &str) -> [Member; 2]
     });
     let mut members = [(); 2].map(|()| {
         Member::new(
-            corelog_tests::kafka::Connection::open(&leader).unwrap(),
+            corelog_harness::kafka::Connection::open(&leader).unwrap(),
             name,
         )
     });

@@ -1,7 +1,7 @@
 //! Group settings on the Kafka wire and over HTTP.
 
-use corelog_tests::kafka::Connection;
-use corelog_tests::wait;
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use super::Member;

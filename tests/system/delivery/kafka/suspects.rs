@@ -1,7 +1,7 @@
 //! A client that fetches from several leaders at once, and crashes on poison messages.
 
-use corelog_tests::kafka::Connection;
-use corelog_tests::wait;
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
 use corelog_wire::*;
 use serde_json::json;
 

@@ -4,8 +4,8 @@ use std::time::UNIX_EPOCH;
 
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_engine::share::ERROR_BYTES_MAX;
+use corelog_harness::wait;
 use corelog_net::kafka::share_session::UNACKNOWLEDGED_MAX;
-use corelog_tests::wait;
 use corelog_wire::*;
 use serde_json::json;
 

@@ -8,8 +8,8 @@ use corelog_batch::{BatchBuilder, BatchOptions, Codec};
 use corelog_engine::limits::{
     MEMBER_BLOB_BYTES_MAX, OFFSET_METADATA_BYTES_MAX, TOPIC_NAME_BYTES_MAX,
 };
+use corelog_harness::{kafka, wait};
 use corelog_net::kafka::group_heartbeats::SHARE_MEMBER_ID_BYTES_MAX;
-use corelog_tests::{kafka, wait};
 use corelog_wire::*;
 use serde_json::{Value as Json, json};
 

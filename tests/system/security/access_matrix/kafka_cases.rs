@@ -1,7 +1,7 @@
 //! Requests for each Kafka API.
 
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_tests::access::Login as Credentials;
+use corelog_harness::access::Login as Credentials;
 use corelog_wire::*;
 
 use super::Needs::{self, Acls, Admin, Listing, Login, Nothing, Operator};

@@ -9,11 +9,11 @@ mod kafka_cases;
 use std::collections::BTreeMap;
 use std::io;
 
+use corelog_harness::access::Access;
+use corelog_harness::object_store::directory_arguments;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::{kafka, wait};
 use corelog_net::http::ROUTES;
-use corelog_tests::access::Access;
-use corelog_tests::object_store::directory_arguments;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::{kafka, wait};
 use corelog_wire::{API_VERSIONS, ApiKey, FindCoordinatorRequest};
 use serde_json::{Value, json};
 

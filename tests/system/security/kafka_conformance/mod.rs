@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Display};
 use std::{fs, io};
 
-use corelog_tests::access::Access;
-use corelog_tests::kafka::Connection;
+use corelog_harness::access::Access;
+use corelog_harness::kafka::Connection;
 use corelog_wire::{MetadataRequest, Request, SaslAuthenticateRequest, SaslHandshakeRequest};
 
 use super::{OPERATOR, Setup, password};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use corelog_tests::kafka::Connection;
-use corelog_tests::wait;
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
 use corelog_wire::*;
 
 use super::administration::{

@@ -1,0 +1,60 @@
+//! Checks the repository against its architecture rules.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+use std::path::Path;
+
+use corelog_architecture::rules::{
+    API_RESTRICTIONS, check_engine_no_std, check_names, check_restricted_apis,
+    check_safety_comments, check_variable_names,
+};
+use corelog_architecture::source::SourceFile;
+use corelog_architecture::{
+    Violation, check_alerts_documented, check_alerts_tested, check_crate_layering,
+    check_dependencies_documented, check_documented_paths, check_fault_coverage,
+    check_features_monitored, check_lints_inherited, check_module_cycles, check_monitored_metrics,
+    check_versions_pinned, read_repository,
+};
+
+/// A rule's name and the function that finds its violations.
+type Rule = (&'static str, fn(&[SourceFile]) -> Vec<Violation>);
+
+const RULES: &[Rule] = &[
+    ("crates depend only on lower layers", check_crate_layering),
+    ("modules form no new cycles", check_module_cycles),
+    ("variables are descriptive", check_variable_names),
+    ("versions are pinned", check_versions_pinned),
+    ("lints are inherited", check_lints_inherited),
+    ("the engine is no_std", check_engine_no_std),
+    (
+        "restricted identifiers appear only where allowed",
+        |files| check_restricted_apis(files, API_RESTRICTIONS),
+    ),
+    ("names are descriptive", check_names),
+    ("unsafe code has a safety comment", check_safety_comments),
+    ("paths in documents exist", check_documented_paths),
+    ("dependencies are documented", check_dependencies_documented),
+    ("documented faults have tests", check_fault_coverage),
+    ("monitored metrics exist", check_monitored_metrics),
+    ("alerts are documented", check_alerts_documented),
+    ("alerts are tested", check_alerts_tested),
+    ("features are monitored", check_features_monitored),
+];
+
+#[test]
+fn repository_follows_architecture_rules() {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = package.ancestors().nth(2).unwrap();
+    let files = read_repository(root).unwrap();
+    assert!(files.len() > 10, "the repository was not found at {root:?}");
+    let mut violation_count = 0;
+    for (name, rule) in RULES {
+        for violation in rule(&files) {
+            eprintln!("{violation} [{name}]");
+            violation_count += 1;
+        }
+    }
+    assert_eq!(
+        violation_count, 0,
+        "{violation_count} architecture rule violations"
+    );
+}

@@ -1,0 +1,445 @@
+//! Starts, stops, kills and restarts a broker process under test.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::net::{Ipv4Addr, TcpListener};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::access::Access;
+use crate::container::Sandbox;
+use crate::network::Host;
+use crate::scratch::Scratch;
+use crate::{http, kafka};
+
+/// Environment variable with the path of the binary under test. Defaults to
+/// the one built with the tests.
+pub const BINARY_VARIABLE: &str = "CORELOG_BIN";
+
+/// Timeout for broker startup and shutdown.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Ports for brokers under test. No other part of the project listens in this range.
+const PORT_RANGE: Range<u16> = 10_000..20_000;
+/// Maximum number of consecutive ports that a caller may request.
+const PORTS_MAX: usize = 16;
+/// Amount of broker log output printed when a test fails.
+const LOG_TAIL_BYTES: u64 = 16 << 10;
+
+/// Broker startup options.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Number of cores. 0 selects the default of 2.
+    pub cores: usize,
+    /// Data directory. Defaults to a scratch directory.
+    pub data_directory: Option<PathBuf>,
+    /// The executable. Defaults to [`binary`].
+    pub program: Option<PathBuf>,
+    /// Extra arguments for `corelog dev`, or for `corelog serve` if the broker is a cluster member.
+    pub arguments: Vec<String>,
+    /// Whether `arguments` configure the broker as a cluster member.
+    pub is_cluster_member: bool,
+    /// The test network host to run on. Defaults to the local host.
+    pub host: Option<Host>,
+    /// Shell commands to run first, such as `ulimit`. `$0` is the data directory. Commands that
+    /// include `mount` run in a private mount namespace, which requires root.
+    pub setup: Option<String>,
+}
+
+/// A broker process, killed on drop. If the test is panicking, the tail of the broker log is
+/// printed first.
+#[derive(Debug)]
+pub struct Broker {
+    options: Options,
+    scratch: Scratch,
+    kafka_port: u16,
+    http_port: u16,
+    child: Option<Child>,
+    /// Restrictions for the next process.
+    pub sandbox: Option<Sandbox>,
+    /// How the harness connects for readiness, status and metrics.
+    pub access: Access,
+}
+
+impl Broker {
+    /// Starts a broker and waits until it is ready.
+    ///
+    /// # Errors
+    /// Fails if the binary is missing, the process exits, or startup times out. The last two errors
+    /// include the log tail.
+    pub fn start(options: Options) -> io::Result<Self> {
+        let mut broker = Self::new(options)?;
+        broker.restart()?;
+        Ok(broker)
+    }
+
+    /// Creates a broker without starting it.
+    ///
+    /// # Errors
+    /// Fails if no ports are free or the scratch directory cannot be created.
+    pub fn new(options: Options) -> io::Result<Self> {
+        let [kafka_port, http_port] = free_ports()?;
+        Ok(Self {
+            options,
+            scratch: Scratch::new("corelog-broker")?,
+            kafka_port,
+            http_port,
+            child: None,
+            sandbox: Sandbox::from_environment(),
+            access: Access::default(),
+        })
+    }
+
+    /// Sets the executable for the next start.
+    pub fn upgrade_to(&mut self, program: PathBuf) {
+        self.options.program = Some(program);
+    }
+
+    /// Adds a flag for the next start, or replaces its value.
+    pub fn set_argument(&mut self, flag: &str, value: &str) {
+        let arguments = &mut self.options.arguments;
+        match arguments.iter().position(|argument| argument == flag) {
+            Some(index) => arguments[index + 1] = value.to_owned(),
+            None => arguments.extend([flag, value].map(str::to_owned)),
+        }
+    }
+
+    /// Starts the process with the same ports and data directory, waits until it is ready, and
+    /// returns the startup time.
+    ///
+    /// # Errors
+    /// See [`Broker::start`].
+    pub fn restart(&mut self) -> io::Result<Duration> {
+        let started = self.spawn()?;
+        self.wait_ready()?;
+        Ok(started.elapsed())
+    }
+
+    /// Starts the process without waiting for readiness, and returns the start time.
+    ///
+    /// # Errors
+    /// Fails if the binary is missing or the broker is already running.
+    pub fn spawn(&mut self) -> io::Result<Instant> {
+        if self.child.is_some() {
+            return Err(io::Error::other("the broker is already running"));
+        }
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.log_path())?;
+        let cores = match self.options.cores {
+            0 => 2,
+            cores => cores,
+        };
+        let program = match &self.options.program {
+            Some(program) => program.clone(),
+            None => binary()?,
+        };
+        let mut command = match (&self.options.host, &self.options.setup) {
+            (Some(host), _) => host.command(&program),
+            (None, Some(setup)) => {
+                let mut shell = Command::new("unshare");
+                shell.args(setup.contains("mount ").then_some("--mount"));
+                shell.args(["sh", "-ec", &format!("{setup}; exec \"$@\"")]);
+                shell.arg(self.data_directory()).arg(program);
+                shell
+            }
+            (None, None) => Command::new(program),
+        };
+        let listeners = if self.options.is_cluster_member {
+            [
+                ("--kafka-listen", self.kafka_address()),
+                ("--http-listen", self.http_address()),
+            ]
+        } else {
+            [
+                ("--kafka-port", self.kafka_port.to_string()),
+                ("--http-port", self.http_port.to_string()),
+            ]
+        };
+        command
+            .arg(if self.options.is_cluster_member {
+                "serve"
+            } else {
+                "dev"
+            })
+            .arg("--data-dir")
+            .arg(self.data_directory())
+            .args(["--cores", &cores.to_string()]);
+        for (flag, value) in listeners {
+            if !self
+                .options
+                .arguments
+                .iter()
+                .any(|argument| argument == flag)
+            {
+                command.args([flag, &value]);
+            }
+        }
+        command
+            .args(&self.options.arguments)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
+        if let Some(sandbox) = self.sandbox {
+            sandbox.apply(&mut command);
+        }
+        let started = Instant::now();
+        self.child = Some(command.spawn()?);
+        Ok(started)
+    }
+
+    /// Waits until `/health/ready` returns 200.
+    ///
+    /// # Errors
+    /// Fails if the process exits or the wait times out. The error includes the log tail.
+    pub fn wait_ready(&mut self) -> io::Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            if self.is_ready() {
+                return Ok(());
+            }
+            let exit_status = match &mut self.child {
+                Some(child) => child.try_wait()?.map(|status| status.to_string()),
+                None => Some("not started".to_owned()),
+            };
+            if exit_status.is_some() || Instant::now() > deadline {
+                let state =
+                    exit_status.unwrap_or_else(|| "timed out waiting for readiness".to_owned());
+                let tail = self.log_tail();
+                return Err(io::Error::other(format!("broker: {state}; log:\n{tail}")));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Whether `/health/ready` currently returns 200.
+    pub fn is_ready(&self) -> bool {
+        // Probes need no credentials, and the user may not exist yet.
+        let anonymous = Access {
+            login: None,
+            ..self.access.clone()
+        };
+        http::Connection::open_as(&self.http_address(), &anonymous)
+            .and_then(|mut connection| connection.request("GET", "/health/ready", b""))
+            .is_ok_and(|response| response.status == 200)
+    }
+
+    /// Returns a counter from `GET /metrics`, summed over cores and labels.
+    ///
+    /// # Errors
+    /// Fails if the broker does not respond.
+    pub fn counter(&self, name: &str) -> io::Result<u64> {
+        let response = self.http()?.request("GET", "/metrics", b"")?;
+        let text = String::from_utf8_lossy(&response.body).into_owned();
+        let values = text.lines().filter_map(|line| {
+            let rest = line.strip_prefix(name)?;
+            rest.starts_with(['{', ' '])
+                .then(|| rest.rsplit(' ').next())?
+        });
+        Ok(values.filter_map(|value| value.parse::<u64>().ok()).sum())
+    }
+
+    /// Opens an HTTP connection with [`Broker::access`].
+    ///
+    /// # Errors
+    /// See [`http::Connection::open_as`].
+    pub fn http(&self) -> io::Result<http::Connection> {
+        http::Connection::open_as(&self.http_address(), &self.access)
+    }
+
+    /// Opens a Kafka connection with [`Broker::access`].
+    ///
+    /// # Errors
+    /// See [`kafka::Connection::open_as`].
+    pub fn kafka(&self) -> io::Result<kafka::Connection> {
+        kafka::Connection::open_as(&self.kafka_address(), &self.access)
+    }
+
+    /// `host:port` of the Kafka listener.
+    pub fn kafka_address(&self) -> String {
+        format!("{}:{}", self.ip_address(), self.kafka_port)
+    }
+
+    /// `host:port` of the HTTP listener.
+    pub fn http_address(&self) -> String {
+        format!("{}:{}", self.ip_address(), self.http_port)
+    }
+
+    /// The IP address of all listeners.
+    pub fn ip_address(&self) -> Ipv4Addr {
+        let host = self.options.host.as_ref();
+        host.map_or(Ipv4Addr::LOCALHOST, |host| host.address)
+    }
+
+    /// The data directory.
+    pub fn data_directory(&self) -> PathBuf {
+        let default_path = || self.scratch.path().join("data");
+        self.options
+            .data_directory
+            .clone()
+            .unwrap_or_else(default_path)
+    }
+
+    /// Returns the segment files of all partitions, sorted by file name.
+    ///
+    /// # Errors
+    /// Fails if a directory cannot be read.
+    pub fn segments(&self) -> io::Result<Vec<PathBuf>> {
+        let mut directories = vec![self.data_directory().join("topics")];
+        let mut segments = Vec::new();
+        while let Some(directory) = directories.pop() {
+            for entry in fs::read_dir(directory)? {
+                let path = entry?.path();
+                if path.is_dir() {
+                    directories.push(path);
+                } else if path.extension().is_some_and(|extension| extension == "log") {
+                    segments.push(path);
+                }
+            }
+        }
+        segments.sort_by_key(|path| path.file_name().map(OsStr::to_owned));
+        Ok(segments)
+    }
+
+    /// The process ID, if the broker is running.
+    pub fn process_id(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
+    /// Sends SIGKILL and waits for the process to exit. Does nothing if the broker is not running.
+    ///
+    /// # Errors
+    /// Fails if the process cannot be killed or reaped.
+    pub fn kill9(&mut self) -> io::Result<()> {
+        if let Some(mut child) = self.child.take() {
+            child.kill()?;
+            child.wait()?;
+        }
+        Ok(())
+    }
+
+    /// Sends SIGTERM and waits for the process to exit.
+    ///
+    /// # Errors
+    /// Fails if the broker is not running, or if shutdown timed out and the process was killed.
+    pub fn stop(&mut self) -> io::Result<ExitStatus> {
+        let Some(child) = &mut self.child else {
+            return Err(io::Error::other("the broker is not running"));
+        };
+        signal(child.id(), libc::SIGTERM)?;
+        let deadline = Instant::now() + TIMEOUT;
+        while Instant::now() < deadline {
+            if let Some(status) = child.try_wait()? {
+                self.child = None;
+                return Ok(status);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        self.kill9()?;
+        Err(io::Error::other("the broker did not stop on SIGTERM"))
+    }
+
+    /// Sends a signal, such as SIGSTOP, to the process.
+    ///
+    /// # Errors
+    /// Fails if the broker is not running.
+    pub fn signal(&self, signal_number: i32) -> io::Result<()> {
+        let id = self.process_id();
+        signal(
+            id.ok_or_else(|| io::Error::other("the broker is not running"))?,
+            signal_number,
+        )
+    }
+
+    /// The file that collects stdout and stderr across restarts.
+    pub fn log_path(&self) -> PathBuf {
+        self.scratch.path().join("broker.log")
+    }
+
+    /// Returns the tail of the broker's log output.
+    pub fn log_tail(&self) -> String {
+        read_tail(&self.log_path())
+            .unwrap_or_else(|error| format!("failed to read the broker log: {error}"))
+    }
+}
+
+impl Drop for Broker {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("--- broker log tail ---\n{}", self.log_tail());
+        }
+        let _ = self.kill9();
+    }
+}
+
+fn read_tail(path: &Path) -> io::Result<String> {
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL_BYTES)))?;
+    let mut bytes = Vec::new();
+    file.take(LOG_TAIL_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn signal(process_id: u32, signal_number: i32) -> io::Result<()> {
+    // SAFETY: `kill` takes no pointers. The target is an unreaped child, so its ID cannot have been
+    // reused.
+    #[allow(unsafe_code)]
+    let result = unsafe { libc::kill(process_id as libc::pid_t, signal_number) };
+    if result == 0 {
+        return Ok(());
+    }
+    Err(io::Error::last_os_error())
+}
+
+/// Returns the path of the binary under test.
+///
+/// # Errors
+/// Returns `NotFound`, with build instructions, if the binary is missing.
+pub fn binary() -> io::Result<PathBuf> {
+    // Test executables are in `deps`, one level below the binaries.
+    let mut directory = std::env::current_exe()?;
+    while directory.pop() && directory.ends_with("deps") {}
+    let path =
+        std::env::var_os(BINARY_VARIABLE).map_or_else(|| directory.join("corelog"), PathBuf::from);
+    if fs::metadata(&path).is_ok() {
+        return Ok(path);
+    }
+    let reason = format!(
+        "{} is missing: run `cargo build` or set {BINARY_VARIABLE}",
+        path.display()
+    );
+    Err(io::Error::new(io::ErrorKind::NotFound, reason))
+}
+
+/// Returns `COUNT` consecutive free ports.
+///
+/// The ports are below the ephemeral range, so an outgoing connection cannot take one while its
+/// broker is down. Calls within one process return distinct ports.
+///
+/// # Errors
+/// Returns `AddrInUse` if no such ports are free.
+pub fn free_ports<const COUNT: usize>() -> io::Result<[u16; COUNT]> {
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    let process_offset = std::process::id() as usize * 64;
+    // The modulus must not depend on `COUNT`, or calls with different counts could overlap.
+    let candidate_count = PORT_RANGE.len() - PORTS_MAX;
+    for _ in 0..candidate_count / COUNT {
+        let start = process_offset + NEXT.fetch_add(COUNT, Ordering::Relaxed);
+        let ports = std::array::from_fn(|index| {
+            let offset = start % candidate_count + index;
+            PORT_RANGE.start + offset as u16
+        });
+        let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
+        if ports.iter().all(is_free) {
+            return Ok(ports);
+        }
+    }
+    let reason = format!("failed to find {COUNT} consecutive free ports");
+    Err(io::Error::new(io::ErrorKind::AddrInUse, reason))
+}

@@ -1,0 +1,19 @@
+//! Test infrastructure: Kafka and HTTP clients, broker processes and fault injection.
+
+pub mod access;
+pub mod broker;
+pub mod certificates;
+pub mod clients;
+pub mod container;
+pub mod crash;
+pub mod http;
+pub mod issuer;
+pub mod kafka;
+pub mod message_api;
+pub mod network;
+pub mod object_store;
+pub mod package_index;
+pub mod power_cut;
+pub mod scratch;
+pub mod wait;
+pub mod zones;

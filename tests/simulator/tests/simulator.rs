@@ -1,0 +1,379 @@
+//! Seed sweeps, scenarios and mutants of the simulator. `CORELOG_LONG=1` selects the long sweeps.
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::process::Command;
+use std::sync::Mutex;
+
+use clap::ValueEnum;
+use corelog_simulator::cluster::plan::Mode;
+use corelog_simulator::cluster::scenarios::{self, Scenario};
+use corelog_simulator::features::{Feature, PairCoverage, Selection};
+use corelog_simulator::mutants::Mutant;
+use corelog_simulator::{INVARIANT_NO_PANIC, Run, Workload, search};
+
+/// The simulator makes many small, short-lived allocations.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+const STANDALONE: Workload = Workload::Standalone(None, None);
+
+/// Situations that the runs with combined features must reach, and the features that lead to them.
+struct Area {
+    required: &'static [Feature],
+    optional: &'static [Feature],
+    situations: &'static [&'static str],
+}
+
+const AREAS: &[Area] = &[
+    Area {
+        required: &[Feature::ShareGroups],
+        optional: &[Feature::Delays, Feature::Retention],
+        situations: &[
+            "local source",
+            "remote source",
+            "expired message",
+            "retry after retention",
+            "isolated delivery",
+            "ended session",
+            "lease limit",
+            "stale receipt",
+            "duplicate settlement",
+            "unknown settlement",
+            "settlement under disk pressure",
+            "skip",
+            "skip of a leased message",
+            "redriven delivery",
+            "repeated redrive",
+            "resumed redrive",
+            "shadow delivery",
+            "dead letter after a redrive",
+            "duplicate dead-letter publish",
+            "unavailable dead-letter topic",
+            "recreated dead-letter topic",
+            "dead-letter rate limit",
+            "state limit",
+            "source rescan",
+            "replay from a snapshot",
+        ],
+    },
+    Area {
+        required: &[Feature::Growth],
+        optional: &[Feature::ShareGroups, Feature::ConsumerGroups],
+        situations: &[
+            "growth without a cutover",
+            "repeated cutover",
+            "conflicting partitioner",
+            "partitioner other than murmur2",
+            "group that commits its last record",
+            "group that starts at the end",
+            "start at the end after a failover",
+            "moved slot",
+            "rejected moved key",
+            "draining",
+            "held key",
+            "delivery of a moved key",
+            "assignment of an added partition",
+        ],
+    },
+    Area {
+        required: &[Feature::ConsumerGroups],
+        optional: &[],
+        situations: &[
+            "migration to a consumer group",
+            "migration to a classic group",
+        ],
+    },
+    Area {
+        required: &[Feature::Tiering],
+        optional: &[
+            Feature::Retention,
+            Feature::DeleteRecords,
+            Feature::SettingChanges,
+        ],
+        situations: &[
+            "store outage",
+            "effect after a failure",
+            "damaged write",
+            "failed upload or sweep",
+            "proposal of a deposed leader",
+            "manifest with pages",
+            "remote read",
+            "remote timestamp lookup",
+            "remote retention",
+            "DeleteRecords in the remote tier",
+            "DeleteRecords inside a batch",
+            "tiering enabled",
+            "tiering disabled",
+            "recreated topic",
+            "purged topic",
+            "deleted orphan",
+            "listing with several pages",
+            "scrubbed segment",
+        ],
+    },
+    Area {
+        required: &[Feature::Payloads],
+        optional: &[
+            Feature::ShareGroups,
+            Feature::Delays,
+            Feature::Retention,
+            Feature::Compaction,
+        ],
+        situations: &[
+            "streamed upload",
+            "late upload",
+            "rejected upload",
+            "expired session",
+            "published payload",
+            "payload lookup",
+            "dead letter with a payload",
+            "payload delivered after retention",
+            "deleted payload",
+            "deleted payload of a compacted topic",
+        ],
+    },
+    Area {
+        required: &[Feature::Transactions],
+        optional: &[Feature::ConsumerGroups, Feature::Growth, Feature::Tiering],
+        situations: &[
+            "abort after a rejected write",
+            "commit with protocol 1",
+            "commit with protocol 2",
+            "abort with protocol 1",
+            "abort with protocol 2",
+            "transaction timeout",
+            "abort by a successor",
+            "rejected commit",
+            "illegal transition",
+            "fenced request",
+            "write of a zombie",
+            "committed offset",
+            "pending offset",
+            "offsets of a stale generation",
+            "repeated marker",
+            "duplicate marker",
+            "marker without records",
+            "hidden aborted batch on a follower",
+            "hidden aborted batch in the remote tier",
+        ],
+    },
+    Area {
+        required: &[Feature::SettingChanges, Feature::ShareGroups],
+        optional: &[Feature::Compaction, Feature::Growth],
+        situations: &[
+            "changed contract",
+            "changed contract of a share group",
+            "compaction enabled",
+            "compaction disabled",
+        ],
+    },
+    Area {
+        required: &[Feature::Compaction, Feature::Transactions],
+        optional: &[],
+        situations: &[
+            "removed superseded record",
+            "removed aborted record",
+            "removed tombstone",
+            "removed marker",
+            "full key map",
+            "failed compaction",
+            "crash during a rewrite",
+            "crash during a swap",
+            "copy of a compacted log",
+            "retry after compaction",
+        ],
+    },
+];
+
+/// What the runs of a sweep have reached.
+#[derive(Default)]
+struct Coverage {
+    situations: BTreeSet<&'static str>,
+    pairs: PairCoverage,
+}
+
+impl Coverage {
+    /// Runs each workload with each seed, and panics at the first violation.
+    fn add(&mut self, workloads: &[Workload], seeds: RangeInclusive<u64>) {
+        let coverage = Mutex::new(self);
+        let runs = seeds.flat_map(|seed| {
+            workloads
+                .iter()
+                .map(move |workload| Run::new(*workload, seed))
+        });
+        let failure = search(runs, None, |run| {
+            let outcome = run.execute(false);
+            let mut coverage = coverage.lock().unwrap();
+            coverage.situations.extend(outcome.trace.coverage());
+            coverage.pairs.add(outcome.trace.reached());
+            Some(format!(
+                "{:?}: {}\nreplay: {run}",
+                outcome.features, outcome.violation?
+            ))
+        });
+        assert!(failure.is_none(), "{}", failure.unwrap_or_default());
+    }
+
+    /// The features to force for each missing pair, and for each area with a missing situation.
+    fn remedies(&self) -> Vec<Selection> {
+        let mut selections = Vec::new();
+        for pair in self.pairs.missing() {
+            let mut selection = Selection::with(&pair);
+            if selection.required.has_any(&Feature::CONTRACTS) {
+                selection.required.insert(Feature::ShareGroups);
+            }
+            selections.push(selection.and_at_most(&[]));
+        }
+        for area in AREAS {
+            if self.missing_in(area).next().is_some() {
+                selections.push(Selection::with(area.required).and_at_most(area.optional));
+            }
+        }
+        selections
+    }
+
+    fn missing_in(&self, area: &Area) -> impl Iterator<Item = &'static str> {
+        let situations = area.situations.iter().copied();
+        situations.filter(|situation| !self.situations.contains(situation))
+    }
+}
+
+fn is_long() -> bool {
+    std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
+}
+
+fn combined(brokers: usize) -> Workload {
+    Workload::Combined(brokers, Selection::default())
+}
+
+/// Returns the situations that the runs reached.
+fn sweep(workloads: &[Workload], seeds: u64, long_seeds: u64) -> BTreeSet<&'static str> {
+    let mut coverage = Coverage::default();
+    coverage.add(workloads, 1..=if is_long() { long_seeds } else { seeds });
+    coverage.situations
+}
+
+/// The part of the sweeps that `./test quick` runs.
+#[test]
+fn first_seeds_of_every_workload_pass() {
+    sweep(&[STANDALONE, Workload::Replicated(3)], 5, 5);
+    sweep(&[combined(3)], 6, 6);
+}
+
+#[test]
+fn one_broker_survives_random_faults() {
+    sweep(&[STANDALONE], 2_000, 200_000);
+}
+
+#[test]
+fn three_brokers_survive_random_faults() {
+    let coverage = sweep(&[Workload::Replicated(3)], 900, 50_000);
+    let mut missing = vec!["move between cores", "step with several events"];
+    missing.retain(|situation| !coverage.contains(situation));
+    assert!(missing.is_empty(), "no run reached {missing:?}");
+}
+
+#[test]
+fn four_brokers_survive_random_faults() {
+    sweep(&[Workload::Replicated(4)], 900, 50_000);
+}
+
+/// After the seeds with random features, further ones force those of the pairs and situations that are missing.
+#[test]
+fn combined_features_survive_random_faults() {
+    const FORCED_SEEDS_MAX: u64 = 300;
+    let mut coverage = Coverage::default();
+    let seeds = if is_long() { 20_000 } else { 24 };
+    coverage.add(&[1, 3, 4].map(combined), 1..=seeds);
+    for seed in 1..=FORCED_SEEDS_MAX {
+        let remedies = coverage.remedies().into_iter();
+        let workloads = remedies
+            .flat_map(|selection| [1, 3].map(|brokers| Workload::Combined(brokers, selection)));
+        coverage.add(&Vec::from_iter(workloads), seed..=seed);
+    }
+    println!("{}", coverage.pairs);
+    let pairs = coverage.pairs.missing();
+    let situations = Vec::from_iter(AREAS.iter().flat_map(|area| coverage.missing_in(area)));
+    assert!(
+        pairs.is_empty() && situations.is_empty(),
+        "no run reached {pairs:?} and {situations:?}"
+    );
+}
+
+#[test]
+fn all_scenario_variants_pass() {
+    let workloads: Vec<Workload> = scenarios::all().flat_map(Scenario::workloads).collect();
+    let coverage = sweep(&workloads, 1, 10);
+    // Only about one random run in a hundred reaches this.
+    assert!(coverage.contains("repair of a compacted log"));
+}
+
+#[test]
+fn every_mutant_is_detected() {
+    // The subtlest mutants are detected by about one seed in twelve.
+    const SEEDS_MAX: u64 = 120;
+    let mut survivors = Mutant::value_variants().to_vec();
+    survivors.retain(|mutant| {
+        let workload = Workload::Standalone(None, Some(*mutant));
+        let detection = (1..=SEEDS_MAX).find_map(|seed| {
+            let invariant = Run::new(workload, seed).execute(false).violation?.invariant;
+            (invariant != INVARIANT_NO_PANIC).then_some((seed, invariant))
+        });
+        println!("{mutant:?}: {detection:?}");
+        detection.is_none()
+    });
+    assert_eq!(survivors, [], "not detected in {SEEDS_MAX} seeds");
+}
+
+#[test]
+fn same_seed_produces_same_trace() {
+    for workload in [
+        STANDALONE,
+        Workload::Replicated(3),
+        Workload::Replicated(4),
+        combined(3),
+    ] {
+        let mut previous_hash = 0;
+        for seed in 1..=6 {
+            let run = Run::new(workload, seed);
+            let (first, second) = (run.execute(true).trace, run.execute(true).trace);
+            assert_eq!(first.lines(), second.lines(), "{run}");
+            assert_eq!(first.hash(), second.hash(), "{run}");
+            assert!(first.events() > 100, "too few steps: {run}");
+            assert_ne!(first.hash(), previous_hash, "the seed is ignored: {run}");
+            previous_hash = first.hash();
+        }
+    }
+}
+
+#[test]
+fn replay_command_reproduces_the_trace() {
+    for workload in [
+        Workload::Standalone(Some(Mode::Crash), Some(Mutant::LostTick)),
+        Workload::Standalone(Some(Mode::Media), None),
+        combined(1),
+        Workload::Combined(
+            1,
+            Selection::with(&[Feature::Growth, Feature::PauseKey]).and_at_most(&[Feature::Tenants]),
+        ),
+        Workload::Replicated(4),
+        scenarios::all()
+            .flat_map(Scenario::workloads)
+            .last()
+            .unwrap(),
+    ] {
+        let run = Run::new(workload, 7);
+        let command = run.to_string();
+        let arguments = command.split_once(" -- ").unwrap().1.split(' ');
+        let output = Command::new(env!("CARGO_BIN_EXE_sim"))
+            .args(arguments)
+            .output();
+        let expected = run.execute(true).trace.lines().join("\n");
+        assert!(
+            output.unwrap().stdout.starts_with(expected.as_bytes()),
+            "{run}"
+        );
+    }
+}
