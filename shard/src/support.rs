@@ -13,6 +13,7 @@ mod metadata_events;
 mod quotas;
 mod registry;
 pub(crate) mod startup;
+mod timer;
 pub(crate) mod token_keys;
 
 use std::collections::HashSet;
@@ -155,9 +156,8 @@ pub fn start(
     cores: CoreSenders,
 ) -> io::Result<(SupportThread, Image)> {
     let (image_sender, image_receiver) = std::sync::mpsc::sync_channel(1);
-    let thread = thread::Builder::new()
-        .name(String::from("support"))
-        .spawn(move || {
+    let thread = thread::Builder::new().name(String::from("support")).spawn(
+        corelog_runtime::test_clock::inherit(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build();
@@ -212,7 +212,8 @@ pub fn start(
                     }
                 }
             })
-        })?;
+        }),
+    )?;
     let image = image_receiver
         .recv()
         .map_err(|_| io::Error::other("the support thread exited during startup"))??;

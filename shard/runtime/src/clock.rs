@@ -1,19 +1,21 @@
 //! Clocks. The rest of this crate reads the time only through this module.
 
 use std::sync::OnceLock;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use corelog_base::time::{Monotonic, Now, Wall};
+
+use crate::test_clock::skipped_us;
 
 /// The moment that [`monotonic`] counts from: the first reading in this process.
 static ORIGIN: OnceLock<Instant> = OnceLock::new();
 
-/// Monotonic time in microseconds, comparable across all threads of the process.
+/// Monotonic time in microseconds, comparable across all threads of a broker.
 pub fn monotonic() -> Monotonic {
-    Monotonic(monotonic_ns() / 1_000)
+    Monotonic((monotonic_ns() / 1_000).saturating_add(skipped_us()))
 }
 
-/// [`monotonic`] in nanoseconds.
+/// Monotonic time in nanoseconds, for measuring work. It excludes the time that a test has skipped.
 pub(super) fn monotonic_ns() -> u64 {
     let origin = *ORIGIN.get_or_init(Instant::now);
     u64::try_from(origin.elapsed().as_nanos()).unwrap_or(u64::MAX)
@@ -24,6 +26,7 @@ pub fn wall() -> Wall {
     let since_epoch = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
+    let since_epoch = since_epoch.saturating_add(Duration::from_micros(skipped_us()));
     Wall(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 

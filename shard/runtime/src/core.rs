@@ -16,7 +16,7 @@ use crate::channel::ReplyReceiver;
 use crate::reactor::Reactor;
 use crate::tasks::{self, Metadata, Priority};
 use crate::timers::Sleep;
-use crate::{blocking_pool, ring};
+use crate::{blocking_pool, ring, test_clock};
 
 pub use crate::blocking_pool::blocking;
 pub use crate::tasks::yield_now;
@@ -116,7 +116,7 @@ where
     let builder = thread::Builder::new()
         .name(options.name.clone())
         .stack_size(STACK_BYTES);
-    let thread = builder.spawn(move || {
+    let thread = builder.spawn(test_clock::inherit(move || {
         let reactor = match Reactor::start(&options) {
             Ok(reactor) => reactor,
             Err(error) => {
@@ -126,7 +126,7 @@ where
         };
         let _ = started_tx.send(Ok(()));
         Some(reactor.run(main()))
-    })?;
+    }))?;
     match started_rx.recv() {
         Ok(Ok(())) => Ok(CoreHandle { thread }),
         Ok(Err(error)) => Err(error),

@@ -42,6 +42,7 @@ pub mod stream;
 mod tasks;
 pub mod tcp;
 pub mod tenants;
+pub mod test_clock;
 #[cfg(test)]
 mod tests;
 mod timers;

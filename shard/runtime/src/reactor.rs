@@ -14,6 +14,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::core::{CoreOptions, ThreadBound};
 use crate::tasks::{Priority, RemoteHandle};
+use crate::test_clock::Follower;
 use crate::{blocking_pool, clock, memory, ring, tasks, timers};
 
 /// An arbitrary upper bound on one sleep. Correctness does not depend on it.
@@ -57,6 +58,9 @@ impl Reactor {
         let output_slot = Rc::clone(&output);
         let main = async move { output_slot.set(Some(main.await)) };
         tasks::spawn(Priority::Foreground, main).detach();
+        if let Some(follower) = Follower::of_this_thread() {
+            tasks::spawn(Priority::Foreground, follow_test_clock(follower)).detach();
+        }
         loop {
             tasks::run_ready();
             if let Some(output) = output.take() {
@@ -106,6 +110,16 @@ impl Reactor {
                 std::hint::spin_loop();
             }
         }
+    }
+}
+
+/// Ends the reactor's sleep after each jump of the clock.
+async fn follow_test_clock(mut follower: Follower) {
+    loop {
+        follower.next_jump().await;
+        // One iteration fires the timers, and the next one runs their tasks.
+        tasks::yield_now().await;
+        tasks::yield_now().await;
     }
 }
 

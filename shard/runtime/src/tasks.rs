@@ -346,11 +346,11 @@ pub(super) fn run_ready() {
     });
     while run_foreground().is_some() {}
     if is_background_due {
-        let start_us = clock::monotonic().0;
+        let start_us = clock::monotonic_ns() / 1_000;
         let ready =
             SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut()?.background.pop_front());
         cost::count_poll(|| ready.map(ReadyTask::run));
-        let end_us = clock::monotonic().0;
+        let end_us = clock::monotonic_ns() / 1_000;
         SCHEDULER.with_borrow_mut(|scheduler| {
             if let Some(scheduler) = scheduler {
                 scheduler.background_due_us =

@@ -13,7 +13,7 @@ use std::time::Duration;
 use std::{fmt, io, thread};
 
 use crate::channel::reply;
-use crate::{blocking_pool, clock};
+use crate::{blocking_pool, clock, test_clock};
 
 const QUEUED_JOBS_MAX: usize = 256;
 
@@ -95,13 +95,14 @@ impl Worker {
         };
         let (sender, jobs) = sync_channel(QUEUED_JOBS_MAX);
         let cpus = blocking_pool::cpus();
-        thread::Builder::new().name(name.into()).spawn(move || {
+        let main = test_clock::inherit(move || {
             blocking_pool::set_affinity(&cpus);
             if self != Self::PeerHandshakes {
                 lower_priority();
             }
             run_paced(jobs);
-        })?;
+        });
+        thread::Builder::new().name(name.into()).spawn(main)?;
         Ok(sender)
     }
 }

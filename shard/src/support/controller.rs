@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::health_monitor::HealthMonitor;
+use super::timer;
 use crate::mesh::{CoreSenders, ToCore};
 use crate::randomness::random_id;
 
@@ -113,7 +114,7 @@ async fn sleep_until(deadline: Option<Monotonic>) {
     match deadline {
         Some(deadline) => {
             let wait_us = deadline.0.saturating_sub(clock::monotonic().0);
-            tokio::time::sleep(Duration::from_micros(wait_us.max(500))).await;
+            timer::sleep(Duration::from_micros(wait_us.max(500))).await;
         }
         None => std::future::pending().await,
     }
@@ -315,7 +316,7 @@ pub(crate) async fn run_heartbeats(
             changed = leader.changed() => if changed.is_err() {
                 return;
             },
-            () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {}
+            () = timer::sleep(HEARTBEAT_INTERVAL) => {}
         }
     }
 }

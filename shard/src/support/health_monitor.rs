@@ -18,10 +18,11 @@ use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::reply;
 use corelog_runtime::clock;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::timeout;
 
 use super::controller::send_to_broker;
 use super::quotas::QuotaDriver;
+use super::timer;
 use crate::mesh::{CoreSenders, ToCore};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -130,7 +131,7 @@ impl HealthMonitor {
             self.record_load(broker, (!health.has_stalled_core).then_some(load));
             collected.send_replace(health.clone());
             self.observe(broker, Observation::Health(health)).await;
-            sleep(POLL_INTERVAL).await;
+            timer::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -155,13 +156,12 @@ impl HealthMonitor {
     ) {
         let mut tracker = HealthTracker::new(broker);
         let mut published = Arc::new(ClusterView::default());
-        let mut polls = interval(POLL_INTERVAL);
-        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut next_poll = clock::monotonic();
         let mut is_poll_due = true;
-        polls.reset();
         loop {
             let now = clock::monotonic();
             if is_poll_due {
+                next_poll = timer::after(POLL_INTERVAL);
                 let members = control.members();
                 tracker.set_members(members.iter().map(|(id, _, votes)| (*id, *votes)), now);
                 // A standalone broker sends no heartbeats.
@@ -195,7 +195,7 @@ impl HealthMonitor {
                             break false;
                         }
                     }
-                    _ = polls.tick() => break true,
+                    () = timer::sleep_until(next_poll) => break true,
                 }
             };
         }
