@@ -42,7 +42,6 @@ mod request_costs;
 mod restore;
 mod scenarios;
 mod security;
-mod service;
 mod size_limits;
 mod tiering;
 mod zone_faults;

@@ -8,6 +8,9 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::broker::{Broker, binary};
 use corelog_harness::zones::load::{self, Load};
 use corelog_harness::{http, wait};
+use corelog_steps::delivery::payloads;
+use corelog_steps::delivery::transactions::create_sparse_topic;
+use corelog_steps::security::OPERATOR;
 use corelog_wire::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
     DescribeMirrorRequest, ErrorCode, ListGroupsRequest, OffsetCommitRequest,
@@ -15,10 +18,9 @@ use corelog_wire::{
 };
 use serde_json::{Value, json};
 
-use crate::delivery::transactions::create_sparse_topic;
-use crate::delivery::{Fixture, payloads};
+use crate::delivery::Fixture;
 use crate::kafka::transactions::Producer;
-use crate::security::{OPERATOR, Setup};
+use crate::security::Setup;
 
 /// A `corelog mirror` process, which is killed on drop.
 pub struct Running(Child);

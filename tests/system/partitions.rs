@@ -5,83 +5,26 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use corelog_client::batch::{BatchBuilder, BatchOptions, partition_for_key};
-use corelog_client::core::{
-    ConsumerSettings, GroupSettings, ProducerRecord, ProducerSettings, StartAt,
-};
-use corelog_client::tokio::{Client, Consumer, Producer};
-use corelog_client::transport::{ClientSettings, wall_ms};
+use corelog_client::batch::{BatchBuilder, BatchOptions};
+use corelog_client::core::{ProducerRecord, ProducerSettings, StartAt};
+use corelog_client::tokio::Producer;
+use corelog_client::transport::wall_ms;
 use corelog_client::wire::ErrorCode;
 use corelog_harness::http::Connection;
 use corelog_harness::wait;
 use corelog_harness::zones::leader;
+use corelog_steps::delivery::{payloads, receipts};
+use corelog_steps::native_client::block_on;
+use corelog_steps::partitions::{classic_member, commit, connect, grow, key_of};
 use serde_json::{Value, json};
 
-use crate::delivery::{Fixture, payloads, receipts};
+use crate::delivery::Fixture;
 use crate::is_long;
 
 const PUBLISH: &str = "/v1/topics/t/messages:publish";
 
 fn items(array: &Value) -> &[Value] {
     array.as_array().map_or(&[], Vec::as_slice)
-}
-
-pub fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build().unwrap().block_on(future)
-}
-
-pub async fn connect(bootstrap: &str) -> Client {
-    loop {
-        match Client::connect(bootstrap, ClientSettings::default()).await {
-            Ok(client) => return client,
-            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-        }
-    }
-}
-
-/// A member of a classic group, which uses the Kafka protocol.
-pub async fn classic_member(bootstrap: &str, group: &str, start: StartAt) -> Consumer {
-    classic_member_with(bootstrap, group, start, ConsumerSettings::default()).await
-}
-
-/// Like [`classic_member`], with other settings.
-pub async fn classic_member_with(
-    bootstrap: &str,
-    group: &str,
-    start: StartAt,
-    settings: ConsumerSettings,
-) -> Consumer {
-    let mut consumer = Consumer::new(connect(bootstrap).await, settings);
-    let settings = GroupSettings {
-        session_timeout_ms: 6_000,
-        heartbeat_interval_ms: 100,
-        metadata_max_age_ms: 200,
-        ..GroupSettings::new(group, &["t"])
-    };
-    consumer.join(settings, start);
-    consumer
-}
-
-/// A key that murmur2 maps to `partition` of `count`.
-pub fn key_of(partition: u32, count: u32) -> String {
-    let mut keys = (0..).map(|number| format!("k{number}"));
-    keys.find(|key| partition_for_key(key.as_bytes(), count.try_into().unwrap()) == partition)
-        .unwrap()
-}
-
-/// Requests `total` partitions until the topic has them.
-pub fn grow(fixture: &Fixture, total: u64) {
-    wait::until("the partitions are added", || {
-        fixture.request("PATCH", "/v1/topics/t", &json!({ "partitions": total }));
-        fixture.get("/v1/topics/t")["partitions"] == total
-    });
-}
-
-pub fn commit(fixture: &Fixture, group: &str, mut body: Value, partition: u32, offset: u64) {
-    body["topic"] = json!("t");
-    body["offsets"] = json!([{ "partition": partition, "offset": offset }]);
-    fixture.post(&format!("/v1/groups/{group}/offsets:commit"), body);
 }
 
 #[test]

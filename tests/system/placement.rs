@@ -9,11 +9,12 @@ use corelog_client::core::{ProducerRecord, ProducerSettings};
 use corelog_client::tokio::Producer;
 use corelog_harness::clients::{self, Load};
 use corelog_harness::wait;
+use corelog_steps::native_client::block_on;
+use corelog_steps::partitions::{connect, grow};
 use corelog_wire::{ApiVersionsRequest, ErrorCode};
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
-use crate::partitions::{block_on, connect, grow};
 
 const TOPIC: &str = "/v1/topics/t";
 const PUBLISH: &str = "/v1/topics/t/messages:publish";

@@ -15,11 +15,12 @@ use corelog_harness::object_store::{S3Server, directory_arguments, files};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
 use corelog_harness::zones::{BrokerSpec, TestCluster, leader};
+use corelog_steps::delivery::payloads;
+use corelog_steps::delivery::transactions::transact;
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
-use crate::delivery::transactions::transact;
-use crate::delivery::{Fixture, payloads};
+use crate::delivery::Fixture;
 use crate::payloads::{LARGE_BYTES, assert_refers_to, put, sample, sha256, success};
 
 const TOPIC: &str = "/v1/topics/events";

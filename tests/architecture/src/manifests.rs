@@ -78,6 +78,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("corelog-harness", ALL),
     ("corelog-fuzzer", ALL),
+    (
+        "corelog-steps",
+        &[
+            "corelog-batch",
+            "corelog-wire",
+            "corelog-client",
+            "corelog-harness",
+        ],
+    ),
+    ("corelog-fixture", ALL),
     ("corelog-fuzz", &["corelog-fuzzer"]),
     ("corelog-client-api", &[]),
 ];
@@ -101,6 +111,7 @@ const ALL: &[&str] = &[
     "corelog-delivery-checker",
     "corelog-harness",
     "corelog-fuzzer",
+    "corelog-steps",
 ];
 
 const SECTIONS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];

@@ -110,6 +110,12 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         ],
     },
     ApiRestriction {
+        subject: "the clock of tests, which must not control a production broker",
+        patterns: &["TestClock"],
+        scope: &[],
+        allowed: &["shard/runtime/src/test_clock", "tests/"],
+    },
+    ApiRestriction {
         subject: "randomness",
         patterns: &["getrandom", "rand::", "thread_rng"],
         scope: &[],

@@ -98,7 +98,7 @@ fn capture_backtrace(cell: &Cell<Meter>, bytes: usize) {
     let meter = cell.replace(DISABLED);
     let backtrace = Backtrace::force_capture().to_string();
     if bytes >= FATAL_ALLOCATION_BYTES {
-        super::runner::fail_and_exit(&format!(
+        super::failure::fail_and_exit(&format!(
             "single allocation of {bytes} bytes at\n{backtrace}"
         ));
     }

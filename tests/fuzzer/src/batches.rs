@@ -5,7 +5,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use corelog_batch::headers::{OBJECT, UPLOAD_ID};
-use corelog_batch::payload::PayloadRef;
+use corelog_batch::payload::{ObjectId, PayloadRef};
 use corelog_batch::{
     Attributes, BatchBuilder, BatchHeader, BatchLimits, BatchOptions, CRC_COVERS_FROM, Codec,
     DecompressStatus, Decompressor, HEADER_BYTES, HeaderRef, LENGTH_PREFIX_BYTES, batches,
@@ -239,7 +239,7 @@ fn with_upload(codec: Codec, name: &str) -> Vec<u8> {
         codec,
         ..BatchOptions::default()
     });
-    let upload_id = super::objects::upload_id();
+    let upload_id = upload_id();
     let header = HeaderRef {
         key: name.as_bytes(),
         value: Some(upload_id.as_bytes()),
@@ -319,4 +319,15 @@ fn decompression_bombs(codec: Codec) -> Vec<Vec<u8>> {
         _ => None,
     };
     [Some(bomb), framed].into_iter().flatten().collect()
+}
+
+/// A valid upload id.
+pub(super) fn upload_id() -> String {
+    let reference = PayloadRef {
+        id: ObjectId([3; 16]),
+        size: 1 << 20,
+        sha256: [7; 32],
+        encryption: "aws:kms".into(),
+    };
+    reference.upload_id()
 }

@@ -20,6 +20,7 @@ mod batches;
 mod consumer_groups;
 #[path = "../../../engine/log/src/tests/disk.rs"]
 pub mod disk;
+mod failure;
 mod http;
 mod kafka;
 mod log_disk;

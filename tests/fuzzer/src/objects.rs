@@ -1,11 +1,12 @@
 //! Fuzz targets for the objects of the remote tier, their names, and the ids of uploads.
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::objects::{ObjectId, PayloadRef};
+use corelog_engine::objects::PayloadRef;
 use corelog_engine::tier::format::{
     Block, Extent, Kind, Manifest, ObjectName, SegmentIndex, decode, encode,
 };
 
+use super::batches::upload_id;
 use super::metadata::{IMAGE_LIMITS, MAGIC_BYTES, repair_frame};
 use super::{MemoryLimits, Target, record_coverage, record_result};
 
@@ -70,17 +71,6 @@ fn names(bytes: &[u8]) {
             Some(reference)
         );
     }
-}
-
-/// A valid upload id.
-pub(super) fn upload_id() -> String {
-    let reference = PayloadRef {
-        id: ObjectId([3; 16]),
-        size: 1 << 20,
-        sha256: [7; 32],
-        encryption: "aws:kms".into(),
-    };
-    reference.upload_id()
 }
 
 fn extent() -> Extent {

@@ -1,18 +1,18 @@
 //! The fuzzing loop: mutate an input, execute it, check it, and keep it if it adds coverage.
 
-use std::cell::Cell;
 use std::collections::HashSet;
-use std::fs;
-use std::io::{self, Write};
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use corelog_harness::power_cut::rng::SplitMix64;
 
 use super::allocation::{self, Usage};
+use super::failure::{
+    EXECUTIONS, Execution, FAILURES, FAILURES_DIRECTORY, THREAD, THREADS_MAX, fail, lock, report,
+};
 use super::{Target, mutation, take_coverage};
 
 /// Maximum corpus size per target and thread.
@@ -21,8 +21,6 @@ const CORPUS_MAX: usize = 2_000;
 const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 /// Fuzzing of a target stops after this many failures.
 const FAILURES_MAX: u64 = 5;
-const THREADS_MAX: usize = 2;
-
 /// Configuration of a fuzzing run.
 #[derive(Clone, Debug)]
 pub struct FuzzConfig {
@@ -36,27 +34,6 @@ pub struct FuzzConfig {
     pub threads: usize,
     /// Directory for failing inputs.
     pub failures_directory: PathBuf,
-}
-
-/// The input being executed, shared with the panic hook and the hang detector.
-struct Execution {
-    target: &'static str,
-    input: Vec<u8>,
-    started_at: Instant,
-}
-
-static EXECUTIONS: [Mutex<Option<Execution>>; THREADS_MAX] = [Mutex::new(None), Mutex::new(None)];
-static FAILURES_DIRECTORY: Mutex<Option<PathBuf>> = Mutex::new(None);
-static FAILURES: AtomicU64 = AtomicU64::new(0);
-
-thread_local! {
-    static THREAD: Cell<usize> = const { Cell::new(0) };
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 /// Runs the fuzzer and returns the number of failures.
@@ -193,45 +170,6 @@ fn check_memory(target: &Target, allocation_bytes_max: usize, usage: &Usage) {
             usage.peak_bytes, target.memory_limits.peak_bytes_max
         ));
     }
-}
-
-/// Saves this thread's current input and prints the command that reproduces the failure.
-fn fail(reason: &str) {
-    report(THREAD.get(), reason);
-}
-
-/// Like [`fail`], but also exits the process.
-pub(super) fn fail_and_exit(reason: &str) -> ! {
-    fail(reason);
-    std::process::exit(1)
-}
-
-fn report(thread: usize, reason: &str) {
-    FAILURES.fetch_add(1, Ordering::Relaxed);
-    let slot = EXECUTIONS.get(thread).map(lock);
-    let Some(execution) = slot.as_deref().and_then(Option::as_ref) else {
-        return eprintln!("FAILURE outside of an execution: {reason}");
-    };
-    let mut out = io::stderr().lock();
-    let _ = writeln!(out, "FAILURE in {}: {reason}", execution.target);
-    let Some(failures_directory) = lock(&FAILURES_DIRECTORY).clone() else {
-        return;
-    };
-    let name = format!(
-        "{}-{:08x}",
-        execution.target,
-        crc32c::crc32c(&execution.input)
-    );
-    let file = failures_directory.join(name);
-    let _ = match fs::write(&file, &execution.input) {
-        Ok(()) => writeln!(
-            out,
-            "reproduce: fuzz --target {} --reproduce {}",
-            execution.target,
-            file.display()
-        ),
-        Err(error) => writeln!(out, "failed to save the input: {error}"),
-    };
 }
 
 /// Reports panics from a hook, because the release profile aborts instead of unwinding.

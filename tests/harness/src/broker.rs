@@ -234,14 +234,7 @@ impl Broker {
     /// # Errors
     /// Fails if the broker does not respond.
     pub fn counter(&self, name: &str) -> io::Result<u64> {
-        let response = self.http()?.request("GET", "/metrics", b"")?;
-        let text = String::from_utf8_lossy(&response.body).into_owned();
-        let values = text.lines().filter_map(|line| {
-            let rest = line.strip_prefix(name)?;
-            rest.starts_with(['{', ' '])
-                .then(|| rest.rsplit(' ').next())?
-        });
-        Ok(values.filter_map(|value| value.parse::<u64>().ok()).sum())
+        self.http()?.counter(name)
     }
 
     /// Opens an HTTP connection with [`Broker::access`].

@@ -171,6 +171,21 @@ impl Connection {
         Ok(response)
     }
 
+    /// Returns a counter from `GET /metrics`, summed over cores and labels.
+    ///
+    /// # Errors
+    /// Fails if the broker does not respond.
+    pub fn counter(&mut self, name: &str) -> io::Result<u64> {
+        let response = self.request("GET", "/metrics", b"")?;
+        let text = String::from_utf8_lossy(&response.body).into_owned();
+        let values = text.lines().filter_map(|line| {
+            let rest = line.strip_prefix(name)?;
+            rest.starts_with(['{', ' '])
+                .then(|| rest.rsplit(' ').next())?
+        });
+        Ok(values.filter_map(|value| value.parse::<u64>().ok()).sum())
+    }
+
     /// Posts JSON and returns the JSON response, or `Null` for an empty body.
     ///
     /// # Errors

@@ -27,10 +27,18 @@ impl Scratch {
     /// # Errors
     /// Fails if the directory cannot be created.
     pub fn new(purpose: &str) -> io::Result<Self> {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let parent = std::env::var_os(SCRATCH_VARIABLE)
             .map_or_else(|| repository().join("target/tmp"), PathBuf::from);
+        Self::within(&parent, purpose)
+    }
+
+    /// Like [`Scratch::new`], in the directory `parent`.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be created.
+    pub fn within(parent: &Path, purpose: &str) -> io::Result<Self> {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = parent.join(format!("{purpose}-{}-{number}", std::process::id()));
         fs::create_dir_all(&path)?;
         Ok(Self { path })

@@ -1,6 +1,6 @@
 //! Appends on leaders and followers.
 
-use super::protocol::{Message, Protocol};
+use super::protocol::{Message, Protocol, truncate};
 use super::rules::{Rule, Rules};
 use super::state::{Batch, EpochSet, Leadership, Offset, Replica, State};
 
@@ -43,23 +43,6 @@ impl Protocol {
         replica.match_offset = match_offset;
         if !handler.apply_epoch_entry(replica) {
             handler.apply_batch(replica);
-        }
-    }
-}
-
-/// Truncates the log and removes the epoch entries that start above `to`.
-pub(super) fn truncate(
-    rules: Rules,
-    leaderships: &[Leadership],
-    replica: &mut Replica,
-    to: Offset,
-) {
-    replica.truncate(to);
-    for entry in replica.history {
-        if leaderships[usize::from(entry)].start_offset > to
-            && rules.is_enabled(Rule::EntriesTruncatedWithLog)
-        {
-            replica.history.remove(entry);
         }
     }
 }

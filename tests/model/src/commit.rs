@@ -3,24 +3,7 @@
 
 use super::protocol::Protocol;
 use super::rules::Rule;
-use super::state::{Leadership, REPLICAS_MAX, Replica, State};
-
-/// A violated invariant, numbered as in the parent module.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Violation {
-    /// 1: a second leader was assigned in an epoch.
-    TwoLeaders,
-    /// 2: two different batches were committed at one offset.
-    ConflictingCommits,
-    /// 3: a leader lacks a committed batch.
-    CommittedBatchLost,
-    /// 4: a replica exposes an uncommitted batch.
-    UncommittedRead,
-    /// 5: a replica truncated a batch that it knew to be committed.
-    CommittedBatchTruncated,
-    /// 6: a producer was acknowledged for another producer's batch.
-    WrongBatchAcknowledged,
-}
+use super::state::{Leadership, REPLICAS_MAX, Replica, State, Violation};
 
 impl Protocol {
     /// Applies the immediate consequences of an action.

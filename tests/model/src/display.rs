@@ -2,9 +2,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use super::commit::Violation;
 use super::protocol::{Action, Bounds, Message};
-use super::state::{Batch, EpochSet, Log, LogId, Replica, State, VoterSet};
+use super::state::{Batch, EpochSet, Log, LogId, Replica, State, Violation, VoterSet};
 
 /// The name of a broker: A, B and so on.
 fn broker_name(broker: usize) -> char {

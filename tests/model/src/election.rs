@@ -1,9 +1,8 @@
 //! Leader election and replica set changes.
 
-use super::commit::Violation;
 use super::protocol::Protocol;
 use super::rules::Rule;
-use super::state::{Epoch, Leadership, Offset, Replica, State, VoterSet};
+use super::state::{Epoch, Leadership, Offset, Replica, State, Violation, VoterSet};
 
 impl Protocol {
     /// Returns the established voter set and the pending one, which is a different set assigned in

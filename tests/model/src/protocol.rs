@@ -1,6 +1,5 @@
 //! The model's actions, their preconditions and their effects.
 
-use super::append::truncate;
 use super::rules::{Rule, Rules};
 use super::state::{Epoch, Leadership, Log, MutantState, Offset, Replica, State, VoterSet};
 
@@ -303,5 +302,22 @@ impl Protocol {
     pub(super) fn is_active_leader(&self, replica: &Replica) -> bool {
         let is_bound = self.rules.is_enabled(Rule::FencedLeader);
         replica.leader_epoch != 0 && (replica.leader_epoch == replica.promise || !is_bound)
+    }
+}
+
+/// Truncates the log and removes the epoch entries that start above `to`.
+pub(super) fn truncate(
+    rules: Rules,
+    leaderships: &[Leadership],
+    replica: &mut Replica,
+    to: Offset,
+) {
+    replica.truncate(to);
+    for entry in replica.history {
+        if leaderships[usize::from(entry)].start_offset > to
+            && rules.is_enabled(Rule::EntriesTruncatedWithLog)
+        {
+            replica.history.remove(entry);
+        }
     }
 }

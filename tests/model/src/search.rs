@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use super::commit::Violation;
 use super::protocol::{Action, Bounds, Protocol};
-use super::state::State;
+use super::state::{State, Violation};
 
 /// Resource limits for a search.
 #[derive(Clone, Copy, Debug)]

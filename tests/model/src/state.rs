@@ -2,8 +2,6 @@
 //!
 //! All types are small and of fixed size, because a search stores millions of states.
 
-use super::commit::Violation;
-
 /// Maximum number of brokers. Each has one replica of the partition.
 pub const REPLICAS_MAX: usize = 4;
 /// Maximum number of leader epochs.
@@ -365,4 +363,21 @@ impl State {
     pub const fn leadership(&self, epoch: Epoch) -> &Leadership {
         &self.leaderships[epoch as usize]
     }
+}
+
+/// A violated invariant, numbered as in the crate documentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Violation {
+    /// 1: a second leader was assigned in an epoch.
+    TwoLeaders,
+    /// 2: two different batches were committed at one offset.
+    ConflictingCommits,
+    /// 3: a leader lacks a committed batch.
+    CommittedBatchLost,
+    /// 4: a replica exposes an uncommitted batch.
+    UncommittedRead,
+    /// 5: a replica truncated a batch that it knew to be committed.
+    CommittedBatchTruncated,
+    /// 6: a producer was acknowledged for another producer's batch.
+    WrongBatchAcknowledged,
 }

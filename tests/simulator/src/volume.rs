@@ -10,7 +10,7 @@ use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::log::Replay;
 
 use super::disk::{Disk, Files};
-use super::mutants::{DiskMutator, is_segment};
+use super::mutants::DiskMutator;
 use super::rng::Rng;
 
 /// Disk fault rates, each expressed as one in N requests. Zero disables the fault.

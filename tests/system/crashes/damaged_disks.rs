@@ -10,10 +10,11 @@ use corelog_harness::http::Connection;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::zones::TestCluster;
 use corelog_harness::{message_api, power_cut, wait};
+use corelog_steps::delivery::{payloads, receipts};
 use serde_json::{Value, json};
 
 use super::{Disk, fetch_count};
-use crate::delivery::{Fixture, payloads, receipts};
+use crate::delivery::Fixture;
 
 fn publish_until_rejected(http: &mut Connection, topic: &str) -> usize {
     let payload = "x".repeat(100_000);

@@ -2,6 +2,7 @@
 
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
+use corelog_steps::delivery::payloads;
 use corelog_wire::{
     ErrorCode, OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
@@ -310,7 +311,7 @@ fn pending_dead_letters_are_reported_and_a_former_topic_is_read() {
     assert_prints(fixture, "dlq list g -t t", 0, notice);
     assert_prints(fixture, "dlq show g -t t", 1, notice);
     assert_prints(fixture, "dlq redrive g -t t --dry-run", 0, notice);
-    assert_eq!(super::payloads(&list(former)), ["former"]);
+    assert_eq!(payloads(&list(former)), ["former"]);
     assert_prints(
         fixture,
         &format!("dlq show g -t t {former} --payload-file -"),
@@ -323,7 +324,7 @@ fn pending_dead_letters_are_reported_and_a_former_topic_is_read() {
         0,
         notice,
     );
-    assert_eq!(super::payloads(&fixture.lease("g", "t", 1)), ["former"]);
+    assert_eq!(payloads(&fixture.lease("g", "t", 1)), ["former"]);
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! Messages that retention, DeleteRecords or compaction removes before a share group has finished them.
 
 use corelog_harness::wait;
+use corelog_steps::delivery::payloads;
 use serde_json::{Value, json};
 
-use super::{Fixture, payloads};
+use super::Fixture;
 
 fn compacted(contract: &str) -> Value {
     json!({
@@ -16,40 +17,38 @@ fn compacted(contract: &str) -> Value {
     })
 }
 
-impl Fixture {
-    fn delete_before(&self, offset: u64) {
-        let offsets = json!({ "offsets": [{ "partition": 0, "offset": offset }] });
-        self.post("/v1/topics/t/messages:delete", offsets);
-    }
+fn delete_before(fixture: &Fixture, offset: u64) {
+    let offsets = json!({ "offsets": [{ "partition": 0, "offset": offset }] });
+    fixture.post("/v1/topics/t/messages:delete", offsets);
+}
 
-    fn has_record(&self, offset: u64) -> bool {
-        let positions = json!({ "positions": [{ "partition": 0, "offset": offset }] });
-        self.post("/v1/topics/t/messages:read", positions)["messages"][0]["offset"] == offset
-    }
+fn has_record(fixture: &Fixture, offset: u64) -> bool {
+    let positions = json!({ "positions": [{ "partition": 0, "offset": offset }] });
+    fixture.post("/v1/topics/t/messages:read", positions)["messages"][0]["offset"] == offset
+}
 
-    fn expired_records(&self) -> Value {
-        self.get("/v1/groups/g")["partitions"][0]["expired_records"].clone()
-    }
+fn expired_records(fixture: &Fixture) -> Value {
+    fixture.get("/v1/groups/g")["partitions"][0]["expired_records"].clone()
+}
 
-    /// Waits until the unfinished messages are in the retry log, where they count with the overhead of a copy.
-    fn wait_for_copies(&self, count: u64) {
-        wait::until("the messages are copied", || {
-            self.get("/v1/groups/g")["lag_bytes"].as_u64() > Some(150 * count)
-        });
-    }
+/// Waits until the unfinished messages are in the retry log, where they count with the overhead of a copy.
+fn wait_for_copies(fixture: &Fixture, count: u64) {
+    wait::until("the messages are copied", || {
+        fixture.get("/v1/groups/g")["lag_bytes"].as_u64() > Some(150 * count)
+    });
+}
 
-    /// Rejects the first message and releases the second, and expects a dead letter and a retry.
-    fn expect_dead_letter_and_retry(&self, leased: &[Value]) {
-        self.nack("g", &leased[..1], "permanent", "");
-        self.nack("g", &leased[1..], "transient", "");
-        wait::until("the message is retried", || {
-            payloads(&self.poll("g", "t", 10)).contains(&"retry")
-        });
-        wait::until("the dead letter is stored", || {
-            self.get("/v1/groups/g/dead-letters?topic=t")["dead_letters"][0]["payload"] == "dead"
-        });
-        assert_eq!(self.expired_records(), 0);
-    }
+/// Rejects the first message and releases the second, and expects a dead letter and a retry.
+fn expect_dead_letter_and_retry(fixture: &Fixture, leased: &[Value]) {
+    fixture.nack("g", &leased[..1], "permanent", "");
+    fixture.nack("g", &leased[1..], "transient", "");
+    wait::until("the message is retried", || {
+        payloads(&fixture.poll("g", "t", 10)).contains(&"retry")
+    });
+    wait::until("the dead letter is stored", || {
+        fixture.get("/v1/groups/g/dead-letters?topic=t")["dead_letters"][0]["payload"] == "dead"
+    });
+    assert_eq!(expired_records(fixture), 0);
 }
 
 #[test]
@@ -59,12 +58,12 @@ fn message_that_is_deleted_during_its_lease_survives_a_restart() {
     fixture.create_topic("t", 1, settings);
     fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
     let leased = fixture.lease("g", "t", 2);
-    fixture.delete_before(2);
-    fixture.wait_for_copies(2);
+    delete_before(&fixture, 2);
+    wait_for_copies(&fixture, 2);
     // An extension is committed after the copies.
     fixture.settle("g", "extend", &leased, json!({ "lease_ms": 600_000 }));
     fixture.restart();
-    fixture.expect_dead_letter_and_retry(&leased);
+    expect_dead_letter_and_retry(&fixture, &leased);
 }
 
 #[test]
@@ -73,12 +72,12 @@ fn message_that_is_compacted_during_its_lease_survives_a_restart() {
     fixture.create_topic("t", 1, compacted("dead-letter"));
     fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
     let leased = fixture.lease("g", "t", 2);
-    fixture.wait_for_copies(2);
+    wait_for_copies(&fixture, 2);
     fixture.settle("g", "extend", &leased, json!({ "lease_ms": 600_000 }));
     fixture.publish("t", &[("a", "new"), ("b", "new")]);
-    wait::until("the records are removed", || !fixture.has_record(1));
+    wait::until("the records are removed", || !has_record(&fixture, 1));
     fixture.restart();
-    fixture.expect_dead_letter_and_retry(&leased);
+    expect_dead_letter_and_retry(&fixture, &leased);
 }
 
 #[test]
@@ -88,9 +87,9 @@ fn message_that_is_leased_before_a_restart_survives_a_later_deletion() {
     fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
     let leased = fixture.lease("g", "t", 2);
     fixture.restart();
-    fixture.wait_for_copies(2);
-    fixture.delete_before(2);
-    fixture.expect_dead_letter_and_retry(&leased);
+    wait_for_copies(&fixture, 2);
+    delete_before(&fixture, 2);
+    expect_dead_letter_and_retry(&fixture, &leased);
 }
 
 #[test]
@@ -108,7 +107,7 @@ fn delay_that_leaves_too_little_retention_is_rejected() {
     let printed = crate::readme::run(script, &fixture.cluster.addresses().join(","));
     assert!(printed.contains("retention.ms"), "{printed}");
     assert!(printed.contains("ms after the latest"), "{printed}");
-    assert!(!fixture.has_record(1));
+    assert!(!has_record(&fixture, 1));
 }
 
 /// Applies `retention` to a delayed message that no worker has fetched.
@@ -120,7 +119,7 @@ fn loss_is_reported_without_a_fetch(retention: Value) {
     fixture.restart();
     fixture.publish_json("t", json!([{ "payload": "x", "delay_ms": 3_600_000 }]));
     fixture.call("PATCH", "/v1/topics/t", &json!({ "settings": retention }));
-    wait::until("the loss is reported", || fixture.expired_records() == 1);
+    wait::until("the loss is reported", || expired_records(&fixture) == 1);
 
     let address = fixture.cluster.addresses().join(",");
     let described = crate::readme::run("corelog group describe g", &address);
@@ -153,9 +152,9 @@ fn tombstone_behind_a_pause_is_delivered_after_the_redrive() {
     for offset in 2..5 {
         fixture.publish("t", &[("bob", "rome")]);
         let previous = if offset == 2 { 0 } else { offset - 1 };
-        wait::until("a pass completes", || !fixture.has_record(previous));
+        wait::until("a pass completes", || !has_record(&fixture, previous));
     }
-    assert!(fixture.has_record(1));
+    assert!(has_record(&fixture, 1));
 
     fixture.post("/v1/groups/g/redrives", json!({ "topic": "t" }));
     for expected in [json!("paris"), Value::Null, json!("rome")] {
@@ -163,5 +162,5 @@ fn tombstone_behind_a_pause_is_delivered_after_the_redrive() {
         assert_eq!(leased[0]["payload"], expected);
         fixture.ack("g", &leased);
     }
-    wait::until("the tombstone is removed", || !fixture.has_record(1));
+    wait::until("the tombstone is removed", || !has_record(&fixture, 1));
 }

@@ -1,10 +1,11 @@
 //! Incremental rebalances of HTTP members.
 
 use corelog_harness::wait;
+use corelog_steps::http::long_polls::{JOIN, long_poll, post_in_background};
+use corelog_steps::http::payloads;
 use serde_json::{Value, json};
 
-use super::long_polls::{JOIN, long_poll, post_in_background};
-use super::{Fixture, payloads};
+use super::Fixture;
 
 const HEARTBEAT: &str = "/v1/groups/g/members:heartbeat";
 const FETCH: &str = "/v1/groups/g/messages:fetch";

@@ -3,64 +3,36 @@
 use std::io::Write;
 use std::process::Stdio;
 
-use corelog_client::core::ProducerSettings;
-use corelog_client::tokio::{Client, TransactionalProducer};
-use corelog_client::transport::{ClientSettings, GroupOffsets, TransactionSettings};
 use corelog_harness::wait;
+use corelog_steps::http::transactions::{A, PARTITION, fetch_committed, payloads, start};
+use corelog_steps::native_client::transactions::leave_open;
+use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
 use super::Fixture;
-use crate::native_client::transactions::leave_open;
-use crate::runtimes::on_tokio;
-use crate::security::{OPERATOR, Setup};
+use crate::security::Setup;
 
-const A: &str = "/v1/transactions/a";
-const PARTITION: &str = "/v1/topics/orders/partitions/0";
-
-fn start() -> Fixture {
-    let mut fixture = Fixture::start();
-    fixture.post("/v1/topics", json!({ "name": "orders", "partitions": 1 }));
-    let settings = json!({ "cleanup.policy": "compact" });
-    fixture.post(
-        "/v1/topics",
-        json!({ "name": "totals", "partitions": 2, "settings": settings }),
-    );
-    fixture
+/// Returns the `type` of the error of a transaction that must have no effect.
+fn expect_abort(fixture: &mut Fixture, body: Value) -> Value {
+    let problem = fixture.send("POST", A, &body).json().unwrap();
+    assert_eq!(problem["outcome"], "aborted", "{problem}");
+    problem["type"].clone()
 }
 
-fn payloads(fetched: &Value) -> Value {
-    let messages = fetched["messages"].as_array().unwrap().iter();
-    messages.map(|message| message["payload"].clone()).collect()
-}
-
-impl Fixture {
-    fn fetch_committed(&mut self, mut body: Value) -> Value {
-        (body["topic"], body["isolation"]) = (json!("orders"), json!("read_committed"));
-        self.fetch("g", body)
-    }
-
-    /// Returns the `type` of the error of a transaction that must have no effect.
-    fn expect_abort(&mut self, body: Value) -> Value {
-        let problem = self.send("POST", A, &body).json().unwrap();
-        assert_eq!(problem["outcome"], "aborted", "{problem}");
-        problem["type"].clone()
-    }
-
-    /// Runs a script in which the failure of a command is part of the output.
-    fn run(&self, script: &str) -> String {
-        let script = format!("set +e; exec 2>&1; {script}\nexit 0");
-        crate::readme::run(&script, &self.broker.kafka_address())
-    }
+/// Runs a script in which the failure of a command is part of the output.
+fn run(fixture: &Fixture, script: &str) -> String {
+    let script = format!("set +e; exec 2>&1; {script}\nexit 0");
+    crate::readme::run(&script, &fixture.broker.kafka_address())
 }
 
 #[test]
 fn one_request_publishes_and_commits_atomically() {
-    let mut fixture = start();
+    let mut fixture: Fixture = start();
     fixture.publish("orders", json!([{ "payload": "in" }]));
     let member = fixture.post("/v1/groups/g/members:join", json!({ "topics": ["orders"] }));
     let fence = json!({ "member_id": member["member_id"], "generation": member["generation"] });
     let mut body = fence.clone();
-    body["offsets"] = fixture.fetch_committed(fence.clone())["next_offsets"].take();
+    body["offsets"] = fetch_committed(&mut fixture, fence.clone())["next_offsets"].take();
     body["group"] = json!("g");
     body["messages"] = json!([
         { "topic": "totals", "message_key": "k", "payload": null },
@@ -86,11 +58,11 @@ fn one_request_publishes_and_commits_atomically() {
             "unknown_member_id",
         ),
     ] {
-        assert_eq!(fixture.expect_abort(body), expected);
+        assert_eq!(expect_abort(&mut fixture, body), expected);
     }
     assert_eq!(fixture.get("/v1/transactions")["transactions"], json!([]));
     assert_eq!(
-        fixture.expect_abort(with("/generation", json!(99))),
+        expect_abort(&mut fixture, with("/generation", json!(99))),
         "illegal_generation"
     );
     wait::until("the broker aborts", || {
@@ -105,12 +77,12 @@ fn one_request_publishes_and_commits_atomically() {
     assert_eq!(result["outcome"], "committed");
     // The aborted attempt and its marker precede the message.
     assert_eq!(result["messages"][1]["offset"], 3);
-    assert_eq!(fixture.expect_abort(body), "producer_fenced");
+    assert_eq!(expect_abort(&mut fixture, body), "producer_fenced");
 
     fixture.kill_and_restart();
     fixture.post(A, Value::Null);
     assert_eq!(
-        payloads(&fixture.fetch_committed(json!({}))),
+        payloads(&fetch_committed(&mut fixture, json!({}))),
         json!(["out"])
     );
     let totals = fixture.fetch(
@@ -121,143 +93,10 @@ fn one_request_publishes_and_commits_atomically() {
 }
 
 #[test]
-fn request_with_many_batches_for_one_partition_commits() {
-    let mut fixture = start();
-    let settings = json!({ "max.message.bytes": "1000" });
-    fixture.post(
-        "/v1/topics",
-        json!({ "name": "small", "partitions": 1, "settings": settings }),
-    );
-    let messages = vec![json!({ "topic": "small", "payload": "x".repeat(600) }); 100];
-    assert_eq!(
-        fixture.post(A, json!({ "messages": messages }))["messages"][99]["offset"],
-        99
-    );
-}
-
-#[test]
-fn reads_pass_invisible_offsets_and_stop_at_an_open_transaction() {
-    let mut fixture = start();
-    let address = fixture.broker.kafka_address();
-    leave_open(&address, "a", 0..1);
-    leave_open(&address, "a", 1..2);
-    fixture.publish("orders", json!([{ "payload": "plain" }]));
-    // The log has an aborted record, its marker, a record of an open transaction and a plain record.
-    assert_eq!(
-        payloads(&fixture.fetch("g", json!({ "topic": "orders" }))),
-        json!(["0", "1", "plain"])
-    );
-    let fetched = fixture.fetch_committed(json!({ "max_bytes": 1 }));
-    let expected = json!({
-        "topic": "orders", "partition": 0, "offset": 2, "high_watermark": 4, "last_stable_offset": 2,
-    });
-    assert_eq!(
-        (payloads(&fetched), &fetched["next_offsets"][0]),
-        (json!([]), &expected)
-    );
-    assert_eq!(
-        fixture.get("/v1/topics/orders")["partition_states"][0]["last_stable_offset"],
-        2
-    );
-    let reset = json!({ "topic": "orders", "to": "latest", "isolation": "read_committed", "dry_run": true });
-    assert_eq!(
-        fixture.post("/v1/groups/g/offsets:reset", reset)["offsets"][0]["offset"],
-        2
-    );
-    for (offset, uncommitted, committed) in [(0, 200, 404), (1, 404, 404), (3, 200, 416)] {
-        for (isolation, status) in [
-            ("read_uncommitted", uncommitted),
-            ("read_committed", committed),
-        ] {
-            let path = format!("{PARTITION}/messages/{offset}?isolation={isolation}");
-            assert_eq!(
-                fixture.send("GET", &path, &Value::Null).status,
-                status,
-                "{path}"
-            );
-        }
-    }
-
-    for (method, path, kind) in [
-        (
-            "GET",
-            "messages/3?isolation=read_committed",
-            "transaction_open",
-        ),
-        ("DELETE", "transactions/2", "transaction_not_hanging"),
-        ("DELETE", "transactions/3", "no_such_transaction"),
-    ] {
-        let response = fixture.send(method, &format!("{PARTITION}/{path}"), &Value::Null);
-        assert_eq!(response.json().unwrap()["type"], kind);
-    }
-    assert_eq!(
-        fixture.get(A)["partitions"],
-        json!([{ "topic": "orders", "partition": 0 }])
-    );
-    let open = fixture.get(&format!("{PARTITION}/transactions"))["transactions"][0].take();
-    assert_eq!(
-        (&open["first_offset"], &open["transactional_id"]),
-        (&json!(2), &json!("a"))
-    );
-    let path = format!("{PARTITION}/transactions/2");
-    assert_eq!(fixture.expect_error("DELETE", &path, Value::Null).0, 409);
-    assert_eq!(fixture.send("DELETE", A, &Value::Null).status, 204);
-    assert_eq!(
-        payloads(&fixture.fetch_committed(json!({ "max_bytes": 1 }))),
-        json!(["plain"])
-    );
-
-    // A long poll that starts at a marker outlasts an aborted transaction.
-    let mut http = fixture.broker.http().unwrap();
-    let poll = std::thread::spawn(move || {
-        let body = json!({
-            "topic": "orders", "isolation": "read_committed", "max_wait_ms": 60_000,
-            "positions": [{ "partition": 0, "offset": 4 }],
-        });
-        http.post("/v1/groups/g/messages:fetch", &body).unwrap()
-    });
-    leave_open(&address, "a", 2..3);
-    fixture.post(
-        A,
-        json!({ "messages": [{ "topic": "orders", "payload": "last" }] }),
-    );
-    assert_eq!(payloads(&poll.join().unwrap()), json!(["last"]));
-}
-
-#[test]
-fn fetch_waits_for_stable_offsets() {
-    let mut fixture = start();
-    fixture.publish("orders", json!([{ "payload": "a" }, { "payload": "b" }]));
-    on_tokio(async {
-        let address = fixture.broker.kafka_address();
-        let client = Client::connect(&address, ClientSettings::default()).await;
-        let (settings, id) = (ProducerSettings::default(), TransactionSettings::new("a"));
-        let producer = TransactionalProducer::init(client.unwrap(), settings, id);
-        let mut producer = producer.await.unwrap();
-        let mut transaction = producer.begin().await.unwrap();
-        let offsets = GroupOffsets {
-            group: "g".into(),
-            member: None,
-            offsets: vec![("orders".into(), 0, 1)],
-        };
-        transaction.send_offsets(&offsets).await.unwrap();
-        let (path, body) = ("/v1/groups/g/messages:fetch", json!({ "topic": "orders" }));
-        assert_eq!(
-            fixture.expect_error("POST", path, body).1,
-            "unstable_offset_commit"
-        );
-        assert_eq!(fixture.get(A)["groups"], json!(["g"]));
-        transaction.commit().await.unwrap();
-    });
-    let fetched = fixture.fetch_committed(json!({ "max_wait_ms": 60_000 }));
-    assert_eq!(payloads(&fetched), json!(["b"]));
-}
-
-#[test]
 fn command_line_publishes_reads_and_aborts_transactions() {
-    let fixture = start();
+    let fixture: Fixture = start();
     let check = |script: &str, expected: &[&str]| {
-        let output = fixture.run(script);
+        let output = run(&fixture, script);
         assert!(
             expected.iter().all(|text| output.contains(text)),
             "{script}: {output}"
@@ -271,7 +110,7 @@ fn command_line_publishes_reads_and_aborts_transactions() {
     );
     leave_open(&fixture.broker.kafka_address(), "a", 7..8);
     let consume = "corelog consume orders -o earliest -e -K : -Z --isolation read_committed";
-    assert_eq!(fixture.run(consume), "k:v\nk:NULL\n");
+    assert_eq!(run(&fixture, consume), "k:v\nk:NULL\n");
     check(
         "corelog topic describe orders; corelog transaction list; corelog transaction describe a
          corelog transaction list --hanging --json | wc -l | sed 's/^/hanging: /'
@@ -288,7 +127,7 @@ fn command_line_publishes_reads_and_aborts_transactions() {
         "corelog transaction abort a; corelog transaction abort b",
         &["fenced", "NOT_FOUND"],
     );
-    assert_eq!(fixture.run(&format!("{consume} -g g")), "k:v\nk:NULL\n");
+    assert_eq!(run(&fixture, &format!("{consume} -g g")), "k:v\nk:NULL\n");
     check(
         "(echo late; until corelog transaction describe t | grep -q CompleteAbort; do sleep 0.1; done) |
              corelog publish orders --transactional-id t --transaction-timeout 100ms",

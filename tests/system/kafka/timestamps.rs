@@ -4,10 +4,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, verify_stored_batch};
+use corelog_steps::kafka::{TOPIC, create_topic};
 use corelog_wire::{ErrorCode, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
-use super::validation::create_topic;
-use super::{Fixture, TOPIC};
+use super::Fixture;
 
 fn now_ms() -> i64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -27,24 +27,22 @@ fn batch(codec: Codec, timestamp_ms: i64) -> Bytes {
     builder.build().unwrap().freeze()
 }
 
-impl Fixture {
-    /// The offset and timestamp of the first record at or after `timestamp`.
-    fn offset_for_timestamp(&mut self, topic: &str, timestamp: i64) -> (i64, i64) {
-        let request = ListOffsetsRequest {
-            topics: vec![ListOffsetsTopic {
-                name: topic.into(),
-                partitions: vec![ListOffsetsPartition {
-                    timestamp,
-                    current_leader_epoch: -1,
-                    ..ListOffsetsPartition::default()
-                }],
+/// The offset and timestamp of the first record at or after `timestamp`.
+fn offset_for_timestamp(fixture: &mut Fixture, topic: &str, timestamp: i64) -> (i64, i64) {
+    let request = ListOffsetsRequest {
+        topics: vec![ListOffsetsTopic {
+            name: topic.into(),
+            partitions: vec![ListOffsetsPartition {
+                timestamp,
+                current_leader_epoch: -1,
+                ..ListOffsetsPartition::default()
             }],
-            ..ListOffsetsRequest::default()
-        };
-        let mut response = self.kafka.request(&request, 7).unwrap();
-        let found = response.topics.remove(0).partitions.remove(0);
-        (found.offset, found.timestamp)
-    }
+        }],
+        ..ListOffsetsRequest::default()
+    };
+    let mut response = fixture.kafka.request(&request, 7).unwrap();
+    let found = response.topics.remove(0).partitions.remove(0);
+    (found.offset, found.timestamp)
 }
 
 #[test]
@@ -88,12 +86,12 @@ fn log_append_time_is_set_on_every_batch() {
         }
         for (offset, timestamp_ms) in &appended {
             assert_eq!(
-                fixture.offset_for_timestamp(APPEND_TIME_TOPIC, *timestamp_ms),
+                offset_for_timestamp(&mut fixture, APPEND_TIME_TOPIC, *timestamp_ms),
                 (*offset, *timestamp_ms)
             );
         }
         assert_eq!(
-            fixture.offset_for_timestamp(APPEND_TIME_TOPIC, now_ms() + 1_000),
+            offset_for_timestamp(&mut fixture, APPEND_TIME_TOPIC, now_ms() + 1_000),
             (-1, -1)
         );
     }

@@ -14,12 +14,13 @@ use corelog_harness::broker::{Broker, Options};
 use corelog_harness::kafka::Connection;
 use corelog_harness::zones::{TestCluster, leader};
 use corelog_harness::{http, message_api, wait};
+use corelog_steps::kafka::TOPIC;
+use corelog_steps::message;
 use corelog_wire::*;
 
-use super::{Fixture, TOPIC};
+use super::Fixture;
 use crate::is_long;
 use crate::native_client::kafka::Kafka;
-use crate::security::authorization::message;
 
 const CASES_FILE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

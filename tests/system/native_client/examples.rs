@@ -10,7 +10,7 @@ use crate::runtimes::on_tokio;
 #[test]
 fn every_example_runs_against_a_fresh_broker() {
     let broker = crate::native_client::start_broker();
-    on_tokio(crate::native_client::create_topic::<Tokio>(&broker));
+    on_tokio(corelog_steps::native_client::create_topic::<Tokio>(&broker));
     let examples = binary().unwrap().with_file_name("examples");
     for (name, expected) in [
         ("topics", "partition 1: offsets 0 to 0"),

@@ -15,10 +15,10 @@ use corelog_client::transport::{
     Client, ClientError, ClientSettings, Consumer, NewTopic, Producer, Runtime, Tls, TlsSettings,
 };
 use corelog_harness::scratch::Scratch;
+use corelog_steps::native_client::{PARTITIONS, publish_to, results, sorted};
 use corelog_wire::MetadataRequest;
 use serde_json::Value;
 
-use super::{PARTITIONS, publish_to, results, sorted};
 use crate::runtimes::{on_monoio, on_tokio};
 
 /// Environment variable with the path of the Apache Kafka launcher (`benches/peers/kafka.py`).

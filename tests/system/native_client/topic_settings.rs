@@ -15,14 +15,14 @@ use corelog_engine::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX};
 use corelog_harness::broker::{Broker, binary};
 use corelog_harness::kafka::Connection;
 use corelog_harness::scratch::Scratch;
-use corelog_harness::wait;
 use corelog_harness::zones::{TestCluster, get_json, leader};
-use corelog_harness::{http, message_api};
+use corelog_harness::{http, message_api, wait};
+use corelog_steps::native_client::TOPIC;
 use corelog_wire::{DescribeConfigsRequest, DescribeConfigsResource, ErrorCode};
 use serde_json::{Value, json};
 
 use super::kafka::Kafka;
-use super::{TOPIC, start_broker};
+use super::start_broker;
 
 fn with_client<T>(address: &str, call: impl AsyncFnOnce(Client<Tokio>) -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()

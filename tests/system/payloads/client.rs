@@ -19,11 +19,12 @@ use corelog_client::transport::{
 use corelog_client::wire::ErrorCode;
 use corelog_harness::object_store::{Fault, S3Server};
 use corelog_harness::wait;
+use corelog_steps::security::{OPERATOR, password};
 use serde_json::json;
 
 use super::{Fixture, LARGE_BYTES, sample};
 use crate::runtimes::{on_both_runtimes, on_tokio};
-use crate::security::{OPERATOR, Setup, password};
+use crate::security::Setup;
 
 const WAIT_MS: u64 = wait::TIMEOUT.as_millis() as u64;
 

@@ -8,13 +8,14 @@ use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_harness::http::Connection;
 use corelog_harness::object_store::Fault;
 use corelog_harness::wait;
+use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
 use super::{
     Fixture, LARGE_BYTES, assert_refers_to, error, get, object_header, put, sample, sha256,
     split_url, success,
 };
-use crate::security::{OPERATOR, Setup};
+use crate::security::Setup;
 
 const TRANSFERS: &str = "corelog_payload_transfers_total";
 

@@ -4,13 +4,14 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use corelog_harness::wait;
+use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
 use super::{
     Fixture, LARGE_BYTES, assert_refers_to, error, get, object_header, put, sample, split_url,
     success,
 };
-use crate::security::{OPERATOR, Setup};
+use crate::security::Setup;
 
 /// Brokers that collect garbage within seconds.
 fn start(setup: Setup) -> Fixture {

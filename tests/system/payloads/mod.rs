@@ -15,9 +15,10 @@ use corelog_harness::http::{Connection, Response};
 use corelog_harness::object_store::{all_files, directory_arguments};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
+use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
-use crate::security::{OPERATOR, Secured, Setup};
+use crate::security::{Secured, Setup};
 
 /// A size above the default of `corelog.inline.max.bytes`.
 pub const LARGE_BYTES: usize = 300_000;

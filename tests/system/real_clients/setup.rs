@@ -2,13 +2,13 @@
 
 use corelog_harness::kafka::Connection;
 use corelog_harness::wait;
+use corelog_steps::message;
 use corelog_wire::{
     CreatableTopic, CreateTopicsRequest, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterableConfig, WireString,
 };
 
 use crate::native_client::kafka::Kafka;
-use crate::security::authorization::message;
 
 /// Starts Apache Kafka with limits that allow short leases and heartbeat intervals.
 pub fn start_kafka() -> Option<Kafka> {

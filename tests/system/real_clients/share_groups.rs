@@ -6,6 +6,8 @@ use std::thread;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, headers};
 use corelog_harness::clients::{CODECS, Client, Consumer, Load, installed};
 use corelog_harness::{kafka, wait, zones};
+use corelog_steps::delivery::transactions::create_sparse_topic;
+use corelog_steps::message;
 use corelog_wire::{DescribeShareGroupOffsetsRequest, DescribeShareOffsetsGroup};
 use serde_json::json;
 
@@ -14,9 +16,7 @@ use super::for_each_client;
 use super::leader_changes::while_leaders_move;
 use super::setup::{configure_group, create_topic, start_kafka};
 use crate::delivery::Fixture;
-use crate::delivery::transactions::create_sparse_topic;
 use crate::kafka_tools::KafkaTools;
-use crate::security::authorization::message;
 
 const CONTRACTS: [&str; 4] = [
     "dead-letter",

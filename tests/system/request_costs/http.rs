@@ -16,6 +16,7 @@ use corelog_net::http::limits::{
     ENTRY_BYTES, HEADERS_MAX, NAME_BYTES_MAX, PAGE_BYTES_MAX, PATH_BYTES_MAX,
 };
 use corelog_net::http::{JsonBody, ROUTES, RouteSpec, openapi_response};
+use corelog_steps::security::OPERATOR;
 use corelog_wire::ListGroupsRequest;
 use corelog_wire::consumer_protocol::{Assignment, encode_assignment, encode_subscription};
 use serde_json::{Value, json};
@@ -24,7 +25,7 @@ use super::http_bodies::{Field, Names, Plan, Schemas, has_type};
 use super::http_resources::{PAYLOAD, Resources};
 use super::{ADMIN, Fixture, GROUP, NOBODY, TENANT, TOPIC};
 use crate::is_long;
-use crate::security::{OPERATOR, Setup};
+use crate::security::Setup;
 
 /// The work of one poll, whatever the size of the request. Authorizing 20,000 entries takes more.
 const POLL_WORK_MAX: u64 = 200_000;

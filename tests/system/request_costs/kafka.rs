@@ -16,6 +16,7 @@ use corelog_harness::access::Access;
 use corelog_harness::object_store::directory_arguments;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
+use corelog_steps::message;
 use corelog_wire::frame::{RequestHeader, encode_request};
 use corelog_wire::schema::measure;
 use corelog_wire::*;
@@ -25,7 +26,6 @@ use self::resources::{Resources, first_error, longest_id, padded};
 use super::{ADMIN, BUDGET_BYTES, Cost, Fixture, NOBODY, TOPIC};
 use crate::is_long;
 use crate::security::Setup;
-use crate::security::authorization::message;
 
 /// The memory that the broker reserves for each entry of a request.
 const ENTRY_BYTES: u64 = 512;

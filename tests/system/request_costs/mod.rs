@@ -330,7 +330,7 @@ fn disk_usage(path: &Path) -> u64 {
 #[test]
 fn meter_counts_a_publish_and_its_readers() {
     let fixture = Fixture::start();
-    let batch = crate::security::batch(900, 1_000);
+    let batch = corelog_steps::security::batch(900, 1_000);
     let batch_bytes = batch.len();
     let mut kafka = fixture.secured.kafka(0, &fixture.admin());
     let (response, cost) = fixture.measure(|| kafka.produce(TOPIC, 0, batch).unwrap());

@@ -2,11 +2,11 @@
 
 use corelog_harness::{http, kafka};
 use corelog_net::http::ROUTES;
+use corelog_steps::security::OPERATOR;
 use corelog_wire::*;
 use serde_json::{Value, json};
 
 use super::{ADMIN, BUDGET_BYTES, Fixture, GROUP, TENANT, TOPIC};
-use crate::security::OPERATOR;
 
 /// How many of the topics, groups and transactional ids are read one by one. The longest names come first.
 const SAMPLE_SIZE: usize = 2;

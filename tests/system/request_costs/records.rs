@@ -10,13 +10,13 @@ use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec, HeaderRef};
 use corelog_harness::access::Access;
 use corelog_harness::broker::Broker;
 use corelog_harness::{kafka, wait};
+use corelog_steps::security::OPERATOR;
 use corelog_wire::*;
 use serde_json::{Value, json};
 
 use super::{ADMIN, BUDGET_BYTES, Fixture, GROUP, TENANT, TOPIC};
-use crate::is_long;
-use crate::payloads;
-use crate::security::{OPERATOR, Secured, Setup};
+use crate::security::{Secured, Setup};
+use crate::{is_long, payloads};
 
 const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 

@@ -1,13 +1,12 @@
 //! Profiles, `dev --secure` and the administrative commands.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use corelog_engine::tenant::Quota;
 use corelog_harness::broker::{Broker, Options, binary, free_ports};
@@ -15,9 +14,10 @@ use corelog_harness::certificates::Authority;
 use corelog_harness::issuer::{AUDIENCE, ISSUER, IssuerKey};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
+use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
-use super::{OPERATOR, Setup};
+use super::Setup;
 
 /// Runs shell commands in a scratch directory, where `admin.toml` is the default profile.
 struct Shell(Scratch);

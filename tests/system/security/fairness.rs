@@ -8,6 +8,7 @@ use std::thread;
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::{kafka, wait};
+use corelog_steps::security::batch;
 use corelog_wire::frame::encode_request;
 use corelog_wire::{
     ErrorCode, FetchPartition, FetchRequest, FetchTopic, MetadataRequest, PartitionProduceData,
@@ -15,7 +16,7 @@ use corelog_wire::{
 };
 use serde_json::{Value, json};
 
-use super::{Secured, Setup, batch};
+use super::{Secured, Setup};
 
 const TENANTS: [&str; 2] = ["noisy", "quiet"];
 const MEMORY_WAITS: &str = "corelog_memory_budget_waits_total";

@@ -1,9 +1,10 @@
 //! Hot keys are reported only to users who may read the topic.
 
 use corelog_harness::wait;
+use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
-use super::{OPERATOR, Setup};
+use super::Setup;
 
 const KEY: &str = "customer-4711";
 

@@ -3,16 +3,18 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
-use corelog_fuzzer::{mutation::mutate, target_named};
+use corelog_fuzzer::mutation::mutate;
+use corelog_fuzzer::target_named;
 use corelog_harness::access::{Access, Stream};
 use corelog_harness::power_cut::rng::SplitMix64;
 use corelog_harness::{http, wait};
+use corelog_steps::security::OPERATOR;
+use corelog_steps::security::authentication::{is_served, read_until_closed};
 use corelog_wire::frame::encode_request;
 use corelog_wire::{ApiVersionsRequest, Request, SaslAuthenticateRequest, SaslHandshakeRequest};
 
-use super::authentication::{is_served, read_until_closed};
+use super::Setup;
 use super::peer_tls::CHALLENGE_BYTES;
-use super::{OPERATOR, Setup};
 
 const INPUTS_PER_LISTENER: usize = 200;
 

@@ -9,10 +9,11 @@ use corelog_harness::network::Network;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::zones::TestCluster;
 use corelog_harness::{http, kafka, wait};
+use corelog_steps::security::authentication::{is_served, whoami};
+use corelog_steps::security::{OPERATOR, password};
 use serde_json::json;
 
-use super::authentication::{is_served, whoami};
-use super::{OPERATOR, Setup, password};
+use super::Setup;
 
 fn status(broker: &Broker, access: &Access) -> Option<u16> {
     let mut connection = http::Connection::open_as(&broker.http_address(), access).ok()?;

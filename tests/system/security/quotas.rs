@@ -10,6 +10,7 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::access::Access;
 use corelog_harness::{http, kafka, wait};
+use corelog_steps::security::{OPERATOR, batch};
 use corelog_wire::{
     CreatableTopic, CreateTopicsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic,
     HeartbeatRequest, JoinGroupRequest, MetadataRequest, PartitionProduceData, ProduceRequest,
@@ -17,7 +18,7 @@ use corelog_wire::{
 };
 use serde_json::{Value, json};
 
-use super::{OPERATOR, Secured, Setup, batch};
+use super::{Secured, Setup};
 
 const TOPIC: &str = "orders";
 const PUBLISH: &str = "/v1/topics/orders/messages:publish";

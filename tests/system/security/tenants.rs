@@ -3,11 +3,12 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
+use corelog_steps::security::{OPERATOR, password};
 use corelog_wire::{ErrorCode, MetadataRequest, MetadataRequestTopic};
-use serde_json::Value::Null;
-use serde_json::{Value, json};
+use serde_json::Value::{self, Null};
+use serde_json::json;
 
-use super::{OPERATOR, Secured, Setup, password};
+use super::{Secured, Setup};
 
 /// Sends `METHOD /path` below `/v1` and returns the status and the body.
 fn send(secured: &Secured, broker: usize, user: &str, request: &str, body: &Value) -> (u16, Value) {

@@ -5,10 +5,12 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use corelog_harness::clients::{Client, Load, installed};
+use corelog_harness::zones::TestCluster;
+use corelog_steps::security::shop::{Shop, TENANT, token};
+use corelog_steps::security::{OPERATOR, password};
 use serde_json::json;
 
-use super::shop::{Shop, TENANT, token};
-use super::{OPERATOR, Setup, password};
+use super::Setup;
 use crate::kafka_tools::KafkaTools;
 
 const PASSWORD_MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
@@ -19,7 +21,7 @@ const CERTIFICATE: &str = "certificate";
 type Security = BTreeMap<&'static str, String>;
 
 /// Writes the files for one way to log in, and returns the settings that refer to them.
-fn security(shop: &Shop, method: &str, user: &str, password: &str) -> Security {
+fn security(shop: &Shop<TestCluster>, method: &str, user: &str, password: &str) -> Security {
     let write = |name: &str, text: &str| {
         let path = shop.secured.file(&format!("{user}.{name}"));
         fs::write(&path, text).unwrap();

@@ -11,12 +11,13 @@ use corelog_harness::broker::{Broker, Options, free_ports};
 use corelog_harness::certificates::{Authority, Identity};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::{http, kafka, wait};
+use corelog_steps::security::{OPERATOR, batch};
 use corelog_wire::{ErrorCode, MetadataRequest};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 
-use super::{OPERATOR, Setup, batch};
+use super::Setup;
 
 pub(super) fn failures(broker: &Broker, listener: &str, reason: &str) -> u64 {
     let series =

@@ -341,7 +341,8 @@ impl TestCluster {
     }
 }
 
-fn is_fully_replicated(status: &Value) -> bool {
+/// Whether a response to `GET /v1/cluster` reports no partition as leaderless or under-replicated.
+pub fn is_fully_replicated(status: &Value) -> bool {
     let is_zero = |key: &str| status[key].as_u64() == Some(0);
     is_zero("leaderless") && is_zero("under_replicated")
 }

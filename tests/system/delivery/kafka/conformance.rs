@@ -1,9 +1,10 @@
 //! Behavior that KIP-848 and KIP-932 define, checked on both corelog and Apache Kafka.
 
 use corelog_harness::{kafka, wait};
+use corelog_steps::delivery::kafka::{ACCEPT, MEMBER_ID, Member, RELEASE, partition, range};
+use corelog_steps::message;
 use corelog_wire::*;
 
-use super::{ACCEPT, MEMBER_ID, Member, RELEASE, message, partition, range};
 use crate::delivery::Fixture;
 use crate::native_client::kafka::Kafka;
 

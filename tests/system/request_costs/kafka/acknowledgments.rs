@@ -6,13 +6,13 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_engine::share::ERROR_BYTES_MAX;
 use corelog_harness::wait;
 use corelog_net::kafka::share_session::UNACKNOWLEDGED_MAX;
+use corelog_steps::message;
 use corelog_wire::*;
 use serde_json::json;
 
 use super::ENTRY_BYTES;
 use super::resources::{first_error, longest_id, padded};
 use crate::request_costs::{ADMIN, Fixture};
-use crate::security::authorization::message;
 
 const TOPIC: &str = "jobs";
 

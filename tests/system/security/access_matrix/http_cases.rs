@@ -1,11 +1,12 @@
 //! A request for each HTTP route.
 
 use corelog_net::http::RouteSpec;
+use corelog_steps::security::password;
 use serde_json::Value::Null;
 use serde_json::json;
 
 use super::Needs::{Acls, Admin, Listing, Login, Nothing, Operator};
-use super::{Call, Case, PAYLOAD, Target, password};
+use super::{Call, Case, PAYLOAD, Target};
 
 pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
     let offsets = json!([{ "partition": 0, "offset": 2 }]);

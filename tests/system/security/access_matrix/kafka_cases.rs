@@ -2,12 +2,13 @@
 
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::access::Login as Credentials;
+use corelog_steps::message;
+use corelog_steps::security::authorization::fetch_request;
+use corelog_steps::security::{batch, password};
 use corelog_wire::*;
 
 use super::Needs::{self, Acls, Admin, Listing, Login, Nothing, Operator};
-use super::{Call, Case, KafkaCall, Target, password};
-use crate::security::authorization::{fetch_request, message};
-use crate::security::batch;
+use super::{Call, Case, KafkaCall, Target};
 
 fn send<R: Request<Response: std::fmt::Debug> + 'static>(
     needs: Needs,

@@ -14,10 +14,12 @@ use corelog_harness::object_store::directory_arguments;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::{kafka, wait};
 use corelog_net::http::ROUTES;
+use corelog_steps::security::OPERATOR;
+use corelog_steps::security::authorization::assert_audited;
 use corelog_wire::{API_VERSIONS, ApiKey, FindCoordinatorRequest};
 use serde_json::{Value, json};
 
-use super::{OPERATOR, Secured, Setup, password};
+use super::{Secured, Setup};
 use crate::payloads;
 
 /// The admin of `shop`. No request contains the word `hidden`, so no response may contain it.
@@ -664,7 +666,7 @@ fn every_api_and_route_enforces_its_permission() {
     );
 
     call_with_permission(&secured, target);
-    super::authorization::assert_audited(
+    assert_audited(
         &secured,
         &[
             "create_topic",

@@ -13,9 +13,10 @@ use std::{fs, io};
 
 use corelog_harness::access::Access;
 use corelog_harness::kafka::Connection;
+use corelog_steps::security::{OPERATOR, password};
 use corelog_wire::{MetadataRequest, Request, SaslAuthenticateRequest, SaslHandshakeRequest};
 
-use super::{OPERATOR, Setup, password};
+use super::Setup;
 use crate::native_client::kafka::Kafka;
 
 const TRANSCRIPT_FILE: &str = concat!(

@@ -1,0 +1,99 @@
+//! Messages that are published again with the headers that the broker has added.
+
+use corelog_batch::headers::{self, dead_letter};
+use corelog_batch::payload::PayloadRef;
+use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, batches};
+use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
+use corelog_steps::message;
+use corelog_wire::*;
+use serde_json::{Value, json};
+
+use super::Fixture;
+
+#[test]
+fn kafka_record_is_stored_without_the_headers_of_the_broker() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("out", 1, json!({}));
+    let mut kafka = Connection::open(&fixture.cluster.addresses()[0]).unwrap();
+    let request = message!(InitProducerIdRequest {
+        transactional_id: None::<WireString>
+    });
+    let producer = wait::for_value("the producer has an id", || {
+        Some(kafka.request(&request, 4).unwrap()).filter(|response| response.error_code.is_none())
+    });
+    let (derived_id, reference) = (
+        headers::derived_message_id(&[7; 16], 0, 9),
+        PayloadRef::default().upload_id(),
+    );
+    let forwarded = [
+        ("trace", "1"),
+        (headers::OBJECT, &reference),
+        (headers::MESSAGE_ID, &derived_id),
+        (headers::ATTEMPT, "4"),
+        (headers::ATTEMPT, "5"),
+        (headers::VERSION, "9:9"),
+        (dead_letter::GROUP, "other"),
+    ]
+    .map(|(name, value)| HeaderRef {
+        key: name.as_bytes(),
+        value: Some(value.as_bytes()),
+    });
+    let value = "x".repeat(10_000);
+    for (offset, codec) in (0..).zip([Codec::None, Codec::Gzip, Codec::Zstd]) {
+        let mut builder = BatchBuilder::new(BatchOptions {
+            codec,
+            producer_id: producer.producer_id,
+            producer_epoch: producer.producer_epoch,
+            base_sequence: offset as i32,
+            ..BatchOptions::default()
+        });
+        let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+        builder
+            .append(now_ms, None, Some(value.as_bytes()), &forwarded)
+            .unwrap();
+        let batch = builder.build().unwrap().freeze();
+        for _ in 0..2 {
+            let response = kafka.produce("out", 0, batch.clone()).unwrap();
+            assert_eq!(
+                (response.error_code, response.base_offset),
+                (ErrorCode::NONE, offset)
+            );
+        }
+        let fetched = kafka.fetch("out", 0, offset).unwrap().records;
+        let (header, _) = batches(fetched.to_bytes()).next().unwrap().unwrap();
+        assert_eq!(header.codec(), Ok(codec));
+    }
+    for message in fixture.lease("readers", "out", 3) {
+        assert_eq!(
+            message["headers"],
+            json!([{ "name": "trace", "value": "1" }])
+        );
+        assert_eq!(message["attempt"], 1);
+        assert_eq!(message["payload"], value);
+        assert_ne!(message["message_id"], derived_id);
+    }
+}
+
+#[test]
+fn dead_letter_can_circulate_over_http_without_growing() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("jobs", 1, json!({}));
+    let first = json!({ "payload": "x", "headers": { "trace": "1" }, "delay_ms": 1 });
+    fixture.publish_json("jobs", json!([first]));
+    let mut counts = Vec::new();
+    for offset in 0..3 {
+        let leased = fixture.lease("workers", "jobs", 1);
+        assert_eq!(leased[0]["attempt"], 1);
+        counts.push(leased[0]["headers"].as_array().unwrap().len());
+        fixture.nack("workers", &leased, "permanent", "failed");
+        let path = format!("/v1/topics/jobs.workers.dlq/partitions/0/messages/{offset}");
+        let letter = wait::for_value("the dead letter is stored", || {
+            let (status, letter) = fixture.request("GET", &path, &Value::Null);
+            (status == 200).then_some(letter)
+        });
+        let again = json!({ "payload": letter["payload"], "headers": letter["headers"] });
+        fixture.publish_json("jobs", json!([again]));
+    }
+    assert_eq!(counts, [2; 3]);
+}

@@ -1,0 +1,95 @@
+//! Share groups on a topic that grows, as specified in `docs/partitions.md`.
+
+use std::collections::BTreeMap;
+
+use corelog_steps::delivery::growth::{
+    KEYS, await_dead_letters, await_held_keys, finish, grow, keys_that_move_twice,
+    publish_to_all_keys,
+};
+use corelog_steps::delivery::payloads;
+use serde_json::{Value, json};
+
+use super::Fixture;
+
+fn version(message: &Value) -> [u64; 2] {
+    ["epoch", "offset"].map(|field| message["version"][field].as_u64().unwrap())
+}
+
+#[test]
+fn versions_of_a_key_ascend_while_its_topic_grows() {
+    let fixture = Fixture::standalone();
+    for topic in ["murmur2", "routed"] {
+        let settings =
+            json!({ "corelog.on_failure": "converge-by-version", "corelog.partitioner": topic });
+        fixture.create_topic(topic, 2, settings);
+        let mut versions = BTreeMap::new();
+        for total in [2, 4, 8] {
+            grow(&fixture, topic, total);
+            publish_to_all_keys(&fixture, topic, "value");
+            // The earlier messages stay leased, and hold nothing back.
+            for message in fixture.lease("sink", topic, KEYS) {
+                let key = message["message_key"].to_string();
+                let previous = versions.insert(key, version(&message));
+                assert!(previous < Some(version(&message)), "{message}");
+            }
+        }
+    }
+    let (_, problem) = fixture.request("PATCH", "/v1/topics/murmur2", &json!({ "partitions": 9 }));
+    assert!(problem.to_string().contains("multiple of 8"), "{problem}");
+}
+
+#[test]
+fn source_with_too_many_keys_to_list_holds_back_only_those() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    let keys = Vec::from_iter(keys_that_move_twice().take(1_500));
+    for keys in keys.chunks(500) {
+        let delayed = |key| json!({ "message_key": key, "payload": "old", "delay_ms": 3_600_000 });
+        fixture.publish_json("t", keys.iter().map(delayed).collect());
+    }
+    grow(&fixture, "t", 4);
+    fixture.publish("t", &[(&keys[0], "new"), (&keys[1_499], "new")]);
+    publish_to_all_keys(&fixture, "t", "other");
+    finish(&fixture, KEYS, "other");
+    await_held_keys(&fixture, 2);
+}
+
+#[test]
+fn reset_of_a_source_alone_holds_its_keys_again() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    let key = keys_that_move_twice().next().unwrap();
+    for (total, payload) in [(1, "first"), (2, "second"), (4, "third")] {
+        grow(&fixture, "t", total);
+        fixture.publish("t", &[(&key, payload)]);
+        finish(&fixture, 1, payload);
+    }
+    fixture.post(
+        "/v1/groups/g/offsets:reset",
+        json!({ "topic": "t", "to": "earliest", "partitions": [0] }),
+    );
+    fixture.publish("t", &[(&key, "fourth")]);
+    let replayed = fixture.lease("g", "t", 1);
+    assert_eq!(payloads(&replayed), ["first"]);
+    assert_eq!(await_held_keys(&fixture, 1)[0]["partition"], 3);
+    fixture.ack("g", &replayed);
+    finish(&fixture, 1, "fourth");
+}
+
+#[test]
+fn shadow_group_in_an_added_partition_does_not_wait_for_its_source() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.publish("t", &[("leased", "old")]);
+    fixture.lease("g", "t", 1);
+    grow(&fixture, "t", 2);
+    fixture.publish("t", &[(&keys_that_move_twice().next().unwrap(), "new")]);
+    fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
+    await_dead_letters(&fixture, 1);
+    fixture.post(
+        "/v1/groups/g/redrives",
+        json!({ "topic": "t", "shadow_group": "shadow" }),
+    );
+    let redriven = fixture.lease("shadow", "t", 1);
+    assert_eq!(redriven[0]["partition"], 1);
+}

@@ -1,0 +1,5 @@
+//! Share groups on the Kafka wire, as specified in `docs/kafka.md`.
+
+mod sessions;
+mod settings;
+mod suspects;

@@ -1,0 +1,306 @@
+//! The guarantees of share sessions that go beyond KIP-932, and requests with receipts.
+
+use corelog_harness::{wait, zones};
+use corelog_steps::delivery::LONG_LEASE_MS;
+use corelog_steps::delivery::kafka::{ACCEPT, Member, RELEASE, acquired, partition, range};
+use corelog_steps::message;
+use corelog_wire::*;
+use serde_json::json;
+
+use crate::delivery::Fixture;
+use crate::security::Setup;
+
+fn set_lease(fixture: &Fixture, group: &str, lease_ms: u64) {
+    let settings = json!({ "settings": { "share.record.lock.duration.ms": lease_ms.to_string() } });
+    fixture.call("PATCH", &format!("/v1/groups/{group}/settings"), &settings);
+}
+
+/// Creates a topic with two records, and connects two members to its leader.
+fn members(fixture: &Fixture, name: &'static str, contract: &str) -> [Member; 2] {
+    set_lease(fixture, name, LONG_LEASE_MS);
+    fixture.create_topic(
+        name,
+        1,
+        json!({ "corelog.on_failure": contract, "corelog.retry.backoff.ms": "1" }),
+    );
+    let leader = wait::for_value("a leader", || {
+        zones::leader(&fixture.cluster.addresses(), name, 0)
+    });
+    let mut members = [(); 2].map(|()| {
+        Member::new(
+            corelog_harness::kafka::Connection::open(&leader).unwrap(),
+            name,
+        )
+    });
+    members[0].publish(2);
+    members
+}
+
+#[test]
+fn late_acknowledgment_does_not_settle_a_redelivery() {
+    let fixture = Fixture::standalone();
+    let first = [range(0, 0, &[ACCEPT])];
+    let [mut member, _] = members(&fixture, "expired", "pause-partition");
+    set_lease(&fixture, "expired", 100);
+    assert_eq!(member.acquire(1), [(0, 1)]);
+    set_lease(&fixture, "expired", LONG_LEASE_MS);
+    wait::until("the session is closed", || {
+        let response = member.fetch(1, &[]);
+        response.error_code == ErrorCode::SHARE_SESSION_NOT_FOUND || {
+            assert_eq!(acquired(&partition(response)), []);
+            false
+        }
+    });
+    assert_eq!(
+        member.acknowledge(&first),
+        ErrorCode::SHARE_SESSION_NOT_FOUND
+    );
+    member.epoch = 0;
+    assert_eq!(member.acquire(1), [(0, 2)]);
+
+    // After a reset, the record is available while the session still considers its lease valid.
+    let [mut member, _] = members(&fixture, "reset", "pause-partition");
+    assert_eq!(member.acquire(1), [(0, 1)]);
+    assert_eq!([-1, 3, 0].map(|offset| member.reset(offset).0), [1, 1, 0]);
+    assert_eq!(acquired(&partition(member.fetch(1, &[]))), []);
+    assert_eq!(member.acknowledge(&first), ErrorCode::INVALID_RECORD_STATE);
+    assert_eq!(member.acquire(1), [(0, 1)]);
+}
+
+#[test]
+fn session_belongs_to_its_connection() {
+    let fixture = Fixture::standalone();
+    let [mut owner, mut other] = members(&fixture, "unordered", "dead-letter");
+    assert_eq!(owner.acquire(1), [(0, 1)]);
+    other.epoch = owner.epoch;
+    assert_eq!(
+        other.acknowledge(&[range(0, 0, &[ACCEPT])]),
+        ErrorCode::SHARE_SESSION_NOT_FOUND
+    );
+    other.epoch = 0;
+    assert_eq!(other.acquire(1), [(1, 1)]);
+    assert_eq!(
+        other.acknowledge(&[range(0, i64::MAX, &[ACCEPT])]),
+        ErrorCode::INVALID_RECORD_STATE
+    );
+    drop(owner);
+    assert_eq!(other.acquire(1), [(0, 2)]);
+
+    // A disconnected worker may still be processing its record.
+    let [mut owner, mut other] = members(&fixture, "ordered", "pause-partition");
+    assert_eq!(owner.acquire(1), [(0, 1)]);
+    drop(owner);
+    for number in 0..9 {
+        let response = other.call(&ShareFetchRequest {
+            member_id: number.to_string().into(),
+            ..other.fetch_request(1, &[])
+        });
+        match number {
+            8 => assert_eq!(response.error_code, ErrorCode::SHARE_SESSION_LIMIT_REACHED),
+            _ => assert_eq!(acquired(&partition(response)), []),
+        }
+    }
+}
+
+#[test]
+fn default_acquire_mode_completes_a_nearly_complete_batch() {
+    let fixture = Fixture::standalone();
+    let [mut member, _] = members(&fixture, "jobs", "dead-letter");
+    member.acquire(2);
+    for (mode, batch, expected) in [(0, 10, 10), (0, 11, 8), (1, 10, 8)] {
+        member.publish(batch);
+        let leased = wait::for_value("records are acquired", || {
+            let request = ShareFetchRequest {
+                share_acquire_mode: mode,
+                ..member.fetch_request(8, &[])
+            };
+            member.epoch += 1;
+            Some(acquired(&partition(member.call(&request))).len()).filter(|count| *count > 0)
+        });
+        assert_eq!(leased, expected);
+        if leased < batch {
+            member.acquire(batch - leased);
+        }
+    }
+}
+
+#[test]
+fn gap_for_a_real_record_releases_it() {
+    let fixture = Fixture::standalone();
+    let [mut member, _] = members(&fixture, "jobs", "pause-partition");
+    assert_eq!(member.acquire(1), [(0, 1)]);
+    assert_eq!(
+        member.acknowledge(&[range(0, 0, &[AcknowledgementBatch::GAP])]),
+        ErrorCode::NONE
+    );
+    assert_eq!(member.acquire(1), [(0, 2)]);
+}
+
+#[test]
+fn heartbeat_fixes_the_start_offset_and_checks_the_group_type() {
+    let fixture = Fixture::standalone();
+    let [mut member, _] = members(&fixture, "jobs", "dead-letter");
+    member.join();
+    member.publish(1);
+    assert_eq!(member.acquire(1), [(2, 1)]);
+
+    // The heartbeat of the native client leaves the start position to its fetch, and a topic that
+    // cannot be subscribed does not fail the others.
+    for (name, other, skip_subscribe) in [
+        ("native", "native", true),
+        ("mixed", "__consumer_offsets", false),
+    ] {
+        let [mut member, _] = members(&fixture, name, "dead-letter");
+        let request = ShareGroupHeartbeatRequest {
+            group_id: name.into(),
+            member_id: "member".into(),
+            subscribed_topic_names: Some(vec![name.into(), other.into()]),
+            skip_subscribe,
+            ..Default::default()
+        };
+        wait::until("the member joins", || {
+            member.call(&request).error_code.is_none()
+        });
+        assert_eq!(member.position().is_none(), skip_subscribe);
+    }
+
+    let [mut member, _] = members(&fixture, "classic", "dead-letter");
+    member
+        .connection
+        .commit("classic", "classic", 0, 1)
+        .unwrap();
+    assert_eq!(
+        member.heartbeat(0).error_code,
+        ErrorCode::INCONSISTENT_GROUP_PROTOCOL
+    );
+    assert_eq!(
+        [member.fetch(1, &[]).error_code, member.reset(0)],
+        [ErrorCode::GROUP_ID_NOT_FOUND; 2]
+    );
+    assert_eq!(member.position(), None);
+    assert_eq!(
+        member
+            .connection
+            .committed("classic", "classic", 0)
+            .unwrap(),
+        1
+    );
+}
+
+#[test]
+fn each_receipt_has_its_own_result() {
+    let fixture = Fixture::standalone();
+    let [mut member, mut other] = members(&fixture, "jobs", "dead-letter");
+    let probe = ShareFetchRequest {
+        probe: true,
+        ..member.fetch_request(1, &[])
+    };
+    wait::until("records are available", || {
+        partition(member.call(&probe)).available == 2
+    });
+    let leased = partition(member.call(&ShareFetchRequest {
+        use_receipts: true,
+        ..member.fetch_request(1, &[])
+    }));
+    assert_eq!(acquired(&leased), [(0, 1)]);
+    let valid = AcknowledgementBatch {
+        receipt: leased.receipt.clone(),
+        ..range(0, 0, &[RELEASE])
+    };
+    let mut forged = leased.receipt.to_vec();
+    forged[35] ^= 1;
+    let topics = other.topics(&[
+        AcknowledgementBatch {
+            receipt: forged.into(),
+            ..valid.clone()
+        },
+        AcknowledgementBatch {
+            delay_ms: i64::MAX,
+            ..valid.clone()
+        },
+        AcknowledgementBatch {
+            last_offset: 1,
+            ..valid.clone()
+        },
+        valid.clone(),
+        valid,
+    ]);
+    let response = other.call(&message!(ShareAcknowledgeRequest {
+        group_id: "jobs",
+        use_receipts: true,
+        topics: topics
+    }));
+    assert_eq!(
+        response.responses[0].partitions[0].batch_error_codes,
+        [42, 87, 121, 0, 0].map(ErrorCode)
+    );
+    assert_eq!(other.acquire(2), [(0, 2), (1, 1)]);
+}
+
+#[test]
+fn former_leader_redirects_fetches_and_accepts_acknowledgments() {
+    let fixture = Fixture::zones();
+    let [mut member, _] = members(&fixture, "jobs", "pause-partition");
+    assert_eq!(member.acquire(1), [(0, 1)]);
+    let addresses = fixture.cluster.addresses();
+    let leader = zones::leader(&addresses, "jobs", 0).unwrap();
+    let next = addresses
+        .iter()
+        .position(|address| *address != leader)
+        .unwrap();
+    let change =
+        json!({ "change": "move_leader", "topic": "jobs", "partition": 0, "to": next + 1 });
+    wait::until("the leader moves", || {
+        fixture.request("POST", "/v1/cluster/changes", &change).0 == 204
+    });
+    let response = wait::for_value("a leader hint", || {
+        Some(member.fetch(1, &[])).filter(|response| !response.node_endpoints.is_empty())
+    });
+    assert!(addresses[next].ends_with(&format!(":{}", response.node_endpoints[0].port)));
+    let data = partition(response);
+    assert_eq!(
+        (data.error_code, data.current_leader.leader_id),
+        (ErrorCode::NOT_LEADER_OR_FOLLOWER, next as i32 + 1)
+    );
+
+    let mut successor = Member::new(fixture.cluster.brokers[next].kafka().unwrap(), "jobs");
+    assert_eq!(acquired(&partition(successor.fetch(1, &[]))), []);
+    wait::until("the record is acknowledged", || {
+        member.acknowledge(&[range(0, 0, &[ACCEPT])]).is_none()
+    });
+    assert_eq!(successor.acquire(1), [(1, 1)]);
+}
+
+#[test]
+fn throttled_member_acquires_nothing_but_can_acknowledge() {
+    let secured = Setup::standalone().start();
+    secured.create_tenant("shop");
+    let access = secured.create_user("shop", "worker", "admin");
+    secured.create_topic("worker", "jobs", 1);
+    let mut member = Member::new(secured.kafka(0, &access), "jobs");
+    member.publish(900);
+    assert_eq!(member.acquire(2), [(0, 1), (1, 1)]);
+    secured.set_quotas("shop", &json!({ "egress_bytes_per_s": 1_024 }));
+    // One large batch puts the tenant in debt for minutes.
+    assert!(
+        !secured
+            .kafka(0, &access)
+            .fetch("jobs", 0, 0)
+            .unwrap()
+            .records
+            .is_empty()
+    );
+    wait::until("the member is throttled", || {
+        member.fetch(100, &[]).throttle_time_ms > 0
+    });
+    let data = partition(member.fetch(100, &[range(0, 0, &[ACCEPT])]));
+    assert_eq!(
+        (data.acknowledge_error_code, acquired(&data)),
+        (ErrorCode::NONE, vec![])
+    );
+    assert_eq!(
+        member.acknowledge(&[range(1, 1, &[ACCEPT])]),
+        ErrorCode::NONE
+    );
+    assert_eq!(member.position(), Some((2, 898)));
+}

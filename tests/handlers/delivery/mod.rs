@@ -1,0 +1,16 @@
+//! Share groups, retries and dead letters, as specified in `docs/delivery.md`.
+
+mod dead_letters;
+mod forwarding;
+mod growth;
+mod http;
+mod kafka;
+mod native_client;
+mod subscriptions;
+mod suspects;
+mod tenants;
+mod transactions;
+
+use corelog_fixture::Cluster;
+
+pub type Fixture = corelog_steps::delivery::Fixture<Cluster>;

@@ -1,0 +1,124 @@
+//! Validation of topic names and configs, and the resulting error messages.
+
+use corelog_harness::kafka::Connection;
+use corelog_steps::kafka::create_topic;
+use corelog_wire::{
+    AlterConfigsRequest, AlterConfigsResource, AlterableConfig, DescribeConfigsRequest,
+    DescribeConfigsResource, DescribeConfigsResult, ErrorCode, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource, IncrementalAlterableConfig,
+};
+
+use super::Fixture;
+
+const BROKER_RESOURCE: i8 = 4;
+
+#[test]
+fn topic_names_follow_kafka_rules() {
+    let mut fixture = Fixture::start();
+    let longest = "a".repeat(249);
+    for name in [longest.as_str(), "a.b", "A-9"] {
+        let created = create_topic(&mut fixture.kafka, name, &[]);
+        assert_eq!(created.error_code, ErrorCode::NONE, "{name}");
+    }
+    let too_long = "a".repeat(250);
+    for name in ["", ".", "..", "a b", "a/b", "é", &too_long, "a_b"] {
+        let rejected = create_topic(&mut fixture.kafka, name, &[]);
+        let code = ErrorCode::INVALID_TOPIC_EXCEPTION;
+        assert_eq!(rejected.error_code, code, "{name}");
+        assert!(rejected.error_message.is_some());
+    }
+    let duplicate = create_topic(&mut fixture.kafka, "a.b", &[]);
+    assert_eq!(duplicate.error_code, ErrorCode::TOPIC_ALREADY_EXISTS);
+}
+
+#[test]
+fn invalid_config_error_includes_value_and_allowed_range() {
+    let mut fixture = Fixture::start();
+    let invalid = [
+        ("retention.ms", "soon", "from -1"),
+        ("segment.bytes", "12", "2147483647"),
+        ("cleanup.policy", "shrink", "delete"),
+        ("message.timestamp.type", "Never", "LogAppendTime"),
+    ];
+    for (name, value, allowed) in invalid {
+        let rejected = create_topic(&mut fixture.kafka, "rejected", &[(name, value)]);
+        assert_eq!(rejected.error_code, ErrorCode::INVALID_CONFIG, "{name}");
+        let message = rejected.error_message.unwrap().to_string();
+        for part in [name, value, allowed] {
+            assert!(message.contains(part), "{message}");
+        }
+    }
+    let unknown = create_topic(&mut fixture.kafka, "rejected", &[("retention.s", "1")]);
+    assert_eq!(unknown.error_code, ErrorCode::INVALID_CONFIG);
+    let message = unknown.error_message.unwrap().to_string();
+    assert!(
+        message.contains("retention.s ") && message.contains("retention.ms"),
+        "{message}"
+    );
+}
+
+fn describe_broker(kafka: &mut Connection, name: &str) -> DescribeConfigsResult {
+    let request = DescribeConfigsRequest {
+        resources: vec![DescribeConfigsResource {
+            resource_type: BROKER_RESOURCE,
+            resource_name: name.into(),
+            configuration_keys: None,
+        }],
+        ..DescribeConfigsRequest::default()
+    };
+    kafka.request(&request, 4).unwrap().results.remove(0)
+}
+
+#[test]
+fn broker_configs_are_read_only() {
+    let mut fixture = Fixture::start();
+    let kafka = &mut fixture.kafka;
+    let reported = describe_broker(kafka, "1");
+    assert_eq!(reported.error_code, ErrorCode::NONE);
+    let value = |name: &str| {
+        let config = reported.configs.iter().find(|config| config.name == name);
+        config.unwrap_or_else(|| panic!("{name}")).value.clone()
+    };
+    assert_eq!(value("broker.id"), Some("1".into()));
+    assert_eq!(value("auto.create.topics.enable"), Some("true".into()));
+    assert_eq!(value("log.retention.ms"), Some("604800000".into()));
+    assert!(value("log.dirs").is_some_and(|directory| directory.starts_with('/')));
+    assert!(reported.configs.iter().all(|config| config.read_only));
+    assert_eq!(
+        describe_broker(kafka, "7").error_code,
+        ErrorCode::INVALID_REQUEST
+    );
+
+    let incremental = IncrementalAlterConfigsRequest {
+        resources: vec![IncrementalAlterConfigsResource {
+            resource_type: BROKER_RESOURCE,
+            resource_name: "1".into(),
+            configs: vec![IncrementalAlterableConfig {
+                name: "log.retention.ms".into(),
+                config_operation: 0,
+                value: Some("1".into()),
+            }],
+        }],
+        validate_only: false,
+    };
+    let replacement = AlterConfigsRequest {
+        resources: vec![AlterConfigsResource {
+            resource_type: BROKER_RESOURCE,
+            resource_name: "1".into(),
+            configs: vec![AlterableConfig {
+                name: "log.retention.ms".into(),
+                value: Some("1".into()),
+            }],
+        }],
+        validate_only: false,
+    };
+    let rejections = [
+        kafka.request(&incremental, 1).unwrap().responses.remove(0),
+        kafka.request(&replacement, 2).unwrap().responses.remove(0),
+    ];
+    for rejected in rejections {
+        assert_eq!(rejected.error_code, ErrorCode::INVALID_REQUEST);
+        let reported = rejected.error_message.unwrap();
+        assert!(reported.contains("configuration file"), "{}", &*reported);
+    }
+}

@@ -1,0 +1,17 @@
+//! Tests of the Kafka and HTTP handlers, against brokers that run inside this process.
+//!
+//! They need neither the `corelog` binary nor any third-party software. A test that kills, signals or inspects a
+//! process, or runs the command line, belongs in `tests/system/`.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+#[path = "../../client/tests/runtimes/mod.rs"]
+mod runtimes;
+
+mod clock;
+mod delivery;
+mod group_growth;
+mod http;
+mod kafka;
+mod native_client;
+mod security;
+mod service;

@@ -1,0 +1,11 @@
+//! Tests of authentication and authorization.
+
+mod authentication;
+mod authorization;
+mod native_client;
+mod tokens;
+
+use corelog_fixture::Cluster;
+
+pub type Setup = corelog_steps::security::Setup<Cluster>;
+pub type Secured = corelog_steps::security::Secured<Cluster>;
