@@ -13,7 +13,7 @@ use crate::channel::ReplyReceiver;
 use crate::reactor::Reactor;
 use crate::tasks::{self, Metadata, Priority};
 use crate::timers::Sleep;
-use crate::{blocking_pool, ring};
+use crate::{blocking_pool, ring, test_clock};
 
 pub use crate::blocking_pool::blocking;
 pub use crate::reactor::CoreOptions;
@@ -79,7 +79,7 @@ where
     let builder = thread::Builder::new()
         .name(options.name.clone())
         .stack_size(STACK_BYTES);
-    let thread = builder.spawn(move || {
+    let thread = builder.spawn(test_clock::inherit(move || {
         let reactor = match Reactor::start(&options) {
             Ok(reactor) => reactor,
             Err(error) => {
@@ -89,7 +89,7 @@ where
         };
         let _ = started_tx.send(Ok(()));
         Some(reactor.run(main()))
-    })?;
+    }))?;
     match started_rx.recv() {
         Ok(Ok(())) => Ok(CoreHandle { thread }),
         Ok(Err(error)) => Err(error),

@@ -16,6 +16,7 @@ use crate::backend::IoBackend;
 use crate::tasks::{self, Priority, RemoteHandle};
 use crate::thread_bound::ThreadBound;
 use crate::{blocking_pool, clock, memory, ring, timers};
+use crate::test_clock::Follower;
 
 /// An arbitrary upper bound on one sleep. Correctness does not depend on it.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
@@ -90,6 +91,9 @@ impl Reactor {
         let output_slot = Rc::clone(&output);
         let main = async move { output_slot.set(Some(main.await)) };
         tasks::spawn(Priority::Foreground, main).detach();
+        if let Some(follower) = Follower::of_this_thread() {
+            tasks::spawn(Priority::Foreground, follow_test_clock(follower)).detach();
+        }
         loop {
             tasks::run_ready();
             if let Some(output) = output.take() {
@@ -139,6 +143,16 @@ impl Reactor {
                 std::hint::spin_loop();
             }
         }
+    }
+}
+
+/// Ends the reactor's sleep after each jump of the clock.
+async fn follow_test_clock(mut follower: Follower) {
+    loop {
+        follower.next_jump().await;
+        // One iteration fires the timers, and the next one runs their tasks.
+        tasks::yield_now().await;
+        tasks::yield_now().await;
     }
 }
 

@@ -10,14 +10,15 @@ mod tenants;
 use std::path::PathBuf;
 
 use corelog_batch::payload::hex;
-use corelog_tests::access::Access;
-use corelog_tests::http::{Connection, Response};
-use corelog_tests::object_store::{all_files, directory_arguments};
-use corelog_tests::scratch::Scratch;
-use corelog_tests::wait;
+use corelog_harness::access::Access;
+use corelog_harness::http::{Connection, Response};
+use corelog_harness::object_store::{all_files, directory_arguments};
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
+use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
-use crate::security::{OPERATOR, Secured, Setup};
+use crate::security::{Secured, Setup};
 
 /// A size above the default of `corelog.inline.max.bytes`.
 pub const LARGE_BYTES: usize = 300_000;

@@ -16,8 +16,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use bytes::Bytes;
-use corelog_tests::access::Access;
-use corelog_tests::scratch::Scratch;
+use corelog_harness::access::Access;
+use corelog_harness::scratch::Scratch;
 use corelog_wire::{
     JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse, SyncGroupRequest,
     SyncGroupRequestAssignment,
@@ -330,7 +330,7 @@ fn disk_usage(path: &Path) -> u64 {
 #[test]
 fn meter_counts_a_publish_and_its_readers() {
     let fixture = Fixture::start();
-    let batch = crate::security::batch(900, 1_000);
+    let batch = corelog_steps::security::batch(900, 1_000);
     let batch_bytes = batch.len();
     let mut kafka = fixture.secured.kafka(0, &fixture.admin());
     let (response, cost) = fixture.measure(|| kafka.produce(TOPIC, 0, batch).unwrap());

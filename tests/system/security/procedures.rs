@@ -2,17 +2,18 @@
 
 use std::fs;
 
-use corelog_tests::access::Access;
-use corelog_tests::broker::{Broker, Options};
-use corelog_tests::certificates::Authority;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::TestCluster;
-use corelog_tests::zones::network::Network;
-use corelog_tests::{http, kafka, wait};
+use corelog_harness::access::Access;
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::certificates::Authority;
+use corelog_harness::network::Network;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::zones::TestCluster;
+use corelog_harness::{http, kafka, wait};
+use corelog_steps::security::authentication::{is_served, whoami};
+use corelog_steps::security::{OPERATOR, password};
 use serde_json::json;
 
-use super::authentication::{is_served, whoami};
-use super::{OPERATOR, Setup, password};
+use super::Setup;
 
 fn status(broker: &Broker, access: &Access) -> Option<u16> {
     let mut connection = http::Connection::open_as(&broker.http_address(), access).ok()?;

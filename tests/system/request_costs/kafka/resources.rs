@@ -8,15 +8,15 @@ use corelog_batch::{BatchBuilder, BatchOptions, Codec};
 use corelog_engine::limits::{
     MEMBER_BLOB_BYTES_MAX, OFFSET_METADATA_BYTES_MAX, TOPIC_NAME_BYTES_MAX,
 };
+use corelog_harness::{kafka, wait};
 use corelog_net::kafka::group_heartbeats::SHARE_MEMBER_ID_BYTES_MAX;
-use corelog_tests::{kafka, wait};
+use corelog_steps::message;
+use corelog_steps::security::password;
 use corelog_wire::*;
 use serde_json::{Value as Json, json};
 
 use crate::payloads;
 use crate::request_costs::{ADMIN, Fixture, TENANT, TOPIC};
-use crate::security::authorization::message;
-use crate::security::password;
 
 /// The groups by their use, because a group has one type.
 const CLASSIC_GROUP: &str = "classic";

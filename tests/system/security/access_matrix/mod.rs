@@ -9,15 +9,17 @@ mod kafka_cases;
 use std::collections::BTreeMap;
 use std::io;
 
+use corelog_harness::access::Access;
+use corelog_harness::object_store::directory_arguments;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::{kafka, wait};
 use corelog_net::http::ROUTES;
-use corelog_tests::access::Access;
-use corelog_tests::object_store::directory_arguments;
-use corelog_tests::scratch::Scratch;
-use corelog_tests::{kafka, wait};
+use corelog_steps::security::OPERATOR;
+use corelog_steps::security::authorization::assert_audited;
 use corelog_wire::{API_VERSIONS, ApiKey, FindCoordinatorRequest};
 use serde_json::{Value, json};
 
-use super::{OPERATOR, Secured, Setup, password};
+use super::{Secured, Setup};
 use crate::payloads;
 
 /// The admin of `shop`. No request contains the word `hidden`, so no response may contain it.
@@ -664,7 +666,7 @@ fn every_api_and_route_enforces_its_permission() {
     );
 
     call_with_permission(&secured, target);
-    super::authorization::assert_audited(
+    assert_audited(
         &secured,
         &[
             "create_topic",

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Display};
 use std::{fs, io};
 
-use corelog_tests::access::Access;
-use corelog_tests::kafka::Connection;
+use corelog_harness::access::Access;
+use corelog_harness::kafka::Connection;
+use corelog_steps::security::{OPERATOR, password};
 use corelog_wire::{MetadataRequest, Request, SaslAuthenticateRequest, SaslHandshakeRequest};
 
-use super::{OPERATOR, Setup, password};
+use super::Setup;
 use crate::native_client::kafka::Kafka;
 
 const TRANSCRIPT_FILE: &str = concat!(
