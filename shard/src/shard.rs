@@ -40,9 +40,7 @@ use crate::disk::Disk;
 use crate::disk_queue::{DiskOperation, DiskQueue, IoClass};
 use crate::forwarding::Forwarder;
 use crate::links::Links;
-use crate::mesh::{
-    CoreReport, CoreSenders, Owner, ReplicaActivity, ToCore, ToSupport,
-};
+use crate::mesh::{CoreReport, CoreSenders, Owner, ReplicaActivity, ToCore, ToSupport};
 use crate::quotas::CoreQuotas;
 use crate::reservation::Pools;
 use crate::semaphore::Semaphore;
@@ -669,4 +667,3 @@ fn activity(replica: &Replica) -> ReplicaActivity {
         follower_lag: replica.follower_lag(),
     }
 }
-

@@ -46,7 +46,8 @@ impl CoreState {
         subsystems.fetches.check_invariants(checker);
         subsystems.coordinators.check_invariants(checker);
         subsystems.shares.check_invariants(partitions, checker);
-        subsystems.state_logs.check_invariants(checker);
+        subsystems.catalogs.check_invariants(checker);
+        subsystems.transactions.check_invariants(checker);
         subsystems.tier.check_invariants(checker);
 
         let holdings = [

@@ -14,7 +14,7 @@ use crate::mutations::{Rule, holds};
 use crate::partition::operation::RemoteDescription;
 use crate::producer::SnapshotFormat;
 use crate::rejection::Rejection;
-use crate::time::{Now, Monotonic};
+use crate::time::{Monotonic, Now};
 
 /// The interval at which a proposal of a log start offset is repeated, in milliseconds.
 const PROPOSAL_RETRY_MS: u64 = 500;

@@ -23,7 +23,9 @@ use super::{
     TransactionRequest, TransactionResponse, is_valid_id, needs_unused_id,
 };
 use crate::group::NAME_BYTES_MAX;
-use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, RequestId, TenantId, TransactionSerial};
+use crate::ids::{
+    Offset, Producer, ProducerEpoch, ProducerId, RequestId, TenantId, TransactionSerial,
+};
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;

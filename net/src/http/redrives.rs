@@ -7,8 +7,7 @@ use corelog_api::dead_letters as api;
 use corelog_engine::ids::Offset;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
-    DeadLetterFilter, REDRIVE_KEY_BYTES_MAX, RedriveId, RedriveProgress,
-    TENANT_REDRIVE_RATE_MAX,
+    DeadLetterFilter, REDRIVE_KEY_BYTES_MAX, RedriveId, RedriveProgress, TENANT_REDRIVE_RATE_MAX,
 };
 use serde::Deserialize;
 

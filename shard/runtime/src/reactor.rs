@@ -14,9 +14,9 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::backend::IoBackend;
 use crate::tasks::{self, Priority, RemoteHandle};
+use crate::test_clock::Follower;
 use crate::thread_bound::ThreadBound;
 use crate::{blocking_pool, clock, memory, ring, timers};
-use crate::test_clock::Follower;
 
 /// An arbitrary upper bound on one sleep. Correctness does not depend on it.
 const SLEEP_MAX: Duration = Duration::from_secs(60);

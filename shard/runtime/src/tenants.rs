@@ -4,7 +4,7 @@
 //! monotonic clock once per poll, which needs no system call. The measured time therefore includes
 //! any time for which the kernel preempted the thread.
 
-use corelog_base::fairness::{Share, QueueUsage};
+use corelog_base::fairness::{QueueUsage, Share};
 use corelog_base::ids::TenantId;
 
 use crate::running_task::{count_entries, is_yield_due};

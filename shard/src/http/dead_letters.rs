@@ -6,7 +6,7 @@ use corelog_net::http::dead_letters::{
     DeadLetterBody, DeadLetterQuery, dead_letter_response, dead_letters_response, entry_json_bytes,
 };
 use corelog_net::http::redrives::{
-    EmptyBody, RedriveBody, RedrivePreview, redrive_scope, parse_redrive_id, redrive_response,
+    EmptyBody, RedriveBody, RedrivePreview, parse_redrive_id, redrive_response, redrive_scope,
     redrives_response,
 };
 use corelog_net::http::{HttpResponse, Problem};

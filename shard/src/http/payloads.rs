@@ -4,8 +4,8 @@ use bytes::Bytes;
 use corelog_batch::payload::PayloadRef;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::http::payloads::{
-    DownloadBody, DownloadUrl, payload_link, UploadBody, UploadSession, download_response,
-    invalid_url, parse_object,
+    DownloadBody, DownloadUrl, UploadBody, UploadSession, download_response, invalid_url,
+    parse_object, payload_link,
 };
 use corelog_net::http::{HttpResponse, Message, Problem};
 use corelog_runtime::channel::bounded;

@@ -24,10 +24,7 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
     let requested: CreateTenantBody = body.parse()?;
     let (tenant, settings) = (requested.name(), requested.settings()?);
     context.service.tenants().create(tenant, settings).await?;
-    let view = context
-        .service
-        .tenants()
-        .read(Some(tenant), tenant_view)?;
+    let view = context.service.tenants().read(Some(tenant), tenant_view)?;
     Ok(HttpResponse::json(201, &view))
 }
 
@@ -52,10 +49,7 @@ pub(super) async fn change(
         .tenants()
         .alter(tenant, patch, false)
         .await?;
-    let view = context
-        .service
-        .tenants()
-        .read(Some(tenant), tenant_view)?;
+    let view = context.service.tenants().read(Some(tenant), tenant_view)?;
     Ok(HttpResponse::json(200, &view))
 }
 
@@ -73,10 +67,7 @@ pub(super) fn describe_quotas(
     context: &RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
-    let view = context
-        .service
-        .tenants()
-        .read(Some(tenant), tenant_view)?;
+    let view = context.service.tenants().read(Some(tenant), tenant_view)?;
     Ok(HttpResponse::json(200, &view.quotas))
 }
 

@@ -23,12 +23,12 @@ use alloc::{format, vec};
 use bytes::Bytes;
 
 use super::*;
-use crate::invariants::Checker;
 use crate::group::request::{
     Commit, GroupDescription, GroupState, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
     OffsetToCommit, Sync,
 };
 use crate::ids::{Generation, Offset, PartitionId, PartitionIndex, TenantId};
+use crate::invariants::Checker;
 use crate::metadata::Image;
 use crate::time::Wall;
 
