@@ -14,7 +14,6 @@ use clap::Args;
 use corelog_client::admin::{AdminSettings, Login, load_tls};
 use corelog_client::core::{Credentials, Mechanism};
 use corelog_client::transport::{CertificateFiles, ClientSettings, Tls, TlsSettings};
-use corelog_tools::http::HttpAccess;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
@@ -303,13 +302,6 @@ impl Profile {
             allow_plaintext_credentials: self.tls == Some(false),
             ..AdminSettings::default()
         })
-    }
-
-    /// The TLS settings and current credentials for an HTTP request.
-    pub fn http_access(&self) -> Result<HttpAccess, Failure> {
-        let AdminSettings { tls, login, .. } = self.admin_settings()?;
-        let authorization = login.authorization()?;
-        Ok(HttpAccess { tls, authorization })
     }
 }
 

@@ -5,11 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use corelog_client::admin::AdminSettings;
 use corelog_cluster::security::SecurityFiles;
 use corelog_cluster::shell_quote;
 use corelog_shard::{AuthenticationMode, TlsMode};
 use corelog_tools::StopRequest;
-use corelog_tools::http::HttpAccess;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -110,8 +110,8 @@ impl DevSecurity {
     }
 
     /// The operator's access to the HTTP API.
-    pub fn http_access(&self) -> Result<HttpAccess, Failure> {
-        self.operator().http_access()
+    pub fn admin_settings(&self) -> Result<AdminSettings, Failure> {
+        self.operator().admin_settings()
     }
 
     /// Writes the operator's settings for the CLI, Java and librdkafka. Addresses are separated by
@@ -148,9 +148,8 @@ impl DevSecurity {
         stop: &StopRequest,
         output: &Output,
     ) -> Result<(), Failure> {
-        let (access, deadline) = (self.http_access()?, Instant::now() + LOGIN_TIMEOUT);
-        let can_log_in = || access.is_ready(http) && access.probe(http, "/v1/whoami").is_some();
-        while !stop.is_requested() && !can_log_in() {
+        let (settings, deadline) = (self.admin_settings()?, Instant::now() + LOGIN_TIMEOUT);
+        while !stop.is_requested() && !corelog_cluster::accepts_login(&settings, http) {
             if Instant::now() > deadline {
                 output.note(&format!(
                     "failed to log in as {OPERATOR}; if the password was changed, update it in {}",

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use corelog_client::admin::AdminSettings;
 use corelog_cluster::{
     BrokerInfo, ClusterDirectory, LocalCluster, LocalClusterOptions, Ports, demo,
 };
@@ -10,7 +11,6 @@ use corelog_shard::data_directory::DataDirectory;
 use corelog_shard::object_store::DEFAULT_DIRECTORY;
 use corelog_shard::{IoBackend, directory_url};
 use corelog_tools::StopRequest;
-use corelog_tools::http::HttpAccess;
 use serde::Serialize;
 
 use super::broker::{DevArguments, HTTP_PORT, KAFKA_PORT};
@@ -79,7 +79,7 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
         arguments: (0..arguments.zones)
             .map(|index| [extra_arguments(arguments, index), serve_arguments.clone()].concat())
             .collect(),
-        http_access: operator_access(security)?,
+        admin_settings: operator_access(security)?,
         ..LocalClusterOptions::default()
     };
     let mut cluster = LocalCluster::start(&files, &options)?;
@@ -161,8 +161,8 @@ pub fn start_demo(
     )?)
 }
 
-fn operator_access(security: Option<&DevSecurity>) -> Result<HttpAccess, Failure> {
-    security.map_or_else(|| Ok(HttpAccess::default()), DevSecurity::http_access)
+fn operator_access(security: Option<&DevSecurity>) -> Result<AdminSettings, Failure> {
+    security.map_or_else(|| Ok(AdminSettings::default()), DevSecurity::admin_settings)
 }
 
 /// The `serve` arguments for a broker's virtual nodes, I/O backend and calibration file.

@@ -6,7 +6,6 @@
 
 mod error;
 pub mod exporter;
-pub mod http;
 mod stop;
 
 pub use error::Error;

@@ -128,7 +128,7 @@ fn secure(directory: &Path) -> Result<Security, Failure> {
         let profile = security.profile_of(user, &password);
         Ok::<_, Failure>(Login {
             client: profile.client_settings()?,
-            http: profile.http_access()?,
+            http: profile.admin_settings()?,
             profile: toml::to_string(&profile)
                 .map_err(|error| Failure::new(format!("failed to serialize a profile: {error}")))?,
         })
@@ -136,7 +136,7 @@ fn secure(directory: &Path) -> Result<Security, Failure> {
     let users = [login(TENANTS[0])?, login(TENANTS[1])?];
     Ok(Security {
         serve_arguments: security.serve_arguments(),
-        operator: security.http_access()?,
+        operator: security.admin_settings()?,
         password: password.0,
         users,
     })

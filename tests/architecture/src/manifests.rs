@@ -70,7 +70,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     // The tools and the load generators do not link the broker, so a change to it does not rebuild them.
     ("corelog-tools", &["corelog-client"]),
-    ("corelog-cluster", &["corelog-tools"]),
+    ("corelog-cluster", &["corelog-client", "corelog-tools"]),
     (
         "corelog-canary",
         &["corelog-tuning", "corelog-client", "corelog-tools"],

@@ -9,12 +9,10 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use corelog_tools::http::HttpAccess;
+use corelog_client::admin::{AdminClient, AdminSettings, Login};
+use corelog_client::api::{Body, Operation};
 use corelog_tools::{Error, StopRequest};
 use serde_json::{Value, json};
-use ureq::http::HeaderValue;
 
 use crate::secret::random_password;
 
@@ -39,22 +37,22 @@ const CLOSED_ACCOUNT: &str = "account-13";
 /// If the thread or the password of the demo's tenant cannot be created.
 pub fn start(
     addresses: Vec<String>,
-    operator: HttpAccess,
+    operator: AdminSettings,
     stop: &StopRequest,
     warn: Box<dyn Fn(&str) + Send>,
 ) -> Result<(), Error> {
     let password = random_password()?;
-    let encoded = BASE64_STANDARD.encode(format!("demo-shop:{password}"));
-    let mut authorization = HeaderValue::try_from(format!("Basic {encoded}"))
-        .map_err(|error| Error::new(format!("failed to encode a password: {error}")))?;
-    authorization.set_sensitive(true);
+    let shop = AdminSettings {
+        login: Login::Password {
+            user: "demo-shop".into(),
+            password: password.clone(),
+        },
+        ..operator.clone()
+    };
     let demo = Demo {
         addresses,
-        shop: HttpAccess {
-            tls: operator.tls.clone(),
-            authorization: Some(authorization),
-        },
-        operator,
+        shop: AdminClient::new(Vec::new(), shop),
+        operator: AdminClient::new(Vec::new(), operator),
         password,
         tick: 0,
         stepped_at: Instant::now(),
@@ -71,9 +69,9 @@ pub fn start(
 struct Demo {
     /// The HTTP addresses of the brokers. Requests go to the first one.
     addresses: Vec<String>,
-    operator: HttpAccess,
+    operator: AdminClient,
     /// The admin of the second tenant.
-    shop: HttpAccess,
+    shop: AdminClient,
     password: String,
     tick: u64,
     stepped_at: Instant,
@@ -110,18 +108,23 @@ impl Demo {
     /// from an earlier run (409), retention has passed a group (416), or a quota is reached (429).
     fn send(
         &self,
-        access: &HttpAccess,
-        method: &str,
+        client: &AdminClient,
+        method: &'static str,
         path: &str,
         body: &Value,
     ) -> Result<Value, String> {
         let address = self.addresses.first().ok_or("there is no broker")?;
         let path = format!("/v1/{path}");
-        let mut response = access
-            .send(address, method, &path, Some(body), REQUEST_TIMEOUT)
+        let body = Body {
+            media_type: "application/json",
+            bytes: body.to_string().into_bytes(),
+        };
+        let operation = Operation::raw(method, path.clone(), Some(body));
+        let reply = client
+            .send(address, &operation, REQUEST_TIMEOUT)
             .map_err(|error| format!("{method} {path} failed: {error}"))?;
-        let body: Value = response.body_mut().read_json().unwrap_or_default();
-        match response.status().as_u16() {
+        let body: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+        match reply.status.as_u16() {
             200..300 | 409 | 416 | 429 => Ok(body),
             status => Err(format!("{method} {path} returned {status}: {body}")),
         }

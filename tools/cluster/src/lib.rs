@@ -29,4 +29,5 @@ pub use ports::{PortAllocator, Ports};
 pub use process::{BrokerProcess, remove_settings_from_environment};
 pub use rustix::process::Signal;
 pub use shell::shell_quote;
+pub use status::accepts_login;
 pub use temporary::{TemporaryCluster, TemporaryClusterOptions, TemporaryDirectory, device_of};

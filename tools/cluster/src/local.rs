@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use corelog_tools::http::HttpAccess;
+use corelog_client::admin::AdminSettings;
 use corelog_tools::{CODE_INTERRUPTED, Error, StopRequest};
 use rustix::process::Signal;
 use serde::Serialize;
@@ -20,7 +20,7 @@ use crate::directory::{ClusterDirectory, zone_name};
 use crate::ports::{self, Ports};
 use crate::process::{BrokerProcess, START_TIMEOUT, remove_settings_from_environment};
 use crate::shell::shell_command;
-use crate::status::ClusterStatus;
+use crate::status;
 
 /// Maximum wait for initial replication. After it, an under-replicated cluster counts as ready.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -52,7 +52,7 @@ pub struct LocalClusterOptions {
     /// advertise 127.0.0.1, where the caller must forward the same ports.
     pub is_proxied: bool,
     /// An operator's access to the brokers, for readiness and status requests.
-    pub http_access: HttpAccess,
+    pub admin_settings: AdminSettings,
 }
 
 /// The identity and addresses of a broker process.
@@ -88,7 +88,7 @@ pub struct ExitedBroker {
 /// A set of broker processes, which are killed on drop.
 pub struct LocalCluster {
     brokers: Vec<LocalBroker>,
-    http_access: HttpAccess,
+    admin_settings: AdminSettings,
     started_at: Instant,
 }
 
@@ -110,7 +110,7 @@ impl LocalCluster {
         let ports = ports::assign(directory, options.first_ports, options.cores)?;
         let mut cluster = Self {
             brokers: Vec::new(),
-            http_access: options.http_access.clone(),
+            admin_settings: options.admin_settings.clone(),
             started_at: Instant::now(),
         };
         for (index, broker_ports) in ports.iter().enumerate() {
@@ -163,14 +163,15 @@ impl LocalCluster {
 
     fn first_unready(&self) -> Option<&LocalBroker> {
         self.brokers.iter().find(|broker| {
-            !(broker.process.is_listening() && self.http_access.is_ready(&broker.info.http))
+            !(broker.process.is_listening()
+                && status::is_ready(&self.admin_settings, &broker.info.http))
         })
     }
 
     fn is_fully_replicated(&self) -> bool {
         self.brokers.iter().all(|broker| {
-            ClusterStatus::fetch(&self.http_access, &broker.info.http)
-                .is_some_and(|status| status.is_fully_replicated(self.brokers.len()))
+            status::describe(&self.admin_settings, &broker.info.http)
+                .is_some_and(|cluster| status::is_fully_replicated(&cluster, self.brokers.len()))
         })
     }
 
@@ -211,7 +212,7 @@ impl LocalCluster {
     /// The controller, according to the first broker that reports one.
     pub fn controller_id(&self) -> Option<u32> {
         self.brokers.iter().find_map(|broker| {
-            ClusterStatus::fetch(&self.http_access, &broker.info.http)?.controller_id()
+            status::describe(&self.admin_settings, &broker.info.http)?.controller_id
         })
     }
 
@@ -219,7 +220,9 @@ impl LocalCluster {
     pub fn count_running(&mut self) -> usize {
         let mut running = 0;
         for broker in &mut self.brokers {
-            if !broker.process.has_exited() || self.http_access.is_ready(&broker.info.http) {
+            if !broker.process.has_exited()
+                || status::is_ready(&self.admin_settings, &broker.info.http)
+            {
                 running += 1;
             }
         }

@@ -1,29 +1,46 @@
-//! A broker's view of its cluster.
+//! Single requests that ask a broker for its state, without retries.
 
-use corelog_tools::http::HttpAccess;
-use serde_json::Value;
+use std::time::Duration;
 
-/// The body of `GET /v1/cluster`.
-pub struct ClusterStatus(Value);
+use corelog_client::admin::{AdminClient, AdminSettings, Login};
+use corelog_client::api::cluster::{self, BrokerState, Cluster};
+use corelog_client::api::{Operation, users};
 
-impl ClusterStatus {
-    /// Returns `None` unless the broker at `address` responds with its status.
-    pub fn fetch(access: &HttpAccess, address: &str) -> Option<Self> {
-        access.probe(address, "/v1/cluster")?.parse().ok().map(Self)
-    }
+const TIMEOUT: Duration = Duration::from_secs(2);
 
-    pub fn controller_id(&self) -> Option<u32> {
-        self.0["controller_id"].as_u64()?.try_into().ok()
-    }
+/// Returns `None` unless the broker at `address` responds successfully.
+fn probe<T>(settings: &AdminSettings, address: &str, operation: &Operation<T>) -> Option<T> {
+    let client = AdminClient::new(Vec::new(), settings.clone());
+    let reply = client.send(address, operation, TIMEOUT).ok()?;
+    let body = reply.status.is_success().then_some(reply.body)?;
+    operation.decode(&body).ok()
+}
 
-    /// Whether the broker sees `broker_count` live brokers and no under-replicated partitions.
-    pub fn is_fully_replicated(&self, broker_count: usize) -> bool {
-        let Self(status) = self;
-        let members = status["brokers"].as_array().map_or(&[][..], Vec::as_slice);
-        members.len() >= broker_count
-            && members.iter().all(|member| member["state"] != "down")
-            && self.controller_id().is_some()
-            && status["leaderless"] == 0
-            && status["under_replicated"] == 0
-    }
+/// Whether the broker passes its readiness check, which needs no credentials.
+pub(crate) fn is_ready(settings: &AdminSettings, address: &str) -> bool {
+    let anonymous = AdminSettings {
+        login: Login::Anonymous,
+        ..settings.clone()
+    };
+    probe(&anonymous, address, &cluster::ready()).is_some()
+}
+
+/// Whether the broker with the HTTP listener `address` is ready and accepts the login of `settings`.
+pub fn accepts_login(settings: &AdminSettings, address: &str) -> bool {
+    is_ready(settings, address) && probe(settings, address, &users::whoami()).is_some()
+}
+
+/// The broker's view of its cluster.
+pub(crate) fn describe(settings: &AdminSettings, address: &str) -> Option<Cluster> {
+    probe(settings, address, &cluster::describe())
+}
+
+/// Whether the cluster has `broker_count` live brokers and no under-replicated partitions.
+pub(crate) fn is_fully_replicated(cluster: &Cluster, broker_count: usize) -> bool {
+    let mut states = cluster.brokers.iter().map(|broker| &broker.state);
+    cluster.brokers.len() >= broker_count
+        && states.all(|state| *state != BrokerState::Down)
+        && cluster.controller_id.is_some()
+        && cluster.partitions.leaderless == 0
+        && cluster.partitions.under_replicated == 0
 }

@@ -1,12 +1,15 @@
 //! HTTP requests that count the errors that they receive.
+//!
+//! The fault matrix checks the JSON that other languages see, and sends invalid requests, so it does not use the broker's types.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use corelog_client::admin::{AdminClient, AdminError, AdminSettings, Login};
+use corelog_client::api::{Body, Operation};
 use corelog_tools::Error;
-use corelog_tools::http::HttpAccess;
 use serde_json::Value;
 
 /// Longer than any election, so that a request is rarely abandoned.
@@ -121,7 +124,7 @@ impl Reply {
 /// The HTTP API of one broker, as one user.
 #[derive(Clone)]
 pub struct Api {
-    pub access: HttpAccess,
+    pub access: AdminSettings,
     pub address: String,
     pub errors: Rc<RefCell<HttpErrors>>,
 }
@@ -134,19 +137,23 @@ impl Api {
         path: &str,
         body: Option<(&'static str, Vec<u8>)>,
     ) -> Reply {
-        let (access, address, target) =
-            (self.access.clone(), self.address.clone(), path.to_owned());
-        let exchange = tokio::task::spawn_blocking(move || {
-            let mut response =
-                access.send_bytes(&address, method, &target, body, REQUEST_TIMEOUT)?;
-            let body = response.body_mut().read_to_string()?;
-            Ok::<_, ureq::Error>((response.status().as_u16(), body))
-        });
+        let client = AdminClient::new(Vec::new(), self.access.clone());
+        let address = self.address.clone();
+        let body = body.map(|(media_type, bytes)| Body { media_type, bytes });
+        let operation = Operation::raw(method, path.to_owned(), body);
+        let exchange =
+            tokio::task::spawn_blocking(move || client.send(&address, &operation, REQUEST_TIMEOUT));
         let result = exchange.await;
-        let result = result.unwrap_or_else(|error| Err(std::io::Error::other(error).into()));
-        let is_refused = matches!(&result, Err(ureq::Error::Io(error))
+        let is_refused = matches!(&result, Ok(Err(AdminError::Connection { error, .. }))
             if error.kind() == std::io::ErrorKind::ConnectionRefused);
-        let (status, body) = result.unwrap_or_else(|error| (0, error.to_string()));
+        let (status, body) = match result {
+            Ok(Ok(reply)) => (
+                reply.status.as_u16(),
+                String::from_utf8_lossy(&reply.body).into_owned(),
+            ),
+            Ok(Err(error)) => (0, error.to_string()),
+            Err(error) => (0, error.to_string()),
+        };
         let json = body.parse().unwrap_or_default();
         let reply = Reply { status, body, json };
         if !reply.is_success() {
@@ -221,7 +228,7 @@ impl Api {
     /// Uploads `payload` to a signed URL of this broker, or downloads from it.
     pub async fn transfer(&self, url: &str, payload: Option<&str>) -> Reply {
         let mut anonymous = self.clone();
-        anonymous.access.authorization = None;
+        anonymous.access.login = Login::Anonymous;
         let path = url.find("/v1/").map_or(url, |start| &url[start..]);
         let body = payload.map(|payload| ("application/octet-stream", payload.as_bytes().to_vec()));
         let method = if body.is_some() { "PUT" } else { "GET" };

@@ -6,9 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use corelog_client::admin::AdminSettings;
 use corelog_client::tokio::Client;
 use corelog_cluster::{BrokerInfo, LocalClusterOptions, TemporaryCluster, TemporaryDirectory};
-use corelog_tools::http::HttpAccess;
 use corelog_tools::{Error, StopRequest};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -90,7 +90,7 @@ impl Cluster {
             cores: 1,
             arguments: vec![serve_arguments(&security, &path)?],
             is_proxied: true,
-            http_access: security.operator.clone(),
+            admin_settings: security.operator.clone(),
             ..LocalClusterOptions::default()
         };
         let mut local = TemporaryCluster::spawn(directory, BROKERS.len() as u16, options)?;
@@ -153,7 +153,7 @@ impl Cluster {
         self.api(&self.security.users[tenant].http, broker, &self.user_errors)
     }
 
-    fn api(&self, access: &HttpAccess, broker: u32, errors: &Rc<RefCell<HttpErrors>>) -> Api {
+    fn api(&self, access: &AdminSettings, broker: u32, errors: &Rc<RefCell<HttpErrors>>) -> Api {
         Api {
             access: access.clone(),
             address: self.broker(broker).http,

@@ -105,7 +105,7 @@ impl Companions {
         let options = LocalClusterOptions {
             cores: 1,
             arguments: vec![serve_arguments(security, &directory.path)?],
-            http_access: security.operator.clone(),
+            admin_settings: security.operator.clone(),
             ..LocalClusterOptions::default()
         };
         let mut target = TemporaryCluster::spawn(directory, 1, options)?;

@@ -36,7 +36,7 @@ pub use self::rows::{ROWS, Row};
 use self::soak::Soak;
 pub use self::soak::{ResourceUsage, SoakResult};
 use corelog_bench::machine::{current_machine, utc_now};
-use corelog_tools::http::HttpAccess;
+use corelog_client::admin::AdminSettings;
 use corelog_tools::{Error, StopRequest, block_on};
 
 /// The tenants of the clients. Each has an admin of the same name. Only a soak uses the second.
@@ -47,7 +47,7 @@ pub struct Login {
     /// For the Kafka protocol.
     pub client: ClientSettings,
     /// For the HTTP API.
-    pub http: HttpAccess,
+    pub http: AdminSettings,
     /// For commands: the text of a profile without addresses.
     pub profile: String,
 }
@@ -57,7 +57,7 @@ pub struct Security {
     /// The `serve` arguments that require TLS and authentication.
     pub serve_arguments: Vec<String>,
     /// The access of the initial operator.
-    pub operator: HttpAccess,
+    pub operator: AdminSettings,
     /// The password that the run gives to the admins of the tenants.
     pub password: String,
     /// The logins of those admins, in the order of [`TENANTS`].
