@@ -20,7 +20,7 @@ use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
 use corelog_engine::health::ClusterView;
-use corelog_engine::ids::{BrokerId, CoreIndex, TenantId};
+use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::lag::LagHistory;
 use corelog_engine::log::IssuedRequest;
 use corelog_engine::metadata::{FeatureLevel, Image};
