@@ -400,9 +400,15 @@ impl Coordinators {
         self.continue_load(id, partitions, cx);
     }
 
-    /// Repeats the reads that have failed. Called once a second.
+    /// Repeats the reads that have failed. Called once a second. A corrupt log waits for [`Self::on_repaired`], because
+    /// each read of it would start another repair.
     pub fn retry_loads(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
-        for id in self.select(|state| !state.has_resigned && !state.loader.is_loaded()) {
+        let ids = self.select(|state| match state.load_state() {
+            Some(LoadState::Loading) => true,
+            Some(LoadState::Unreadable) => state.has_disk_error,
+            Some(LoadState::Loaded | LoadState::Invalid) | None => false,
+        });
+        for id in ids {
             if partitions.expect_open(id).log().phase() == LogPhase::Ready {
                 self.state(id).loader.resume();
                 self.continue_load(id, partitions, cx);

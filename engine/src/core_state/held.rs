@@ -31,16 +31,33 @@ const WRITE_BYTES_MIN: usize = 4 << 10;
 const PINNED_BYTES_MIN: usize = 16 << 10;
 /// Maximum length of a queue.
 const QUEUE_MAX: usize = 256;
-/// Maximum length of a queue that a transactional write joins. Each may need a round trip of its own.
+/// Maximum length of a queue that a transactional write without references joins. Each may need a round trip of its own.
 const TRANSACTIONAL_QUEUE_MAX: usize = 64;
 
 /// The held writes of one core.
 #[derive(Debug)]
 pub(super) struct HeldWrites {
     queues: BTreeMap<QueueId, VecDeque<Held>>,
-    limit: SharedLimit,
+    limits: Limits,
     /// See [`Ticket::sequence`].
     next_ticket: u64,
+}
+
+/// The memory of the held writes. An unresponsive catalog cannot use up that of transactions, nor the reverse.
+#[derive(Debug)]
+struct Limits {
+    transactions: SharedLimit,
+    pins: SharedLimit,
+}
+
+impl Limits {
+    fn of(&mut self, write: &Write) -> &mut SharedLimit {
+        if write.waits_only_for_transaction() {
+            &mut self.transactions
+        } else {
+            &mut self.pins
+        }
+    }
 }
 
 /// The writes of one producer to one log, or those without a producer id.
@@ -94,9 +111,13 @@ pub(super) struct Appenders<'a> {
 
 impl HeldWrites {
     pub fn new(memory_bytes: usize) -> Self {
+        let limit_bytes = (memory_bytes / 8).max(1 << 20);
         Self {
             queues: BTreeMap::new(),
-            limit: SharedLimit::new((memory_bytes / 8).max(1 << 20)),
+            limits: Limits {
+                transactions: SharedLimit::new(limit_bytes),
+                pins: SharedLimit::new(limit_bytes),
+            },
             next_ticket: 0,
         }
     }
@@ -127,7 +148,7 @@ impl HeldWrites {
         if let Err(rejection) = self.check_admission(&write, bytes, cx.env) {
             return to.reject(id, &write, rejection, cx);
         }
-        self.limit.add(tenant, bytes);
+        self.limits.of(&write).add(tenant, bytes);
         self.queues.entry(queue).or_default().push_back(Held {
             id,
             write,
@@ -139,7 +160,7 @@ impl HeldWrites {
     }
 
     fn check_admission(
-        &self,
+        &mut self,
         write: &Write,
         bytes: usize,
         env: &Environment,
@@ -155,12 +176,14 @@ impl HeldWrites {
         {
             return Err(Rejection::InvalidProducerIdMapping);
         }
-        let (queue_max, overloaded) = match write.transaction() {
-            Some(_) => (TRANSACTIONAL_QUEUE_MAX, verification::unavailable(write)),
-            None => (QUEUE_MAX, Rejection::Overloaded),
+        let (queue_max, overloaded) = if write.waits_only_for_transaction() {
+            (TRANSACTIONAL_QUEUE_MAX, verification::unavailable(write))
+        } else {
+            (QUEUE_MAX, Rejection::Overloaded)
         };
         let queued = self.queues.get(&write.queue()).map_or(0, VecDeque::len);
-        let fits = self.limit.used(tenant) == 0 || self.limit.fits(tenant, bytes);
+        let limit = self.limits.of(write);
+        let fits = limit.used(tenant) == 0 || limit.fits(tenant, bytes);
         if fits && queued < queue_max {
             Ok(())
         } else {
@@ -178,7 +201,7 @@ impl HeldWrites {
                 waiting.push_back(held);
                 continue;
             }
-            self.limit.release(held.tenant, held.bytes);
+            self.limits.of(&held.write).release(held.tenant, held.bytes);
             match (outcome, held.stage, held.write) {
                 (Err(rejection), _, write) => to.reject(held.id, &write, rejection, cx),
                 (Ok(_), Stage::Pinning(pins), Write::Publish(publish)) => {
@@ -220,10 +243,12 @@ impl HeldWrites {
                 _ => {}
             }
         }
-        // Pins need not wait for earlier writes, so a producer's round trips to the catalog overlap.
+        // Pins need not wait for earlier writes, so a producer's round trips to the catalog overlap. A publish that only
+        // follows pins has an empty set of its own, so that it times out with them and stays in its leader epoch.
+        let follows_pins = ahead.is_some_and(|first| matches!(first.stage, Stage::Pinning(_)));
         if let (Stage::Queued | Stage::Verified, Write::Publish(publish)) =
             (&held.stage, &held.write)
-            && !publish.batches.references().is_empty()
+            && (follows_pins || !publish.batches.references().is_empty())
         {
             held.stage = Stage::Pinning(Pins::new(publish, self.next_ticket, partitions, cx.env)?);
             self.next_ticket += 1;
@@ -256,7 +281,7 @@ impl HeldWrites {
         match verification.conclude(&mut held.write, result, to.partitions) {
             Ok(()) => held.stage = Stage::Verified,
             Err(rejection) => {
-                self.limit.release(held.tenant, held.bytes);
+                self.limits.of(&held.write).release(held.tenant, held.bytes);
                 to.reject(held.id, &held.write, rejection, cx);
                 writes.pop_front();
             }
@@ -349,6 +374,15 @@ impl Write {
         match self {
             Self::Publish(publish) => publish.transaction.as_deref(),
             Self::Commit(offsets) => Some(&offsets.commit.transaction),
+        }
+    }
+
+    fn waits_only_for_transaction(&self) -> bool {
+        match self {
+            Self::Publish(publish) => {
+                publish.transaction.is_some() && publish.batches.references().is_empty()
+            }
+            Self::Commit(_) => true,
         }
     }
 
