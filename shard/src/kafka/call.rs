@@ -229,10 +229,9 @@ impl Call {
         self.reserve_read_of(usize::MAX).await;
     }
 
-    /// Like [`Self::reserve_read`], for `count` reads. Returns how many may be in progress at once: one, and more if their
-    /// memory is available without waiting.
-    pub async fn reserve_reads(&self, count: usize) -> usize {
-        self.reserve_read().await;
+    /// After [`Self::reserve_read`], returns how many of `count` reads may start together: one, and more if their memory
+    /// is available without waiting.
+    pub fn reserve_concurrent_reads(&self, count: usize) -> usize {
         let memory = &self.response_memory;
         let try_reserve = |reads: &usize| {
             let bytes = memory.bytes() + reads * self.assumed_read_bytes();

@@ -129,9 +129,12 @@ async fn describe(
     with_operations: bool,
 ) -> Vec<DescribedConsumerGroup> {
     let names = collect_yielding(unique_by(names, Clone::clone)).await;
-    let concurrency = call.reserve_reads(names.len()).await;
+    call.reserve_read().await;
     let mut groups = Vec::new();
-    for names in names.chunks(concurrency) {
+    let mut remaining = names.as_slice();
+    while !remaining.is_empty() {
+        let (names, rest) = remaining.split_at(call.reserve_concurrent_reads(remaining.len()));
+        remaining = rest;
         let operations = names.iter().map(|name| (name.as_str(), DescribeGroup));
         let results = call.service.groups().call_each(operations).await;
         for (&name, result) in names.iter().zip(results) {

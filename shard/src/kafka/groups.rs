@@ -102,10 +102,13 @@ pub(super) async fn describe(
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
     let names = collect_yielding(unique_by(&request.groups, Clone::clone)).await;
-    let concurrency = call.reserve_reads(names.len()).await;
+    call.reserve_read().await;
     let with_operations = request.include_authorized_operations;
     let mut response = DescribeGroupsResponse::default();
-    for names in names.chunks(concurrency) {
+    let mut remaining = names.as_slice();
+    while !remaining.is_empty() {
+        let (names, rest) = remaining.split_at(call.reserve_concurrent_reads(remaining.len()));
+        remaining = rest;
         let results = call
             .service
             .groups()
