@@ -828,7 +828,7 @@ mod tests {
 
     #[test]
     fn decompression_budget_spans_batches() {
-        let bytes = batch(Codec::Lz4, &[1], &[7; 400]).repeat(4);
+        let bytes = batch(Codec::Snappy, &[1], &[7; 400]).repeat(4);
         let mut validator = BatchValidator::new(bytes.into(), PublishRules::PERMISSIVE);
         assert!(matches!(validator.step(1_000), Ok(Progress::More)));
         assert!(matches!(validator.step(1_000), Ok(Progress::More)));
