@@ -79,8 +79,8 @@ impl Lz4Frame {
         Ok((frame, input.len() - remaining.len()))
     }
 
-    /// Decodes one block, and the end mark if it is next. Returns the number of bytes consumed and whether the
-    /// frame has ended.
+    /// Decodes one block or the end mark, or both at the end of a small body. Returns the number of bytes consumed and
+    /// whether the frame has ended.
     pub(crate) fn read_block(
         &self,
         input: &[u8],
@@ -109,8 +109,11 @@ impl Lz4Frame {
         } else {
             self.decompress(block, output)?;
         }
-        // Ending in the same step releases the unused part of the block's buffer at once.
-        if let Some(mut trailer) = remaining.strip_prefix(&[0; 4]) {
+        // A small body ends in the same step, which releases the unused part of the block's buffer. After a large block,
+        // the caller must be able to yield.
+        if output.as_slice().len() <= WINDOW_BYTES
+            && let Some(mut trailer) = remaining.strip_prefix(&[0; 4])
+        {
             self.check_end(&mut trailer, output)?;
             return Ok((input.len() - trailer.len(), true));
         }
