@@ -402,10 +402,13 @@ fn listing_sends_the_token_follows_pages_and_honors_retry_after() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let throttled = r#"{"type":"throttled","title":"over quota"}"#;
+    let first_page = r#"{"users":[{"name":"a","tenant":"t","role":"admin","mechanisms":[]}],"next_page_token":"a+b"}"#;
+    // A newer broker may have other roles and more fields.
+    let last_page = r#"{"users":[{"name":"b","tenant":"t","role":"new","mechanisms":[],"new":1}]}"#;
     let responses = [
         ("429 Too Many Requests\r\nretry-after: 2", throttled),
-        ("200 OK", r#"{"users":[{}],"next_page_token":"a+b"}"#),
-        ("200 OK", r#"{"users":[{}]}"#),
+        ("200 OK", first_page),
+        ("200 OK", last_page),
         ("429 Too Many Requests\r\nretry-after: 3600", throttled),
     ];
     let server = thread::spawn(move || {
