@@ -5,7 +5,7 @@
 use Runs::{
     Cutovers, Delivery, GrownGroups, Payloads, Replicated, Scripted, Tiering, Transactions,
 };
-use corelog_delivery_checker;
+use corelog_delivery_checker as delivery;
 use corelog_engine::mutations::{Rule, break_rule};
 use corelog_simulator::cluster::delivery::cutovers;
 use corelog_simulator::cluster::scenarios::{self, Scenario};
