@@ -401,7 +401,8 @@ fn invalid_profiles_are_rejected_without_revealing_secrets() {
 fn listing_sends_the_token_follows_pages_and_honors_retry_after() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let throttled = r#"{"type":"throttled","title":"over quota"}"#;
+    let throttled =
+        r#"{"type":"throttled","title":"over quota","status":429,"kafka_code":89,"retry":"later"}"#;
     let first_page = r#"{"users":[{"name":"a","tenant":"t","role":"admin","mechanisms":[]}],"next_page_token":"a+b"}"#;
     // A newer broker may have other roles and more fields.
     let last_page = r#"{"users":[{"name":"b","tenant":"t","role":"new","mechanisms":[],"new":1}]}"#;
