@@ -15,24 +15,26 @@ from processes import free_ports, start, terminate_all
 from targets import flags
 
 
-class Corelog(contextlib.AbstractContextManager):
-    """Brokers with one core each and empty data directories. Without `zones`, one standalone broker."""
+class Launched(contextlib.AbstractContextManager):
+    """A running `corelog serve` or `corelog dev`. The scripts in this directory start all their brokers through it."""
 
-    def __init__(self, program, directory, *settings, zones=None):
-        ports, self.data = free_ports(6), directory / "corelog"
-        self.bootstrap, self.http = f"127.0.0.1:{ports[0]}", f"127.0.0.1:{ports[3]}"
-        command, options = "serve", dict(kafka_listen=self.bootstrap, http_listen=self.http)
-        if zones:
-            command, options = "dev", dict(zones=zones, kafka_port=ports[0], http_port=ports[3])
-        shutil.rmtree(self.data, ignore_errors=True)
-        self.process = start([program, command, *settings, "--json", "--cores=1", "--data-dir", self.data, *flags(options)],
-                             directory / "corelog.log", stdout=subprocess.PIPE)
+    def __init__(self, command, data, log):
+        self.command, self.data, self.log = [*command, "--json", "--data-dir", data], data, log
+        self.start()
+
+    def start(self):
+        """Starts the command, or starts it again with the same data, and waits until it listens."""
+        self.process = start(self.command, self.log, stdout=subprocess.PIPE)
         if not self.process.stdout.readline():
-            sys.exit(f"the broker did not start; see {directory / 'corelog.log'}")
+            sys.exit(f"the broker did not start; see {self.log}")
 
     def __exit__(self, *_):
         self.stop()
         shutil.rmtree(self.data)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
 
     def stop(self):
         pids = self.pids() if self.process.poll() is None else []
@@ -43,11 +45,6 @@ class Corelog(contextlib.AbstractContextManager):
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
 
-    def call(self, path, **body):
-        data = json.dumps(body).encode() if body else None
-        request = urllib.request.Request(f"http://{self.http}/v1/{path}", data, {"content-type": "application/json"})
-        return json.load(urllib.request.urlopen(request))
-
     def pids(self):
         """Returns the ID of the process and those of its children, which are the brokers if there are several zones."""
         threads = pathlib.Path(f"/proc/{self.process.pid}/task").glob("*/children")
@@ -56,3 +53,21 @@ class Corelog(contextlib.AbstractContextManager):
     def resident_mb(self, field):
         status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
         return int(re.search(rf"{field}:\s+(\d+)", status)[1]) * 1024 / 1e6
+
+
+class Corelog(Launched):
+    """Brokers with one core each and empty data directories. Without `zones`, one standalone broker."""
+
+    def __init__(self, program, directory, *settings, zones=None):
+        ports, data = free_ports(6), directory / "corelog"
+        self.bootstrap, self.http = f"127.0.0.1:{ports[0]}", f"127.0.0.1:{ports[3]}"
+        command, options = "serve", dict(kafka_listen=self.bootstrap, http_listen=self.http)
+        if zones:
+            command, options = "dev", dict(zones=zones, kafka_port=ports[0], http_port=ports[3])
+        shutil.rmtree(data, ignore_errors=True)
+        super().__init__([program, command, *settings, "--cores=1", *flags(options)], data, directory / "corelog.log")
+
+    def call(self, path, **body):
+        data = json.dumps(body).encode() if body else None
+        request = urllib.request.Request(f"http://{self.http}/v1/{path}", data, {"content-type": "application/json"})
+        return json.load(urllib.request.urlopen(request))

@@ -19,7 +19,6 @@ import http.server
 import json
 import os
 import pathlib
-import re
 import shutil
 import statistics
 import subprocess
@@ -30,6 +29,7 @@ import time
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
+from fixtures import Launched
 from processes import INSTALLED, ROOT, free_ports, progress, run, start, terminate_all, try_run, wait_for
 from targets import flags, header, missed, row
 
@@ -114,25 +114,17 @@ class Filter(http.server.BaseHTTPRequestHandler):
         pass
 
 
-class Broker(contextlib.AbstractContextManager):
+class Broker(Launched):
     """A broker with one core and an empty data directory."""
 
     def __init__(self, name="corelog", **settings):
-        self.data, self.log = scratch(name), ARGUMENTS.directory / f"{name}.log"
         self.bootstrap, self.http = (f"127.0.0.1:{port}" for port in free_ports(2))
-        options = dict(cores=1, data_dir=self.data, kafka_listen=self.bootstrap, http_listen=self.http) | settings
-        self.command = [ARGUMENTS.binary, "serve", "--json", *flags(options)]
-        self.start()
+        options = dict(cores=1, kafka_listen=self.bootstrap, http_listen=self.http) | settings
+        super().__init__([ARGUMENTS.binary, "serve", *flags(options)], scratch(name), ARGUMENTS.directory / f"{name}.log")
 
     def start(self):
-        self.process = start(self.command, self.log, stdout=subprocess.PIPE)
-        if not self.process.stdout.readline():
-            sys.exit(f"the broker did not start; see {self.log}")
+        super().start()
         self.connection = http.client.HTTPConnection(self.http, timeout=60)
-
-    def __exit__(self, *_):
-        terminate_all([self.process])
-        shutil.rmtree(self.data)
 
     def call(self, path, method=None, **body):
         def attempt():
@@ -173,10 +165,6 @@ class Broker(contextlib.AbstractContextManager):
             return state["remote"]["pending_bytes"] == 0 and local <= local_bytes + TIERED["segment.bytes"]
 
         wait_for("the local segments to be deleted", is_tiered, [self.process])
-
-    def resident_mb(self):
-        status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(re.search(r"VmHWM:\s+(\d+)", status)[1]) * 1024 / 1e6
 
 
 def payload_file(size):
@@ -313,7 +301,7 @@ def replacement():
             first.fill("old", scaled(size))
             first.wait_until_tiered("old", local_bytes)
             first.cli("cluster", "wait")
-            last.process.kill()
+            last.kill()
             started = time.monotonic()
             last = join(number, "c")
             first.cli("cluster", "decommission", number - 1, "--wait")
@@ -337,7 +325,7 @@ def manifests():
         def is_ready():
             return all("high_watermark" in it for it in broker.call("topics/synthetic")["partition_states"])
 
-        terminate_all([broker.process])
+        broker.stop()
         return seconds(lambda: (broker.start(), wait_for("the leaders", is_ready, interval_s=0.005)))
 
     with Broker("empty", object_store_url=store.as_uri()) as empty, Broker("full", object_store_url=store.as_uri()) as full:
@@ -358,7 +346,7 @@ def manifests():
         for offset in offsets:
             for partition in range(partitions):
                 assert full.call(f"topics/synthetic/partitions/{partition}/messages/{offset}")["timestamp_ms"] == offset
-        memory = {broker: broker.resident_mb() for broker in (empty, full)}
+        memory = {broker: broker.resident_mb("VmHWM") for broker in (empty, full)}
     shutil.rmtree(store)
     ratio, growth = times[full] / times[empty], memory[full] - memory[empty]
     header(f"{partitions} partitions", "no remote segments", f"{segments * partitions:,} segments", "difference")

@@ -15,7 +15,6 @@ import math
 import os
 import pathlib
 import shutil
-import signal
 import socket
 import statistics
 import subprocess
@@ -23,83 +22,54 @@ import sys
 import time
 import urllib.request
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
+
+from fixtures import Launched
+from processes import ROOT, emit, progress, wait_for
+from targets import flags
+
 KAFKA_PORT, HTTP_PORT, NODES_PORT = 19092, 18080, 19192
 BOOTSTRAP = f"127.0.0.1:{KAFKA_PORT}"
 NODES_BOOTSTRAP = f"127.0.0.1:{NODES_PORT}"
 
 
-def emit(text):
-    print(text, flush=True)
+def is_ready():
+    try:
+        urllib.request.urlopen(f"http://127.0.0.1:{HTTP_PORT}/health/ready", timeout=1).close()
+        return True
+    except OSError:
+        return False
 
 
-def progress(text):
-    if sys.stderr.isatty():
-        print(text, file=sys.stderr, flush=True)
-
-
-class Broker:
+class Broker(Launched):
     """A local broker, on one core by default. Clears the data directory unless `keep_data` is set."""
 
     zones = 1
 
     def __init__(self, keep_data=False, cores=1, options=()):
-        self.data = DIRECTORY / "data"
+        data = DIRECTORY / "data"
         if not keep_data:
-            shutil.rmtree(self.data, ignore_errors=True)
-        self.started_at = time.monotonic()
-        self.process = subprocess.Popen(
-            [CORELOG, "dev", "--data-dir", self.data, "--cores", str(cores)]
-            + ["--kafka-port", str(KAFKA_PORT), "--http-port", str(HTTP_PORT)]
-            + ["--zones", str(self.zones), "--json", *options],
-            stdout=subprocess.PIPE,
-            stderr=open(DIRECTORY / "broker.log", "w"),
-            text=True,
-        )
-        self.ready_s = self.wait()
-        started = json.loads(self.process.stdout.readline())
-        self.pids = [str(item["pid"]) for item in started.get("brokers", [started])]
-
-    def wait(self):
-        while True:
-            try:
-                with urllib.request.urlopen(f"http://127.0.0.1:{HTTP_PORT}/health/ready", timeout=1) as response:
-                    if response.status == 200:
-                        return time.monotonic() - self.started_at
-            except OSError:
-                pass
-            if self.process.poll() is not None or time.monotonic() - self.started_at > 60:
-                sys.exit(f"the broker did not become ready; see {DIRECTORY / 'broker.log'}")
-            time.sleep(0.005)
-
-    def __enter__(self):
-        return self
+            shutil.rmtree(data, ignore_errors=True)
+        settings = dict(cores=cores, zones=self.zones, kafka_port=KAFKA_PORT, http_port=HTTP_PORT)
+        started_at = time.monotonic()
+        super().__init__([CORELOG, "dev", *flags(settings), *options], data, DIRECTORY / "broker.log")
+        wait_for("the broker to become ready", is_ready, [self.process], interval_s=0.005)
+        self.ready_s = time.monotonic() - started_at
 
     def __exit__(self, *_):
-        self.stop(signal.SIGTERM)
-
-    def stop(self, signal_number):
-        self.process.send_signal(signal_number)
-        self.process.wait()
+        # The next broker may use the data.
+        self.stop()
 
     def cpu_s(self):
         fields = pathlib.Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
-    def rss_mb(self):
-        for line in pathlib.Path(f"/proc/{self.process.pid}/status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
-                return int(line.split()[1]) * 1024 / 1e6
-        return 0.0
-
     def bench(self, *arguments):
-        return json.loads(run_corelog("bench", *arguments, "--broker-pid", ",".join(self.pids)))
+        brokers = self.pids()[-self.zones:]
+        return json.loads(run_corelog("bench", *arguments, "--broker-pid", ",".join(map(str, brokers))))
 
     def publish(self, topic, **options):
-        arguments = []
-        for name, value in options.items():
-            arguments += ["--" + name.replace("_", "-"), value]
-        result = self.bench("publish", "--topic", topic, *arguments)
+        result = self.bench("publish", "--topic", topic, *flags(options))
         if result["errors"]:
             sys.exit(f"{result['errors']} publishes failed: {result['first_error']}")
         return result
@@ -354,7 +324,7 @@ def idle():
 
     emit("| idle broker | CPU, % of a core | RSS MB | disk MB |\n| --- | --- | --- | --- |")
     with Broker() as broker:
-        emit(f"| empty | {cpu_percent(broker):.2f} | {broker.rss_mb():.0f} | {used_mb(broker.data):.0f} |")
+        emit(f"| empty | {cpu_percent(broker):.2f} | {broker.resident_mb('VmRSS'):.0f} | {used_mb(broker.data):.0f} |")
         run_corelog("topic", "create", "idle", "--partitions", 10_000)
         broker.publish("idle", producers=8, record_bytes=100, batch_bytes=1000, in_flight=4, batches_per_request=50,
                        seconds=2 * SECONDS)
@@ -363,7 +333,7 @@ def idle():
         for connection in connections:
             connection.sendall(b"\0\0\0\x0d\0\x12\0\0\0\0\0\1\0\3idl")
             assert connection.recv(4096)
-        emit(f"| 10,000 partitions written to, 5,000 connections | {cpu_percent(broker):.2f} | {broker.rss_mb():.0f} "
+        emit(f"| 10,000 partitions written to, 5,000 connections | {cpu_percent(broker):.2f} | {broker.resident_mb('VmRSS'):.0f} "
             f"| {used_mb(broker.data):.0f} |")
         for connection in connections:
             connection.close()
@@ -407,7 +377,7 @@ def restart():
         broker = Broker(keep_data=True)
         while used_mb(broker.data) < target_mb:
             broker.publish("retained", seconds=1 if target_mb < 2_000 else 4, **options)
-        broker.stop(signal.SIGKILL)
+        broker.kill()
         times = []
         for _ in range(ROUNDS):
             broker = Broker(keep_data=True)
@@ -417,7 +387,7 @@ def restart():
                                        "--seconds", "5", "--bootstrap", BOOTSTRAP],
                                       stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             time.sleep(1.5 if target_mb > 2_000 else 0.5)
-            broker.stop(signal.SIGKILL)
+            broker.kill()
             loader.kill()
             loader.wait()
         emit(f"| {used_mb(DIRECTORY / 'data') / 1e3:.1f} | {', '.join(f'{item:.2f}' for item in times)} |")

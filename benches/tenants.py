@@ -26,9 +26,12 @@ import subprocess
 import sys
 import time
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
+
+from fixtures import Launched
+from processes import ROOT
 from targets import flags, header, missed, row
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
 HOST, KAFKA_PORT, HTTP_PORT = "127.0.0.1", 19392, 18380
 PASSWORD = os.urandom(12).hex()
 # Limits that are accounted for but never reached.
@@ -47,32 +50,18 @@ def basic(user, password):
     return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
 
 
-class Cluster:
+class Cluster(Launched):
     """A running `corelog` command with an empty data directory. `secrets` is written by `dev --secure`."""
 
     def __init__(self, command, secrets):
-        self.command, self.secrets = command, secrets
-
-    def __enter__(self):
         shutil.rmtree(DATA, ignore_errors=True)
-        self.process = subprocess.Popen([CORELOG, *self.command, "--data-dir", DATA, "--json"],
-                                        stdout=subprocess.PIPE, stderr=open(DIRECTORY / "broker.log", "w"))
-        try:
-            if not self.process.stdout.readline():
-                sys.exit(f"the broker did not start; see {DIRECTORY / 'broker.log'}")
-            self.tls = ssl.create_default_context(cafile=self.secrets / "ca.pem")
-            self.operator = basic("admin", (self.secrets / "admin.password").read_text().strip())
-            self.http = http.client.HTTPSConnection(HOST, HTTP_PORT, context=self.tls, timeout=60)
-            self.call("GET", "/v1/whoami")
-            self.generator_cpus = self.unpinned_cpus()
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def __exit__(self, *_):
-        self.process.terminate()
-        self.process.wait()
+        super().__init__([CORELOG, *command], DATA, DIRECTORY / "broker.log")
+        self.secrets = secrets
+        self.tls = ssl.create_default_context(cafile=secrets / "ca.pem")
+        self.operator = basic("admin", (secrets / "admin.password").read_text().strip())
+        self.http = http.client.HTTPSConnection(HOST, HTTP_PORT, context=self.tls, timeout=60)
+        self.call("GET", "/v1/whoami")
+        self.generator_cpus = self.unpinned_cpus()
 
     def unpinned_cpus(self):
         cpus = os.sched_getaffinity(0)
@@ -161,8 +150,8 @@ def result(process):
 def quota():
     """Two tenants publish as fast as they can for ten seconds, after the warm-up has used up their bursts."""
     header("ingress quota of 5 MB/s", "MB/s", "ratio")
-    for label, cluster, partitions in (("one core", broker(), 1), ("three brokers", dev(3), 6)):
-        with cluster:
+    for label, launch, partitions in (("one core", broker, 1), ("three brokers", lambda: dev(3), 6)):
+        with launch() as cluster:
             for count in (1, 100):
                 cluster.create_tenant(f"t{count}", min(count, partitions), quotas=dict(ingress_bytes_per_s=5_000_000))
             time.sleep(1)
