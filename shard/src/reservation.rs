@@ -240,10 +240,12 @@ impl Reservation {
         fits.then(|| Self::charged(pools, pool, bytes))
     }
 
-    /// Grows to `bytes` if the pool has capacity for them now. Returns whether the reservation holds that many.
-    pub fn try_grow_in_pool(&mut self, bytes: usize) -> bool {
+    /// Grows to `bytes` if half of the pool remains for the tenant's other requests. Returns whether the reservation
+    /// holds that many. It is meant for memory that only speeds a request up.
+    pub fn try_grow_if_idle(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.bytes);
-        let fits = more == 0 || self.pool().fits(self.ticket.tenant, more);
+        let headroom = self.pool().limit() / 2;
+        let fits = more == 0 || self.pool().fits(self.ticket.tenant, more + headroom);
         if fits {
             self.charge(more);
         }

@@ -229,8 +229,8 @@ impl Call {
         self.reserve_read_of(usize::MAX).await;
     }
 
-    /// After [`Self::reserve_read`], returns how many of `count` reads may start together: one, and more if their memory
-    /// is available without waiting.
+    /// After [`Self::reserve_read`], returns how many of `count` reads may start together: one, and more while half of
+    /// the memory for descriptions remains free.
     pub fn reserve_concurrent_reads(&self, count: usize) -> usize {
         let memory = &self.response_memory;
         let try_reserve = |reads: &usize| {

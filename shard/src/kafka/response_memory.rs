@@ -46,7 +46,7 @@ impl ResponseMemory {
         }
     }
 
-    /// Like [`Self::grow_to`], but returns `false` instead of waiting.
+    /// Like [`Self::grow_to`], but returns `false` unless half of the pool remains free.
     pub fn try_grow_to(&self, shard: &Shard, bytes: usize, covered_bytes: usize) -> bool {
         let uncovered = bytes.saturating_sub(covered_bytes);
         if uncovered <= UNRESERVED_BYTES_MAX {
@@ -55,7 +55,7 @@ impl ResponseMemory {
         let held = self.reservation.take();
         let mut reservation =
             held.unwrap_or_else(|| Reservation::new(&shard.pools, Pool::Descriptions));
-        let has_grown = reservation.try_grow_in_pool(uncovered);
+        let has_grown = reservation.try_grow_if_idle(uncovered);
         self.reservation.set(Some(reservation));
         has_grown
     }
