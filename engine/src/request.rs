@@ -23,10 +23,10 @@ pub use crate::group::request::{
     MemberFence, OffsetFetch, OffsetToCommit, Sync,
 };
 pub use crate::ids::RequestId;
+pub use crate::log::EpochEnd;
 pub use crate::partition::operation::{
-    EpochEnd, Fetch, FetchPartition, FetchRejection, Fetched, FetchedPartition, FindEpochEnd,
-    FindOffset, FoundOffset, PartitionDescription, Publish, Published, RemoteDescription,
-    ResponseLimit,
+    Fetch, FetchPartition, FetchRejection, Fetched, FetchedPartition, FindEpochEnd, FindOffset,
+    FoundOffset, PartitionDescription, Publish, Published, RemoteDescription, ResponseLimit,
 };
 
 /// A request to the core that owns the partition or coordinates the group.

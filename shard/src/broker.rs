@@ -368,7 +368,7 @@ impl Broker {
                     },
                     floors: directory
                         .floors()
-                        .subset(image.replicas_on_core(broker, core).map(|(id, ..)| id)),
+                        .subset(image.replicas_on_core(broker, core).map(|hosted| hosted.id)),
                     replication,
                     store: options.store_settings,
                     compaction: options.compaction,

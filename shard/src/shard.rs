@@ -469,8 +469,7 @@ impl Shard {
     /// Returns the status of this core.
     pub fn report(&self) -> CoreReport {
         let mut state = self.context.state.borrow_mut();
-        let (open_logs, logs) = state.open_progress();
-        let (producer_state_bytes, producer_state_bytes_max) = state.producer_state_bytes();
+        let producer_memory = state.producer_memory();
         let transaction_ages_ms = state.open_transactions().map(|(_, age_ms)| age_ms);
         let (open_transactions, oldest_transaction_ms) = transaction_ages_ms
             .fold((0, 0), |(count, oldest_ms), age_ms| {
@@ -482,15 +481,15 @@ impl Shard {
         CoreReport {
             is_ready: state.is_ready() && !self.is_stopping() && !is_exiting,
             io_backend: corelog_runtime::active_backend(),
-            open_logs,
-            logs,
+            open_logs: state.open_log_count(),
+            logs: state.log_count(),
             counters: state.counters().clone(),
             shard_counters: self.counters.snapshot(),
             budget_used_bytes: state.budget().used_bytes() + self.pools.uncharged_bytes(),
             budget_bytes: state.budget().limit_bytes(),
             tail_cache_bytes: state.tail_cache_bytes(),
-            producer_state_bytes,
-            producer_state_bytes_max,
+            producer_state_bytes: producer_memory.used_bytes,
+            producer_state_bytes_max: producer_memory.limit_bytes,
             preallocated_bytes: state.preallocated_bytes(),
             connections_max: self.context.settings.resources.connections,
             kafka_connections: self.connections(Protocol::Kafka),

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_batch::{KeyHash, SlotTable};
+use corelog_batch::{KeyHash, SlotRange, SlotTable};
 use corelog_wire::{ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, Uuid};
 
 /// The advertised address of a broker.
@@ -64,7 +64,10 @@ fn slot_table(topic: &corelog_wire::MetadataResponseTopic) -> Option<SlotTable> 
     let table = &topic.slot_table;
     let count = table.partition_count.cast_unsigned();
     let ranges = table.first_slots.iter().zip(&table.partitions);
-    let ranges = ranges.map(|range| (range.0.cast_unsigned(), range.1.cast_unsigned()));
+    let ranges = ranges.map(|(first_slot, partition)| SlotRange {
+        first_slot: first_slot.cast_unsigned(),
+        partition: partition.cast_unsigned(),
+    });
     let hash = *KeyHash::ALL.get(usize::try_from(table.key_hash).ok()?)?;
     SlotTable::from_parts(count, table.hash_seed.cast_unsigned(), ranges.collect())
         .filter(|_| count as usize == topic.partitions.len())

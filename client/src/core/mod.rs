@@ -22,6 +22,8 @@ pub(crate) use backoff::{Rng, backoff_ms};
 pub use connection::{
     Connection, ConnectionError, ConnectionSettings, FRAME_BYTES_MAX, RequestId, ResponseFrame,
 };
+#[cfg(any(feature = "monoio", feature = "tokio"))]
+pub(crate) use consumer::PartitionKey;
 pub use consumer::{
     ConsumedBatch, ConsumedRecords, ConsumerCore, ConsumerSettings, FetchError, FetchId, Isolation,
     OutgoingFetch, StartAt,

@@ -72,7 +72,7 @@ pub use records::{
     Records, first_oversize_record, largest_record_bytes, record_lengths, record_refs, records,
     scan_records,
 };
-pub use slot_table::{ROUTED_SLOTS, SlotTable};
+pub use slot_table::{ROUTED_SLOTS, SlotRange, SlotTable};
 pub use split::{Batches, batches};
 pub use stamp::{stamp, stamp_log_append_time, stamp_transactional};
 pub use varint::RECORD_BYTES_MIN;

@@ -11,12 +11,21 @@ use crate::partitioner::{KeyHash, murmur2, murmur2_with_seed, to_positive};
 /// The number of key slots of a topic with the `routed` partitioner.
 pub const ROUTED_SLOTS: u32 = 1 << 16;
 
+/// Consecutive slots of one partition. The range ends where the next one starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotRange {
+    /// The first slot.
+    pub first_slot: u32,
+    /// The partition of the slots.
+    pub partition: u32,
+}
+
 /// Maps keys to partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotTable {
     partitions: NonZeroU32,
     seed: u32,
-    ranges: Vec<(u32, u32)>,
+    ranges: Vec<SlotRange>,
     hash: KeyHash,
 }
 
@@ -45,20 +54,25 @@ impl SlotTable {
     /// The first table of a topic with the `routed` partitioner. Each partition has an equal range of slots.
     pub fn routed(tenant: &str, topic: &str, partitions: NonZeroU32) -> Self {
         let count = partitions.get().min(ROUTED_SLOTS);
-        let first_slot = |index| (u64::from(index * ROUTED_SLOTS) / u64::from(count)) as u32;
+        let range_of = |partition| SlotRange {
+            first_slot: (u64::from(partition * ROUTED_SLOTS) / u64::from(count)) as u32,
+            partition,
+        };
         Self {
             partitions,
             seed: murmur2(format!("{tenant}/{topic}").as_bytes()).cast_unsigned(),
-            ranges: (0..count).map(|index| (first_slot(index), index)).collect(),
+            ranges: (0..count).map(range_of).collect(),
             hash: KeyHash::Murmur2,
         }
     }
 
     /// Rebuilds a table from its parts. Returns `None` if they are inconsistent.
-    pub fn from_parts(partitions: u32, seed: u32, ranges: Vec<(u32, u32)>) -> Option<Self> {
-        let is_valid = ranges.first().is_none_or(|range| range.0 == 0)
-            && ranges.is_sorted_by(|left, right| left.0 < right.0)
-            && (ranges.iter()).all(|&(first, owner)| first < ROUTED_SLOTS && owner < partitions);
+    pub fn from_parts(partitions: u32, seed: u32, ranges: Vec<SlotRange>) -> Option<Self> {
+        let is_valid = ranges.first().is_none_or(|range| range.first_slot == 0)
+            && ranges.is_sorted_by(|left, right| left.first_slot < right.first_slot)
+            && ranges
+                .iter()
+                .all(|range| range.first_slot < ROUTED_SLOTS && range.partition < partitions);
         is_valid.then_some(Self {
             partitions: NonZeroU32::new(partitions)?,
             seed,
@@ -77,8 +91,8 @@ impl SlotTable {
         self.seed
     }
 
-    /// The first slot and the partition of each range of slots, in slot order. Empty for `murmur2`.
-    pub fn ranges(&self) -> &[(u32, u32)] {
+    /// The ranges of slots, in slot order. Empty for `murmur2`.
+    pub fn ranges(&self) -> &[SlotRange] {
         &self.ranges
     }
 
@@ -92,9 +106,10 @@ impl SlotTable {
     pub fn partition_of(&self, key: &[u8]) -> u32 {
         match self.slot_of(key) {
             Some(slot) => {
-                let after = self.ranges.partition_point(|(first, _)| *first <= slot);
-                let (_, owner) = self.ranges[after - 1];
-                owner
+                let after = self
+                    .ranges
+                    .partition_point(|range| range.first_slot <= slot);
+                self.ranges[after - 1].partition
             }
             None => self.hash.of(key) % self.partitions,
         }

@@ -1,6 +1,7 @@
 //! Positions in the history of leader epochs.
 
 use corelog_base::ids::{LeaderEpoch, Offset};
+use minicbor::{Decode, Encode};
 
 /// An entry of the epoch history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,11 +24,14 @@ pub struct Preceding {
 /// The log start offset and the epoch of the record before it.
 pub type LogStart = Preceding;
 
-/// An epoch and the offset at which its records end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An epoch and the offset at which its records end. Brokers forward it, so changes must follow the rules of
+/// [`corelog_base::encoding`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct EpochEnd {
-    /// The epoch.
+    /// The highest epoch that is less than or equal to the requested one.
+    #[n(0)]
     pub epoch: LeaderEpoch,
     /// The first offset of the next epoch, or the log end.
+    #[n(1)]
     pub end: Offset,
 }

@@ -54,7 +54,8 @@ pub use features::{FeatureLevel, FeatureRange};
 pub use frame::DecodeError;
 pub use frame::Format;
 pub use image::{
-    Broker, Image, Partition, Replica, Topic, TopicTag, group_partition, qualified_name,
+    Broker, HostedReplica, Image, Partition, Replica, Topic, TopicTag, group_partition,
+    qualified_name,
 };
 pub use record::{
     Address, BrokerRegistered, ElectionStarted, GroupConfigChange, LeaderAssigned, LossAccepted,

@@ -17,7 +17,7 @@ use corelog_base::encoding::bounded;
 use corelog_base::ids::Offset;
 use corelog_base::partitioner::KeyHashes;
 use corelog_base::rejection::{DetailedRejection, Rejection};
-use corelog_batch::{ROUTED_SLOTS, SlotTable};
+use corelog_batch::{ROUTED_SLOTS, SlotRange, SlotTable};
 use minicbor::{Decode, Encode};
 
 use super::{PARTITIONS_MAX, Partitioner, RemoteLog};
@@ -295,8 +295,12 @@ impl SlotMap {
     }
 
     fn with_owners(&self, total: u32, owners: &[u32]) -> Result<SlotTable, DetailedRejection> {
-        let mut ranges = Vec::from_iter((0..).zip(owners.iter().copied()));
-        ranges.dedup_by_key(|(_, owner)| *owner);
+        let slots = (0..).zip(owners.iter().copied());
+        let mut ranges = Vec::from_iter(slots.map(|(first_slot, partition)| SlotRange {
+            first_slot,
+            partition,
+        }));
+        ranges.dedup_by_key(|range| range.partition);
         ranges.shrink_to_fit();
         SlotTable::from_parts(total, self.table.seed(), ranges)
             .ok_or_else(|| Rejection::InvalidPartitions.into())
@@ -335,7 +339,7 @@ impl SlotMap {
                 sources.insert(partition % first);
             }
         } else {
-            let used = BTreeSet::from_iter(table.ranges().iter().map(|(_, owner)| *owner));
+            let used = BTreeSet::from_iter(table.ranges().iter().map(|range| range.partition));
             if let Some(partition) = (0..total).find(|partition| !used.contains(partition)) {
                 return Err(invalid(format!(
                     "partition {partition} would have no slots; leave it at least one"
@@ -407,10 +411,10 @@ pub(crate) fn invalid(detail: String) -> DetailedRejection {
 
 /// The partition of each slot. Empty for `murmur2`.
 fn owners(table: &SlotTable) -> Vec<u32> {
-    let ends = table.ranges().iter().skip(1).map(|(first, _)| *first);
+    let ends = table.ranges().iter().skip(1).map(|range| range.first_slot);
     let mut owners = Vec::new();
-    for ((_, partition), end) in table.ranges().iter().zip(ends.chain([ROUTED_SLOTS])) {
-        owners.resize(end as usize, *partition);
+    for (range, end) in table.ranges().iter().zip(ends.chain([ROUTED_SLOTS])) {
+        owners.resize(end as usize, range.partition);
     }
     owners
 }
@@ -418,8 +422,9 @@ fn owners(table: &SlotTable) -> Vec<u32> {
 /// Encodes a table as its partition count, its seed and its ranges.
 pub(crate) mod table {
     use alloc::sync::Arc;
+    use alloc::vec::Vec;
 
-    use corelog_batch::SlotTable;
+    use corelog_batch::{SlotRange, SlotTable};
     use minicbor::decode::Error as DecodeError;
     use minicbor::encode::{Error as EncodeError, Write};
     use minicbor::{Decoder, Encoder};
@@ -429,13 +434,25 @@ pub(crate) mod table {
         encoder: &mut Encoder<W>,
         _: &mut C,
     ) -> Result<(), EncodeError<W::Error>> {
-        let parts = (table.partitions().get(), table.seed(), table.ranges());
+        let pairs = table
+            .ranges()
+            .iter()
+            .map(|range| (range.first_slot, range.partition));
+        let parts = (
+            table.partitions().get(),
+            table.seed(),
+            Vec::from_iter(pairs),
+        );
         encoder.encode(parts)?.ok()
     }
 
     pub fn decode<C>(decoder: &mut Decoder<'_>, _: &mut C) -> Result<Arc<SlotTable>, DecodeError> {
-        let (partitions, seed, ranges) = decoder.decode()?;
-        let table = SlotTable::from_parts(partitions, seed, ranges);
+        let (partitions, seed, pairs): (u32, u32, Vec<(u32, u32)>) = decoder.decode()?;
+        let ranges = pairs.into_iter().map(|(first_slot, partition)| SlotRange {
+            first_slot,
+            partition,
+        });
+        let table = SlotTable::from_parts(partitions, seed, ranges.collect());
         (table.map(Arc::new)).ok_or_else(|| DecodeError::message("invalid slot table"))
     }
 }
@@ -499,7 +516,12 @@ mod tests {
                 .collect(),
             deleted: Some(sources.clone().map(|source| (source, offset)).collect()),
         };
-        let ranges = (0..ROUTED_SLOTS).map(|slot| (slot, slot % total)).collect();
+        let ranges = (0..ROUTED_SLOTS)
+            .map(|slot| SlotRange {
+                first_slot: slot,
+                partition: slot % total,
+            })
+            .collect();
         let slot_map = SlotMap {
             table: Arc::new(SlotTable::from_parts(total, 0, ranges).unwrap()),
             cutovers: (2_000..total).map(cutover).collect(),

@@ -15,7 +15,7 @@ use crate::metadata::record::{Address, BrokerRegistered, LossAccepted, MetadataR
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, PRODUCER_ID_GAP};
 use crate::metadata::settings::{Setting, SettingDescription, SettingKind, TopicSettings};
 use crate::metadata::{
-    BROKER_ADDRESSES_MAX, CORES_MAX, FeatureLevel, FeatureRange, Image, Partition, Replica,
+    BROKER_ADDRESSES_MAX, CORES_MAX, FeatureLevel, FeatureRange, HostedReplica, Image, Partition,
     STRING_BYTES_MAX, Topic,
 };
 use crate::rejection::{DetailedRejection, Rejection};
@@ -121,15 +121,10 @@ pub(super) fn mark_lost(image: &Image, partition: PartitionId, log_id: LogId) ->
 }
 
 /// The initialized logs on `broker` that no other broker could replace.
-pub fn last_replicas(
-    image: &Image,
-    broker: BrokerId,
-) -> impl Iterator<Item = (PartitionId, &Partition, &Replica)> {
-    image
-        .replicas_on(broker)
-        .filter(move |(_, partition, replica)| {
-            replica.initialized && !partition.has_voter_besides(broker)
-        })
+pub fn last_replicas(image: &Image, broker: BrokerId) -> impl Iterator<Item = HostedReplica<'_>> {
+    image.replicas_on(broker).filter(move |hosted| {
+        hosted.replica.initialized && !hosted.partition.has_voter_besides(broker)
+    })
 }
 
 /// A loss of data that an operator has accepted while its broker was stopped.
@@ -150,15 +145,15 @@ pub fn accept_loss(image: &Image, broker: BrokerId, loss: &AcceptedLoss) -> Vec<
     } else {
         1
     };
-    let affected = image.replicas_on(broker).filter(|(id, partition, _)| {
-        loss.partitions.contains(id)
-            || (loss.is_rolled_back && !partition.has_voter_besides(broker))
+    let affected = image.replicas_on(broker).filter(|hosted| {
+        loss.partitions.contains(&hosted.id)
+            || (loss.is_rolled_back && !hosted.partition.has_voter_besides(broker))
     });
-    let records = affected.map(|(id, partition, replica)| {
+    let records = affected.map(|hosted| {
         MetadataRecord::LossAccepted(LossAccepted {
-            partition: id,
-            epoch: LeaderEpoch(partition.leader_epoch.0.saturating_add(epochs)),
-            voters: alloc::vec![replica.log_id],
+            partition: hosted.id,
+            epoch: LeaderEpoch(hosted.partition.leader_epoch.0.saturating_add(epochs)),
+            voters: alloc::vec![hosted.replica.log_id],
             accept_loss_from: Offset::ZERO,
         })
     });
@@ -207,7 +202,7 @@ fn check_start(start: &BrokerStart) -> Result<(), DetailedRejection> {
 /// include the core. A retry log gets the core of its source.
 fn spread_over_cores(image: &Image, broker: BrokerId, cores: u16) -> MetadataRecord {
     let mut assigned = BTreeMap::new();
-    let place = |(id, _, _)| {
+    let place = |HostedReplica { id, .. }| {
         let next = CoreIndex((assigned.len() % usize::from(cores)) as u16);
         (
             id,

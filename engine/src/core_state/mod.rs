@@ -64,6 +64,7 @@ use crate::log::LogFloors;
 use crate::metadata::{Applied, Image};
 use crate::objects::Catalog;
 use crate::partition::Replica;
+use crate::producer::ProducerMemory;
 use crate::quota::UsageTable;
 use crate::rejection::Rejection;
 use crate::request::PartitionDescription;
@@ -219,9 +220,14 @@ impl CoreState {
         self.image().topic(topic).is_none() && !self.subsystems.partitions.contains_topic(topic)
     }
 
-    /// Returns the number of open logs and the total number of logs.
-    pub fn open_progress(&self) -> (usize, usize) {
-        self.subsystems.partitions.open_progress()
+    /// The number of logs that are open and have recovered.
+    pub fn open_log_count(&self) -> usize {
+        self.subsystems.partitions.open_count()
+    }
+
+    /// The number of logs, including those that are not open yet.
+    pub fn log_count(&self) -> usize {
+        self.subsystems.partitions.count()
     }
 
     /// The health of this core and of the partitions it leads, as of the last step.
@@ -357,9 +363,9 @@ impl CoreState {
         self.subsystems.partitions.preallocated_bytes()
     }
 
-    /// Memory that producer state uses, and its limit, in bytes.
-    pub fn producer_state_bytes(&self) -> (usize, usize) {
-        self.subsystems.producers.bytes()
+    /// The memory of producer state.
+    pub fn producer_memory(&self) -> ProducerMemory {
+        self.subsystems.producers.memory()
     }
 
     /// The status of each retry log that this core leads and has loaded.

@@ -7,7 +7,9 @@ use crate::invariants::Checker;
 use crate::limits::{PRODUCERS_PER_PARTITION_MAX, REJECTED_BATCHES_PER_CORE_MAX};
 use crate::metadata::Image;
 use crate::partition::{Partitions, Replica, Waiter};
-use crate::producer::{BatchStart, ProducerBudget, ProducerLimits, RejectedBatches};
+use crate::producer::{
+    BatchStart, ProducerBudget, ProducerLimits, ProducerMemory, RejectedBatches,
+};
 use crate::rejection::Rejection;
 use crate::request::{Publish, RequestId};
 use crate::time::{Monotonic, Now};
@@ -38,22 +40,30 @@ impl ProducerAdmission {
         cx: &mut Context,
     ) {
         let (partition, start) = (publish.partition, publish.batches.start());
+        let deadline = publish.deadline;
         let waiter = if publish.ignores_min_insync {
             Waiter::Request(id)
         } else {
             Waiter::InSyncRequest(id)
         };
         let result = self.admit(&publish, partitions, cx).and_then(|replica| {
-            replica.append_as_leader(publish.batches, waiter, publish.deadline, cx)?;
+            replica.append_as_leader(publish.batches, waiter, deadline, cx)?;
             // A duplicate of a committed batch completes immediately.
             replica.complete_committed(cx);
             Ok(())
         });
-        if let Err(rejection) = result {
-            if let Some(start) = start {
-                self.on_rejected(partition, start, rejection, cx.now);
+        match result {
+            Ok(()) => {}
+            Err(gap @ Rejection::OutOfOrderSequence(_)) => {
+                let replica = partitions.expect_open(partition);
+                replica.report_sequence_gap(id, gap, deadline, cx);
             }
-            cx.acknowledge(id, Err(rejection));
+            Err(rejection) => {
+                if let Some(start) = start {
+                    self.on_rejected(partition, start, rejection, cx.now);
+                }
+                cx.acknowledge(id, Err(rejection));
+            }
         }
     }
 
@@ -232,9 +242,8 @@ impl ProducerAdmission {
         self.budget.idle_before_ms(now)
     }
 
-    /// Memory in use and its limit, in bytes.
-    pub fn bytes(&self) -> (usize, usize) {
-        self.budget.bytes()
+    pub fn memory(&self) -> ProducerMemory {
+        self.budget.memory()
     }
 
     pub fn check_invariants(&self, checker: &mut Checker) {

@@ -7,7 +7,7 @@
 
 use super::store::Store;
 use crate::ids::{LeaderEpoch, Offset};
-use crate::partition::operation::EpochEnd;
+use crate::log::EpochEnd;
 use crate::rejection::Rejection;
 
 /// The part of a log's epoch history that is needed to look up one epoch.
@@ -38,9 +38,7 @@ impl EpochHistory {
         Self {
             // The leader's own epoch may be missing from the history until its first append.
             newest: store.epoch.max(log.epoch().unwrap_or_default()),
-            found: log
-                .end_of_epoch(epoch)
-                .map(|crate::log::EpochEnd { epoch, end }| EpochEnd { epoch, end }),
+            found: log.end_of_epoch(epoch),
             readable_from: store.log_start(),
             covered_from: oldest.map_or(log.end(), |entry| entry.first_offset.max(start)),
             start,

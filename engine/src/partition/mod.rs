@@ -5,7 +5,7 @@
 //!
 //! - `Store`: the log, producer table, tail cache and high watermark.
 //! - `LeaderState` and `FollowerState`: replication in one epoch, as decided by [`protocol`].
-//! - `Publishes` and `Deletions`: requests that wait for other replicas.
+//! - `Publishes`, `SequenceGaps` and `Deletions`: requests that wait for other replicas.
 //! - `Reporter`, `Repair` and `PeerReads`: outstanding reports, repair requests and disk reads.
 //! - `Compaction` and `SegmentRepair`: the progress of all replicas' compaction, and the repair of a compacted log.
 //!
@@ -49,6 +49,7 @@ mod reports;
 mod requests;
 mod scheduler;
 mod sender;
+mod sequence_gaps;
 mod store;
 mod table;
 mod tail_cache;
@@ -67,6 +68,7 @@ use peer_reads::PeerReads;
 use produce::Publishes;
 use repair::Repair;
 use reports::Reporter;
+use sequence_gaps::SequenceGaps;
 use store::Store;
 
 use crate::context::{Context, Environment};
@@ -109,6 +111,7 @@ pub struct Replica {
     pub(crate) gaps: gaps::Gaps,
     role: Role,
     publishes: Publishes,
+    sequence_gaps: SequenceGaps,
     deletions: Deletions,
     peer_reads: PeerReads,
     reporter: Reporter,
@@ -211,6 +214,7 @@ impl Replica {
             election_epoch: None,
             leadership_epochs,
             publishes: Publishes::new(&topic.settings),
+            sequence_gaps: SequenceGaps::default(),
             deletions: Deletions::default(),
             peer_reads: PeerReads::default(),
             reporter: Reporter::default(),
@@ -351,6 +355,7 @@ impl Replica {
         }
         self.store.check_invariants(checker);
         self.publishes.check_invariants(&self.role, checker);
+        self.sequence_gaps.check_invariants(&self.role, checker);
         match &self.role {
             Role::Unreplicated => {}
             Role::Leader(leader) => leader.check_invariants(&self.store, checker),

@@ -13,6 +13,7 @@ use super::readers::ReaderId;
 use crate::batch_validation::VerifiedBatches;
 use crate::encoding::byte_strings;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
+use crate::log::EpochEnd;
 use crate::metadata::{Durability, Isolation, OffsetQuery};
 use crate::producer::{AbortedTransaction, TransactionRef};
 use crate::rejection::Rejection;
@@ -238,17 +239,6 @@ pub struct FindEpochEnd {
     /// The current leader epoch according to the client, if provided.
     #[n(2)]
     pub leader_epoch: Option<LeaderEpoch>,
-}
-
-/// A leader epoch and its end offset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct EpochEnd {
-    /// The highest epoch that is less than or equal to the requested one.
-    #[n(0)]
-    pub epoch: LeaderEpoch,
-    /// The exclusive end offset of that epoch.
-    #[n(1)]
-    pub end: Offset,
 }
 
 /// The offsets and size of a partition.

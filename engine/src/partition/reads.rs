@@ -18,8 +18,9 @@ use crate::context::{Context, Environment};
 use crate::health::DegradedPartition;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset};
 use crate::load::Traffic;
+use crate::log::EpochEnd;
 use crate::log::{BatchChunks, DiskQueue, FoundRecord, LogPhase, ReadStatus, TimeQuery};
-use crate::partition::operation::{EpochEnd, FetchPartition, FetchRejection, Fetched};
+use crate::partition::operation::{FetchPartition, FetchRejection, Fetched};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 

@@ -63,7 +63,7 @@ impl Partitions {
         let owned = env.image.replicas_on_core(settings.broker, settings.core);
         Self {
             replicas: PartitionMap::default(),
-            to_open: owned.map(|(id, ..)| id).collect(),
+            to_open: owned.map(|hosted| hosted.id).collect(),
             recovering: BTreeSet::new(),
             removing: BTreeMap::new(),
             lost_logs: BTreeMap::new(),
@@ -521,13 +521,10 @@ impl Partitions {
         }
     }
 
-    /// Times out pending publishes and deletions. A deletion may also have become complete because
-    /// a broker was fenced.
+    /// Times out pending publishes and deletions.
     pub fn expire_requests(&mut self, cx: &mut Context) {
         for id in cx.scheduler.waiting().clone() {
-            let replica = self.expect_open(id);
-            replica.publishes.expire(&replica.store, cx);
-            replica.advance_deletions(cx);
+            self.expect_open(id).expire_requests(cx);
         }
     }
 
@@ -581,10 +578,14 @@ impl Partitions {
         self.to_open.iter().chain(&self.recovering).copied()
     }
 
-    /// The number of open logs and the total number of logs.
-    pub fn open_progress(&self) -> (usize, usize) {
-        let total = self.replicas.len() + self.to_open.len();
-        (self.replicas.len() - self.recovering.len(), total)
+    /// The number of logs that are open and have recovered.
+    pub fn open_count(&self) -> usize {
+        self.replicas.len() - self.recovering.len()
+    }
+
+    /// The number of logs, including those that are not open yet.
+    pub fn count(&self) -> usize {
+        self.replicas.len() + self.to_open.len()
     }
 
     /// Whether the log has failed and has not completed a durable write since.

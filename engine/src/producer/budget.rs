@@ -72,6 +72,15 @@ pub struct ProducerBudget {
     window_end: Monotonic,
 }
 
+/// The memory of a core's producer state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProducerMemory {
+    /// The bytes in use.
+    pub used_bytes: usize,
+    /// The limit, in bytes.
+    pub limit_bytes: usize,
+}
+
 impl ProducerBudget {
     /// Creates an empty budget.
     pub fn new(limits: ProducerLimits) -> Self {
@@ -88,9 +97,12 @@ impl ProducerBudget {
         }
     }
 
-    /// Memory in use and its limit, in bytes.
-    pub fn bytes(&self) -> (usize, usize) {
-        (self.used * ENTRY_BYTES, self.capacity * ENTRY_BYTES)
+    /// The memory in use and its limit.
+    pub fn memory(&self) -> ProducerMemory {
+        ProducerMemory {
+            used_bytes: self.used * ENTRY_BYTES,
+            limit_bytes: self.capacity * ENTRY_BYTES,
+        }
     }
 
     /// Accounts for changes to a table.

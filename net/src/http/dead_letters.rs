@@ -101,10 +101,10 @@ impl DeadLetterQueryString {
 
 fn parse_token(token: &str) -> Option<PagePosition> {
     let (partition, offset) = token.split_once('-')?;
-    Some((
-        PartitionIndex(partition.parse().ok()?),
-        Offset::from_wire(offset.parse().ok()?)?,
-    ))
+    Some(PagePosition {
+        partition: PartitionIndex(partition.parse().ok()?),
+        offset: Offset::from_wire(offset.parse().ok()?)?,
+    })
 }
 
 /// The approximate size of an entry in JSON.
@@ -186,7 +186,7 @@ pub fn dead_letters_response(topic: &str, page: DeadLetterPage) -> HttpResponse 
             .collect(),
         next_page_token: page
             .next
-            .map(|(partition, offset)| format!("{partition}-{offset}")),
+            .map(|PagePosition { partition, offset }| format!("{partition}-{offset}")),
     };
     HttpResponse::json(200, &list)
 }

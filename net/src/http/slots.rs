@@ -8,9 +8,9 @@ pub use corelog_api::topics::Slots as SlotsView;
 
 /// Describes `map`.
 pub fn slots_view(map: &SlotMap) -> SlotsView {
-    let range = |&(first_slot, partition): &(u32, u32)| api::SlotRange {
-        first_slot,
-        partition,
+    let range = |range: &corelog_batch::SlotRange| api::SlotRange {
+        first_slot: range.first_slot,
+        partition: range.partition,
     };
     let cutovers = (0..map.table().partitions().get()).flat_map(|partition| {
         (map.sources(partition)).map(move |(source, offset)| api::Cutover {

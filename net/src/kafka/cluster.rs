@@ -61,7 +61,12 @@ pub fn metadata_topic(
     if let Some(table) = topic.key_routing().map(|routing| routing.table) {
         let ranges = table.ranges().iter();
         let (first_slots, partitions) = ranges
-            .map(|(first_slot, partition)| (first_slot.cast_signed(), partition.cast_signed()))
+            .map(|range| {
+                (
+                    range.first_slot.cast_signed(),
+                    range.partition.cast_signed(),
+                )
+            })
             .unzip();
         response.slot_table = corelog_wire::MetadataSlotTable {
             partition_count: table.partitions().get().cast_signed(),

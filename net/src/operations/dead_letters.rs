@@ -15,8 +15,14 @@ pub struct Selection {
     pub filter: DeadLetterFilter,
 }
 
-/// A partition of the dead-letter topic and an offset in it.
-pub type PagePosition = (PartitionIndex, Offset);
+/// A position in the dead-letter topic. Positions are ordered by partition, then by offset.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PagePosition {
+    /// The partition of the dead-letter topic.
+    pub partition: PartitionIndex,
+    /// The offset in that partition.
+    pub offset: Offset,
+}
 
 /// A validated request for a page of dead letters.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -289,7 +289,8 @@ impl Acceptance<'_> {
             journal::replay_intact(root, &logs)?
         };
         let replicas = image.replicas_on(identity.broker);
-        let initialized = replicas.filter_map(|(id, _, replica)| replica.initialized.then_some(id));
+        let initialized =
+            replicas.filter_map(|hosted| hosted.replica.initialized.then_some(hosted.id));
         self.list_journal_losses(&journals, &logs, initialized, &mut list);
         let disk = if self.is_dry_run {
             let writes = &writes;
@@ -390,12 +391,12 @@ impl Acceptance<'_> {
         for name in self.named {
             let has_name = |id| *name == partition_name(image, id);
             let mut replicas = image.replicas_on(broker);
-            let log = replicas.find(|(id, _, replica)| replica.initialized && has_name(*id));
+            let log = replicas.find(|hosted| hosted.replica.initialized && has_name(hosted.id));
             let missing = || io::Error::other(format!("this broker has no replica of {name}"));
             logs.push(log.ok_or_else(missing)?);
         }
-        logs.sort_by_key(|(id, ..)| *id);
-        logs.dedup_by_key(|(id, ..)| *id);
+        logs.sort_by_key(|hosted| hosted.id);
+        logs.dedup_by_key(|hosted| hosted.id);
         let floors = floors::read(self.root)?;
         Ok(logs
             .into_iter()

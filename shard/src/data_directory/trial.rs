@@ -16,7 +16,7 @@ use corelog_engine::disk::{
 };
 use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, Position};
 use corelog_engine::log::{LogError, LogFloors, OfflineLog, Preceding};
-use corelog_engine::metadata::{Partition, Replica};
+use corelog_engine::metadata::{HostedReplica, Partition, Replica};
 use corelog_runtime::clock;
 
 use super::list_names;
@@ -37,10 +37,12 @@ pub(super) struct ExpectedLog<'a> {
 }
 
 impl<'a> ExpectedLog<'a> {
-    pub fn new(
-        (id, partition, replica): (PartitionId, &'a Partition, &'a Replica),
-        floors: &LogFloors,
-    ) -> Self {
+    pub fn new(hosted: HostedReplica<'a>, floors: &LogFloors) -> Self {
+        let HostedReplica {
+            id,
+            partition,
+            replica,
+        } = hosted;
         Self {
             id,
             partition,

@@ -90,8 +90,9 @@ impl Scope {
             .iter()
             .zip(0..)
             .find_map(|(&(start, end), index)| {
-                let position = from.max((PartitionIndex(index), start));
-                (position < (PartitionIndex(index), end)).then_some(position)
+                let partition = PartitionIndex(index);
+                let at = |offset| PagePosition { partition, offset };
+                Some(from.max(at(start))).filter(|position| *position < at(end))
             })
     }
 }
@@ -332,7 +333,8 @@ impl DeadLetters<'_> {
         );
         for _ in 0..PAGE_READS_MAX {
             let has_capacity = entries.len() < size && retained_bytes < PAGE_BYTES;
-            let Some((topic, (partition, offset))) = scope.topic.zip(next).filter(|_| has_capacity)
+            let Some((topic, PagePosition { partition, offset })) =
+                scope.topic.zip(next).filter(|_| has_capacity)
             else {
                 break;
             };
@@ -345,18 +347,22 @@ impl DeadLetters<'_> {
                     log_start_offset: Some(log_start),
                     ..
                 }) if log_start > offset => {
-                    next = scope.seek((partition, log_start));
+                    next = scope.seek(PagePosition {
+                        partition,
+                        offset: log_start,
+                    });
                     continue;
                 }
                 Err(_) if !entries.is_empty() => break,
                 Err(error) => return Err(error.rejection),
             };
             let secret = scope.secret;
-            let (mut found, read_end, bytes) = self
+            let fetched = self
                 .service
                 .meter
                 .offload(move || DeadLetter::read_fetched(&read, secret, 2 * READ_BYTES))
                 .await;
+            let (mut found, bytes) = (fetched.found, fetched.retained_bytes);
             let (_, scope_end) = scope.ranges[partition.get() as usize];
             let unread = offset..scope_end;
             found.retain(|dead_letter| {
@@ -366,8 +372,11 @@ impl DeadLetters<'_> {
             let end = found
                 .get(remaining)
                 .map(|dead_letter| dead_letter.position)
-                .or(read_end);
-            next = scope.seek((partition, end.unwrap_or(offset)));
+                .or(fetched.end);
+            next = scope.seek(PagePosition {
+                partition,
+                offset: end.unwrap_or(offset),
+            });
             let first = entries.len();
             entries.extend(
                 found

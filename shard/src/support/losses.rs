@@ -44,7 +44,7 @@ pub(super) async fn discard_stale_replicas(
         let (journals, accepted) = (journals.clone(), accepted.clone());
         let mark = move |image: &Image| {
             let loss_of = |id| journals.iter().find(|loss| loss.affects(id));
-            if let Some(loss) = last_replicas(image, broker).find_map(|(id, ..)| loss_of(id)) {
+            if let Some(loss) = last_replicas(image, broker).find_map(|hosted| loss_of(hosted.id)) {
                 return Ok((Vec::new(), Err(loss.cause.clone())));
             }
             let is_stale = |id| loss_of(id).is_some() || accepted.is_stale(id);

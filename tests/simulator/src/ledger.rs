@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_batch::{BatchHeader, HEADER_BYTES};
-use corelog_engine::ids::{LeaderEpoch, PartitionId, TopicId};
+use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::metadata::TimestampType;
 
 use super::batches::{GeneratedBatch, ProducerSequence, sequence_after};
@@ -55,8 +55,6 @@ pub struct PartitionHistory {
     pub log_start_offset: u64,
     /// One past the last acknowledged record.
     pub acknowledged_end: u64,
-    /// The newest leader epoch in which an acknowledged batch was appended.
-    pub acknowledged_epoch: Option<LeaderEpoch>,
     /// Whether the core has applied the topic's deletion.
     pub is_deleted: bool,
     /// Whether time-based or size-based retention was ever enabled.
@@ -252,13 +250,6 @@ impl Ledger {
             return Ok(());
         };
         self.observe_log_start(partition, log_start_offset)
-    }
-
-    /// Records that a batch was acknowledged after an append in `epoch`.
-    pub fn observe_acknowledged_epoch(&mut self, partition: PartitionId, epoch: LeaderEpoch) {
-        if let Some(history) = self.partitions.get_mut(&partition) {
-            history.acknowledged_epoch = history.acknowledged_epoch.max(Some(epoch));
-        }
     }
 
     /// Records a reported log start offset. It may be stale, because a response carries the value

@@ -24,9 +24,9 @@ use corelog_batch::{BatchError, Record, batches, decompress, records, verify_sto
 use corelog_wire::{
     ErrorCode, FetchPartition, FetchPartitionData, FetchRequest, FetchResponse, FetchTopic,
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, Uuid,
-    WireString,
 };
 
+pub(crate) use self::partitions::PartitionKey;
 use self::partitions::PartitionState;
 pub use self::settings::{
     ConsumedBatch, ConsumedRecords, ConsumerSettings, FetchError, FetchId, Isolation,
@@ -37,6 +37,13 @@ use super::{Rng, backoff_ms};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
+
+/// The broker and the partitions of a Fetch or ListOffsets request.
+#[derive(Debug)]
+struct PendingRequest {
+    broker: i32,
+    partitions: Vec<PartitionKey>,
+}
 
 /// A sans-I/O consumer for a set of assigned partitions.
 ///
@@ -61,10 +68,10 @@ const EARLIEST: i64 = -2;
 #[derive(Debug)]
 pub struct ConsumerCore {
     settings: ConsumerSettings,
-    positions: BTreeMap<(WireString, i32), PartitionState>,
-    requests: BTreeMap<FetchId, (i32, Vec<(WireString, i32)>)>,
+    positions: BTreeMap<PartitionKey, PartitionState>,
+    requests: BTreeMap<FetchId, PendingRequest>,
     /// Partitions with buffered batches, in arrival order.
-    ready_partitions: VecDeque<(WireString, i32)>,
+    ready_partitions: VecDeque<PartitionKey>,
     buffered_bytes: usize,
     next_request_id: u64,
     needs_metadata: bool,
@@ -136,18 +143,15 @@ impl ConsumerCore {
         is_ready: impl FnMut(i32) -> bool,
     ) -> Option<OutgoingFetch<ListOffsetsRequest>> {
         self.reset_recreated_topics(metadata);
-        let (broker, due) = self.due_partitions(
+        let due = self.due_partitions(
             metadata,
             now_ms,
             is_ready,
             PartitionState::needs_offset_lookup,
         )?;
         let mut topics: Vec<ListOffsetsTopic> = Vec::new();
-        for (topic, partition) in &due {
-            let start = self
-                .positions
-                .get(&(topic.clone(), *partition))
-                .and_then(|position| position.start);
+        for key @ PartitionKey { topic, partition } in &due.partitions {
+            let start = self.positions.get(key).and_then(|position| position.start);
             let requested = ListOffsetsPartition {
                 partition_index: *partition,
                 current_leader_epoch: metadata.leader_epoch(topic.as_str(), *partition),
@@ -171,7 +175,7 @@ impl ConsumerCore {
             timeout_ms: 30_000,
             ..ListOffsetsRequest::default()
         };
-        Some(self.register_request(broker, due, request, metadata, now_ms))
+        Some(self.register_request(due, request, metadata, now_ms))
     }
 
     /// Handles a ListOffsets response.
@@ -180,9 +184,9 @@ impl ConsumerCore {
             let result = response
                 .topics
                 .iter()
-                .filter(|topic| topic.name == key.0)
+                .filter(|topic| topic.name == key.topic)
                 .flat_map(|topic| &topic.partitions)
-                .find(|partition| partition.partition_index == key.1);
+                .find(|partition| partition.partition_index == key.partition);
             let (Some(result), Some(position)) = (result, self.positions.get_mut(&key)) else {
                 continue;
             };
@@ -217,11 +221,10 @@ impl ConsumerCore {
         if !self.reclaim_buffer_space() {
             return None;
         }
-        let (broker, due) =
-            self.due_partitions(metadata, now_ms, is_ready, PartitionState::is_fetchable)?;
+        let due = self.due_partitions(metadata, now_ms, is_ready, PartitionState::is_fetchable)?;
         let mut topics: Vec<FetchTopic> = Vec::new();
-        for (topic, partition) in &due {
-            let position = self.positions.get(&(topic.clone(), *partition));
+        for key @ PartitionKey { topic, partition } in &due.partitions {
+            let position = self.positions.get(key);
             let requested = FetchPartition {
                 partition: *partition,
                 current_leader_epoch: metadata.leader_epoch(topic.as_str(), *partition),
@@ -248,7 +251,7 @@ impl ConsumerCore {
             topics,
             ..FetchRequest::default()
         };
-        Some(self.register_request(broker, due, request, metadata, now_ms))
+        Some(self.register_request(due, request, metadata, now_ms))
     }
 
     /// Handles a Fetch response.
@@ -256,18 +259,21 @@ impl ConsumerCore {
         let requested = self.complete_request(id, now_ms);
         self.needs_metadata |= !response.error_code.is_none();
         for topic in response.responses {
-            let is_topic = |key: &&(WireString, i32)| match topic.topic_id {
-                Uuid::ZERO => key.0 == topic.topic,
+            let is_topic = |key: &&PartitionKey| match topic.topic_id {
+                Uuid::ZERO => key.topic == topic.topic,
                 id => self
                     .positions
                     .get(key)
                     .is_some_and(|position| position.topic_id == id),
             };
-            let Some((name, _)) = requested.iter().find(is_topic) else {
+            let Some(PartitionKey { topic: name, .. }) = requested.iter().find(is_topic) else {
                 continue;
             };
             for data in topic.partitions {
-                let key = (name.clone(), data.partition_index);
+                let key = PartitionKey {
+                    topic: name.clone(),
+                    partition: data.partition_index,
+                };
                 if requested.contains(&key) {
                     self.on_partition_data(key, data, now_ms);
                 }
@@ -331,7 +337,10 @@ impl ConsumerCore {
 
     /// Buffers the batch that was just taken again, to be delivered from `next_offset`.
     fn put_back(&mut self, batch: &ConsumedBatch, next_offset: i64) {
-        let key = (batch.topic.clone(), batch.partition);
+        let key = PartitionKey {
+            topic: batch.topic.clone(),
+            partition: batch.partition,
+        };
         if let Some(position) = self.positions.get_mut(&key) {
             let end_offset = std::mem::replace(&mut position.next_offset, next_offset);
             (position.fetched).push_front((batch.header, batch.batch.clone(), end_offset));
@@ -362,8 +371,8 @@ impl ConsumerCore {
             };
             self.buffered_bytes -= batch.len();
             return Ok(Some(ConsumedBatch {
-                topic: key.0.clone(),
-                partition: key.1,
+                topic: key.topic.clone(),
+                partition: key.partition,
                 header,
                 batch,
                 start_offset,
@@ -389,8 +398,8 @@ impl ConsumerCore {
         now_ms: u64,
         mut is_ready: impl FnMut(i32) -> bool,
         is_due: impl Fn(&PartitionState) -> bool,
-    ) -> Option<(i32, Vec<(WireString, i32)>)> {
-        let mut chosen: Option<(i32, Vec<(WireString, i32)>)> = None;
+    ) -> Option<PendingRequest> {
+        let mut chosen: Option<PendingRequest> = None;
         for (key, position) in &self.positions {
             let is_waiting = position.in_flight || position.retry_at_ms > now_ms;
             if is_waiting || !is_due(position) {
@@ -404,16 +413,24 @@ impl ConsumerCore {
                 self.needs_metadata = true;
                 continue;
             }
-            let Some(leader) = metadata.leader(key.0.as_str(), key.1) else {
+            let Some(leader) = metadata.leader(key.topic.as_str(), key.partition) else {
                 self.needs_metadata = true;
                 continue;
             };
             match &mut chosen {
-                Some((broker, due)) if *broker == leader => due.push(key.clone()),
+                Some(due) if due.broker == leader => due.partitions.push(key.clone()),
                 Some(_) => {}
-                None if self.requests.values().any(|(broker, _)| *broker == leader) => {}
+                None if self
+                    .requests
+                    .values()
+                    .any(|request| request.broker == leader) => {}
                 None if !is_ready(leader) => {}
-                None => chosen = Some((leader, vec![key.clone()])),
+                None => {
+                    chosen = Some(PendingRequest {
+                        broker: leader,
+                        partitions: vec![key.clone()],
+                    })
+                }
             }
         }
         chosen
@@ -421,21 +438,21 @@ impl ConsumerCore {
 
     fn register_request<R>(
         &mut self,
-        broker: i32,
-        partitions: Vec<(WireString, i32)>,
+        pending: PendingRequest,
         request: R,
         metadata: &Metadata,
         now_ms: u64,
     ) -> OutgoingFetch<R> {
         let id = FetchId(self.next_request_id);
         self.next_request_id += 1;
-        for key in &partitions {
+        for key in &pending.partitions {
             if let Some(position) = self.positions.get_mut(key) {
-                let topic = metadata.topic(key.0.as_str());
+                let topic = metadata.topic(key.topic.as_str());
                 position.on_request_sent(topic.map_or(Uuid::ZERO, |topic| topic.id), now_ms);
             }
         }
-        self.requests.insert(id, (broker, partitions));
+        let broker = pending.broker;
+        self.requests.insert(id, pending);
         OutgoingFetch {
             id,
             broker,
@@ -445,11 +462,11 @@ impl ConsumerCore {
 
     /// Completes a request and returns its partitions. They share one backoff deadline, which a
     /// successful response clears.
-    fn complete_request(&mut self, id: FetchId, now_ms: u64) -> Vec<(WireString, i32)> {
+    fn complete_request(&mut self, id: FetchId, now_ms: u64) -> Vec<PartitionKey> {
         let partitions = self
             .requests
             .remove(&id)
-            .map_or(Vec::new(), |(_, keys)| keys);
+            .map_or(Vec::new(), |request| request.partitions);
         let mut attempts = 1;
         for key in &partitions {
             if let Some(position) = self.positions.get_mut(key) {
@@ -475,7 +492,7 @@ impl ConsumerCore {
         backoff_ms(initial_ms, max_ms, attempts, &mut self.rng)
     }
 
-    fn on_partition_data(&mut self, key: (WireString, i32), data: FetchPartitionData, now_ms: u64) {
+    fn on_partition_data(&mut self, key: PartitionKey, data: FetchPartitionData, now_ms: u64) {
         let position = self.positions.get_mut(&key);
         // A response that was in flight when the partition stopped contains only data after the
         // failure.
@@ -528,8 +545,8 @@ impl ConsumerCore {
                 Err(error) => {
                     position.stopped = true;
                     self.errors.push_back(FetchError::Batch {
-                        topic: key.0.clone(),
-                        partition: key.1,
+                        topic: key.topic.clone(),
+                        partition: key.partition,
                         offset: position.fetch_offset,
                         error,
                     });
@@ -542,7 +559,7 @@ impl ConsumerCore {
         }
     }
 
-    fn on_out_of_range(&mut self, key: &(WireString, i32), data: &FetchPartitionData) {
+    fn on_out_of_range(&mut self, key: &PartitionKey, data: &FetchPartitionData) {
         let reset_to = self.settings.reset_to;
         let Some(position) = self.positions.get_mut(key) else {
             return;
@@ -560,8 +577,8 @@ impl ConsumerCore {
         }
         let non_negative = |offset: i64| Some(offset).filter(|offset| *offset >= 0);
         self.errors.push_back(FetchError::OutOfRange {
-            topic: key.0.clone(),
-            partition: key.1,
+            topic: key.topic.clone(),
+            partition: key.partition,
             offset: position.fetch_offset,
             log_start_offset: non_negative(data.log_start_offset),
             high_watermark: non_negative(data.high_watermark),
@@ -570,7 +587,10 @@ impl ConsumerCore {
 
     /// Stops the partition and rewinds its position to the invalid batch.
     fn on_invalid_batch(&mut self, batch: ConsumedBatch, error: BatchError) -> FetchError {
-        let key = (batch.topic, batch.partition);
+        let key = PartitionKey {
+            topic: batch.topic,
+            partition: batch.partition,
+        };
         if let Some(position) = self.positions.get_mut(&key) {
             position.stopped = true;
             position.next_offset = batch.start_offset;
@@ -579,15 +599,15 @@ impl ConsumerCore {
             }
         }
         FetchError::Batch {
-            topic: key.0,
-            partition: key.1,
+            topic: key.topic,
+            partition: key.partition,
             offset: batch.start_offset,
             error,
         }
     }
 
     /// A retriable error leaves the partition in backoff. Any other error stops it.
-    fn on_error(&mut self, key: &(WireString, i32), code: ErrorCode, now_ms: u64) {
+    fn on_error(&mut self, key: &PartitionKey, code: ErrorCode, now_ms: u64) {
         let position = self.positions.get_mut(key);
         if code.is_retriable() {
             self.needs_metadata = true;
@@ -603,8 +623,8 @@ impl ConsumerCore {
             position.stopped = true;
         }
         self.errors.push_back(FetchError::Rejected {
-            topic: key.0.clone(),
-            partition: key.1,
+            topic: key.topic.clone(),
+            partition: key.partition,
             code,
         });
     }

@@ -6,9 +6,25 @@ use bytes::Bytes;
 use corelog_batch::BatchHeader;
 use corelog_wire::{Uuid, WireString};
 
-use super::ConsumerCore;
 use super::settings::{FetchError, StartAt};
+use super::{ConsumerCore, PendingRequest};
 use crate::core::Metadata;
+
+/// Identifies an assigned partition. Keys are ordered by topic first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PartitionKey {
+    pub topic: WireString,
+    pub partition: i32,
+}
+
+impl PartitionKey {
+    pub fn new(topic: &str, partition: i32) -> Self {
+        Self {
+            topic: topic.into(),
+            partition,
+        }
+    }
+}
 
 /// Allowance for response latency. If a partition has not been requested for longer than this plus
 /// the maximum fetch wait, its topic may have been recreated.
@@ -116,7 +132,7 @@ impl ConsumerCore {
     /// Assigns a partition at `start`, replacing any previous assignment of it.
     pub fn assign(&mut self, topic: &str, partition: i32, start: StartAt) {
         self.unassign(topic, partition);
-        let key = (WireString::from(topic), partition);
+        let key = PartitionKey::new(topic, partition);
         self.positions.insert(key, PartitionState::new(start));
     }
 
@@ -138,7 +154,7 @@ impl ConsumerCore {
     /// [`FetchError::NotAssigned`].
     pub fn pause(&mut self, topic: &str, partition: i32) -> Result<(), FetchError> {
         self.state_mut(topic, partition)?.paused = true;
-        let is_target = |key: &(WireString, i32)| key.0 == *topic && key.1 == partition;
+        let is_target = |key: &PartitionKey| key.topic == *topic && key.partition == partition;
         self.ready_partitions.retain(|key| !is_target(key));
         Ok(())
     }
@@ -150,7 +166,8 @@ impl ConsumerCore {
     pub fn resume(&mut self, topic: &str, partition: i32) -> Result<(), FetchError> {
         let position = self.state_mut(topic, partition)?;
         if std::mem::take(&mut position.paused) && !position.fetched.is_empty() {
-            self.ready_partitions.push_back((topic.into(), partition));
+            self.ready_partitions
+                .push_back(PartitionKey::new(topic, partition));
         }
         Ok(())
     }
@@ -167,12 +184,12 @@ impl ConsumerCore {
     /// Unassigns a partition. Its buffered batches are discarded and in-flight responses for it are
     /// ignored.
     pub fn unassign(&mut self, topic: &str, partition: i32) {
-        let key = (WireString::from(topic), partition);
+        let key = PartitionKey::new(topic, partition);
         if let Some(mut position) = self.positions.remove(&key) {
             self.buffered_bytes -= position.drop_fetched();
         }
         self.ready_partitions.retain(|ready| *ready != key);
-        for (_, partitions) in self.requests.values_mut() {
+        for PendingRequest { partitions, .. } in self.requests.values_mut() {
             partitions.retain(|requested| *requested != key);
         }
     }
@@ -180,7 +197,7 @@ impl ConsumerCore {
     /// Resets the partitions of recreated topics to the earliest offset, because all their records
     /// are unread.
     pub(super) fn reset_recreated_topics(&mut self, metadata: &Metadata) {
-        for ((topic, partition), position) in &mut self.positions {
+        for (PartitionKey { topic, partition }, position) in &mut self.positions {
             if position.in_flight || position.topic_id == Uuid::ZERO {
                 continue;
             }
@@ -190,7 +207,7 @@ impl ConsumerCore {
             }
             self.buffered_bytes -= position.drop_fetched();
             self.ready_partitions
-                .retain(|key| key.0 != *topic || key.1 != *partition);
+                .retain(|key| key.topic != *topic || key.partition != *partition);
             let paused = position.paused;
             *position = PartitionState::new(StartAt::Earliest);
             position.paused = paused;
@@ -202,7 +219,7 @@ impl ConsumerCore {
         self.positions.clear();
         self.ready_partitions.clear();
         self.buffered_bytes = 0;
-        for (_, partitions) in self.requests.values_mut() {
+        for PendingRequest { partitions, .. } in self.requests.values_mut() {
             partitions.clear();
         }
     }
@@ -213,7 +230,7 @@ impl ConsumerCore {
         self.positions
             .iter()
             .filter(|(_, position)| position.start.is_none())
-            .map(|((topic, partition), position)| {
+            .map(|(PartitionKey { topic, partition }, position)| {
                 (topic.as_str(), *partition, position.next_offset)
             })
     }
@@ -224,7 +241,7 @@ impl ConsumerCore {
     pub fn lags(&self) -> impl Iterator<Item = (&str, i32, u64)> {
         self.positions
             .iter()
-            .filter_map(|((topic, partition), position)| {
+            .filter_map(|(PartitionKey { topic, partition }, position)| {
                 let lag = position.end_offset?.saturating_sub(position.next_offset);
                 Some((topic.as_str(), *partition, lag.try_into().unwrap_or(0)))
             })
@@ -232,7 +249,7 @@ impl ConsumerCore {
 
     /// The offsets to which start positions such as [`StartAt::Latest`] were resolved.
     #[cfg(any(feature = "monoio", feature = "tokio"))]
-    pub(crate) fn initial_offsets(&self) -> impl Iterator<Item = ((WireString, i32), i64)> {
+    pub(crate) fn initial_offsets(&self) -> impl Iterator<Item = (PartitionKey, i64)> {
         (self.positions.iter())
             .filter_map(|(key, position)| Some((key.clone(), position.initial_offset?)))
     }
@@ -240,7 +257,7 @@ impl ConsumerCore {
     /// All assigned partitions, including those with an unresolved start offset.
     pub(crate) fn assignment(&self) -> impl Iterator<Item = (&str, i32)> {
         let assigned = self.positions.keys();
-        assigned.map(|(topic, partition)| (topic.as_str(), *partition))
+        assigned.map(|PartitionKey { topic, partition }| (topic.as_str(), *partition))
     }
 
     /// The partitions that are paused.
@@ -248,7 +265,7 @@ impl ConsumerCore {
         self.positions
             .iter()
             .filter(|(_, position)| position.paused)
-            .map(|((topic, partition), _)| (topic.as_str(), *partition))
+            .map(|(PartitionKey { topic, partition }, _)| (topic.as_str(), *partition))
     }
 
     /// The topics that have assigned partitions.
@@ -256,7 +273,7 @@ impl ConsumerCore {
         let mut topics: Vec<String> = self
             .positions
             .keys()
-            .map(|(topic, _)| topic.to_string())
+            .map(|key| key.topic.to_string())
             .collect();
         topics.dedup();
         topics
@@ -306,11 +323,11 @@ impl ConsumerCore {
         topic: &str,
         partition: i32,
     ) -> Result<&mut PartitionState, FetchError> {
-        let key = (WireString::from(topic), partition);
+        let key = PartitionKey::new(topic, partition);
         match self.positions.get_mut(&key) {
             Some(position) => Ok(position),
             None => Err(FetchError::NotAssigned {
-                topic: key.0,
+                topic: key.topic,
                 partition,
             }),
         }

@@ -8,14 +8,14 @@ use std::io;
 use corelog_wire::consumer_protocol::{Assignment, assigned_partitions};
 use corelog_wire::{
     ApiKey, ErrorCode, FindCoordinatorRequest, JoinGroupRequest, OffsetCommitRequest,
-    OffsetFetchResponse, Request, WireString,
+    OffsetFetchResponse, Request,
 };
 
 use super::coordinator::{CallResult, CoordinatorConnection, MembershipResponse};
 use super::{Consumer, added_partition_start};
 use crate::core::{
     ConsumerCore, FetchError, GroupAction, GroupError, GroupMember, GroupSettings, Metadata,
-    StartAt,
+    PartitionKey, StartAt,
 };
 use crate::transport::client::LOOKUP_TIMEOUT_MS;
 use crate::transport::error::ClientError;
@@ -59,7 +59,7 @@ pub(super) struct Membership<R: Runtime> {
     /// Whether a transaction has pending offsets for `pending_assignment`.
     is_unstable: bool,
     /// Where partitions without a committed offset resume after [`Consumer::rewind`].
-    initial_offsets: BTreeMap<(WireString, i32), i64>,
+    initial_offsets: BTreeMap<PartitionKey, i64>,
     /// The generation of the first delivery since [`Consumer::take_offsets`] or [`Consumer::rewind`].
     delivery_generation: Option<i32>,
 }
@@ -104,7 +104,10 @@ impl<R: Runtime> Membership<R> {
 
     /// Where a partition without a committed offset starts.
     fn default_start(&self, topic: &str, partition: i32) -> StartAt {
-        if let Some(offset) = self.initial_offsets.get(&(topic.into(), partition)) {
+        if let Some(offset) = self
+            .initial_offsets
+            .get(&PartitionKey::new(topic, partition))
+        {
             return StartAt::Offset(*offset);
         }
         match self.initial_partitions.get(topic) {

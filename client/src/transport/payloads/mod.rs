@@ -149,17 +149,18 @@ impl<R: Runtime> Payloads<R> {
     async fn connect(&self, url: &Url<'_>) -> io::Result<Stream<R::Stream>> {
         let address = url.address();
         let stream = R::connect(&address).await?;
-        match url.is_https {
-            false => Ok(Stream::Plain(stream)),
-            #[cfg(feature = "tls")]
-            true => Ok(Stream::Tls(Box::new(
-                self.tls()?.handshake(&address, stream).await?,
-            ))),
-            #[cfg(not(feature = "tls"))]
-            true => Err(io::Error::other(
-                "the URL uses HTTPS; enable the feature `tls` of corelog-client",
-            )),
+        if !url.is_https {
+            return Ok(Stream::Plain(stream));
         }
+        #[cfg(feature = "tls")]
+        {
+            let stream = self.tls()?.handshake(&address, stream).await?;
+            Ok(Stream::Tls(Box::new(stream)))
+        }
+        #[cfg(not(feature = "tls"))]
+        Err(io::Error::other(
+            "the URL uses HTTPS; enable the feature `tls` of corelog-client",
+        ))
     }
 
     #[cfg(feature = "tls")]

@@ -343,7 +343,8 @@ impl Image {
         let moved: BTreeMap<PartitionId, CoreIndex> = placements.iter().copied().collect();
         let mut replicas_per_core = alloc::vec![0_u32; usize::from(cores)];
         let mut found = 0;
-        for (partition, _, replica) in self.replicas_on(id) {
+        for hosted in self.replicas_on(id) {
+            let (partition, replica) = (hosted.id, hosted.replica);
             let core = match moved.get(&partition) {
                 Some(&core) => {
                     found += 1;

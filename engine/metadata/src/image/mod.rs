@@ -433,6 +433,17 @@ impl Partition {
     }
 }
 
+/// A broker's replica of a partition.
+#[derive(Clone, Copy, Debug)]
+pub struct HostedReplica<'a> {
+    /// The id of the partition.
+    pub id: PartitionId,
+    /// The partition, with all its replicas.
+    pub partition: &'a Partition,
+    /// The replica on the broker.
+    pub replica: &'a Replica,
+}
+
 impl Image {
     /// The tenants with their users, ACLs and quotas.
     pub fn registry(&self) -> &Registry {
@@ -541,13 +552,14 @@ impl Image {
     }
 
     /// The replicas on a broker, ordered by topic id and partition index.
-    pub fn replicas_on(
-        &self,
-        broker: BrokerId,
-    ) -> impl Iterator<Item = (PartitionId, &Partition, &Replica)> {
+    pub fn replicas_on(&self, broker: BrokerId) -> impl Iterator<Item = HostedReplica<'_>> {
         self.partitions().filter_map(move |(id, partition)| {
             let replica = partition.replica_on(broker)?;
-            Some((id, partition, replica))
+            Some(HostedReplica {
+                id,
+                partition,
+                replica,
+            })
         })
     }
 
@@ -556,9 +568,9 @@ impl Image {
         &self,
         broker: BrokerId,
         core: CoreIndex,
-    ) -> impl Iterator<Item = (PartitionId, &Partition, &Replica)> {
+    ) -> impl Iterator<Item = HostedReplica<'_>> {
         self.replicas_on(broker)
-            .filter(move |(_, _, replica)| replica.core == core)
+            .filter(move |hosted| hosted.replica.core == core)
     }
 
     /// The internal offsets topic, if it has been created.

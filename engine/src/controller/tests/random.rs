@@ -156,7 +156,7 @@ fn run_seed(seed: u64) {
             let has_small_voter_set = world
                 .image
                 .replicas_on(BrokerId(broker))
-                .any(|(_, partition, _)| partition.voters(VoterSet::Established).count() < 3);
+                .any(|hosted| hosted.partition.voters(VoterSet::Established).count() < 3);
             if !has_small_voter_set {
                 world.kill(broker, true);
                 world.wipe(broker);

@@ -101,7 +101,7 @@ fn restart(world: &mut World, broker: u32) {
         world
             .image
             .replicas_on(BrokerId(broker))
-            .map(|replica| replica.0),
+            .map(|hosted| hosted.id),
     );
     ids.into_iter().for_each(|id| world.mark_changed(id));
 }

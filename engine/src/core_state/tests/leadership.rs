@@ -39,6 +39,46 @@ fn isolated_leader_serves_only_until_lease_expires() {
 }
 
 #[test]
+fn former_leader_does_not_report_a_stored_batch_as_out_of_order() {
+    let mut cluster = Cluster::new();
+    cluster.publish(1, 0).unwrap();
+    cluster.isolate(1, true);
+    cluster.pause_metadata(1, true);
+    cluster.elect(orders());
+    cluster.advance_ms(100);
+    cluster.assign_leader(orders(), log_of(ORDERS, 2));
+    cluster.advance_ms(100);
+    cluster.publish(2, 1).unwrap();
+    cluster.publish(2, 2).unwrap();
+
+    // The producer has missed the last response, and retries on a leader that still has its lease.
+    let retry = cluster.send_publish(1, orders(), 2);
+    cluster.advance_ms(100);
+    assert_eq!(cluster.published(1, retry), None);
+    cluster.advance_ms(4_000);
+    assert_eq!(cluster.published(1, retry), Some(Err(Rejection::NotLeader)));
+    assert!(cluster.publish(2, 2).unwrap().is_duplicate);
+}
+
+#[test]
+fn sequence_gap_is_reported_once_a_follower_responds() {
+    let mut cluster = Cluster::new();
+    cluster.publish(1, 0).unwrap();
+    cluster.kill(3);
+    cluster.advance_ms(100);
+    let gap = cluster.send_publish(1, orders(), 2);
+    assert_eq!(cluster.published(1, gap), None);
+    // Less than the interval between heartbeats.
+    cluster.tick(1);
+    cluster.run();
+    assert!(matches!(
+        cluster.published(1, gap),
+        Some(Err(Rejection::OutOfOrderSequence(Some(_))))
+    ));
+    cluster.publish(1, 1).unwrap();
+}
+
+#[test]
 fn consumer_is_redirected_to_caught_up_replica_in_its_zone() {
     let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();

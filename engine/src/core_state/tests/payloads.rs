@@ -12,10 +12,11 @@ use crate::ids::{Offset, PartitionId, ProducerId, TenantId};
 use crate::objects::{OpenUpload, PayloadRef, catalog_for, payload_path};
 use crate::operation::PartitionOperation;
 use crate::rejection::Rejection;
-use crate::request::{Request, Response};
+use crate::request::{Publish, Request, Response};
 use crate::transaction::{InitProducer, Protocol, ToCoordinator, TransactionRef, coordinator_of};
 
 const LOG: PartitionId = partition(ORDERS, 0);
+const TRANSACTIONAL_ID: &str = "billing";
 const TTL_MS: u64 = 3_000;
 const GRACE_MS: u64 = 4_000;
 
@@ -300,11 +301,10 @@ fn payload_is_deleted_after_compaction_has_removed_its_last_reference() {
     assert_eq!(stored(&broker), [false, false, true]);
 }
 
-#[test]
-fn publishes_keep_their_order_through_verification_and_pins() {
-    let mut broker = broker();
+/// Makes producer 7 the owner of [`TRANSACTIONAL_ID`].
+fn init_transactions(broker: &mut Broker) {
     broker.create_coordinators();
-    let (tenant, id) = (TenantId::ZERO, "billing");
+    let (tenant, id) = (TenantId::ZERO, TRANSACTIONAL_ID);
     let init = ToCoordinator {
         coordinator: coordinator_of(broker.core.image(), tenant, id).unwrap(),
         tenant,
@@ -318,25 +318,84 @@ fn publishes_keep_their_order_through_verification_and_pins() {
     };
     let (_, request) = init.into_request();
     broker.call(request).unwrap();
+}
+
+fn transactional_publish(sequence: i32, header: &str, upload: &PayloadRef) -> Publish {
+    let options = BatchOptions {
+        producer_id: 7,
+        producer_epoch: 0,
+        base_sequence: sequence,
+        transactional: true,
+        ..BatchOptions::default()
+    };
+    let batches = validate_with(options, header, &upload.upload_id()).unwrap();
+    Publish {
+        transaction: Some(Box::new(TransactionRef {
+            id: TRANSACTIONAL_ID.into(),
+            protocol: Protocol::V2,
+        })),
+        ..publish_request(LOG, batches)
+    }
+}
+
+#[test]
+fn publishes_that_wait_for_pins_leave_memory_for_transactions() {
+    let mut broker = Broker::with(|settings| settings.memory_bytes = 8 << 20);
+    broker.create_catalog();
+    init_transactions(&mut broker);
+    let upload = open(&mut broker, 1);
+    put(&mut broker, &upload);
+
+    // Nothing is confirmed until the broker runs. An eighth of the memory holds 64 such publishes.
+    let responses = Vec::from_iter((0..65).map(|_| {
+        let batches = validate(Codec::None, headers::UPLOAD_ID, &upload.upload_id()).unwrap();
+        let request = broker.send(Request::Publish(publish_request(LOG, batches)));
+        broker.take_response(request)
+    }));
+    assert!(responses[..64].iter().all(Option::is_none));
+    assert!(matches!(responses[64], Some(Err(Rejection::Overloaded))));
+    let transactional = transactional_publish(0, "plain", &upload);
+    broker.call(Request::Publish(transactional)).unwrap();
+}
+
+#[test]
+fn publish_that_only_follows_pins_times_out_like_them() {
+    let mut broker = broker();
+    let upload = open(&mut broker, 1);
+    put(&mut broker, &upload);
+    let [pinned, plain] = [(0, headers::UPLOAD_ID), (1, "plain")].map(|(base_sequence, header)| {
+        let options = BatchOptions {
+            producer_id: 7,
+            producer_epoch: 0,
+            base_sequence,
+            ..BatchOptions::default()
+        };
+        let batches = validate_with(options, header, &upload.upload_id()).unwrap();
+        publish_request(LOG, batches)
+    });
+    let deadline = broker.now().monotonic;
+    let pinned = broker.send(Request::Publish(pinned));
+    let late = broker.send(Request::Publish(Publish { deadline, ..plain }));
+    broker.run();
+    assert!(matches!(broker.take_response(pinned), Some(Ok(_))));
+    assert!(matches!(
+        broker.take_response(late),
+        Some(Err(Rejection::CatalogUnavailable))
+    ));
+    assert_eq!(broker.core.describe(LOG).unwrap().log_end_offset, Offset(1));
+}
+
+#[test]
+fn publishes_keep_their_order_through_verification_and_pins() {
+    let mut broker = broker();
+    init_transactions(&mut broker);
     let upload = open(&mut broker, 1);
     put(&mut broker, &upload);
 
     // The first publish needs both confirmations, the second none, and the third a pin.
     let mut requests = Vec::new();
     for (sequence, header) in (0..).zip([headers::UPLOAD_ID, "plain", headers::UPLOAD_ID]) {
-        let options = BatchOptions {
-            producer_id: 7,
-            producer_epoch: 0,
-            base_sequence: sequence,
-            transactional: true,
-            ..BatchOptions::default()
-        };
-        let batches = validate_with(options, header, &upload.upload_id()).unwrap();
-        let mut publish = publish_request(LOG, batches);
-        publish.transaction = Some(Box::new(TransactionRef {
-            id: id.into(),
-            protocol: Protocol::V2,
-        }));
+        let publish = transactional_publish(sequence, header, &upload);
         requests.push(broker.send(Request::Publish(publish)));
     }
     assert_eq!(

@@ -214,7 +214,7 @@ fn partitions_share_one_producer_budget() {
     assert!(broker.publish(first, 1).unwrap().is_duplicate);
 
     broker.delete_topic(ORDERS);
-    assert_eq!(broker.core.producer_state_bytes().0, 0);
+    assert_eq!(broker.core.producer_memory().used_bytes, 0);
 }
 
 #[test]

@@ -9,5 +9,5 @@ mod sequence_set;
 mod tests;
 
 pub use outbox::{OUTBOX_BATCH_BYTES, Outbox, OutboxEntry, OutboxState};
-pub use record::DeadLetter;
+pub use record::{DeadLetter, FetchedDeadLetters};
 pub use redrives::{RedriveEntry, Redrives, RedrivesState};

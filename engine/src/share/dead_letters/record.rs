@@ -41,6 +41,17 @@ pub struct DeadLetter {
     pub message: Message,
 }
 
+/// The dead letters in the batches of a fetch.
+#[derive(Debug)]
+pub struct FetchedDeadLetters {
+    /// The dead letters, in offset order.
+    pub found: Vec<DeadLetter>,
+    /// The offset after the last batch that was read, if any was.
+    pub end: Option<Offset>,
+    /// The memory that they keep allocated, in bytes.
+    pub retained_bytes: usize,
+}
+
 impl DeadLetter {
     /// The dead letters in `batch` that belong to the subscription with this secret.
     pub fn read_batch(batch: &Bytes, secret: (u64, u64)) -> Vec<Self> {
@@ -59,12 +70,12 @@ impl DeadLetter {
     }
 
     /// Like [`Self::read_batch`], for the batches of a fetch. Stops after about `bytes_max` bytes of
-    /// messages. Also returns the offset after the last batch read, and the retained memory in bytes.
+    /// messages.
     pub fn read_fetched(
         fetched: &[Bytes],
         secret: (u64, u64),
         bytes_max: usize,
-    ) -> (Vec<Self>, Option<Offset>, usize) {
+    ) -> FetchedDeadLetters {
         let (mut found, mut end, mut bytes) = (Vec::new(), None, 0);
         for (header, batch) in fetched
             .iter()
@@ -83,7 +94,11 @@ impl DeadLetter {
                 break;
             }
         }
-        (found, end, bytes.max(fetched.iter().map(Bytes::len).sum()))
+        FetchedDeadLetters {
+            found,
+            end,
+            retained_bytes: bytes.max(fetched.iter().map(Bytes::len).sum()),
+        }
     }
 
     fn parse(record: Message, secret: (u64, u64)) -> Option<Self> {

@@ -390,8 +390,8 @@ impl Redrives {
             }
             Err(_) => return None,
         };
-        let (mut found, read_end, bytes) =
-            DeadLetter::read_fetched(&batches, secret, 2 * READ_BYTES);
+        let read = DeadLetter::read_fetched(&batches, secret, 2 * READ_BYTES);
+        let mut found = read.found;
         found.retain(|dead_letter| {
             dead_letter.partition == self.log.partition.get()
                 && unread.contains(&dead_letter.position)
@@ -399,8 +399,9 @@ impl Redrives {
         let first = found.first().map(|dead_letter| dead_letter.sequence);
         cursor.oldest_failure = cursor.oldest_failure.into_iter().chain(first).min();
         found.retain(|dead_letter| dead_letter.matches(&redrive.filter));
-        (scan.buffer, scan.buffer_bytes) = (found.into(), bytes);
-        read_end
+        scan.buffer = found.into();
+        scan.buffer_bytes = read.retained_bytes;
+        read.end
     }
 
     /// The next message to redrive, if one is due. It is offered until [`Self::advance`] is called.

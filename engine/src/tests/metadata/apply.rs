@@ -196,8 +196,10 @@ fn core_count_change_redistributes_replicas() {
     let mut ids = sequential_ids();
     create(&mut image, &request("orders", 10), &mut ids);
     let logs = |image: &Image| -> Vec<LogId> {
-        let log = |(_, _, replica): (_, _, &crate::metadata::Replica)| replica.log_id;
-        image.replicas_on(BROKER).map(log).collect()
+        image
+            .replicas_on(BROKER)
+            .map(|hosted| hosted.replica.log_id)
+            .collect()
     };
     let before = logs(&image);
     for cores in [1, 3, 8] {
@@ -221,7 +223,8 @@ fn core_count_change_cannot_orphan_replica() {
         cores: 2,
         placements: Vec::new(),
     };
-    let (partition, ..) = image.replicas_on_core(BROKER, CoreIndex(2)).next().unwrap();
+    let hosted = image.replicas_on_core(BROKER, CoreIndex(2)).next();
+    let partition = hosted.unwrap().id;
     assert_eq!(
         image.apply(&record),
         Err(ApplyError::CoreMissing(partition, BROKER, CoreIndex(2)))

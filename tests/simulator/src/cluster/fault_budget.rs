@@ -168,10 +168,10 @@ impl World {
 
     fn mark_lost(&mut self, id: BrokerId) {
         let broker = &mut self.brokers[id.0 as usize - 1];
-        for (partition, _, replica) in self.consensus.image.replicas_on(id) {
-            self.fault_budget.lost_logs.insert(replica.log_id);
-            let disk = &mut broker.disks[usize::from(replica.core.0)];
-            disk.corrupted.insert(partition);
+        for hosted in self.consensus.image.replicas_on(id) {
+            self.fault_budget.lost_logs.insert(hosted.replica.log_id);
+            let disk = &mut broker.disks[usize::from(hosted.replica.core.0)];
+            disk.corrupted.insert(hosted.id);
         }
     }
 

@@ -225,29 +225,10 @@ impl World {
             return Ok(());
         }
         ensure(
-            is_expected || self.is_gap_of_deposed_leader(pending, rejection),
+            is_expected,
             "a correct producer gets no sequence or epoch error",
             || format!("{pending:?}: {rejection:?} at window index {window_index:?}"),
         )
-    }
-
-    /// Whether a broker reports a sequence gap while it does not know of a leader that has acknowledged batches.
-    /// Only a client that returns to an older leader epoch meets this (`docs/limits.md`).
-    pub(super) fn is_gap_of_deposed_leader(
-        &self,
-        pending: &PendingRequest,
-        rejection: Rejection,
-    ) -> bool {
-        let core = self
-            .broker(pending.broker)
-            .running_cores()
-            .get(pending.core);
-        let known = core.and_then(|core| core.state.image().partition(pending.partition));
-        let history = self.ledger.history(pending.partition);
-        matches!(rejection, Rejection::OutOfOrderSequence(_))
-            && known.zip(history).is_some_and(|(known, history)| {
-                Some(known.leader_epoch) < history.acknowledged_epoch
-            })
     }
 }
 

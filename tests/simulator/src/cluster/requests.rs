@@ -352,8 +352,6 @@ impl World {
         let first = published.first_offset.get();
         self.ledger
             .acknowledge(sent, first, published.log_start_offset.get())?;
-        self.ledger
-            .observe_acknowledged_epoch(partition, published.leader_epoch);
         if let Some(time_ms) = published.append_time_ms {
             self.ledger.set_append_time(sent, time_ms as i64);
         }

@@ -321,7 +321,11 @@ fn cutover_moves_only_the_records_that_are_not_stored() {
         producer.on_response(send.id, &response_to(send, |_| code), 0);
     }
     assert!(producer.take_metadata_refresh(0));
-    producer.set_slot_table("t", &table(vec![(0, 3)]));
+    let all_slots = corelog_batch::SlotRange {
+        first_slot: 0,
+        partition: 3,
+    };
+    producer.set_slot_table("t", &table(vec![all_slots]));
     producer.publish(&record, 4, 0).unwrap();
     let mut sent = Vec::new();
     while let Some(send) = producer.next_request(&metadata, 100) {

@@ -619,9 +619,7 @@ impl World {
             let is_reordered =
                 !step.is_next && matches!(rejection, Rejection::OutOfOrderSequence(_));
             return ensure(
-                !is_sequence_error(rejection)
-                    || is_reordered
-                    || self.is_gap_of_deposed_leader(pending, rejection),
+                !is_sequence_error(rejection) || is_reordered,
                 "a correct producer gets no sequence or epoch error",
                 || format!("{rejection:?} for {pending:?}"),
             );
