@@ -143,8 +143,8 @@ fn check_verdict(summary: &Summary, allow_uncovered: bool) -> Result<(), Failure
 }
 
 fn format_summary(summary: &Summary) -> String {
-    let total = |counts: &BTreeMap<&str, u64>| counts.values().sum::<u64>();
-    let kinds = |counts: &BTreeMap<&str, u64>| {
+    let total = |counts: &BTreeMap<String, u64>| counts.values().sum::<u64>();
+    let kinds = |counts: &BTreeMap<String, u64>| {
         let found = counts.iter().filter(|(_, count)| **count > 0);
         let found: Vec<String> = found.map(|(kind, n)| format!("{n} {kind}")).collect();
         found.join(", ")
@@ -181,7 +181,7 @@ fn format_summary(summary: &Summary) -> String {
         ["STAGE", "P50 MS", "P99 MS", "MAX MS"],
         stages.map(|latency| {
             [
-                cell(latency.stage),
+                cell(&latency.stage),
                 ms(latency.p50_us),
                 ms(latency.p99_us),
                 ms(latency.max_us),
@@ -210,7 +210,7 @@ mod tests {
         let mut summary = Summary {
             acknowledged: 1,
             is_complete: true,
-            unverified: BTreeMap::from([("expired", 0)]),
+            unverified: BTreeMap::from([("expired".into(), 0)]),
             ..Summary::default()
         };
         assert_eq!(code(&summary, false), None);
@@ -219,7 +219,7 @@ mod tests {
             (code(&summary, false), code(&summary, true)),
             (Some(3), None)
         );
-        summary.unverified.insert("expired", 1);
+        summary.unverified.insert("expired".into(), 1);
         assert_eq!(code(&summary, true), Some(3));
         summary.violations = 1;
         assert_eq!(code(&summary, false), Some(1));

@@ -116,19 +116,14 @@ impl<T: DeserializeOwned> Operation<T> {
 }
 
 impl Operation<Vec<u8>> {
-    /// Any request, valid or not, whose response is not decoded. `target` is a percent-encoded path with its query.
-    pub fn raw(method: &'static str, target: String, body: Option<Body>) -> Self {
-        Self {
-            method,
-            target,
-            body,
-            decode: |body| Ok(body.to_vec()),
-        }
-    }
-
     /// A `GET` whose response is not JSON.
     pub(crate) fn get_bytes(path: &str) -> Self {
-        Self::raw("GET", path.to_owned(), None)
+        Self {
+            method: "GET",
+            target: path.to_owned(),
+            body: None,
+            decode: |body| Ok(body.to_vec()),
+        }
     }
 }
 

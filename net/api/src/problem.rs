@@ -49,6 +49,21 @@ impl Problem {
             &self.detail
         }
     }
+
+    /// The offsets that the partitions still have, after a fetch has failed with `offset_out_of_range`.
+    pub fn retained(&self) -> Vec<RetainedRange> {
+        let ranges = self.extensions.get("retained");
+        ranges
+            .and_then(|ranges| Vec::deserialize(ranges).ok())
+            .unwrap_or_default()
+    }
+
+    /// Whether a failed transaction may have been committed.
+    pub fn is_outcome_unknown(&self) -> bool {
+        self.extensions
+            .get("outcome")
+            .is_some_and(|outcome| outcome == "unknown")
+    }
 }
 
 /// The error for one item (message or partition) of a request. Like `Problem`, but without a

@@ -158,7 +158,7 @@ fn summary(report: &FaultReport) -> String {
         if let Some(canary) = &soak.canary {
             text += &format!(
                 " The canary verified {} messages, and {} records were equal in the mirror at the end.",
-                canary["verified"], soak.mirrored_records
+                canary.verified, soak.mirrored_records
             );
         }
         if let Some(reason) = &soak.too_short {

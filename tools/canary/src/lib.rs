@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use corelog_client::tokio::Client;
 use corelog_client::transport::{ClientError, ClientSettings, wall_ms};
 use corelog_tools::{Error, StopRequest};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use self::consumer::GroupMember;
@@ -95,7 +95,7 @@ impl Options {
 
 /// The counts of one process. Findings may concern messages of an earlier process. The keys of the
 /// maps are the label values of the metrics with the same names.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Summary {
     /// Publishes started.
     pub published: u64,
@@ -106,17 +106,17 @@ pub struct Summary {
     /// Publishes with an unknown outcome.
     pub unknown: u64,
     /// Unknown outcomes that the log has decided.
-    pub unknown_resolved: BTreeMap<&'static str, u64>,
+    pub unknown_resolved: BTreeMap<String, u64>,
     /// Messages found stored, processed and committed.
     pub verified: u64,
     /// Acknowledged messages that were neither verified nor lost at the end.
     pub pending: u64,
     /// Messages dropped without a verdict.
-    pub unverified: BTreeMap<&'static str, u64>,
+    pub unverified: BTreeMap<String, u64>,
     /// Losses by kind.
-    pub losses: BTreeMap<&'static str, u64>,
+    pub losses: BTreeMap<String, u64>,
     /// Duplicates by kind.
-    pub duplicates: BTreeMap<&'static str, u64>,
+    pub duplicates: BTreeMap<String, u64>,
     /// Messages out of order.
     pub order_violations: u64,
     /// The sum of the losses, the order violations and the duplicates other than redeliveries.
@@ -167,10 +167,10 @@ impl Summary {
 }
 
 /// The latency of one stage over all brokers, in microseconds.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StageLatency {
     /// `publish`, `deliver`, `process`, `commit` or `end_to_end`.
-    pub stage: &'static str,
+    pub stage: String,
     /// The number of messages.
     pub count: u64,
     /// The median.

@@ -238,17 +238,17 @@ impl Metrics {
 
     pub fn summary(&self, is_complete: bool) -> Summary {
         let count = |finding: Finding| self.findings[&finding].get();
-        let counts = |family: FindingFamily| -> BTreeMap<&'static str, u64> {
+        let counts = |family: FindingFamily| -> BTreeMap<String, u64> {
             let values = family.values.iter();
             values
-                .map(|(name, finding)| (*name, count(*finding)))
+                .map(|(name, finding)| ((*name).to_owned(), count(*finding)))
                 .collect()
         };
         let stages = self.stages.borrow();
         let latencies = STAGES.into_iter().filter_map(|stage| {
             let latencies = stages.get(stage)?;
             Some(StageLatency {
-                stage,
+                stage: stage.to_owned(),
                 count: latencies.count(),
                 p50_us: latencies.at_quantile(0.5),
                 p99_us: latencies.at_quantile(0.99),

@@ -6,13 +6,22 @@
 //! 3. A failed request is not fatal. The demo continues on the next broker and recreates what was deleted.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_client::admin::{AdminClient, AdminSettings, Login};
-use corelog_client::api::{Body, Operation};
+use corelog_client::api::groups::{self, ChangeGroupSettingsRequest, CommitRequest, OffsetEntry};
+use corelog_client::api::messages::{self, FetchRequest};
+use corelog_client::api::problem::Problem;
+use corelog_client::api::publish::{self, Headers, PublishHeader, PublishMessage, PublishRequest};
+use corelog_client::api::share::{self, AckRequest, NackClass, NackRequest};
+use corelog_client::api::tenants::{self, CreateTenantRequest, QuotaChanges};
+use corelog_client::api::topics::{self, CreateTopicRequest};
+use corelog_client::api::users::{self, ChangeUserRequest, CreateUserRequest, Role};
+use corelog_client::api::{Field, Operation, Text};
 use corelog_tools::{Error, StopRequest};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::secret::random_password;
 
@@ -66,6 +75,13 @@ pub fn start(
         .map_err(|error| Error::io("failed to start the demo", &error))
 }
 
+/// The result of a request that has not failed unexpectedly.
+enum Outcome<T> {
+    Done(T),
+    /// A resource exists from an earlier run (409), retention has passed a group (416), or a quota is reached (429).
+    Declined(Problem),
+}
+
 struct Demo {
     /// The HTTP addresses of the brokers. Requests go to the first one.
     addresses: Vec<String>,
@@ -104,68 +120,114 @@ impl Demo {
         }
     }
 
-    /// Sends a request and returns the response body. Some errors are expected: a resource exists
-    /// from an earlier run (409), retention has passed a group (416), or a quota is reached (429).
-    fn send(
+    /// Sends a request to the current broker.
+    fn send<T>(
         &self,
         client: &AdminClient,
-        method: &'static str,
-        path: &str,
-        body: &Value,
-    ) -> Result<Value, String> {
+        operation: &Operation<T>,
+    ) -> Result<Outcome<T>, String> {
         let address = self.addresses.first().ok_or("there is no broker")?;
-        let path = format!("/v1/{path}");
-        let body = Body {
-            media_type: "application/json",
-            bytes: body.to_string().into_bytes(),
+        let failure = |cause: &dyn Display| {
+            format!(
+                "{} {} failed: {cause}",
+                operation.method(),
+                operation.target()
+            )
         };
-        let operation = Operation::raw(method, path.clone(), Some(body));
         let reply = client
-            .send(address, &operation, REQUEST_TIMEOUT)
-            .map_err(|error| format!("{method} {path} failed: {error}"))?;
-        let body: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-        match reply.status.as_u16() {
-            200..300 | 409 | 416 | 429 => Ok(body),
-            status => Err(format!("{method} {path} returned {status}: {body}")),
+            .send(address, operation, REQUEST_TIMEOUT)
+            .map_err(|error| failure(&error))?;
+        if reply.status.is_success() {
+            let response = operation.decode(&reply.body);
+            return response.map(Outcome::Done).map_err(|error| failure(&error));
+        }
+        match reply.problem() {
+            Some(problem) if matches!(problem.status, 409 | 416 | 429) => {
+                Ok(Outcome::Declined(problem))
+            }
+            Some(problem) => Err(failure(&problem.message())),
+            None => Err(failure(&reply.status)),
         }
     }
 
-    fn post(&self, path: &str, body: &Value) -> Result<Value, String> {
-        self.send(&self.operator, "POST", path, body)
+    /// Sends a request as the operator.
+    fn call<T>(&self, operation: &Operation<T>) -> Result<Outcome<T>, String> {
+        self.send(&self.operator, operation)
     }
 
     /// Creates the resources that do not exist.
     fn prepare(&self) -> Result<(), String> {
-        let topic = |name: &str, partitions: u32, contract: &str| {
-            let settings = json!({
-                "retention.bytes": "33554432",
-                "segment.bytes": "8388608",
-                "corelog.on_failure": contract,
-                "corelog.retry.max.attempts": "3",
-            });
-            json!({ "name": name, "partitions": partitions, "settings": settings })
+        let create_topic = |name: &str, partitions: u32, contract: &str| {
+            let settings = [
+                ("retention.bytes", "33554432"),
+                ("segment.bytes", "8388608"),
+                ("corelog.on_failure", contract),
+                ("corelog.retry.max.attempts", "3"),
+            ];
+            topics::create(&CreateTopicRequest {
+                name: name.into(),
+                partitions: Some(partitions),
+                settings: settings
+                    .map(|(name, value)| (name.into(), value.into()))
+                    .into(),
+            })
         };
-        self.post("topics", &topic("demo-orders", 8, "dead-letter"))?;
-        self.post("topics", &topic("demo-payments", 4, "pause-key"))?;
+        self.call(&create_topic("demo-orders", 8, "dead-letter"))?;
+        self.call(&create_topic("demo-payments", 4, "pause-key"))?;
         // The default dead-letter topic has no size limit.
-        self.post("topics", &topic("demo-failures", 1, "dead-letter"))?;
-        let settings = json!({ "settings": { "corelog.dead_letter.topic": "demo-failures" } });
-        let path = "groups/demo-ledger/settings";
-        self.send(&self.operator, "PATCH", path, &settings)?;
+        self.call(&create_topic("demo-failures", 1, "dead-letter"))?;
+        let settings = [(
+            "corelog.dead_letter.topic".into(),
+            Some("demo-failures".into()),
+        )]
+        .into();
+        self.call(&groups::change_settings(
+            "demo-ledger",
+            &ChangeGroupSettingsRequest { settings },
+        ))?;
 
-        let quotas = json!({
-            "ingress_messages_per_s": 200,
-            "ingress_bytes_per_s": 65_536,
-            "partitions": 10,
-            "stored_bytes": 268_435_456,
-        });
-        self.post("tenants", &json!({ "name": "demo-shop", "quotas": quotas }))?;
-        let user = json!({ "name": "demo-shop", "tenant": "demo-shop", "role": "admin" });
-        self.post("users", &user)?;
-        let password = json!({ "password": self.password });
-        self.send(&self.operator, "PATCH", "users/demo-shop", &password)?;
-        let clicks = topic("demo-clicks", 4, "dead-letter");
-        self.send(&self.shop, "POST", "topics", &clicks).map(drop)
+        let quotas = [
+            ("ingress_messages_per_s", 200),
+            ("ingress_bytes_per_s", 65_536),
+            ("partitions", 10),
+            ("stored_bytes", 268_435_456),
+        ];
+        self.call(&tenants::create(&CreateTenantRequest {
+            name: "demo-shop".into(),
+            quotas: QuotaChanges(
+                quotas
+                    .map(|(name, limit)| (name.into(), Some(limit)))
+                    .into(),
+            ),
+            ..CreateTenantRequest::default()
+        }))?;
+        self.call(&users::create(&CreateUserRequest {
+            name: "demo-shop".into(),
+            tenant: Some("demo-shop".into()),
+            role: Some(Role::Admin),
+            password: Field::Absent,
+        }))?;
+        let password = ChangeUserRequest {
+            role: None,
+            password: self.password.as_str().into(),
+        };
+        self.call(&users::change("demo-shop", &password))?;
+        self.send(&self.shop, &create_topic("demo-clicks", 4, "dead-letter"))
+            .map(drop)
+    }
+
+    fn publish(
+        &self,
+        client: &AdminClient,
+        topic: &str,
+        messages: Vec<PublishMessage<'_>>,
+    ) -> Result<(), String> {
+        let request = PublishRequest {
+            messages,
+            ..PublishRequest::default()
+        };
+        self.send(client, &publish::publish(topic, &request))
+            .map(drop)
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -174,10 +236,9 @@ impl Demo {
         let scale = elapsed.div_duration_f64(TICK).clamp(1.0, STEP_SCALE_MAX);
         let scaled = |count: u64| (count as f64 * scale) as u64;
         let orders = self.orders(scaled(self.wave(180, 320)));
-        self.post("topics/demo-orders/messages:publish", &orders)?;
-        self.post("topics/demo-payments/messages:publish", &self.payments())?;
-        let path = "topics/demo-clicks/messages:publish";
-        self.send(&self.shop, "POST", path, &self.clicks())?;
+        self.publish(&self.operator, "demo-orders", orders)?;
+        self.publish(&self.operator, "demo-payments", self.payments())?;
+        self.publish(&self.shop, "demo-clicks", self.clicks())?;
         self.consume("demo-shipping", scaled(1_000))?;
         let is_slow = self.tick % CYCLE_TICKS < CYCLE_TICKS * 2 / 3;
         self.consume("demo-analytics", scaled(if is_slow { 100 } else { 700 }))?;
@@ -194,7 +255,7 @@ impl Demo {
     }
 
     /// Three of five orders have the same key, which is enough to be reported as hot.
-    fn orders(&mut self, count: u64) -> Value {
+    fn orders(&mut self, count: u64) -> Vec<PublishMessage<'static>> {
         let first = self.sequence + 1;
         self.sequence += count;
         let orders = (first..=self.sequence).map(|order| {
@@ -210,98 +271,150 @@ impl Demo {
                 "total_cents": 500 + order * 3_571 % 20_000,
                 "currency": "EUR",
             });
-            json!({
-                "message_key": customer,
-                "payload": payload.to_string(),
-                "headers": { "content-type": "application/json" },
-            })
+            let content_type = PublishHeader {
+                name: Text("content-type".into()),
+                value: "application/json".into(),
+                value_base64: Field::Absent,
+            };
+            PublishMessage {
+                headers: Headers(vec![content_type]),
+                ..keyed_message(customer, payload.to_string())
+            }
         });
-        json!({ "messages": orders.collect::<Vec<_>>() })
+        orders.collect()
     }
 
-    fn payments(&self) -> Value {
+    fn payments(&self) -> Vec<PublishMessage<'static>> {
         let payment = |account: String| {
             let payload = json!({ "account": account, "amount_cents": 100 + self.tick % 9_900 });
-            json!({ "message_key": account, "payload": payload.to_string() })
+            keyed_message(account, payload.to_string())
         };
         let accounts =
             (0..5).map(|index| format!("account-{}", 100 + (self.tick * 5 + index) % 200));
-        let mut payments: Vec<Value> = accounts.map(payment).collect();
+        let mut payments: Vec<_> = accounts.map(payment).collect();
         if self.tick.is_multiple_of(40) {
             payments.push(payment(CLOSED_ACCOUNT.into()));
         }
         // A message without a key becomes a dead letter without pausing anything.
         if self.tick.is_multiple_of(80) {
-            payments.push(json!({ "payload": "amount=1,000" }));
+            payments.push(PublishMessage {
+                payload: "amount=1,000".into(),
+                ..PublishMessage::default()
+            });
         }
-        json!({ "messages": payments })
+        payments
     }
 
     /// The rate exceeds the tenant's quota at its peaks.
-    fn clicks(&self) -> Value {
+    fn clicks(&self) -> Vec<PublishMessage<'static>> {
         let clicks = (0..self.wave(25, 60)).map(|index| {
             let visitor = format!("visitor-{}", (self.tick + index) % 500);
-            json!({ "message_key": visitor, "payload": format!("GET /products/{index}") })
+            keyed_message(visitor, format!("GET /products/{index}"))
         });
-        json!({ "messages": clicks.collect::<Vec<_>>() })
+        clicks.collect()
     }
 
     /// Fetches orders from the group's committed offsets and commits the new ones. The group has no
     /// members, so that a user can reset its offsets.
     fn consume(&self, group: &str, messages_max: u64) -> Result<(), String> {
-        let (topic, path) = ("demo-orders", format!("groups/{group}"));
-        let fetch = json!({ "topic": topic, "max_messages": messages_max });
-        let fetched = self.post(&format!("{path}/messages:fetch"), &fetch)?;
+        let topic = Some(String::from("demo-orders"));
+        let fetch = FetchRequest {
+            topic: topic.clone(),
+            max_messages: Some(messages_max as u32),
+            ..FetchRequest::default()
+        };
         // Retention can pass a committed offset, and the partition then restarts at its log start.
-        let mut offsets = BTreeMap::new();
-        for (list, field) in [("next_offsets", "offset"), ("errors", "log_start_offset")] {
-            for entry in fetched[list].as_array().into_iter().flatten() {
-                if let Some((partition, offset)) =
-                    entry["partition"].as_u64().zip(entry[field].as_u64())
-                {
-                    offsets.insert(
-                        partition,
-                        json!({ "partition": partition, "offset": offset }),
-                    );
-                }
+        let offsets: BTreeMap<u32, u64> = match self.call(&messages::fetch(group, &fetch))? {
+            Outcome::Done(fetched) => {
+                let next = fetched
+                    .next_offsets
+                    .iter()
+                    .map(|next| (next.partition, next.offset));
+                let errors = fetched.errors.iter();
+                let restarts =
+                    errors.filter_map(|error| Some((error.partition, error.log_start_offset?)));
+                next.chain(restarts).collect()
             }
-        }
+            Outcome::Declined(problem) => {
+                let retained = problem.retained().into_iter();
+                retained
+                    .map(|range| (range.partition, range.log_start_offset))
+                    .collect()
+            }
+        };
         if offsets.is_empty() {
             return Ok(());
         }
-        let commit = json!({ "topic": topic, "offsets": Vec::from_iter(offsets.into_values()) });
-        self.post(&format!("{path}/offsets:commit"), &commit)
-            .map(drop)
+        let entries = offsets.into_iter().map(|(partition, offset)| OffsetEntry {
+            partition,
+            offset,
+            ..OffsetEntry::default()
+        });
+        let commit = CommitRequest {
+            topic,
+            offsets: entries.collect(),
+            ..CommitRequest::default()
+        };
+        self.call(&groups::commit(group, &commit)).map(drop)
     }
 
     /// Works as a share group. A redriven message succeeds, because its attempts continue to count.
     fn settle_payments(&self) -> Result<(), String> {
-        let fetch = json!({ "topic": "demo-payments", "lease_ms": 30_000 });
-        let fetched = self.post("groups/demo-ledger/messages:fetch", &fetch)?;
+        let group = "demo-ledger";
+        let fetch = FetchRequest {
+            topic: Some("demo-payments".into()),
+            lease_ms: Some(30_000),
+            ..FetchRequest::default()
+        };
+        let Outcome::Done(fetched) = self.call(&messages::fetch(group, &fetch))? else {
+            return Ok(());
+        };
         let (mut succeeded, mut closed, mut malformed) = (Vec::new(), Vec::new(), Vec::new());
-        for message in fetched["messages"].as_array().into_iter().flatten() {
-            let receipts = match (message["message_key"].as_str(), message["attempt"].as_u64()) {
-                (None, Some(1)) => &mut malformed,
-                (Some(CLOSED_ACCOUNT), Some(..=3)) => &mut closed,
+        for message in fetched.messages {
+            let Some(delivery) = message.delivery else {
+                continue;
+            };
+            let receipts = match (message.message_key.as_deref(), delivery.attempt) {
+                (None, 1) => &mut malformed,
+                (Some(CLOSED_ACCOUNT), ..=3) => &mut closed,
                 _ => &mut succeeded,
             };
-            receipts.push(&message["receipt"]);
+            receipts.push(delivery.receipt);
         }
-        let invalid = json!({ "error_class": "permanent", "error": "the payload is not JSON" });
-        for (verb, receipts, mut body) in [
-            ("ack", succeeded, json!({})),
+        if !succeeded.is_empty() {
+            self.call(&share::ack(
+                group,
+                &AckRequest {
+                    receipts: succeeded,
+                },
+            ))?;
+        }
+        for (receipts, class, error) in [
             (
-                "nack",
                 closed,
-                json!({ "error": "the bank declined: account closed" }),
+                NackClass::Transient,
+                "the bank declined: account closed",
             ),
-            ("nack", malformed, invalid),
+            (malformed, NackClass::Permanent, "the payload is not JSON"),
         ] {
             if !receipts.is_empty() {
-                body["receipts"] = json!(receipts);
-                self.post(&format!("groups/demo-ledger/messages:{verb}"), &body)?;
+                let nack = NackRequest {
+                    receipts,
+                    error_class: Some(class),
+                    error: Some(error.into()),
+                    delay_ms: None,
+                };
+                self.call(&share::nack(group, &nack))?;
             }
         }
         Ok(())
+    }
+}
+
+fn keyed_message(key: String, payload: String) -> PublishMessage<'static> {
+    PublishMessage {
+        message_key: key.into(),
+        payload: payload.into(),
+        ..PublishMessage::default()
     }
 }

@@ -1,6 +1,4 @@
 //! HTTP requests that count the errors that they receive.
-//!
-//! The fault matrix checks the JSON that other languages see, and sends invalid requests, so it does not use the broker's types.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,9 +6,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use corelog_client::admin::{AdminClient, AdminError, AdminSettings, Login};
-use corelog_client::api::{Body, Operation};
+use corelog_client::api::problem::{Problem, Retry};
+use corelog_client::api::topics::CreateTopicRequest;
+use corelog_client::api::{Operation, SIGNED_PATH_PREFIX, groups, payloads, publish, topics};
 use corelog_tools::Error;
-use serde_json::Value;
 
 /// Longer than any election, so that a request is rarely abandoned.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,19 +54,16 @@ pub async fn wait_until(
     wait_for(subject, async || Ok(condition().await?.then_some(()))).await
 }
 
-/// The items of a JSON array, or none for any other value.
-pub fn items(array: &Value) -> &[Value] {
-    array.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// A JSON integer, or 0 for any other value.
-pub fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(0)
-}
-
-/// A JSON string, or an empty one for any other value.
-pub fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+/// A request for a topic with these settings.
+pub fn topic_request(name: &str, partitions: u32, settings: &[(&str, &str)]) -> CreateTopicRequest {
+    let settings = settings
+        .iter()
+        .map(|&(name, value)| (name.to_owned(), value.to_owned()));
+    CreateTopicRequest {
+        name: name.to_owned(),
+        partitions: Some(partitions),
+        settings: settings.collect(),
+    }
 }
 
 /// The failed requests of some clients.
@@ -83,29 +79,37 @@ pub struct HttpErrors {
 
 /// A response, or with status 0 the reason why there was none.
 #[derive(Debug)]
-pub struct Reply {
+pub struct Reply<T> {
     pub status: u16,
     pub body: String,
-    /// Null unless the body is JSON.
-    pub json: Value,
+    /// The decoded body. Some errors have one too, with the result of each item.
+    pub content: Option<T>,
+    /// The decoded body of an error.
+    pub problem: Option<Problem>,
 }
 
-impl Reply {
+impl<T> Reply<T> {
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
 
-    /// The problem type, or an empty string.
-    pub fn error_type(&self) -> &str {
+    /// The content of a successful response.
+    pub fn ok(self) -> Option<T> {
         if self.is_success() {
-            ""
+            self.content
         } else {
-            text(&self.json["type"])
+            None
         }
     }
 
+    /// The problem type, or an empty string.
+    pub fn error_type(&self) -> &str {
+        self.problem.as_ref().map_or("", |problem| &problem.kind)
+    }
+
     pub fn is_retriable(&self) -> bool {
-        !self.is_success() && self.json["retry"] != "never"
+        let is_final = |problem: &Problem| problem.retry == Retry::Never;
+        !self.is_success() && !self.problem.as_ref().is_some_and(is_final)
     }
 
     /// Fails unless the response is an error of this type.
@@ -130,36 +134,35 @@ pub struct Api {
 }
 
 impl Api {
-    /// Sends a request once, with the media type and the bytes of its body.
-    pub async fn send_bytes(
-        &self,
-        method: &'static str,
-        path: &str,
-        body: Option<(&'static str, Vec<u8>)>,
-    ) -> Reply {
+    /// Sends a request once.
+    pub async fn send<T: 'static>(&self, operation: &Operation<T>) -> Reply<T> {
         let client = AdminClient::new(Vec::new(), self.access.clone());
-        let address = self.address.clone();
-        let body = body.map(|(media_type, bytes)| Body { media_type, bytes });
-        let operation = Operation::raw(method, path.to_owned(), body);
+        let (address, request) = (self.address.clone(), operation.clone());
         let exchange =
-            tokio::task::spawn_blocking(move || client.send(&address, &operation, REQUEST_TIMEOUT));
+            tokio::task::spawn_blocking(move || client.send(&address, &request, REQUEST_TIMEOUT));
         let result = exchange.await;
         let is_refused = matches!(&result, Ok(Err(AdminError::Connection { error, .. }))
             if error.kind() == std::io::ErrorKind::ConnectionRefused);
-        let (status, body) = match result {
-            Ok(Ok(reply)) => (
-                reply.status.as_u16(),
-                String::from_utf8_lossy(&reply.body).into_owned(),
-            ),
-            Ok(Err(error)) => (0, error.to_string()),
-            Err(error) => (0, error.to_string()),
+        let unanswered = |reason: String| Reply {
+            status: 0,
+            body: reason,
+            content: None,
+            problem: None,
         };
-        let json = body.parse().unwrap_or_default();
-        let reply = Reply { status, body, json };
+        let reply = match result {
+            Ok(Ok(reply)) => Reply {
+                status: reply.status.as_u16(),
+                body: String::from_utf8_lossy(&reply.body).into_owned(),
+                content: operation.decode(&reply.body).ok(),
+                problem: reply.problem().filter(|_| !reply.status.is_success()),
+            },
+            Ok(Err(error)) => unanswered(error.to_string()),
+            Err(error) => unanswered(error.to_string()),
+        };
         if !reply.is_success() {
             let mut errors = self.errors.borrow_mut();
-            errors.last = Some(format!("{method} {path}: {status} {:.300}", reply.body));
-            match status {
+            errors.last = Some(failure(operation, &reply));
+            match reply.status {
                 0 => errors.unanswered += u64::from(!is_refused),
                 _ => *errors.by_type.entry(reply.error_type().into()).or_default() += 1,
             }
@@ -167,79 +170,94 @@ impl Api {
         reply
     }
 
-    /// Sends a request once. A null `body` is omitted.
-    pub async fn send(&self, method: &'static str, path: &str, body: &Value) -> Reply {
-        let body = (!body.is_null()).then(|| ("application/json", body.to_string().into_bytes()));
-        self.send_bytes(method, path, body).await
-    }
-
     /// Repeats a request until it succeeds or fails permanently.
-    pub async fn retry(
-        &self,
-        method: &'static str,
-        path: &str,
-        body: &Value,
-    ) -> Result<Reply, Error> {
-        wait_for(&format!("{method} {path}"), async || {
-            let reply = self.send(method, path, body).await;
+    pub async fn retry<T: 'static>(&self, operation: &Operation<T>) -> Result<Reply<T>, Error> {
+        let subject = format!("{} {}", operation.method(), operation.target());
+        wait_for(&subject, async || {
+            let reply = self.send(operation).await;
             Ok((!reply.is_retriable()).then_some(reply))
         })
         .await
     }
 
-    /// Like [`Api::retry`], but fails unless all items of the request succeed.
-    pub async fn call(
+    /// Like [`Api::retry`], but fails unless the request succeeds.
+    pub async fn call<T: 'static>(&self, operation: &Operation<T>) -> Result<T, Error> {
+        self.call_all(operation, |_| 0).await
+    }
+
+    /// Like [`Api::call`], for a request with several items. It also fails if the response counts `failed` items.
+    pub async fn call_all<T: 'static>(
         &self,
-        method: &'static str,
-        path: &str,
-        body: &Value,
-    ) -> Result<Value, Error> {
-        let reply = self.retry(method, path, body).await?;
-        if !reply.is_success() || number(&reply.json["failed"]) > 0 {
-            return Err(Error::new(format!(
-                "{method} {path} failed with status {}: {:.300}",
-                reply.status, reply.body
-            )));
+        operation: &Operation<T>,
+        failed: fn(&T) -> usize,
+    ) -> Result<T, Error> {
+        let reply = self.retry(operation).await?;
+        let error = Error::new(failure(operation, &reply));
+        reply
+            .ok()
+            .filter(|content| failed(content) == 0)
+            .ok_or(error)
+    }
+
+    /// Publishes a raw payload to partition 0, and returns its offset.
+    pub async fn publish_payload(
+        &self,
+        topic: &str,
+        message_id: Option<u64>,
+        payload: &str,
+    ) -> Result<u64, Error> {
+        let mut operation =
+            publish::publish_payload(topic, payload.into()).with_parameter("partition", "0");
+        if let Some(id) = message_id {
+            operation = operation.with_parameter("message_id", &id.to_string());
         }
-        Ok(reply.json)
-    }
-
-    pub async fn get(&self, path: &str) -> Result<Value, Error> {
-        self.call("GET", path, &Value::Null).await
-    }
-
-    pub async fn post(&self, path: &str, body: Value) -> Result<Value, Error> {
-        self.call("POST", path, &body).await
-    }
-
-    /// Publishes a raw payload, and returns its offset. `query` is the request's query string.
-    pub async fn publish_raw(&self, topic: &str, query: &str, payload: &str) -> Result<u64, Error> {
-        let path = format!("/v1/topics/{topic}/messages:publish?{query}");
         wait_for(&format!("a publish to {topic}"), async || {
-            let body = ("application/octet-stream", payload.as_bytes().to_vec());
-            let reply = self.send_bytes("POST", &path, Some(body)).await;
-            Ok(reply.json["messages"][0]["offset"]
-                .as_u64()
-                .filter(|_| reply.is_success()))
+            let response = self.send(&operation).await.ok();
+            Ok(response.and_then(|response| response.messages.first()?.offset))
         })
         .await
     }
 
-    /// Uploads `payload` to a signed URL of this broker, or downloads from it.
-    pub async fn transfer(&self, url: &str, payload: Option<&str>) -> Reply {
-        let mut anonymous = self.clone();
-        anonymous.access.login = Login::Anonymous;
-        let path = url.find("/v1/").map_or(url, |start| &url[start..]);
-        let body = payload.map(|payload| ("application/octet-stream", payload.as_bytes().to_vec()));
-        let method = if body.is_some() { "PUT" } else { "GET" };
-        anonymous.send_bytes(method, path, body).await
+    /// Uploads `payload` to a signed URL of this broker.
+    pub async fn upload(&self, url: &str, payload: &str) -> Reply<()> {
+        let operation = payloads::upload(signed_path(url), payload.into());
+        self.anonymous().send(&operation).await
     }
 
-    /// Deletes topics and groups. Failures leave only a little data behind, so they are ignored.
-    pub async fn delete(&self, collection: &str, names: &[&str]) {
-        for name in names {
-            let path = format!("/v1/{collection}/{name}");
-            self.send("DELETE", &path, &Value::Null).await;
-        }
+    /// Downloads a payload from a signed URL of this broker.
+    pub async fn download(&self, url: &str) -> Reply<Vec<u8>> {
+        let operation = payloads::download(signed_path(url));
+        self.anonymous().send(&operation).await
     }
+
+    fn anonymous(&self) -> Self {
+        let mut anonymous = self.clone();
+        anonymous.access.login = Login::Anonymous;
+        anonymous
+    }
+
+    /// Deletes a topic. A failure leaves only a little data behind, so it is ignored.
+    pub async fn delete_topic(&self, name: &str) {
+        self.send(&topics::delete(name)).await;
+    }
+
+    /// Deletes a group, and ignores a failure.
+    pub async fn delete_group(&self, name: &str) {
+        self.send(&groups::delete(name)).await;
+    }
+}
+
+fn signed_path(url: &str) -> &str {
+    url.find(SIGNED_PATH_PREFIX)
+        .map_or(url, |start| &url[start..])
+}
+
+fn failure<T>(operation: &Operation<T>, reply: &Reply<T>) -> String {
+    format!(
+        "{} {} failed with status {}: {:.300}",
+        operation.method(),
+        operation.target(),
+        reply.status,
+        reply.body
+    )
 }

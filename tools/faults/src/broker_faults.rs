@@ -1,5 +1,8 @@
 //! The faults of brokers, links and disks. Each returns the evidence that it happened.
 
+use corelog_client::api::publish::{self, PublishMessage, PublishRequest};
+use corelog_client::api::topics::{self, ReplicaRole};
+use corelog_client::api::{self, messages};
 use corelog_client::batch::{BatchBuilder, BatchOptions};
 use corelog_client::transport::wall_ms;
 use corelog_client::wire::{
@@ -7,9 +10,8 @@ use corelog_client::wire::{
 };
 use corelog_tools::Error;
 use rustix::process::Signal;
-use serde_json::{Value, json};
 
-use super::api::{items, number, wait_for, wait_until};
+use super::api::{wait_for, wait_until};
 use super::checks::Rule;
 use super::cluster::BROKERS;
 use super::proxy::Hold;
@@ -58,17 +60,18 @@ impl Round<'_> {
 
     /// Like [`Round::partitions`], for any topic with as many partitions.
     pub async fn describe(&self, topic: &str, broker: u32) -> Option<Partitions> {
-        let (api, path) = (self.cluster.user(0, broker), format!("/v1/topics/{topic}"));
-        let reply = api.send("GET", &path, &Value::Null).await;
+        let api = self.cluster.user(0, broker);
+        let description = api.send(&topics::describe(topic)).await.ok()?;
         let mut sums = Partitions::default();
-        for partition in items(&reply.json["partition_states"]) {
-            let mut replicas = items(&partition["replicas"]).iter();
-            let leader = replicas.find(|replica| replica["role"] == "leader")?;
-            sums.leaders.push(number(&leader["broker"]) as u32);
-            sums.epochs += partition["leader_epoch"].as_u64()?;
-            sums.high_watermarks += partition["high_watermark"].as_u64()?;
-            sums.end_offsets += partition["log_end_offset"].as_u64()?;
-            sums.log_bytes += partition["log_bytes"].as_u64()?;
+        for partition in description.partition_states {
+            let mut replicas = partition.replicas.iter();
+            let leader = replicas.find(|replica| replica.role == ReplicaRole::Leader)?;
+            let log = partition.log?;
+            sums.leaders.push(leader.broker);
+            sums.epochs += u64::from(log.leader_epoch);
+            sums.high_watermarks += log.high_watermark;
+            sums.end_offsets += log.log_end_offset;
+            sums.log_bytes += log.log_bytes;
         }
         (sums.leaders.len() == PARTITIONS as usize).then_some(sums)
     }
@@ -216,7 +219,7 @@ impl Round<'_> {
         let failover = self.wait_for_failover().await?;
         self.cluster
             .operator(self.victim)
-            .get("/health/live")
+            .call(&api::cluster::live())
             .await?;
         Ok(format!("while the old leader ran in isolation, {failover}"))
     }
@@ -274,16 +277,17 @@ impl Round<'_> {
         })
         .await?;
 
-        let (api, topic) = (
-            cluster.user(0, victim),
-            format!("/v1/topics/{}", self.jobs.topic),
-        );
-        let message = json!({"messages": [{"payload": "rejected"}]});
-        let path = format!("{topic}/messages:publish");
-        api.send("POST", &path, &message)
-            .await
-            .require_error("storage_full")?;
-        api.get(&format!("{topic}/partitions/0/messages/0")).await?;
+        let (api, topic) = (cluster.user(0, victim), &self.jobs.topic);
+        let request = PublishRequest {
+            messages: vec![PublishMessage {
+                payload: "rejected".into(),
+                ..PublishMessage::default()
+            }],
+            ..PublishRequest::default()
+        };
+        let reply = api.send(&publish::publish(topic, &request)).await;
+        reply.require_error("storage_full")?;
+        api.call(&messages::read_one(topic, 0, 0)).await?;
         let metric = "corelog_admission_rejections_total{reason=\"disk_level\"}";
         self.record_event("publish to a full disk", 1, metric, Rule::Cause);
 

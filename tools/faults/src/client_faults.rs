@@ -5,15 +5,17 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::{Duration, Instant};
 
+use corelog_client::api::payloads::{self, UploadRequest};
+use corelog_client::api::publish::{self, PublishMessage, PublishRequest};
+use corelog_client::api::{messages, topics};
 use corelog_client::core::{ConsumerSettings, FetchError, GroupSettings, StartAt};
 use corelog_client::tokio::Consumer;
 use corelog_client::transport::{ClientError, wall_ms};
 use corelog_tools::Error;
-use serde_json::{Value, json};
 
-use super::api::{items, number, text, wait_for, wait_until};
+use super::api::{topic_request, wait_for, wait_until};
 use super::checks::Rule;
-use super::groups::{ATTEMPTS, LONG_MS, committed_offset};
+use super::groups::{ATTEMPTS, LONG_MS, Settlement, committed_offset};
 use super::round::{RECORDS_PER_S, Round};
 
 const PEAK_DURATION: Duration = Duration::from_secs(2);
@@ -40,20 +42,19 @@ async fn consume(consumer: &mut Consumer, positions: &mut Positions) -> Result<(
 }
 
 /// The name of an object's file, from its upload id or its `corelog.object` header.
-fn object_name(id: &Value) -> &str {
-    text(id).split('.').next().unwrap_or_default()
+fn object_name(id: &str) -> &str {
+    id.split('.').next().unwrap_or_default()
 }
 
 impl Round<'_> {
     pub async fn find_hot_key(&self) -> Result<String, Error> {
-        let path = format!("/v1/topics/{}", self.topic);
         wait_for("the brokers to report the hot key", async || {
-            let topic = self.api.get(&path).await?;
-            let partitions = items(&topic["partition_states"]).iter();
-            let mut keys = partitions.flat_map(|partition| items(&partition["hot_keys"]));
-            let hot = keys.find(|key| key["percent"].as_f64() > Some(50.0));
+            let topic = self.api.call(&topics::describe(&self.topic)).await?;
+            let partitions = topic.partition_states.iter();
+            let mut keys = partitions.flat_map(|partition| partition.hot_keys.iter().flatten());
+            let hot = keys.find(|key| key.percent > 50);
             Ok(hot.map(|key| {
-                let percent = &key["percent"];
+                let percent = key.percent;
                 format!("the leader reported a key with {percent}% of its partition's load")
             }))
         })
@@ -100,7 +101,7 @@ impl Round<'_> {
         })
         .await?;
         member.leave().await?;
-        self.api.delete("groups", &[group]).await;
+        self.api.delete_group(group).await;
         Ok(positions)
     }
 
@@ -125,7 +126,7 @@ impl Round<'_> {
         drop(member);
 
         let retried = jobs.lease(1, LONG_MS).await?;
-        let is_accepted = jobs.settle("ack", &abandoned).await?;
+        let is_accepted = jobs.settle(Settlement::Ack, &abandoned).await?;
         jobs.complete(&retried).await?;
         jobs.complete(&jobs.lease(1, LONG_MS).await?).await?;
         let repeated = jobs.ledger.borrow().repeated_results;
@@ -202,33 +203,44 @@ impl Round<'_> {
 
     async fn create_payload_topic(&self) -> Result<String, Error> {
         let name = format!("{}-payloads", self.topic);
-        let body = json!({"name": name, "settings": {"corelog.inline.max.bytes": "1024"}});
-        self.api.post("/v1/topics", body).await?;
+        let request = topic_request(&name, 1, &[("corelog.inline.max.bytes", "1024")]);
+        self.api.call(&topics::create(&request)).await?;
         Ok(name)
     }
 
     pub async fn fail_publish_of_upload(&self) -> Result<String, Error> {
         let name = self.create_payload_topic().await?;
-        let (api, topic) = (&self.api, format!("/v1/topics/{name}"));
-        let session = json!({"size": UPLOAD.len(), "sha256": UPLOAD_SHA256});
-        let session = api.post(&format!("{topic}/uploads"), session).await?;
-        let (id, path) = (&session["upload_id"], format!("{topic}/messages:publish"));
-        let reply = api.transfer(text(&session["url"]), Some(UPLOAD)).await;
-        let file = self.cluster.find_object(object_name(id));
+        let api = &self.api;
+        let request = UploadRequest {
+            size: UPLOAD.len() as u64,
+            sha256: UPLOAD_SHA256.to_owned(),
+        };
+        let session = api.call(&payloads::create_upload(&name, &request)).await?;
+        let reply = api.upload(&session.url, UPLOAD).await;
+        let file = self.cluster.find_object(object_name(&session.upload_id));
         let file = file.ok_or_else(|| Error::new(format!("the upload failed: {reply:?}")))?;
-        let tomorrow_ms = wall_ms() + 86_400_000;
-        let body = json!({"messages": [{"upload_id": id, "created_at_ms": tomorrow_ms}]});
-        api.retry("POST", &path, &body)
-            .await?
-            .require_error("invalid_timestamp")?;
+        let publish_upload = |created_at_ms| {
+            let request = PublishRequest {
+                messages: vec![PublishMessage {
+                    upload_id: session.upload_id.as_str().into(),
+                    created_at_ms,
+                    ..PublishMessage::default()
+                }],
+                ..PublishRequest::default()
+            };
+            publish::publish(&name, &request)
+        };
+        let tomorrow_ms = wall_ms().cast_unsigned() + 86_400_000;
+        let reply = api.retry(&publish_upload(Some(tomorrow_ms))).await?;
+        reply.require_error("invalid_timestamp")?;
 
         wait_until("the object to be deleted", async || Ok(!file.exists())).await?;
-        let body = json!({"messages": [{"upload_id": id}]});
-        api.retry("POST", &path, &body)
-            .await?
-            .require_error("upload_expired")?;
+        let reply = api.retry(&publish_upload(None)).await?;
+        reply.require_error("upload_expired")?;
         // A reference to the deleted object would be unreadable.
-        let stored = number(&api.get(&topic).await?["partition_states"][0]["log_end_offset"]);
+        let partitions = api.call(&topics::describe(&name)).await?.partition_states;
+        let logs = partitions.into_iter().filter_map(|partition| partition.log);
+        let stored: u64 = logs.map(|log| log.log_end_offset).sum();
         self.observations.borrow_mut().lost += stored;
         // The other uploads of a soak can expire too.
         let exact = Rule::Equal { unseen_max: 0 };
@@ -239,25 +251,25 @@ impl Round<'_> {
             "corelog_upload_sessions_expired_total",
             rule,
         );
-        api.delete("topics", &[&name]).await;
+        api.delete_topic(&name).await;
         Ok("the unreferenced object was deleted, and a late publish of it was rejected".to_owned())
     }
 
     pub async fn hide_object(&self) -> Result<String, Error> {
         let topic = self.create_payload_topic().await?;
         let (api, group) = (&self.api, format!("{topic}-readers"));
-        api.publish_raw(&topic, "partition=0", "first").await?;
+        api.publish_payload(&topic, None, "first").await?;
         let offset = api
-            .publish_raw(&topic, "partition=0", &"x".repeat(4_096))
+            .publish_payload(&topic, None, &"x".repeat(4_096))
             .await?;
-        let last = api.publish_raw(&topic, "partition=0", "last").await?;
-        let path = format!("/v1/topics/{topic}/partitions/0/messages/{offset}");
-        let message = api.get(&path).await?;
-        let mut headers = items(&message["headers"]).iter();
-        let header = headers.find(|header| header["name"] == "corelog.object");
+        let last = api.publish_payload(&topic, None, "last").await?;
+        let message = api.call(&messages::read_one(&topic, 0, offset)).await?;
+        let mut headers = message.headers.iter();
+        let header = headers.find(|header| header.name.as_deref() == Some("corelog.object"));
+        let id = header.and_then(|header| header.value.as_deref());
+        let file = id.and_then(|id| self.cluster.find_object(object_name(id)));
         let file =
-            header.and_then(|header| self.cluster.find_object(object_name(&header["value"])));
-        let file = file.ok_or_else(|| Error::new(format!("no object was stored for {message}")))?;
+            file.ok_or_else(|| Error::new(format!("no object was stored for {message:?}")))?;
         let hidden = self.cluster.directory.join("hidden-object");
         let io_error = |error: std::io::Error| Error::io("failed to move an object", &error);
         fs::rename(&file, &hidden).map_err(io_error)?;
@@ -284,7 +296,7 @@ impl Round<'_> {
         fs::rename(&hidden, &file).map_err(io_error)?;
         received.extend(self.resume(&group, &topic).await?);
         self.observations.borrow_mut().skipped += (last + 1).saturating_sub(received.len() as u64);
-        api.delete("topics", &[&topic]).await;
+        api.delete_topic(&topic).await;
         Ok(format!(
             "the read of offset {offset} failed, and the group committed offset {committed} until the object was back"
         ))

@@ -7,13 +7,16 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use corelog_client::admin::AdminSettings;
+use corelog_client::api::Operation;
+use corelog_client::api::cluster::{self, BrokerState, ClusterChange};
+use corelog_client::api::tenants::{self, CreateTenantRequest};
+use corelog_client::api::users::{self, CreateUserRequest, Role};
 use corelog_client::tokio::Client;
 use corelog_cluster::{BrokerInfo, LocalClusterOptions, TemporaryCluster, TemporaryDirectory};
 use corelog_tools::{Error, StopRequest};
 use rustix::process::Signal;
-use serde_json::{Value, json};
 
-use super::api::{Api, HttpErrors, items, number, wait_for, wait_until};
+use super::api::{Api, HttpErrors, wait_for, wait_until};
 use super::metrics::Metrics;
 use super::proxy::{Hold, Proxy};
 use super::{FaultOptions, Security, TENANTS};
@@ -46,9 +49,27 @@ pub fn serve_arguments(security: &Security, directory: &Path) -> Result<Vec<Stri
 
 /// Creates a tenant with an admin of the same name.
 pub async fn create_tenant(operator: &Api, name: &str, password: &str) -> Result<(), Error> {
-    operator.post("/v1/tenants", json!({"name": name})).await?;
-    let user = json!({"name": name, "tenant": name, "role": "admin", "password": password});
-    operator.post("/v1/users", user).await.map(drop)
+    let tenant = CreateTenantRequest {
+        name: name.to_owned(),
+        ..CreateTenantRequest::default()
+    };
+    operator.call(&tenants::create(&tenant)).await?;
+    let user = CreateUserRequest {
+        name: name.to_owned(),
+        tenant: Some(name.to_owned()),
+        role: Some(Role::Admin),
+        password: password.into(),
+    };
+    operator.call(&users::create(&user)).await.map(drop)
+}
+
+/// Transfers the leadership of a partition. `topic` is qualified with its tenant.
+pub fn move_leader(topic: &str, partition: u32, to: u32) -> Operation<()> {
+    cluster::change(&ClusterChange::MoveLeader {
+        topic: topic.to_owned(),
+        partition,
+        to,
+    })
 }
 
 /// The entries of a directory and of its subdirectories.
@@ -115,9 +136,8 @@ impl Cluster {
             create_tenant(&self.operator(1), name, &self.security.password).await?;
         }
         for id in BROKERS {
-            let path = format!("/v1/users/{}", TENANTS[1]);
             wait_until("the users to reach all brokers", async || {
-                let reply = self.operator(id).send("GET", &path, &Value::Null).await;
+                let reply = self.operator(id).send(&users::describe(TENANTS[1])).await;
                 Ok(reply.is_success())
             })
             .await?;
@@ -163,8 +183,8 @@ impl Cluster {
 
     pub async fn controller(&self) -> Result<u32, Error> {
         wait_for("a controller", async || {
-            let id = number(&self.operator(1).get("/v1/cluster").await?["controller_id"]);
-            Ok(BROKERS.into_iter().find(|broker| u64::from(*broker) == id))
+            let status = self.operator(1).call(&cluster::describe()).await?;
+            Ok(status.controller_id.filter(|id| BROKERS.contains(id)))
         })
         .await
     }
@@ -178,10 +198,7 @@ impl Cluster {
         for &id in brokers {
             let subject = format!("the metrics of broker {id}");
             let text = wait_for(&subject, async || {
-                let reply = self
-                    .operator(id)
-                    .send("GET", "/metrics", &Value::Null)
-                    .await;
+                let reply = self.operator(id).send(&cluster::metrics()).await;
                 // A broker omits the counters of a core that is starting or slow.
                 Ok(Some(reply.body).filter(|body| body.contains("corelog_core_ready{")))
             });
@@ -252,34 +269,33 @@ impl Cluster {
             self.needs_restart.set(None);
         }
         for broker in self.wait_until_healthy().await? {
-            let change = json!({"change": "uncordon", "broker": broker});
-            self.operator(1).post("/v1/cluster/changes", change).await?;
+            let uncordon = cluster::change(&ClusterChange::Uncordon { broker });
+            self.operator(1).call(&uncordon).await?;
         }
         Ok(())
     }
 
     /// Waits until every broker sees all replicas in sync. Returns the cordoned brokers.
-    pub async fn wait_until_healthy(&self) -> Result<Vec<u64>, Error> {
+    pub async fn wait_until_healthy(&self) -> Result<Vec<u32>, Error> {
         wait_for("all replicas to be in sync", async || {
             self.local.borrow_mut().brokers.check()?;
             let mut cordoned = Vec::new();
             for id in BROKERS {
-                let reply = self
-                    .operator(id)
-                    .send("GET", "/v1/cluster", &Value::Null)
-                    .await;
-                let (status, brokers) = (&reply.json, items(&reply.json["brokers"]));
-                let in_state = |state: &'static str| {
-                    let matching = brokers
-                        .iter()
-                        .filter(move |broker| broker["state"] == state);
-                    matching.map(|broker| number(&broker["id"]))
+                let Some(status) = self.operator(id).send(&cluster::describe()).await.ok() else {
+                    return Ok(None);
                 };
-                cordoned = in_state("cordoned").collect();
-                if in_state("up").count() + cordoned.len() != BROKERS.len()
-                    || status["controller_id"].is_null()
-                    || status["leaderless"] != 0
-                    || status["under_replicated"] != 0
+                let in_state = |state: BrokerState| {
+                    let matching = status
+                        .brokers
+                        .iter()
+                        .filter(move |broker| broker.state == state);
+                    matching.map(|broker| broker.id)
+                };
+                cordoned = in_state(BrokerState::Cordoned).collect();
+                if in_state(BrokerState::Up).count() + cordoned.len() != BROKERS.len()
+                    || status.controller_id.is_none()
+                    || status.partitions.leaderless != 0
+                    || status.partitions.under_replicated != 0
                 {
                     return Ok(None);
                 }

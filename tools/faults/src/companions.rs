@@ -10,16 +10,17 @@ use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_canary::Summary;
+use corelog_client::api::{topics, users};
 use corelog_cluster::{
     LocalClusterOptions, TemporaryCluster, TemporaryDirectory, remove_settings_from_environment,
 };
 use corelog_tools::{Error, StopRequest};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use serde_json::{Value, json};
 
 use super::TENANTS;
 use super::api::{Api, wait_until, wait_within};
-use super::cluster::{BROKERS, Cluster, create_tenant, serve_arguments};
+use super::cluster::{BROKERS, Cluster, create_tenant, move_leader, serve_arguments};
 
 /// The topic and the group of the canary.
 pub const CANARY: &str = "corelog-canary";
@@ -117,7 +118,7 @@ impl Companions {
             errors: Rc::default(),
         });
         wait_until("the operator of the mirror's target", async || {
-            let reply = operator.send("GET", "/v1/whoami", &Value::Null).await;
+            let reply = operator.send(&users::whoami()).await;
             Ok(reply.is_success())
         })
         .await?;
@@ -145,10 +146,9 @@ impl Companions {
             target,
             target_api,
         };
-        let path = format!("/v1/topics/{CANARY}");
         wait_until("the mirror of the canary's topic", async || {
             companions.check()?;
-            let reply = companions.target_api.send("GET", &path, &Value::Null).await;
+            let reply = companions.target_api.send(&topics::describe(CANARY)).await;
             Ok(reply.is_success())
         })
         .await?;
@@ -176,17 +176,15 @@ impl Companions {
     /// otherwise add partitions, whose files look like a leak.
     pub async fn spread_canary(cluster: &Cluster) {
         let topic = format!("{}/{CANARY}", TENANTS[1]);
-        for (partition, to) in BROKERS.into_iter().enumerate() {
-            let change =
-                json!({"change": "move_leader", "topic": topic, "partition": partition, "to": to});
+        for (partition, to) in (0..).zip(BROKERS) {
             // The controller declines a broker that recently failed to commit to the partition.
             let operator = cluster.operator(to);
-            operator.send("POST", "/v1/cluster/changes", &change).await;
+            operator.send(&move_leader(&topic, partition, to)).await;
         }
     }
 
     /// Lets the canary verify its last messages and exit. Returns its summary.
-    pub async fn stop_canary(&mut self) -> Result<Value, Error> {
+    pub async fn stop_canary(&mut self) -> Result<Summary, Error> {
         self.check()?;
         let canary = &mut self.canary;
         kill_process(Pid::from_child(&canary.child), Signal::TERM)
@@ -194,9 +192,7 @@ impl Companions {
         let has_exited = async || Ok(canary.has_exited().then_some(()));
         wait_within(CANARY_STOP_TIMEOUT, "the canary to exit", has_exited).await?;
         let summary = fs::read_to_string(&canary.output).unwrap_or_default();
-        summary
-            .parse()
-            .map_err(|_| canary.failure("printed no summary"))
+        serde_json::from_str(&summary).map_err(|_| canary.failure("printed no summary"))
     }
 
     /// Copies the log of the target, which is otherwise removed with its data.

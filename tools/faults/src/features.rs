@@ -5,21 +5,28 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use corelog_client::api::Text;
+use corelog_client::api::groups::OffsetEntry;
+use corelog_client::api::messages::{self, FetchRequest, Isolation, Message, Position};
+use corelog_client::api::problem::Problem;
+use corelog_client::api::publish::PublishMessage;
+use corelog_client::api::tenants::{self, QuotaChanges};
+use corelog_client::api::topics::{self, DeleteBefore, DeleteMessagesRequest};
+use corelog_client::api::transactions::{self, TransactionRequest};
 use corelog_tools::Error;
-use serde_json::{Value, json};
 
 use super::TENANTS;
-use super::api::{Api, items, number, text, wait_until};
+use super::api::{Api, topic_request, wait_until};
 use super::checks::Observations;
 use super::cluster::Cluster;
-use super::groups::Jobs;
+use super::groups::{Jobs, Settlement};
 
 /// A compacted topic. Each transaction writes the same key and value to both partitions.
 pub const BALANCES: &str = "balances";
 const ACCOUNTS: u64 = 4;
 /// A tiered topic of large payloads.
 pub const ARCHIVE: &str = "archive";
-const TRANSACTION: &str = "/v1/transactions/soak";
+const TRANSACTIONAL_ID: &str = "soak";
 /// Short, so that a job returns soon if the response with its lease is lost.
 const LEASE_MS: u64 = 5_000;
 const STEPS_MIN: u64 = 5;
@@ -45,19 +52,28 @@ fn payload(step: u64) -> String {
 impl Features {
     /// Sets the tenant's quotas and creates its topics.
     pub async fn create(cluster: &Cluster, target: Api) -> Result<Self, Error> {
-        let path = format!("/v1/tenants/{}/quotas", TENANTS[1]);
-        let quotas = json!({"ingress_bytes_per_s": 100_000, "partitions": 100});
-        cluster.operator(1).call("PATCH", &path, &quotas).await?;
-        let compacted = json!({"name": BALANCES, "partitions": 2, "settings": {
-            "cleanup.policy": "compact", "segment.bytes": "1048576",
-            "min.cleanable.dirty.ratio": "0.1", "delete.retention.ms": "10000",
-        }});
-        let tiered = json!({"name": ARCHIVE, "settings": {
-            "remote.storage.enable": "true", "local.retention.ms": "1000",
-            "corelog.inline.max.bytes": "1024",
-        }});
-        for topic in [compacted, tiered] {
-            cluster.user(1, 1).post("/v1/topics", topic).await?;
+        let quotas = QuotaChanges(BTreeMap::from([
+            ("ingress_bytes_per_s".to_owned(), Some(100_000)),
+            ("partitions".to_owned(), Some(100)),
+        ]));
+        let change = tenants::change_quotas(TENANTS[1], &quotas);
+        cluster.operator(1).call(&change).await?;
+        let compaction = [
+            ("cleanup.policy", "compact"),
+            ("segment.bytes", "1048576"),
+            ("min.cleanable.dirty.ratio", "0.1"),
+            ("delete.retention.ms", "10000"),
+        ];
+        let tiering = [
+            ("remote.storage.enable", "true"),
+            ("local.retention.ms", "1000"),
+            ("corelog.inline.max.bytes", "1024"),
+        ];
+        for topic in [
+            topic_request(BALANCES, 2, &compaction),
+            topic_request(ARCHIVE, 1, &tiering),
+        ] {
+            cluster.user(1, 1).call(&topics::create(&topic)).await?;
         }
         Ok(Self {
             target,
@@ -69,8 +85,8 @@ impl Features {
 
     /// Creates the jobs of a round. One of them is a dead letter.
     pub async fn prepare(api: Api, number: usize) -> Result<Jobs, Error> {
-        let excess = json!({"name": "excess", "partitions": 101});
-        let reply = api.retry("POST", "/v1/topics", &excess).await?;
+        let excess = topic_request("excess", 101, &[]);
+        let reply = api.retry(&topics::create(&excess)).await?;
         reply.require_error("quota_exceeded")?;
         let tasks = Jobs::create(api, format!("tasks-{number}")).await?;
         tasks.poison().await?;
@@ -95,11 +111,11 @@ impl Features {
                 let jobs = tasks.fetch(LEASE_MS).await?.into_iter();
                 let (failed, others): (Vec<_>, Vec<_>) =
                     jobs.partition(|job| job.attempt == 1 && job.number % 4 == 2);
-                tasks.settle("nack", &failed).await?;
+                tasks.settle(Settlement::Nack, &failed).await?;
                 tasks.complete(&others).await
             };
-            let (query, value) = (format!("partition=0&message_id={step}"), payload(step));
-            let archive = api.publish_raw(ARCHIVE, &query, &value);
+            let value = payload(step);
+            let archive = api.publish_payload(ARCHIVE, Some(step), &value);
             let (_, _, offset) =
                 tokio::try_join!(work, self.transact(api, observations, step), archive)?;
             self.archived.borrow_mut().insert(offset, step);
@@ -117,9 +133,16 @@ impl Features {
             .borrow_mut()
             .retain(|_, step| *step >= first_step);
         let offset = self.archived.borrow().keys().next().copied();
-        let body = json!({"offsets": [{"partition": 0, "offset": offset}]});
-        let path = format!("/v1/topics/{ARCHIVE}/messages:delete");
-        api.post(&path, body).await.map(drop)
+        let request = DeleteMessagesRequest {
+            offsets: Vec::from_iter(offset.map(|offset| DeleteBefore {
+                partition: 0,
+                offset,
+            })),
+        };
+        let deletion = topics::delete_messages(ARCHIVE, &request);
+        api.call_all(&deletion, |response| response.failed)
+            .await
+            .map(drop)
     }
 
     /// Writes to both partitions in a transaction. Every fifth one must abort, because it also
@@ -131,20 +154,26 @@ impl Features {
         step: u64,
     ) -> Result<(), Error> {
         let (account, is_stale) = (step % ACCOUNTS, step.is_multiple_of(5));
-        let messages = [0, 1].map(|partition| {
-            json!({
-                "topic": BALANCES, "partition": partition,
-                "message_key": account.to_string(), "payload": payload(step),
-            })
+        let messages = [0, 1].map(|partition| PublishMessage {
+            topic: Some(Text(BALANCES.into())),
+            partition: Some(partition),
+            message_key: account.to_string().into(),
+            payload: payload(step).into(),
+            ..PublishMessage::default()
         });
-        let mut body = json!({"messages": messages});
+        let mut request = TransactionRequest {
+            messages: messages.into(),
+            ..TransactionRequest::default()
+        };
         if is_stale {
-            body["group"] = "departed".into();
-            body["member_id"] = "departed".into();
-            body["generation"] = 1.into();
-            body["offsets"] = json!([{"topic": BALANCES, "partition": 0, "offset": 0}]);
-        }
-        if !is_stale {
+            request.group = Some("departed".to_owned());
+            request.member_id = Some("departed".to_owned());
+            request.generation = Some(1);
+            request.offsets = vec![OffsetEntry {
+                topic: Some(BALANCES.to_owned()),
+                ..OffsetEntry::default()
+            }];
+        } else {
             // The outcome stays unknown if the round fails during the request.
             let mut balances = self.balances.borrow_mut();
             balances
@@ -152,8 +181,14 @@ impl Features {
                 .or_insert_with(|| [0].into())
                 .insert(step);
         }
-        let reply = api.send("POST", TRANSACTION, &body).await;
-        let is_unknown = reply.status == 0 || reply.json["outcome"] == "unknown";
+        let reply = api
+            .send(&transactions::run(TRANSACTIONAL_ID, &request))
+            .await;
+        let is_unknown = reply.status == 0
+            || reply
+                .problem
+                .as_ref()
+                .is_some_and(Problem::is_outcome_unknown);
         {
             let mut balances = self.balances.borrow_mut();
             let values = balances.entry(account).or_insert_with(|| [0].into());
@@ -168,7 +203,9 @@ impl Features {
         }
         if !reply.is_success() && reply.error_type() != "throttled" {
             // An empty transaction ends the earlier one.
-            api.post(TRANSACTION, json!({})).await?;
+            let empty = TransactionRequest::default();
+            api.call(&transactions::run(TRANSACTIONAL_ID, &empty))
+                .await?;
         }
         Ok(())
     }
@@ -181,9 +218,9 @@ impl Features {
         let _ = wait_until("the committed balances", async || {
             let mut latest = BTreeMap::new();
             for message in read_committed(api, BALANCES).await.unwrap_or_default() {
-                let parse = |field: &str| text(&message[field]).trim().parse::<u64>().ok();
-                let key = (parse("message_key"), number(&message["partition"]));
-                latest.insert(key, parse("payload").unwrap_or(u64::MAX));
+                let parse = |text: Option<String>| text?.trim().parse::<u64>().ok();
+                let key = (parse(message.message_key), message.partition);
+                latest.insert(key, parse(message.payload).unwrap_or(u64::MAX));
             }
             let balances = self.balances.borrow();
             let mismatches = balances.iter().filter(|(account, allowed)| {
@@ -205,11 +242,11 @@ impl Features {
         let _ = wait_until("the archived messages", async || {
             // The read fails if the mirror advances the log start in the meantime.
             for message in read_committed(api, ARCHIVE).await.unwrap_or_default() {
-                let offset = number(&message["offset"]);
+                let offset = message.offset;
                 let Some(&step) = missing.get(&offset) else {
                     continue;
                 };
-                if text(&message["message_id"]) == step.to_string()
+                if message.message_id == Some(step.to_string())
                     && (step >= first_step || download(api, offset).await? == payload(step))
                 {
                     missing.remove(&offset);
@@ -224,57 +261,69 @@ impl Features {
 
 /// The payload of an archived message, or the error of its download.
 async fn download(api: &Api, offset: u64) -> Result<String, Error> {
-    let path = format!("/v1/topics/{ARCHIVE}/partitions/0/messages/{offset}");
-    let message = api.get(&path).await?;
-    Ok(api
-        .transfer(text(&message["payload_ref"]["url"]), None)
-        .await
-        .body)
+    let message = api.call(&messages::read_one(ARCHIVE, 0, offset)).await?;
+    let link = message.payload_ref.ok_or_else(|| {
+        Error::new(format!(
+            "offset {offset} of {ARCHIVE} has no payload in the object store"
+        ))
+    })?;
+    Ok(api.download(&link.url).await.body)
+}
+
+/// The fields of a record that a mirror preserves.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Mirrored {
+    offset: u64,
+    timestamp_ms: Option<u64>,
+    key: Option<String>,
+    payload: Option<String>,
+    payload_base64: Option<String>,
 }
 
 /// The records of a topic that its mirror must have too. Compaction may differ between the clusters,
 /// so only the last record of each key of [`BALANCES`] counts.
-pub async fn contents(api: &Api, topic: &str) -> Result<BTreeMap<String, Vec<Value>>, Error> {
-    let fields = [
-        "offset",
-        "timestamp_ms",
-        "message_key",
-        "payload",
-        "payload_base64",
-    ];
-    let identity = if topic == BALANCES {
-        "message_key"
-    } else {
-        "offset"
-    };
-    let messages = read_committed(api, topic).await?.into_iter();
-    let records = messages.map(|message| {
-        let key = format!("{} {}", message["partition"], message[identity]);
-        (key, fields.map(|field| message[field].clone()).into())
-    });
+pub async fn contents(api: &Api, topic: &str) -> Result<BTreeMap<String, Mirrored>, Error> {
     let mut contents = BTreeMap::new();
-    contents.extend(records);
+    for message in read_committed(api, topic).await? {
+        let identity = if topic == BALANCES {
+            format!("{} {:?}", message.partition, message.message_key)
+        } else {
+            format!("{} {}", message.partition, message.offset)
+        };
+        let record = Mirrored {
+            offset: message.offset,
+            timestamp_ms: message.timestamp_ms,
+            key: message.message_key,
+            payload: message.payload,
+            payload_base64: message.payload_base64,
+        };
+        contents.insert(identity, record);
+    }
     Ok(contents)
 }
 
 /// Reads the committed messages of a topic until a fetch makes no progress.
-async fn read_committed(api: &Api, topic: &str) -> Result<Vec<Value>, Error> {
-    let (mut messages, mut offsets) = (Vec::new(), BTreeMap::<u64, u64>::new());
+async fn read_committed(api: &Api, topic: &str) -> Result<Vec<Message>, Error> {
+    let (mut found, mut offsets) = (Vec::new(), BTreeMap::<u32, u64>::new());
     loop {
-        let positions = offsets.iter();
-        let positions: Vec<_> = positions
-            .map(|(partition, offset)| json!({"partition": partition, "offset": offset}))
-            .collect();
-        let body = json!({"topic": topic, "isolation": "read_committed", "positions": positions});
-        let response = api.post("/v1/groups/audit/messages:fetch", body).await?;
-        messages.extend_from_slice(items(&response["messages"]));
+        let positions = offsets.iter().map(|(&partition, &offset)| Position {
+            partition,
+            offset,
+            ..Position::default()
+        });
+        let request = FetchRequest {
+            topic: Some(topic.to_owned()),
+            isolation: Some(Isolation::ReadCommitted),
+            positions: positions.collect(),
+            ..FetchRequest::default()
+        };
+        let response = api.call(&messages::fetch("audit", &request)).await?;
+        found.extend(response.messages);
         let before = offsets.clone();
-        let next = items(&response["next_offsets"]).iter();
-        offsets.extend(
-            next.map(|position| (number(&position["partition"]), number(&position["offset"]))),
-        );
+        let next = response.next_offsets.iter();
+        offsets.extend(next.map(|position| (position.partition, position.offset)));
         if offsets == before {
-            return Ok(messages);
+            return Ok(found);
         }
     }
 }

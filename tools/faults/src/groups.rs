@@ -2,10 +2,18 @@
 
 use std::cell::{Cell, RefCell};
 
+use corelog_client::api::dead_letters::{self, DeadLetterQuery, RedriveRequest};
+use corelog_client::api::groups::{
+    self, CommitRequest, CommitResponse, HeartbeatRequest, JoinRequest, LeaveRequest, OffsetEntry,
+};
+use corelog_client::api::messages::{self, FetchRequest};
+use corelog_client::api::problem::Retry;
+use corelog_client::api::publish::{self, PublishMessage, PublishRequest};
+use corelog_client::api::share::{self, AckRequest, NackRequest, SkipRequest};
+use corelog_client::api::{Operation, topics};
 use corelog_tools::Error;
-use serde_json::{Value, json};
 
-use super::api::{Api, items, number, text, wait_for, wait_until};
+use super::api::{Api, topic_request, wait_for, wait_until};
 use super::checks::{JobLedger, Observations};
 
 /// A lease or session that outlasts any row.
@@ -25,6 +33,13 @@ pub struct Job {
     receipt: String,
 }
 
+/// The result that a worker reports for its jobs.
+#[derive(Clone, Copy, Debug)]
+pub enum Settlement {
+    Ack,
+    Nack,
+}
+
 /// A `pause-key` topic with two partitions, and the worker of its share group.
 pub struct Jobs {
     api: Api,
@@ -39,15 +54,16 @@ pub struct Jobs {
 
 impl Jobs {
     pub async fn create(api: Api, topic: String) -> Result<Self, Error> {
-        let settings = json!({
-            "corelog.on_failure": "pause-key",
+        let attempts = ATTEMPTS.to_string();
+        let settings = [
+            ("corelog.on_failure", "pause-key"),
             // The checks put each job in a chosen partition.
-            "corelog.partitioner": "client",
-            "corelog.retry.max.attempts": ATTEMPTS.to_string(),
-            "corelog.retry.backoff.ms": "20",
-        });
-        let body = json!({"name": topic, "partitions": 2, "settings": settings});
-        api.post("/v1/topics", body).await?;
+            ("corelog.partitioner", "client"),
+            ("corelog.retry.max.attempts", &attempts),
+            ("corelog.retry.backoff.ms", "20"),
+        ];
+        let request = topic_request(&topic, 2, &settings);
+        api.call(&topics::create(&request)).await?;
         Ok(Self {
             api,
             group: format!("{topic}-workers"),
@@ -58,42 +74,59 @@ impl Jobs {
         })
     }
 
-    fn path(&self, rest: &str) -> String {
-        format!("/v1/groups/{}/{rest}", self.group)
-    }
-
     /// Publishes `count` jobs for each of these new keys.
     pub async fn publish(&self, partition: u32, keys: &[&str], count: u64) -> Result<(), Error> {
-        let mut messages = Vec::new();
-        for key in keys {
+        let mut request = PublishRequest::default();
+        for &key in keys {
             self.ledger.borrow_mut().publish(key, count);
-            messages.extend((0..count).map(
-                |job| json!({"partition": partition, "message_key": key, "payload": job.to_string()}),
-            ));
+            request
+                .messages
+                .extend((0..count).map(|job| PublishMessage {
+                    partition: Some(partition),
+                    message_key: key.into(),
+                    payload: job.to_string().into(),
+                    ..PublishMessage::default()
+                }));
         }
-        let path = format!("/v1/topics/{}/messages:publish", self.topic);
-        self.api.post(&path, json!({"messages": messages})).await?;
-        Ok(())
+        let operation = publish::publish(&self.topic, &request);
+        self.api
+            .call_all(&operation, |response| response.failed)
+            .await
+            .map(drop)
     }
 
     /// Leases the available jobs.
     pub async fn fetch(&self, lease_ms: u64) -> Result<Vec<Job>, Error> {
-        let body = json!({"topic": self.topic, "lease_ms": lease_ms, "max_wait_ms": 100});
-        let response = self.api.post(&self.path("messages:fetch"), body).await?;
-        let jobs = items(&response["messages"]).iter().map(|message| {
-            let job = Job {
-                key: text(&message["message_key"]).to_owned(),
-                number: text(&message["payload"])
-                    .parse()
-                    .unwrap_or(u64::from(u32::MAX)),
-                attempt: number(&message["attempt"]),
-                receipt: text(&message["receipt"]).to_owned(),
+        let request = FetchRequest {
+            topic: Some(self.topic.clone()),
+            lease_ms: Some(lease_ms),
+            max_wait_ms: Some(100),
+            ..FetchRequest::default()
+        };
+        let response = self
+            .api
+            .call(&messages::fetch(&self.group, &request))
+            .await?;
+        let mut jobs = Vec::new();
+        for message in response.messages {
+            let Some(delivery) = message.delivery else {
+                return Err(Error::new(format!(
+                    "a leased message has no receipt: {message:?}"
+                )));
             };
-            let mut ledger = self.ledger.borrow_mut();
-            ledger.deliver(&job.key, job.number, job.attempt);
-            job
-        });
-        Ok(jobs.collect())
+            let number = message.payload.and_then(|payload| payload.parse().ok());
+            let job = Job {
+                key: message.message_key.unwrap_or_default(),
+                number: number.unwrap_or(u64::from(u32::MAX)),
+                attempt: delivery.attempt.into(),
+                receipt: delivery.receipt,
+            };
+            self.ledger
+                .borrow_mut()
+                .deliver(&job.key, job.number, job.attempt);
+            jobs.push(job);
+        }
+        Ok(jobs)
     }
 
     /// Leases jobs until there are at least `count`.
@@ -114,25 +147,31 @@ impl Jobs {
             ledger.apply(&job.key, job.number);
             ledger.release(&job.key, job.number);
         }
-        self.settle("ack", jobs).await.map(drop)
+        self.settle(Settlement::Ack, jobs).await.map(drop)
     }
 
     /// Sends an `ack` or a `nack`. Returns `false` if the leases had ended.
-    pub async fn settle(&self, action: &str, jobs: &[Job]) -> Result<bool, Error> {
+    pub async fn settle(&self, settlement: Settlement, jobs: &[Job]) -> Result<bool, Error> {
         if jobs.is_empty() {
             return Ok(true);
         }
-        let receipts: Vec<_> = jobs.iter().map(|job| &job.receipt).collect();
-        let (path, body) = (
-            self.path(&format!("messages:{action}")),
-            json!({"receipts": receipts}),
-        );
+        let receipts = jobs.iter().map(|job| job.receipt.clone()).collect();
+        let operation = match settlement {
+            Settlement::Ack => share::ack(&self.group, &AckRequest { receipts }),
+            Settlement::Nack => {
+                let request = NackRequest {
+                    receipts,
+                    ..NackRequest::default()
+                };
+                share::nack(&self.group, &request)
+            }
+        };
         let reply = wait_for("a settlement", async || {
-            let reply = self.api.retry("POST", &path, &body).await?;
-            let mut retries = items(&reply.json["results"])
-                .iter()
-                .map(|result| &result["error"]["retry"]);
-            let is_final = retries.all(|retry| retry.is_null() || retry == "never");
+            let reply = self.api.retry(&operation).await?;
+            let results = reply.content.iter().flat_map(|response| &response.results);
+            let is_final = results
+                .filter_map(|result| result.error.as_ref())
+                .all(|error| error.retry == Retry::Never);
             Ok(is_final.then_some(reply))
         });
         let reply = reply.await?;
@@ -151,7 +190,7 @@ impl Jobs {
         wait_until("the attempts of the poison message", async || {
             let jobs = self.fetch(LONG_MS).await?.into_iter();
             let (failed, others): (Vec<_>, Vec<_>) = jobs.partition(|job| job.key == "poison");
-            self.settle("nack", &failed).await?;
+            self.settle(Settlement::Nack, &failed).await?;
             self.complete(&others).await?;
             attempts += failed.len() as u64;
             completed += others.len();
@@ -160,20 +199,29 @@ impl Jobs {
         .await?;
         // Only a job that overtakes the dead letter can be delivered now.
         self.fetch(LONG_MS).await?;
-        let path = self.path(&format!("dead-letters?topic={}", self.topic));
+        let query = DeadLetterQuery {
+            topic: self.topic.clone(),
+            ..DeadLetterQuery::default()
+        };
         wait_until("the dead letter", async || {
-            let reply = self.api.send("GET", &path, &Value::Null).await;
-            let listed = items(&reply.json["dead_letters"]).len();
+            let reply = self
+                .api
+                .send(&dead_letters::list(&self.group, &query))
+                .await;
+            let listed = reply.ok().map_or(0, |list| list.dead_letters.len());
             self.dead_letters.set(listed as u64);
             Ok(listed > 0)
         })
         .await?;
-        let path = self.path(&format!("paused-keys?topic={}", self.topic));
         wait_for("the paused key", async || {
-            let paused = self.api.get(&path).await?;
-            let mut paused = items(&paused["paused"]).iter();
-            let poison = paused.find(|key| key["message_key"] == "poison");
-            Ok(poison.map(|key| number(&key["waiting"])))
+            let list = self
+                .api
+                .call(&share::paused_keys(&self.group, &self.topic))
+                .await?;
+            let mut paused = list.paused.into_iter();
+            let poison =
+                paused.find(|key| matches!(&key.message_key, Some(Some(key)) if key == "poison"));
+            Ok(poison.map(|key| key.waiting))
         })
         .await
     }
@@ -183,13 +231,25 @@ impl Jobs {
         self.ledger.borrow_mut().apply("poison", 0);
         self.ledger.borrow_mut().release("poison", 0);
         self.skipped.set(1);
-        let body = json!({"topic": self.topic, "partition": 0, "message_key": "poison"});
-        self.api.post(&self.path("keys:skip"), body).await.map(drop)
+        let request = SkipRequest {
+            topic: self.topic.clone(),
+            partition: Some(0),
+            message_key: "poison".into(),
+            ..SkipRequest::default()
+        };
+        self.api
+            .call(&share::skip(&self.group, &request))
+            .await
+            .map(drop)
     }
 
     pub async fn redrive(&self) -> Result<(), Error> {
-        let body = json!({"topic": self.topic});
-        self.api.post(&self.path("redrives"), body).await.map(drop)
+        let request = RedriveRequest {
+            topic: self.topic.clone(),
+            ..RedriveRequest::default()
+        };
+        let operation = dead_letters::start_redrive(&self.group, request);
+        self.api.call(&operation).await.map(drop)
     }
 
     /// Completes the remaining jobs, and adds the findings of the ledger to `observations`.
@@ -212,11 +272,11 @@ impl Jobs {
     }
 
     pub async fn delete(&self) {
-        self.api.delete("groups", &[&self.group]).await;
-        self.api.delete("topics", &[&self.topic]).await;
+        self.api.delete_group(&self.group).await;
+        self.api.delete_topic(&self.topic).await;
         if self.dead_letters.get() > 0 {
             let dead_letters = format!("{}.{}.dlq", self.topic, self.group);
-            self.api.delete("topics", &[&dead_letters]).await;
+            self.api.delete_topic(&dead_letters).await;
         }
     }
 }
@@ -225,7 +285,7 @@ impl Jobs {
 #[derive(Clone, Debug)]
 pub struct Member {
     pub id: String,
-    pub generation: u64,
+    pub generation: u32,
 }
 
 /// A consumer group whose partition has changed its owner.
@@ -247,19 +307,19 @@ impl FencedGroup {
         }
     }
 
-    fn path(&self, rest: &str) -> String {
-        format!("/v1/groups/{}{rest}", self.name)
-    }
-
     /// Lets one member commit and leave, and a second one commit a later offset. Returns the second.
     pub async fn change_owner(&self) -> Result<Member, Error> {
-        let path = self.path("/offsets:commit");
         let former = self.join(None).await?;
-        self.api.post(&path, self.commit(&former, 1)).await?;
+        let commit = self.commit(&former, 1);
+        self.api
+            .call_all(&commit, |response| response.failed)
+            .await?;
         self.leave(&former).await;
         let owner = self.join(None).await?;
         let commit = self.commit(&owner, OWNER_OFFSET);
-        self.api.post(&path, commit).await?;
+        self.api
+            .call_all(&commit, |response| response.failed)
+            .await?;
         let outdated = Member {
             generation: former.generation,
             ..owner.clone()
@@ -270,44 +330,65 @@ impl FencedGroup {
 
     /// Joins as a new member, or rejoins.
     pub async fn join(&self, member: Option<&Member>) -> Result<Member, Error> {
-        let mut body = json!({"topics": [self.topic], "session_timeout_ms": LONG_MS});
-        if let Some(member) = member {
-            body["member_id"] = member.id.as_str().into();
-        }
-        let joined = self.api.post(&self.path("/members:join"), body).await?;
+        let request = JoinRequest {
+            topics: vec![self.topic.clone()],
+            session_timeout_ms: Some(LONG_MS as u32),
+            member_id: member.map(|member| member.id.clone()),
+            ..JoinRequest::default()
+        };
+        let joined = self.api.call(&groups::join(&self.name, &request)).await?;
         Ok(Member {
-            id: text(&joined["member_id"]).to_owned(),
-            generation: number(&joined["generation"]),
+            id: joined.member_id,
+            generation: joined.generation,
         })
     }
 
     /// A failure only prevents the deletion of the group.
     pub async fn leave(&self, member: &Member) {
-        let (path, body) = (self.path("/members:leave"), json!({"member_id": member.id}));
-        let _ = self.api.retry("POST", &path, &body).await;
+        let request = LeaveRequest {
+            member_id: Some(member.id.clone()),
+            instance_id: None,
+        };
+        let _ = self.api.retry(&groups::leave(&self.name, &request)).await;
     }
 
     /// Whether the coordinator asks this member to rejoin.
     pub async fn is_rebalancing(&self, member: &Member) -> Result<bool, Error> {
-        let body = json!({"member_id": member.id, "generation": member.generation});
-        let path = self.path("/members:heartbeat");
-        let reply = self.api.retry("POST", &path, &body).await?;
+        let request = HeartbeatRequest {
+            member_id: member.id.clone(),
+            generation: member.generation,
+            instance_id: None,
+        };
+        let reply = self
+            .api
+            .retry(&groups::heartbeat(&self.name, &request))
+            .await?;
         Ok(reply.error_type() == "rebalance_in_progress")
     }
 
-    fn commit(&self, member: &Member, offset: u64) -> Value {
-        json!({
-            "member_id": member.id, "generation": member.generation,
-            "topic": self.topic, "offsets": [{"partition": 0, "offset": offset}],
-        })
+    fn commit(&self, member: &Member, offset: u64) -> Operation<CommitResponse<'static>> {
+        let request = CommitRequest {
+            topic: Some(self.topic.clone()),
+            offsets: vec![OffsetEntry {
+                partition: 0,
+                offset,
+                ..OffsetEntry::default()
+            }],
+            member_id: Some(member.id.clone()),
+            generation: Some(member.generation),
+            instance_id: None,
+        };
+        groups::commit(&self.name, &request)
     }
 
     /// Commits with each stale identity, and checks the committed offset.
     pub async fn probe(&self, observations: &RefCell<Observations>) -> Result<(), Error> {
-        let (path, stale) = (self.path("/offsets:commit"), self.stale.borrow().clone());
+        let stale = self.stale.borrow().clone();
         for member in &stale {
-            let commit = self.commit(member, OWNER_OFFSET + 1);
-            let reply = self.api.retry("POST", &path, &commit).await?;
+            let reply = self
+                .api
+                .retry(&self.commit(member, OWNER_OFFSET + 1))
+                .await?;
             if !reply.is_success() && reply.error_type() != "unknown_member_id" {
                 reply.require_error("illegal_generation")?;
             }
@@ -323,8 +404,8 @@ impl FencedGroup {
 
 /// The offset that a group with one topic has committed for partition 0.
 pub async fn committed_offset(api: &Api, group: &str) -> Result<Option<u64>, Error> {
-    let group = api.get(&format!("/v1/groups/{group}")).await?;
-    let mut partitions = items(&group["partitions"]).iter();
-    let first = partitions.find(|partition| partition["partition"] == 0);
-    Ok(first.and_then(|partition| partition["committed_offset"].as_u64()))
+    let group = api.call(&groups::describe(group)).await?;
+    let mut partitions = group.partitions.iter();
+    let first = partitions.find(|partition| partition.partition == 0);
+    Ok(first.and_then(|partition| partition.committed_offset))
 }

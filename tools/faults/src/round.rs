@@ -6,17 +6,17 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use corelog_bench::scenario::{Load, LoadTarget, Runner, SharedLoad, new_topic};
+use corelog_client::api::cluster::{self, ClusterChange};
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::{Client, Consumer};
 use corelog_client::wire::FindCoordinatorRequest;
 use corelog_tools::Error;
 use corelog_tuning::scenario::{GroupSpec, LoadSpec, Scenario, TopicSpec};
-use serde_json::json;
 use tokio::task::{LocalSet, spawn_local};
 
 use super::api::{Api, wait_until, wait_within};
 use super::checks::{Attribution, Observations, Rule};
-use super::cluster::{BROKERS, Cluster};
+use super::cluster::{BROKERS, Cluster, move_leader};
 use super::features::Features;
 use super::groups::{FencedGroup, Jobs, LONG_MS, Member};
 use super::rows::{Fault, Row, Target};
@@ -127,11 +127,9 @@ pub async fn run(cluster: &Cluster, plan: RoundPlan, features: Option<&Features>
 pub async fn delete_topics(cluster: &Cluster, number: usize) {
     for (tenant, prefix) in [(0, "orders"), (0, "jobs"), (1, "tasks")] {
         let (api, topic) = (cluster.user(tenant, 1), format!("{prefix}-{number}"));
-        let others = [
-            format!("{topic}-payloads"),
-            format!("{topic}.{topic}-workers.dlq"),
-        ];
-        api.delete("topics", &[&topic, &others[0], &others[1]])
+        api.delete_topic(&topic).await;
+        api.delete_topic(&format!("{topic}-payloads")).await;
+        api.delete_topic(&format!("{topic}.{topic}-workers.dlq"))
             .await;
     }
 }
@@ -331,10 +329,8 @@ impl Round<'_> {
     pub async fn move_leaders(&self, to: u32) -> Result<(), Error> {
         let topic = format!("{}/{}", TENANTS[0], self.topic);
         for partition in 0..PARTITIONS {
-            let change =
-                json!({"change": "move_leader", "topic": topic, "partition": partition, "to": to});
             let operator = self.cluster.operator(self.observer);
-            operator.post("/v1/cluster/changes", change).await?;
+            operator.call(&move_leader(&topic, partition, to)).await?;
         }
         Ok(())
     }
@@ -344,8 +340,8 @@ impl Round<'_> {
         let operator = self.cluster.operator(self.observer);
         // The controller would otherwise spread the leaders again.
         for broker in BROKERS.into_iter().filter(|id| *id != self.victim) {
-            let change = json!({"change": "cordon", "broker": broker});
-            operator.post("/v1/cluster/changes", change).await?;
+            let cordon = cluster::change(&ClusterChange::Cordon { broker });
+            operator.call(&cordon).await?;
         }
         self.request_leadership().await;
         self.wait_until_victim_leads().await
@@ -398,13 +394,9 @@ impl Round<'_> {
             (format!("{}/{}", TENANTS[0], self.topic), PARTITIONS),
         ] {
             for partition in 0..partitions {
-                let change = json!({
-                    "change": "move_leader", "topic": topic, "partition": partition, "to": self.victim,
-                });
+                let change = move_leader(&topic, partition, self.victim);
                 let operator = operator.clone();
-                moves.push(spawn_local(async move {
-                    operator.send("POST", "/v1/cluster/changes", &change).await
-                }));
+                moves.push(spawn_local(async move { operator.send(&change).await }));
             }
         }
         for request in moves {
@@ -559,10 +551,9 @@ impl Round<'_> {
 
     async fn delete(&self) {
         self.fenced.leave(&self.owner).await;
-        self.api
-            .delete("groups", &[&self.fenced.name, &self.group()])
-            .await;
-        self.api.delete("topics", &[&self.topic]).await;
+        self.api.delete_group(&self.fenced.name).await;
+        self.api.delete_group(&self.group()).await;
+        self.api.delete_topic(&self.topic).await;
         self.jobs.delete().await;
     }
 }

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use corelog_bench::processes::Processes;
 use corelog_bench::scenario::splitmix64;
+use corelog_canary::Summary;
 use corelog_tools::{Error, StopRequest};
 use serde::Serialize;
-use serde_json::Value;
 
-use super::api::{number, wait_until};
+use super::api::wait_until;
 use super::checks::Trend;
 use super::cluster::{BROKERS, Cluster};
 use super::companions::{CANARY, Companions};
@@ -71,7 +71,7 @@ pub struct SoakResult {
     /// The increase of the counters that show which features were used.
     pub features: BTreeMap<&'static str, u64>,
     /// The summary of `corelog canary --json`. Absent if the soak ended early.
-    pub canary: Option<Value>,
+    pub canary: Option<Summary>,
     /// The records that were equal in the source and in the mirror at the end.
     pub mirrored_records: u64,
     /// Resources that grew, features that were not exercised, and findings of the canary and of the
@@ -275,20 +275,17 @@ impl Soak {
 }
 
 /// Returns a violation unless the canary has verified every acknowledged message.
-fn judge_canary(summary: &Value) -> Option<String> {
-    let mut unverified = summary["unverified"].as_object().into_iter().flatten();
-    let is_passed = summary["violations"] == 0
-        && summary["is_complete"] == true
-        && number(&summary["verified"]) > 0
-        && unverified.all(|(_, count)| count == 0);
-    (!is_passed).then(|| format!("the canary failed: {summary}"))
+fn judge_canary(summary: &Summary) -> Option<String> {
+    let is_passed = summary.violations == 0
+        && summary.is_complete
+        && summary.verified > 0
+        && summary.unverified.values().all(|count| *count == 0);
+    (!is_passed).then(|| format!("the canary failed: {summary:?}"))
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-
-    use serde_json::json;
 
     use super::*;
     use crate::ROWS;
@@ -334,19 +331,23 @@ mod tests {
 
     #[test]
     fn canary_must_verify_every_message() {
-        let passed = json!({
-            "violations": 0, "is_complete": true, "verified": 9, "unverified": {"expired": 0},
-        });
+        let passed = Summary {
+            is_complete: true,
+            verified: 9,
+            unverified: [("expired".into(), 0)].into(),
+            ..Summary::default()
+        };
         assert_eq!(judge_canary(&passed), None);
-        for (field, value) in [
-            ("violations", json!(1)),
-            ("is_complete", json!(false)),
-            ("verified", json!(0)),
-            ("unverified", json!({"expired": 1})),
-        ] {
+        let changes: [fn(&mut Summary); 4] = [
+            |summary| summary.violations = 1,
+            |summary| summary.is_complete = false,
+            |summary| summary.verified = 0,
+            |summary| summary.unverified = [("expired".into(), 1)].into(),
+        ];
+        for change in changes {
             let mut summary = passed.clone();
-            summary[field] = value;
-            assert!(judge_canary(&summary).is_some(), "{summary}");
+            change(&mut summary);
+            assert!(judge_canary(&summary).is_some(), "{summary:?}");
         }
     }
 }
