@@ -13,5 +13,6 @@ mod group_growth;
 mod http;
 mod kafka;
 mod native_client;
+mod payloads;
 mod security;
 mod service;

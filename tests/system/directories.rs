@@ -31,10 +31,9 @@ use corelog_harness::access::Access;
 use corelog_harness::broker::{Broker, Options, binary};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::{http, kafka, message_api, wait};
+use corelog_steps::kafka::transactions::Producer;
 use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, ErrorCode};
 use serde_json::{Value, json};
-
-use crate::kafka::transactions::Producer;
 
 /// Environment variable with the path at which to save a new archive.
 const ARCHIVE_PATH_VARIABLE: &str = "CORELOG_WRITE_DIRECTORY";

@@ -10,6 +10,7 @@ use corelog_harness::zones::load::{self, Load};
 use corelog_harness::{http, wait};
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::transactions::create_sparse_topic;
+use corelog_steps::kafka::transactions::Producer;
 use corelog_steps::security::OPERATOR;
 use corelog_wire::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
@@ -19,7 +20,6 @@ use corelog_wire::{
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
-use crate::kafka::transactions::Producer;
 use crate::security::Setup;
 
 /// A `corelog mirror` process, which is killed on drop.

@@ -5,10 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{ManifestSummary, RemoteLog, TopicSettings};
 use corelog_engine::tier::TopicState;
-use corelog_engine::tier::format::{Manifest, ObjectName, TopicDescription, decode, encode};
+use corelog_engine::tier::format::decode;
 use corelog_harness::broker::{Broker, Options, binary};
 use corelog_harness::kafka::Connection;
 use corelog_harness::object_store::{S3Server, directory_arguments, files};
@@ -17,11 +15,14 @@ use corelog_harness::wait;
 use corelog_harness::zones::{BrokerSpec, TestCluster, leader};
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::transactions::transact;
+use corelog_steps::payloads::{
+    LARGE_BYTES, assert_refers_to, object_header, put, sample, sha256, success,
+};
+use corelog_steps::restore::{write_expired_topic, write_manifest};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
-use crate::payloads::{LARGE_BYTES, assert_refers_to, put, sample, sha256, success};
 
 const TOPIC: &str = "/v1/topics/events";
 
@@ -208,7 +209,7 @@ fn restore_and_use(arguments: Vec<String>, zones: &[&'static str], directory: Op
         );
         assert!([read(target, 15..35), read(target, 325..380)] == expected);
         assert_refers_to(&message(target, 329), &sample(LARGE_BYTES, 1));
-        let object = crate::payloads::object_header(&expected[0][15]);
+        let object = object_header(&expected[0][15]);
         target.post(&format!("{TOPIC}/downloads"), json!({ "object": object }));
         let time_ms = &expected[1][25]["timestamp_ms"];
         let first = expected[1]
@@ -317,52 +318,6 @@ fn incomplete_restore_keeps_its_payloads_and_resumes() {
         store(&target, "check events").0.pop().unwrap()["missing"],
         1
     );
-}
-
-/// Writes the manifest of a topic of another cluster, whose records have expired. Returns a request to restore it.
-pub fn write_expired_topic(directory: &Path) -> Value {
-    write_manifest(directory, 0, |_| {})
-}
-
-/// Like [`write_expired_topic`], for any partition and description.
-fn write_manifest(
-    directory: &Path,
-    partition: u32,
-    edit: impl FnOnce(&mut TopicDescription),
-) -> Value {
-    let (cluster, topic) = ("1".repeat(32), TopicId([2; 16]));
-    let configs = [("remote.storage.enable".into(), Some("true".into()))];
-    let mut manifest = Manifest {
-        log: RemoteLog {
-            end: Offset(1),
-            manifest: Some(ManifestSummary::default()),
-            ..RemoteLog::default()
-        },
-        topic: TopicDescription {
-            partitions: 1,
-            has_slot_map: Some(true),
-            settings: TopicSettings::default().with_configs(&configs).unwrap().0,
-            ..TopicDescription::default()
-        },
-        ..Manifest::default()
-    };
-    edit(&mut manifest.topic);
-    let id = PartitionId {
-        topic,
-        partition: PartitionIndex(partition),
-    };
-    let path = directory
-        .join(&cluster)
-        .join(ObjectName::manifest_of(&manifest.log).unwrap().path(id));
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    fs::write(path, encode(&manifest)).unwrap();
-    json!({
-        "cluster_id": cluster,
-        "topic_id": topic.to_string(),
-        "tenant": "default",
-        "name": "restored",
-        "settings": { "retention.ms": "-1" },
-    })
 }
 
 #[test]

@@ -14,12 +14,12 @@ use corelog_harness::object_store::directory_arguments;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
 use corelog_harness::zones::{TestCluster, leader};
+use corelog_steps::payloads::{LARGE_BYTES, assert_refers_to, put, sample, sha256, success};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
 use crate::is_long;
-use crate::payloads::{LARGE_BYTES, assert_refers_to, put, sample, sha256, success};
 use crate::request_costs::records::plant_in;
 use crate::{mirror, restore};
 

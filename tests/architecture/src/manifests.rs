@@ -92,6 +92,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corelog-tools",
             "corelog-cluster",
             "corelog-bench",
+            "corelog-canary",
         ],
     ),
     ("corelog", ALL),
@@ -116,6 +117,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "corelog-steps",
         &[
             "corelog-batch",
+            "corelog-engine",
             "corelog-wire",
             "corelog-client",
             "corelog-harness",

@@ -4,6 +4,7 @@ mod administration;
 mod descriptions;
 mod groups;
 mod producers;
+mod transactions;
 mod validation;
 
 use std::io::{Read, Write};

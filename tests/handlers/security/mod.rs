@@ -1,8 +1,10 @@
-//! Tests of authentication and authorization.
+//! Tests of authentication, authorization and quotas.
 
+mod access_matrix;
 mod authentication;
 mod authorization;
 mod native_client;
+mod quotas;
 mod tokens;
 
 use corelog_fixture::Cluster;

@@ -47,6 +47,8 @@ pub trait Deployment: Sync {
 
     fn default_settings() -> Self::Settings;
 
+    fn set_object_store(settings: &mut Self::Settings, url: String);
+
     /// Starts one broker with two cores.
     fn start_standalone() -> Self;
 

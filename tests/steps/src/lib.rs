@@ -13,5 +13,7 @@ pub mod kafka;
 mod message;
 pub mod native_client;
 pub mod partitions;
+pub mod payloads;
 mod process;
+pub mod restore;
 pub mod security;

@@ -53,6 +53,10 @@ impl Deployment for TestCluster {
         Flags::new()
     }
 
+    fn set_object_store(flags: &mut Flags, url: String) {
+        flags.insert("--object-store-url".into(), url);
+    }
+
     fn start_standalone() -> Self {
         Self::standalone(Broker::start_default())
     }

@@ -14,13 +14,13 @@ use corelog_harness::object_store::files;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
 use corelog_harness::zones::{BrokerSpec, TestCluster};
+use corelog_steps::kafka::transactions::Producer;
 use corelog_wire::{ErrorCode, FetchPartition, FetchRequest, FetchTopic};
 use serde_json::{Value, json};
 
 use super::damaged_disks::assert_startup_fails;
 use crate::delivery::Fixture;
 use crate::is_long;
-use crate::kafka::transactions::Producer;
 use Damage::{Emptied, Foreign, Older, Removed, Truncated, Zeroed};
 use Role::{Data, Identity, Journal, Metadata, Object, Rebuildable};
 

@@ -4,7 +4,7 @@ mod administration;
 mod edge_values;
 mod groups;
 mod timestamps;
-pub mod transactions;
+mod transactions;
 
 use corelog_harness::broker::Broker;
 use corelog_wire::{ApiVersionsRequest, ErrorCode, LeaderEpochEndOffset};

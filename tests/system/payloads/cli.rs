@@ -8,10 +8,11 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corelog_harness::wait;
+use corelog_steps::payloads::{LARGE_BYTES, sample};
 use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
-use super::{Fixture, LARGE_BYTES, sample};
+use super::Fixture;
 use crate::security::Setup;
 
 /// Runs a script with the operator's profile in the fixture's directory. It must succeed.

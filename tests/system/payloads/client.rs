@@ -19,10 +19,11 @@ use corelog_client::transport::{
 use corelog_client::wire::ErrorCode;
 use corelog_harness::object_store::{Fault, S3Server};
 use corelog_harness::wait;
+use corelog_steps::payloads::{LARGE_BYTES, sample};
 use corelog_steps::security::{OPERATOR, password};
 use serde_json::json;
 
-use super::{Fixture, LARGE_BYTES, sample};
+use super::Fixture;
 use crate::runtimes::{on_both_runtimes, on_tokio};
 use crate::security::Setup;
 

@@ -507,7 +507,7 @@ fn record_of_an_earlier_version_with_too_many_headers_is_read_within_the_budget(
 #[test]
 fn repeated_object_header_yields_no_foreign_payload() {
     let mut fixture = payloads::Fixture::start(Setup::standalone());
-    let secret = payloads::sample(1_000, 1);
+    let secret = corelog_steps::payloads::sample(1_000, 1);
     let session = fixture.upload("videos", &secret);
     assert_eq!(fixture.publish("videos", &session).status, 200);
     let foreign = header(OBJECT, session["upload_id"].as_str().unwrap());

@@ -1,6 +1,5 @@
-//! Tests of TLS, authentication, authorization, tenants and quotas.
+//! Tests of TLS, authentication, authorization and tenants.
 
-mod access_matrix;
 pub mod authorization;
 mod authentication;
 mod procedures;
@@ -10,7 +9,6 @@ mod hot_keys;
 mod kafka_conformance;
 mod listeners;
 mod peer_tls;
-mod quotas;
 mod third_party_clients;
 mod tls;
 mod tenants;

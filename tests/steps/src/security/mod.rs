@@ -75,6 +75,12 @@ impl<D: Deployment> Setup<D> {
         }
     }
 
+    /// Uses `directory` as the object store.
+    pub fn object_store(self, directory: &Path) -> Self {
+        let url = format!("file://{}", directory.display());
+        self.configure(|settings| D::set_object_store(settings, url))
+    }
+
     /// Changes other settings of the brokers.
     pub fn configure(mut self, change: impl FnOnce(&mut D::Settings)) -> Self {
         change(&mut self.settings);

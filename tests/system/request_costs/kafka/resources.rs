@@ -11,11 +11,11 @@ use corelog_engine::limits::{
 use corelog_harness::{kafka, wait};
 use corelog_net::kafka::group_heartbeats::SHARE_MEMBER_ID_BYTES_MAX;
 use corelog_steps::message;
+use corelog_steps::payloads;
 use corelog_steps::security::password;
 use corelog_wire::*;
 use serde_json::{Value as Json, json};
 
-use crate::payloads;
 use crate::request_costs::{ADMIN, Fixture, TENANT, TOPIC};
 
 /// The groups by their use, because a group has one type.

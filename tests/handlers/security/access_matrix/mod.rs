@@ -10,17 +10,17 @@ use std::collections::BTreeMap;
 use std::io;
 
 use corelog_harness::access::Access;
-use corelog_harness::object_store::directory_arguments;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::{kafka, wait};
 use corelog_net::http::ROUTES;
+use corelog_steps::payloads;
+use corelog_steps::restore::write_expired_topic;
 use corelog_steps::security::OPERATOR;
 use corelog_steps::security::authorization::assert_audited;
 use corelog_wire::{API_VERSIONS, ApiKey, FindCoordinatorRequest};
 use serde_json::{Value, json};
 
 use super::{Secured, Setup};
-use crate::payloads;
 
 /// The admin of `shop`. No request contains the word `hidden`, so no response may contain it.
 const OWNER: &str = "hidden-admin";
@@ -624,8 +624,7 @@ fn call_with_permission(secured: &Secured, mut target: Target) {
 #[test]
 fn every_api_and_route_enforces_its_permission() {
     let store = Scratch::new("corelog-payloads").unwrap();
-    let arguments = directory_arguments(store.path());
-    let secured = Setup::zones().flag(&arguments[0], &arguments[1]).start();
+    let secured = Setup::zones().object_store(store.path()).start();
     for tenant in ["shop", "bank", "spare", "hidden-tenant"] {
         secured.create_tenant(tenant);
     }
@@ -643,8 +642,8 @@ fn every_api_and_route_enforces_its_permission() {
         "shop",
         &json!({ "ingress_bytes_per_s": HIDDEN_NUMBER.parse::<u64>().unwrap() }),
     );
-    secured.cluster.wait_fully_replicated().unwrap();
-    let target = Target::seed(&secured, crate::restore::write_expired_topic(store.path()));
+    secured.cluster.wait_fully_replicated();
+    let target = Target::seed(&secured, write_expired_topic(store.path()));
     // A description omits the values of a broker that responds late.
     let before = wait::for_value("the state is stable", || {
         Some(state(&secured)).filter(|snapshot| *snapshot == state(&secured))

@@ -626,11 +626,10 @@ fn disk_pressure_restricts_low_priority_and_over_quota_tenants_first() {
         Tenant::new(&secured, name, quotas.clone());
     }
     secured.change("PATCH", "/v1/tenants/low", &json!({"priority": "low"}));
-    let broker = &mut secured.cluster.brokers[0];
-    broker.stop().unwrap();
-    broker.set_argument("--disk-low-free-bytes", &(1_u64 << 50).to_string());
-    broker.set_argument("--disk-full-free-bytes", "1048576");
-    broker.restart().unwrap();
+    secured.cluster.brokers[0].restart_with(|options| {
+        options.resources.disk_low_free_bytes = Some(1 << 50);
+        options.resources.disk_full_free_bytes = Some(1 << 20);
+    });
     wait::until("the disk is under pressure", || {
         secured.counter("corelog_disk_pressure") == 2
     });

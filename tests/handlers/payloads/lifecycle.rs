@@ -4,22 +4,21 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use corelog_harness::wait;
+use corelog_steps::payloads::{
+    LARGE_BYTES, assert_refers_to, error, get, object_header, put, sample, split_url, success,
+};
 use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
-use super::{
-    Fixture, LARGE_BYTES, assert_refers_to, error, get, object_header, put, sample, split_url,
-    success,
-};
+use super::Fixture;
 use crate::security::Setup;
 
 /// Brokers that collect garbage within seconds.
 fn start(setup: Setup) -> Fixture {
-    Fixture::start(
-        setup
-            .flag("--object-url-ttl-ms", 4_000)
-            .flag("--object-grace-ms", 4_500),
-    )
+    Fixture::start(setup.configure(|options| {
+        options.store_settings.url_ttl_ms = 4_000;
+        options.store_settings.grace_ms = 4_500;
+    }))
 }
 
 fn delete_messages(fixture: &Fixture, topic: &str, end_offset: u64) {
@@ -181,36 +180,6 @@ fn dead_letter_of_a_consumer_group_keeps_its_payload() {
     assert_refers_to(&dead_letter(&fixture, "readers"), &body);
     delete_messages(&fixture, "videos.readers.dlq", 1);
     wait_for_objects(&fixture, 0);
-}
-
-#[test]
-fn sessions_urls_and_payloads_survive_the_loss_of_a_zone() {
-    let mut fixture = Fixture::start(Setup::zones());
-    let body = sample(LARGE_BYTES, 1);
-    success(&fixture.publish_raw("videos", &body));
-    // Some of these sessions are in partitions of the catalog that the first broker leads.
-    let sessions = Vec::from_iter((0..12).map(|_| fixture.open("videos", &body)));
-    fixture.secured.cluster.wait_fully_replicated().unwrap();
-    fixture.secured.cluster.brokers[0].kill9().unwrap();
-    for mut session in sessions {
-        session["url"] = format!(
-            "http://{}{}",
-            fixture.secured.broker(1).http_address(),
-            split_url(&session["url"]).1
-        )
-        .into();
-        success(&put(&session, &body));
-        success(&fixture.publish("videos", &session));
-    }
-    success(&fixture.publish_raw("videos", &body));
-    for offset in [0, 12, 13] {
-        let message = fixture.message("videos", offset);
-        assert_refers_to(&message, &body);
-        fixture.call(
-            "topics/videos/downloads",
-            json!({ "object": object_header(&message) }),
-        );
-    }
 }
 
 #[test]

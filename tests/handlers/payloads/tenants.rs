@@ -2,15 +2,16 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use corelog_harness::wait;
+use corelog_steps::payloads::{
+    LARGE_BYTES, assert_refers_to, error, object_header, put, sample, sha256, split_url, success,
+};
 use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
-use super::{
-    Fixture, LARGE_BYTES, assert_refers_to, error, object_header, put, sample, sha256, split_url,
-    success,
-};
+use super::Fixture;
 use crate::security::Setup;
 
 /// Adds the tenant `shop` with the topic `videos`, and continues as its admin.
@@ -128,11 +129,7 @@ fn quotas_limit_stored_payloads_and_transfer_rates() {
 
 #[test]
 fn stalled_uploads_time_out_and_leave_transfers_for_other_tenants() {
-    let mut fixture = start(
-        Setup::standalone()
-            .cores(1)
-            .flag("--memory-bytes-per-core", 64 << 20),
-    );
+    let mut fixture = start(Setup::standalone().cores(1));
     let body = sample(4 << 20, 1);
     let session = fixture.open("videos", &body);
     let (address, path) = split_url(&session["url"]);
@@ -152,6 +149,11 @@ fn stalled_uploads_time_out_and_leave_transfers_for_other_tenants() {
     );
     fixture.user = OPERATOR;
     success(&fixture.publish_raw("videos", &body));
+    fixture
+        .secured
+        .cluster
+        .clock
+        .advance(Duration::from_secs(10));
     let mut response = String::new();
     stalled[0].read_to_string(&mut response).unwrap();
     assert!(response.contains("request_timeout"), "{response}");

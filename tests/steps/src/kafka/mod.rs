@@ -1,5 +1,7 @@
 //! A broker with a Kafka connection and a topic.
 
+pub mod transactions;
+
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::kafka::{self, Connection};

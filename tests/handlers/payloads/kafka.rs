@@ -8,10 +8,11 @@ use corelog_batch::payload::{PayloadRef, parse_hex};
 use corelog_batch::{
     BatchBuilder, BatchOptions, Codec, DecompressStatus, Decompressor, HeaderRef, batches, records,
 };
+use corelog_steps::payloads::{LARGE_BYTES, assert_refers_to, get, put, sample, sha256, success};
 use corelog_wire::{ErrorCode, LocateObjectRequest, OpenUploadRequest};
 use serde_json::{Value, json};
 
-use super::{Fixture, LARGE_BYTES, assert_refers_to, get, put, sample, sha256, success};
+use super::Fixture;
 use crate::security::Setup;
 
 fn batch(codec: Codec, value: Option<&[u8]>, name: &str, header: &str) -> Bytes {

@@ -1,0 +1,232 @@
+//! Uploads, downloads and their errors.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+
+use corelog_batch::payload::PAYLOAD_BYTES_MAX;
+use corelog_harness::wait;
+use corelog_steps::payloads::{LARGE_BYTES, error, get, put, sample, sha256, split_url, success};
+use corelog_steps::security::OPERATOR;
+use serde_json::{Value, json};
+
+use super::Fixture;
+use crate::security::Setup;
+
+const TRANSFERS: &str = "corelog_payload_transfers_total";
+
+/// Sends a PUT request with custom framing, closes the sending side and returns the response.
+fn put_framed(session: &Value, header_lines: &str, body: &[u8]) -> String {
+    let (address, path) = split_url(&session["url"]);
+    let (mut socket, mut response) = (TcpStream::connect(address).unwrap(), String::new());
+    write!(
+        socket,
+        "PUT {path} HTTP/1.1\r\nhost: {address}\r\n{header_lines}\r\n"
+    )
+    .unwrap();
+    socket.write_all(body).unwrap();
+    socket.shutdown(Shutdown::Write).unwrap();
+    socket.read_to_string(&mut response).unwrap();
+    response
+}
+
+#[test]
+fn raw_bodies_above_the_inline_limit_are_stored_by_reference() {
+    let fixture = Fixture::start(Setup::standalone());
+    fixture.secured.change(
+        "PATCH",
+        "/v1/topics/videos",
+        &json!({ "settings": { "corelog.inline.max.bytes": "2000" } }),
+    );
+    let largest_inline = 2_000;
+    let mut offsets = 0..;
+    for size in [largest_inline, largest_inline + 1, 3 * LARGE_BYTES] {
+        let body = sample(size, 3);
+        success(&fixture.publish_raw("videos", &body));
+        let mut chunked = fixture.connect();
+        assert_eq!(
+            chunked
+                .start_upload("/v1/topics/videos/messages:publish")
+                .unwrap()
+                .status,
+            100
+        );
+        success(&chunked.finish_upload(&body).unwrap());
+        // The connection remains usable.
+        success(&chunked.request("GET", "/v1/whoami", b"").unwrap());
+        for offset in offsets.by_ref().take(2) {
+            assert_eq!(
+                fixture
+                    .message("videos", offset)
+                    .get("payload_ref")
+                    .is_some(),
+                size > largest_inline
+            );
+            assert!(fixture.read_raw("videos", offset).unwrap().body == body);
+        }
+    }
+    let inline = json!({ "messages": [{ "payload": "x".repeat(LARGE_BYTES) }] });
+    assert_eq!(
+        error(&fixture.post("topics/videos/messages:publish", inline)),
+        "message_too_large"
+    );
+    let misdirected = fixture.send(
+        "POST",
+        "/v1/topics/videos/messages:publish?partition=9",
+        "content-type: text/plain\r\n",
+        &sample(9_000, 0),
+    );
+    assert_eq!(error(&misdirected), "unknown_topic_or_partition");
+    assert_eq!(fixture.objects().len(), 4);
+    // This payload is within the default of the setting, but its record is not.
+    fixture.secured.create_topic(OPERATOR, "default", 1);
+    success(&fixture.publish_raw("default", &sample(256 << 10, 0)));
+}
+
+#[test]
+fn invalid_bodies_publish_nothing_and_leave_nothing_behind() {
+    let fixture = Fixture::start(Setup::standalone());
+    let too_large = json!({ "size": PAYLOAD_BYTES_MAX + 1, "sha256": sha256(b"") });
+    assert_eq!(
+        error(&fixture.post("topics/videos/uploads", too_large)),
+        "payload_too_large"
+    );
+    assert_eq!(
+        error(&fixture.post(
+            "topics/videos/uploads",
+            json!({ "size": 1, "sha256": "ab" })
+        )),
+        "invalid_request"
+    );
+    let mut chunked = fixture.connect();
+    chunked
+        .start_upload("/v1/topics/videos/messages:publish")
+        .unwrap();
+    assert_eq!(
+        error(
+            &chunked
+                .finish_upload(&sample(PAYLOAD_BYTES_MAX as usize + 1, 0))
+                .unwrap()
+        ),
+        "payload_too_large"
+    );
+
+    // The store writes a body of this size in several parts.
+    let body = sample(6 << 20, 1);
+    let (session, size) = (fixture.open("videos", &body), body.len());
+    assert_eq!(error(&put(&session, &sample(size, 2))), "payload_mismatch");
+    let chunk = |data: &[u8]| {
+        [
+            format!("{:x}\r\n", data.len()).as_bytes(),
+            data,
+            b"\r\n0\r\n\r\n",
+        ]
+        .concat()
+    };
+    let (length, expect) = (
+        |bytes: usize| format!("content-length: {bytes}\r\n"),
+        "expect: 100-continue\r\n",
+    );
+    for (header_lines, sent, expected) in [
+        (length(size - 1) + expect, Vec::new(), "payload_mismatch"),
+        (length(size + 1) + expect, Vec::new(), "payload_mismatch"),
+        (
+            length(PAYLOAD_BYTES_MAX as usize + 1) + expect,
+            Vec::new(),
+            "payload_too_large",
+        ),
+        (
+            length(size),
+            body[1..].to_vec(),
+            "failed to read the request body",
+        ),
+        (
+            "transfer-encoding: chunked\r\n".into(),
+            chunk(&body[1..]),
+            "payload_mismatch",
+        ),
+        (
+            "transfer-encoding: chunked\r\n".into(),
+            chunk(&sample(size + 1, 1)),
+            "payload_mismatch",
+        ),
+    ] {
+        let response = put_framed(&session, &header_lines, &sent);
+        assert!(
+            response.starts_with("HTTP/1.1 4") && response.contains(expected),
+            "{header_lines}: {response}"
+        );
+    }
+    assert_eq!(
+        error(&fixture.publish("videos", &session)),
+        "upload_incomplete"
+    );
+    wait::for_state(|| fixture.objects(), Vec::is_empty);
+
+    success(&put(&session, &body));
+    let id = session["upload_id"].as_str().unwrap();
+    let forged = json!({ "upload_id": id.replace(&sha256(&body), &sha256(b"")) });
+    assert_eq!(error(&fixture.publish("videos", &forged)), "unknown_upload");
+    fixture.secured.create_topic(OPERATOR, "other", 1);
+    assert_eq!(error(&fixture.publish("other", &session)), "unknown_upload");
+    for message in [
+        json!({ "upload_id": "x" }),
+        json!({ "upload_id": id, "payload": "x" }),
+        json!({ "payload": null, "headers": { "corelog.object": id } }),
+    ] {
+        assert_eq!(
+            error(&fixture.post(
+                "topics/videos/messages:publish",
+                json!({ "messages": [message] })
+            )),
+            "invalid_request"
+        );
+    }
+    assert_eq!(
+        error(&fixture.post("topics/videos/downloads", json!({ "object": id }))),
+        "unknown_upload"
+    );
+    assert_eq!(
+        (fixture.end_offset("videos"), fixture.end_offset("other")),
+        (json!(0), json!(0))
+    );
+}
+
+#[test]
+fn damaged_objects_are_never_returned_whole() {
+    let fixture = Fixture::start(Setup::standalone());
+    let mut body = sample(3 << 20, 1);
+    success(&fixture.publish_raw("videos", &body));
+    let (file, url) = (
+        fixture.objects().remove(0),
+        fixture.message("videos", 0)["payload_ref"]["url"].clone(),
+    );
+    let read = || [fixture.read_raw("videos", 0), get(&url)];
+    body[7] ^= 1;
+    fs::write(&file, &body).unwrap();
+    assert!(read().iter().all(Result::is_err));
+    fs::write(&file, &body[1..]).unwrap();
+    assert_eq!(
+        read().map(|response| error(&response.unwrap())),
+        ["object_lost"; 2]
+    );
+    fs::remove_file(&file).unwrap();
+    assert_eq!(
+        read().map(|response| error(&response.unwrap())),
+        ["object_lost"; 2]
+    );
+    assert_eq!(fixture.counter(TRANSFERS, &["download", "object_lost"]), 6);
+}
+
+#[test]
+fn cluster_without_a_store_names_the_setting() {
+    let fixture = Fixture::start_with_own_store(Setup::zones());
+    let open = json!({ "size": 1, "sha256": sha256(b"x") });
+    for response in [
+        fixture.post("topics/videos/uploads", open),
+        fixture.publish_raw("videos", &sample(LARGE_BYTES, 0)),
+    ] {
+        assert_eq!(error(&response), "object_store_not_configured");
+        assert!(String::from_utf8_lossy(&response.body).contains("object_store_url"));
+    }
+}
