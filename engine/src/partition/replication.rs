@@ -123,11 +123,12 @@ impl Replica {
             Role::Follower(_) => return self.advance_follower(cx),
             Role::Leader(leader) => leader,
         };
-        // The response to a gap must precede that to the batch which closes it.
-        self.sequence_gaps.report_confirmed(leader, cx);
         let was_current = leader.is_entry_committed();
         let awaits_min_insync = self.publishes.has_committed_waiting(&self.store);
-        if leader.advance_high_watermark(&mut self.store, cx.now) {
+        let has_advanced = leader.advance_high_watermark(&mut self.store, cx.now);
+        // The response to a gap must precede that to the batch which closes it.
+        self.sequence_gaps.report_confirmed(leader, cx);
+        if has_advanced {
             self.on_high_watermark(cx);
             if !was_current {
                 cx.deferred.on_started(self.store.partition);

@@ -5,7 +5,8 @@
 //! would thereby cause duplicates.
 //!
 //! Invariants:
-//! 1. A gap is reported only after a quorum has responded to a message that was sent after the batch arrived.
+//! 1. A gap is reported only after a quorum has responded to a message that was sent after the batch arrived, and the
+//!    epoch entry is committed. Until then, a predecessor that has the batch could still be elected again.
 //! 2. Only a leader has pending gaps. They are in the order of arrival.
 
 use alloc::collections::VecDeque;
@@ -62,7 +63,9 @@ impl SequenceGaps {
 
     /// Reports the gaps for which a quorum has responded.
     pub fn report_confirmed(&mut self, leader: &LeaderState, cx: &mut Context) {
-        let is_confirmed = |gap: &mut PendingGap| leader.has_quorum_contact_since(gap.probed_at);
+        let is_confirmed = |gap: &mut PendingGap| {
+            leader.is_entry_committed() && leader.has_quorum_contact_since(gap.probed_at)
+        };
         while let Some(gap) = self.pending.pop_front_if(is_confirmed) {
             cx.acknowledge(gap.id, Err(gap.rejection));
         }

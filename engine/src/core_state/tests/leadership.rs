@@ -44,6 +44,7 @@ fn former_leader_does_not_report_a_stored_batch_as_out_of_order() {
     cluster.publish(1, 0).unwrap();
     cluster.isolate(1, true);
     cluster.pause_metadata(1, true);
+    cluster.auto_assign_leaders = false;
     cluster.elect(orders());
     cluster.advance_ms(100);
     cluster.assign_leader(orders(), log_of(ORDERS, 2));
@@ -58,6 +59,31 @@ fn former_leader_does_not_report_a_stored_batch_as_out_of_order() {
     cluster.advance_ms(4_000);
     assert_eq!(cluster.published(1, retry), Some(Err(Rejection::NotLeader)));
     assert!(cluster.publish(2, 2).unwrap().is_duplicate);
+}
+
+#[test]
+fn sequence_gap_is_not_reported_while_a_predecessor_can_return() {
+    let mut cluster = Cluster::new();
+    cluster.publish(1, 0).unwrap();
+    cluster.isolate(1, true);
+    for sequence in [1, 2] {
+        cluster.send_publish(1, orders(), sequence);
+    }
+    cluster.auto_assign_leaders = false;
+    cluster.elect(orders());
+    cluster.advance_ms(100);
+    // The follower responds, but cannot store the epoch entry.
+    cluster.stall(3, true);
+    cluster.assign_leader(orders(), log_of(ORDERS, 2));
+    cluster.advance_ms(100);
+
+    let gap = cluster.send_publish(2, orders(), 2);
+    cluster.advance_ms(600);
+    let response = cluster.published(2, gap);
+    assert!(!matches!(
+        response,
+        Some(Err(Rejection::OutOfOrderSequence(_)))
+    ));
 }
 
 #[test]
