@@ -188,7 +188,22 @@ impl ShareSession {
                 self.last_delivery = now;
             }
         }
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         !is_repeated
+    }
+
+    fn check_invariants(&self) {
+        let deliveries = self.deliveries.iter();
+        for ((&(key, _), earlier), (&(next_key, _), later)) in
+            deliveries.clone().zip(deliveries.skip(1))
+        {
+            assert!(
+                key != next_key || earlier.offsets.end <= later.offsets.start,
+                "invariant 1: {earlier:?} overlaps {later:?}"
+            );
+        }
     }
 
     /// Removes the deliveries within `offsets`. Pass each to [`Self::on_settled`] before the next

@@ -453,11 +453,40 @@ impl ConsumerCore {
         }
         let broker = pending.broker;
         self.requests.insert(id, pending);
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         OutgoingFetch {
             id,
             broker,
             request,
         }
+    }
+
+    fn check_invariants(&self) {
+        let requested: usize = self
+            .requests
+            .values()
+            .map(|request| request.partitions.len())
+            .sum();
+        let in_flight = self
+            .positions
+            .values()
+            .filter(|position| position.in_flight);
+        assert_eq!(
+            requested,
+            in_flight.count(),
+            "invariant 2: a partition is in at most one request"
+        );
+        let batches = self
+            .positions
+            .values()
+            .flat_map(|position| &position.fetched);
+        let batch_bytes: usize = batches.map(|(_, batch, _)| batch.len()).sum();
+        assert_eq!(
+            self.buffered_bytes, batch_bytes,
+            "invariant 3: the buffered bytes are those of the partitions"
+        );
     }
 
     /// Completes a request and returns its partitions. They share one backoff deadline, which a

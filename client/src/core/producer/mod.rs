@@ -477,6 +477,9 @@ impl ProducerCore {
     /// Returns the next request for a broker that is below its in-flight limit. Call until it
     /// returns `None`.
     pub fn next_request(&mut self, metadata: &Metadata, now_ms: u64) -> Option<OutgoingProduce> {
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         self.expire(now_ms);
         self.last_request_ms = now_ms;
         if self.transaction_failure.is_some() {
@@ -553,6 +556,15 @@ impl ProducerCore {
                 topic_data,
             },
         })
+    }
+
+    fn check_invariants(&self) {
+        let queues = self.topics.iter().flat_map(|topic| &topic.queues);
+        let queued_bytes: usize = queues.map(PartitionQueue::buffered_bytes).sum();
+        assert_eq!(
+            self.buffered_bytes, queued_bytes,
+            "invariant 3: the pending bytes are those of the queues"
+        );
     }
 
     /// Returns the outcome of the next completed batch.

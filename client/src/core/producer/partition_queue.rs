@@ -279,6 +279,13 @@ impl PartitionQueue {
         }
     }
 
+    /// The bytes with which the queue counts toward the producer's limit.
+    pub fn buffered_bytes(&self) -> usize {
+        let closed = self.ready.iter().chain(&self.in_flight);
+        let closed_bytes: usize = closed.map(|batch| batch.buffered_bytes).sum();
+        closed_bytes + self.open.as_ref().map_or(0, |open| open.builder.bytes())
+    }
+
     /// The id of the oldest record in the queue.
     pub fn oldest_pending(&self) -> Option<PublishId> {
         let closed = self.in_flight.front().or(self.ready.front());

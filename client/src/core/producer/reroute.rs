@@ -59,11 +59,12 @@ impl ProducerCore {
                 self.buffered_bytes -= batch.buffered_bytes;
                 let deadline_ms = batch.deadline_ms;
                 let records = batch.entries.iter().copied().zip(decode(&batch));
-                pending.extend(records.map(|record| (record.0, record.1, partition, deadline_ms)));
+                pending
+                    .extend(records.map(|(entry, record)| (entry, record, partition, deadline_ms)));
             }
         }
         topic.apply_next_table(&self.settings);
-        pending.sort_unstable_by_key(|record| record.0.id);
+        pending.sort_unstable_by_key(|(entry, ..)| entry.id);
         for (entry, (record, timestamp_ms), partition, deadline_ms) in pending {
             let partition = match &record.key {
                 Some(key) if !entry.has_explicit_partition => topic.partition_of_key(key),
