@@ -10,6 +10,7 @@ pub mod loss;
 mod metadata_store;
 pub(crate) mod objects;
 pub mod recovery;
+pub mod segments;
 mod trial;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
