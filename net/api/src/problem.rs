@@ -3,11 +3,13 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::open::Open;
 #[cfg(feature = "openapi")]
 use crate::schema;
+use crate::share::SettleResult;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -52,9 +54,18 @@ impl Problem {
 
     /// The offsets that the partitions still have, after a fetch has failed with `offset_out_of_range`.
     pub fn retained(&self) -> Vec<RetainedRange> {
-        let ranges = self.extensions.get("retained");
-        ranges
-            .and_then(|ranges| Vec::deserialize(ranges).ok())
+        self.list("retained")
+    }
+
+    /// The result for each receipt, after a settlement in which all were rejected.
+    pub fn settle_results(&self) -> Vec<SettleResult> {
+        self.list("results")
+    }
+
+    fn list<T: DeserializeOwned>(&self, extension: &str) -> Vec<T> {
+        let items = self.extensions.get(extension);
+        items
+            .and_then(|items| Vec::deserialize(items).ok())
             .unwrap_or_default()
     }
 

@@ -82,7 +82,7 @@ pub struct HttpErrors {
 pub struct Reply<T> {
     pub status: u16,
     pub body: String,
-    /// The decoded body. Some errors have one too, with the result of each item.
+    /// The decoded body of a success.
     pub content: Option<T>,
     /// The decoded body of an error.
     pub problem: Option<Problem>,
@@ -91,15 +91,6 @@ pub struct Reply<T> {
 impl<T> Reply<T> {
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
-    }
-
-    /// The content of a successful response.
-    pub fn ok(self) -> Option<T> {
-        if self.is_success() {
-            self.content
-        } else {
-            None
-        }
     }
 
     /// The problem type, or an empty string.
@@ -153,7 +144,10 @@ impl Api {
             Ok(Ok(reply)) => Reply {
                 status: reply.status.as_u16(),
                 body: String::from_utf8_lossy(&reply.body).into_owned(),
-                content: operation.decode(&reply.body).ok(),
+                content: operation
+                    .decode(&reply.body)
+                    .ok()
+                    .filter(|_| reply.status.is_success()),
                 problem: reply.problem().filter(|_| !reply.status.is_success()),
             },
             Ok(Err(error)) => unanswered(error.to_string()),
@@ -194,7 +188,7 @@ impl Api {
         let reply = self.retry(operation).await?;
         let error = Error::new(failure(operation, &reply));
         reply
-            .ok()
+            .content
             .filter(|content| failed(content) == 0)
             .ok_or(error)
     }
@@ -212,7 +206,7 @@ impl Api {
             operation = operation.with_parameter("message_id", &id.to_string());
         }
         wait_for(&format!("a publish to {topic}"), async || {
-            let response = self.send(&operation).await.ok();
+            let response = self.send(&operation).await.content;
             Ok(response.and_then(|response| response.messages.first()?.offset))
         })
         .await

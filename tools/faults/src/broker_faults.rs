@@ -61,7 +61,7 @@ impl Round<'_> {
     /// Like [`Round::partitions`], for any topic with as many partitions.
     pub async fn describe(&self, topic: &str, broker: u32) -> Option<Partitions> {
         let api = self.cluster.user(0, broker);
-        let description = api.send(&topics::describe(topic)).await.ok()?;
+        let description = api.send(&topics::describe(topic)).await.content?;
         let mut sums = Partitions::default();
         for partition in description.partition_states {
             let mut replicas = partition.replicas.iter();

@@ -281,7 +281,8 @@ impl Cluster {
             self.local.borrow_mut().brokers.check()?;
             let mut cordoned = Vec::new();
             for id in BROKERS {
-                let Some(status) = self.operator(id).send(&cluster::describe()).await.ok() else {
+                let Some(status) = self.operator(id).send(&cluster::describe()).await.content
+                else {
                     return Ok(None);
                 };
                 let in_state = |state: BrokerState| {

@@ -7,7 +7,7 @@ use corelog_client::api::groups::{
     self, CommitRequest, CommitResponse, HeartbeatRequest, JoinRequest, LeaveRequest, OffsetEntry,
 };
 use corelog_client::api::messages::{self, FetchRequest};
-use corelog_client::api::problem::Retry;
+use corelog_client::api::problem::{Problem, Retry};
 use corelog_client::api::publish::{self, PublishMessage, PublishRequest};
 use corelog_client::api::share::{self, AckRequest, NackRequest, SkipRequest};
 use corelog_client::api::{Operation, topics};
@@ -168,8 +168,12 @@ impl Jobs {
         };
         let reply = wait_for("a settlement", async || {
             let reply = self.api.retry(&operation).await?;
-            let results = reply.content.iter().flat_map(|response| &response.results);
+            let results = match (&reply.content, &reply.problem) {
+                (Some(response), _) => response.results.clone(),
+                (None, problem) => problem.iter().flat_map(Problem::settle_results).collect(),
+            };
             let is_final = results
+                .iter()
                 .filter_map(|result| result.error.as_ref())
                 .all(|error| error.retry == Retry::Never);
             Ok(is_final.then_some(reply))
@@ -208,7 +212,7 @@ impl Jobs {
                 .api
                 .send(&dead_letters::list(&self.group, &query))
                 .await;
-            let listed = reply.ok().map_or(0, |list| list.dead_letters.len());
+            let listed = reply.content.map_or(0, |list| list.dead_letters.len());
             self.dead_letters.set(listed as u64);
             Ok(listed > 0)
         })
