@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import re
+import select
 import shutil
 import signal
 import subprocess
@@ -13,6 +14,8 @@ import urllib.request
 
 from processes import free_ports, start, terminate_all
 from targets import flags
+
+START_TIMEOUT_S = 120
 
 
 class Launched(contextlib.AbstractContextManager):
@@ -25,7 +28,8 @@ class Launched(contextlib.AbstractContextManager):
     def start(self):
         """Starts the command, or starts it again with the same data, and waits until it listens."""
         self.process = start(self.command, self.log, stdout=subprocess.PIPE)
-        if not self.process.stdout.readline():
+        has_output, _, _ = select.select([self.process.stdout], [], [], START_TIMEOUT_S)
+        if not has_output or not self.process.stdout.readline():
             sys.exit(f"the broker did not start; see {self.log}")
 
     def __exit__(self, *_):

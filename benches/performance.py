@@ -83,7 +83,7 @@ class Zones(Broker):
 
 def run_corelog(*arguments):
     command = [CORELOG, *map(str, arguments), "--json"]
-    if arguments[0] != "tune" and "--bootstrap" not in arguments:
+    if arguments[0] != "tune" and not any(word.startswith("--bootstrap") for word in map(str, arguments)):
         command += ["--bootstrap", BOOTSTRAP]
     completed = subprocess.run(command, capture_output=True, text=True)
     if completed.returncode:
