@@ -43,8 +43,9 @@ impl Store {
 
     /// Restricts the result of a local read from `offset` to decided transactions, and lists the aborted ones.
     pub(crate) fn isolate(&self, offset: Offset, fetched: &mut Fetched) {
-        // The log start has overtaken the read, so its aborted ranges may be gone.
-        if offset < self.log.start() {
+        // The log start has overtaken the read, so its aborted ranges may be gone, and the last stable offset may have
+        // passed an open transaction. A tiered partition has its new start before the local log does.
+        if offset < self.log.start().max(self.log_start()) {
             return fetched.batches.clear();
         }
         let end = fetched.stable_end().to_wire();
@@ -52,7 +53,7 @@ impl Store {
             fetched.batches.retain_mut(|chunk| {
                 let stable = corelog_batch::batches(chunk.clone())
                     .flatten()
-                    .take_while(|batch| batch.0.base_offset < end);
+                    .take_while(|(header, _)| header.base_offset < end);
                 chunk.truncate(stable.map(|(_, batch)| batch.len()).sum());
                 !chunk.is_empty()
             });

@@ -13,7 +13,7 @@ use crate::effect::Event;
 use crate::ids::{
     Offset, PartitionId, Producer, ProducerEpoch, ProducerId, TenantId, TransactionSerial,
 };
-use crate::metadata::{FeatureLevel, Isolation, MetadataRecord, OffsetQuery};
+use crate::metadata::{FeatureLevel, Isolation, MetadataRecord, OffsetQuery, RemoteChange};
 use crate::operation::PartitionOperation;
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, FindOffset, Publish, Request, Response};
@@ -95,16 +95,27 @@ fn publish(
     sequence: i32,
     protocol: Protocol,
 ) -> Request {
+    publish_records(partition, producer, sequence..sequence + 1, protocol)
+}
+
+fn publish_records(
+    partition: PartitionId,
+    producer: Producer,
+    sequences: core::ops::Range<i32>,
+    protocol: Protocol,
+) -> Request {
     let mut builder = BatchBuilder::new(BatchOptions {
         producer_id: producer.id.0 as i64,
         producer_epoch: producer.epoch.0 as i16,
-        base_sequence: sequence,
+        base_sequence: sequences.start,
         transactional: true,
         ..BatchOptions::default()
     });
-    builder
-        .append(1, Some(&sequence.to_be_bytes()), Some(b"value"), &[])
-        .unwrap();
+    for sequence in sequences {
+        builder
+            .append(1, Some(&sequence.to_be_bytes()), Some(b"value"), &[])
+            .unwrap();
+    }
     Request::Publish(Publish {
         partition,
         batches: VerifiedBatches::from_internal(builder.build().unwrap().freeze()),
@@ -136,27 +147,30 @@ fn write(
 
 /// The visible offsets and the last stable offset, which must be the same in both partitions.
 fn read(broker: &mut Broker) -> (Vec<i64>, u64) {
-    let [first, second] = LOGS.map(|partition| {
-        let (offset, bytes_max) = (Offset::ZERO, 1 << 20);
-        let fetch = Fetch {
-            partitions: std::vec![FetchPartition {
-                partition,
-                offset,
-                bytes_max,
-                leader_epoch: None,
-                last_fetched_epoch: None
-            }],
-            bytes_min: 0,
-            bytes_max,
-            wait_until: Monotonic(0),
-            client_zone: None,
-            isolation: Isolation::ReadCommitted,
-            reader: None,
-        };
-        visible_offsets(broker.call(Request::Fetch(fetch)).unwrap())
-    });
+    let [first, second] =
+        LOGS.map(|partition| visible_offsets(broker.call(committed_fetch(partition)).unwrap()));
     assert_eq!(first, second);
     first
+}
+
+fn committed_fetch(partition: PartitionId) -> Request {
+    let (offset, bytes_max) = (Offset::ZERO, 1 << 20);
+    let fetch = Fetch {
+        partitions: std::vec![FetchPartition {
+            partition,
+            offset,
+            bytes_max,
+            leader_epoch: None,
+            last_fetched_epoch: None
+        }],
+        bytes_min: 0,
+        bytes_max,
+        wait_until: Monotonic(0),
+        client_zone: None,
+        isolation: Isolation::ReadCommitted,
+        reader: None,
+    };
+    Request::Fetch(fetch)
 }
 
 fn visible_offsets(response: Response) -> (Vec<i64>, u64) {
@@ -278,6 +292,32 @@ fn only_committed_records_are_visible_after_any_restart() {
             assert_eq!(read(&mut broker), (visible.clone(), first + 2));
         }
     }
+}
+
+#[test]
+fn open_transaction_stays_hidden_if_a_tiered_log_start_overtakes_the_read() {
+    let (mut broker, log) = (broker(), LOGS[0]);
+    broker.configure(ORDERS, &[("remote.storage.enable", "true")]);
+    let producer = init(&mut broker, None).unwrap();
+    broker.append(log, &[2], 10).unwrap();
+    broker
+        .call(publish_records(log, producer, 0..4, V2))
+        .unwrap();
+    // The restart empties the cache, so the fetch waits for the disk.
+    broker.stop_and_restart(|_| {});
+    let fetch = broker.send(committed_fetch(log));
+    assert!(broker.take_response(fetch).is_none());
+
+    // DeleteRecords moves the start, and with it the last stable offset, into the open transaction.
+    let epoch = broker.core.describe(log).unwrap().leader_epoch;
+    broker.commit(MetadataRecord::RemoteLogChanged {
+        partition: log,
+        epoch,
+        change: RemoteChange::Start(Offset(3), None),
+    });
+    broker.run();
+    let (visible, _) = visible_offsets(broker.take_response(fetch).unwrap().unwrap());
+    assert!(!visible.contains(&1), "{visible:?}");
 }
 
 #[test]
