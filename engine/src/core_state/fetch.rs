@@ -203,12 +203,12 @@ impl Fetches {
         match replica.admit_fetch(&requested, state.fetch.client_zone.as_deref(), cx) {
             Ok(None) => {}
             Ok(Some(response)) => return Some(Ok(response)),
-            Err(rejection) => return Some(Err(replica.store.fetch_error(rejection))),
+            Err(rejection) => return Some(Err(replica.fetch_error(rejection))),
         }
         let bytes_max = requested.bytes_max.min(state.spare_bytes);
         let end = replica.store.readable_end(state.fetch.isolation);
         if offset >= end || bytes_max == 0 {
-            return Some(Ok(replica.store.fetched(BatchChunks::new())));
+            return Some(Ok(replica.fetched(BatchChunks::new())));
         }
         if offset < replica.log().start() {
             let remote = &mut sources.tier.cache;
@@ -224,19 +224,19 @@ impl Fetches {
                         cx.counters.store.remote_bytes_out += total_bytes(&chunks) as u64;
                         state.claim(total_bytes(&chunks));
                         state.is_loading = true;
-                        let fetched = replica.store.fetched(chunks);
+                        let fetched = replica.fetched(chunks);
                         Ok(Fetched { aborted, ..fetched })
                     }
                     Err(Miss::Loading)
                         if cx.now < state.remote_deadline.max(state.fetch.wait_until) =>
                     {
                         state.is_loading = true;
-                        Ok(replica.store.fetched(BatchChunks::new()))
+                        Ok(replica.fetched(BatchChunks::new()))
                     }
                     Err(Miss::Loading) => {
-                        Err(replica.store.fetch_error(Rejection::ObjectStoreUnavailable))
+                        Err(replica.fetch_error(Rejection::ObjectStoreUnavailable))
                     }
-                    Err(Miss::Failed(rejection)) => Err(replica.store.fetch_error(rejection)),
+                    Err(Miss::Failed(rejection)) => Err(replica.fetch_error(rejection)),
                 },
             );
         }
@@ -276,12 +276,14 @@ impl Fetches {
         if is_within_share {
             cache.evict_for(reserved_bytes, partitions, cx.memory);
         }
-        let store = &mut partitions.expect_open(requested.partition).store;
+        let replica = partitions.expect_open(requested.partition);
         if !is_within_share || cx.memory.budget.reserve(reserved_bytes).is_err() {
             // Return the other partitions' data. A later pass retries this one.
-            return Some(Ok(store.fetched(BatchChunks::new())));
+            return Some(Ok(replica.fetched(BatchChunks::new())));
         }
-        let status = store.read_committed(requested.offset, bytes_max, cx);
+        let status = replica
+            .store
+            .read_committed(requested.offset, bytes_max, cx);
         let chunks = self.attach_read(
             state,
             index,
@@ -372,10 +374,10 @@ impl Fetches {
                     state.spare_bytes += reserved_bytes;
                     self.serve_from_disk(&mut state, index, bytes, sources, cx)
                 } else {
-                    Some(Ok(replica.store.fetched(BatchChunks::new())))
+                    Some(Ok(replica.fetched(BatchChunks::new())))
                 }
             }
-            (Ok(replica), Err(error)) => Some(Err(replica.store.fetch_error(rejection_of(&error)))),
+            (Ok(replica), Err(error)) => Some(Err(replica.fetch_error(rejection_of(&error)))),
         };
         self.complete_or_wait(state, sources.partitions, cx);
     }
@@ -560,7 +562,7 @@ impl PendingFetch {
 
     /// The result for batches from the local log.
     fn local_result(&self, index: usize, replica: &Replica, chunks: BatchChunks) -> Slot {
-        let mut fetched = replica.store.fetched(chunks);
+        let mut fetched = replica.fetched(chunks);
         if self.fetch.isolation == Isolation::ReadCommitted {
             replica
                 .store

@@ -79,28 +79,6 @@ impl Store {
         Rejection::out_of_range(offset, self.log_start(), self.high_watermark())
     }
 
-    pub(crate) fn fetch_error(&self, rejection: Rejection) -> FetchRejection {
-        let known = self.check_readable().is_ok();
-        let known = |offset: Offset| known.then_some(offset);
-        FetchRejection {
-            rejection,
-            log_start_offset: known(self.log_start()),
-            high_watermark: known(self.high_watermark()),
-        }
-    }
-
-    pub(crate) fn fetched(&self, batches: BatchChunks) -> Fetched {
-        Fetched {
-            high_watermark: self.high_watermark(),
-            log_start_offset: self.log_start(),
-            batches,
-            diverging: None,
-            preferred_replica: None,
-            last_stable_offset: self.unstable_from(),
-            aborted: Vec::new(),
-        }
-    }
-
     /// Whether `offset` is committed and retained, and the log is readable.
     pub(crate) fn can_read_committed(&self, offset: Offset) -> bool {
         self.check_readable().is_ok() && (self.log.start()..self.high_watermark()).contains(&offset)
@@ -184,6 +162,39 @@ impl Replica {
         self.store.log_start().max(leader_start.unwrap_or_default())
     }
 
+    /// The log start offset for a fetch response. A follower of a tiered partition deletes local segments when its leader
+    /// does, which can be before its metadata has their upload. It therefore reports only what the metadata has deleted.
+    fn reported_start(&self) -> Offset {
+        let tiering = self.store.tiering();
+        if tiering.is_enabled && self.role.follower().is_some() {
+            tiering.remote.unwrap_or_default().start
+        } else {
+            self.store.log_start()
+        }
+    }
+
+    pub(crate) fn fetch_error(&self, rejection: Rejection) -> FetchRejection {
+        let known = self.check_readable().is_ok();
+        let known = |offset: Offset| known.then_some(offset);
+        FetchRejection {
+            rejection,
+            log_start_offset: known(self.reported_start()),
+            high_watermark: known(self.store.high_watermark()),
+        }
+    }
+
+    pub(crate) fn fetched(&self, batches: BatchChunks) -> Fetched {
+        Fetched {
+            high_watermark: self.store.high_watermark(),
+            log_start_offset: self.reported_start(),
+            batches,
+            diverging: None,
+            preferred_replica: None,
+            last_stable_offset: self.store.unstable_from(),
+            aborted: Vec::new(),
+        }
+    }
+
     /// Admits a fetch. Returns a response without records if the client must truncate its log or
     /// fetch from another replica, and `None` if the read can proceed.
     pub(crate) fn admit_fetch(
@@ -209,7 +220,7 @@ impl Replica {
             self.check_leader()?;
             self.role.check_lease(env)?;
         }
-        let mut response = self.store.fetched(BatchChunks::new());
+        let mut response = self.fetched(BatchChunks::new());
         if let Some(diverging) = self.store.check_range(requested)? {
             response.diverging = Some(diverging);
         } else if let Some(broker) = self.preferred_replica(requested.offset, client_zone, env) {

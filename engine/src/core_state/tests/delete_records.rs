@@ -176,3 +176,27 @@ fn finished_deletions_do_not_count_toward_limit() {
         assert_eq!(pending(&cluster), 0);
     }
 }
+
+#[test]
+fn follower_of_a_tiered_partition_reports_the_log_start_of_its_metadata() {
+    let mut cluster = Cluster::empty(3, |_| {});
+    let tiered = [("remote.storage.enable".into(), Some("true".into()))];
+    cluster.topic_settings = cluster.topic_settings.with_configs(&tiered).unwrap().0;
+    cluster.create_topic(ORDERS, "orders", &[1, 2, 3]);
+    cluster.run();
+    for sequence in 0..3 {
+        cluster.publish(1, sequence).unwrap();
+    }
+    cluster.pause_metadata(3, true);
+    cluster.send(1, Request::DeleteRecords(orders(), Some(Offset(2))));
+    cluster.advance_ms(1_000);
+    assert_eq!(cluster.replica(3, orders()).log().start(), Offset(2));
+
+    // The follower cannot tell yet whether the records were deleted or uploaded.
+    let reported =
+        |cluster: &mut Cluster| cluster.fetch_from_zone(3, 3, 2).unwrap().log_start_offset;
+    assert_eq!(reported(&mut cluster), Offset::ZERO);
+    cluster.pause_metadata(3, false);
+    cluster.advance_ms(100);
+    assert_eq!(reported(&mut cluster), Offset(2));
+}
