@@ -302,6 +302,8 @@ impl Cluster {
                     }
                 }
                 Effect::Call { id, .. } => self.calls.push((broker, id)),
+                // The store of a tiered topic never responds.
+                Effect::Store { .. } if self.topic_settings.is_tiered() => {}
                 Effect::CreateDeadLetterTopic(_) | Effect::Store { .. } => {
                     unreachable!("the test has no share groups and no store")
                 }
