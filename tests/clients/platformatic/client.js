@@ -85,7 +85,13 @@ async function consume(options, topic, group, fromMs) {
     emit({ records: [[...position, item.key.toString(), item.value?.toString() ?? null, headers]] })
   })
   await once(process.stdin.resume(), 'end')
-  await consumer.close(true)
+  try {
+    await consumer.close(true)
+  } catch (error) {
+    // The client does not repeat its LeaveGroup request if the coordinator has just moved. The session then expires.
+    if (!findErrorBy(error, 'apiId', 'NOT_COORDINATOR')) throw error
+    process.stdout.write('', () => process.exit(0))
+  }
 }
 
 function adminCalls(options, admin) {
