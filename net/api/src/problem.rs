@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use crate::open::Open;
 #[cfg(feature = "openapi")]
 use crate::schema;
-use crate::share::SettleResult;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -57,12 +56,7 @@ impl Problem {
         self.list("retained")
     }
 
-    /// The result for each receipt, after a settlement in which all were rejected.
-    pub fn settle_results(&self) -> Vec<SettleResult> {
-        self.list("results")
-    }
-
-    fn list<T: DeserializeOwned>(&self, extension: &str) -> Vec<T> {
+    pub(crate) fn list<T: DeserializeOwned>(&self, extension: &str) -> Vec<T> {
         let items = self.extensions.get(extension);
         items
             .and_then(|items| Vec::deserialize(items).ok())

@@ -6,7 +6,7 @@ use crate::field::Field;
 use crate::listing::listing;
 use crate::open::Open;
 use crate::operation::{Operation, group_path};
-use crate::problem::ItemProblem;
+use crate::problem::{ItemProblem, Problem};
 #[cfg(feature = "openapi")]
 use crate::schema;
 
@@ -194,6 +194,13 @@ pub struct SkipResponse {
 pub struct SkippedMessage {
     pub partition: u32,
     pub offset: u64,
+}
+
+impl Problem {
+    /// The result for each receipt, after a settlement in which all were rejected.
+    pub fn settle_results(&self) -> Vec<SettleResult> {
+        self.list("results")
+    }
 }
 
 listing!(PausedKeyList, paused: PausedKey, next_page_token);

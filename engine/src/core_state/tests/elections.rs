@@ -257,7 +257,9 @@ fn second_batch_does_not_overtake_a_first_one_sent_to_the_previous_leader() {
             cluster.publish(leader, 1).unwrap_err(),
             Rejection::NotLeader
         );
-        assert!(cluster.publish(leader, 2).is_err());
+        let overtaking = cluster.send_publish(leader, orders(), 2);
+        cluster.advance_ms(10);
+        assert!(cluster.published(leader, overtaking).unwrap().is_err());
         for (offset, sequence) in (0..).zip(first..3) {
             assert_eq!(
                 cluster.publish(leader, sequence).unwrap().first_offset,

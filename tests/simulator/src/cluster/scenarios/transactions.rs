@@ -97,6 +97,8 @@ fn transactional(timeout_ms: u32) -> Plan {
 /// Clients often address a former leader, which does not notice its replacement for a while.
 fn long_lease() -> Plan {
     let mut plan = transactional(60_000);
+    // The transaction of a producer that stops ends only with that timeout.
+    plan.liveness_timeout_us += 60_000_000;
     plan.wrong_route_one_in = 2;
     plan.core.replication.leader_lease_ms = 5_000;
     plan
