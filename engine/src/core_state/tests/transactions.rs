@@ -147,14 +147,18 @@ fn write(
 
 /// The visible offsets and the last stable offset, which must be the same in both partitions.
 fn read(broker: &mut Broker) -> (Vec<i64>, u64) {
-    let [first, second] =
-        LOGS.map(|partition| visible_offsets(broker.call(committed_fetch(partition)).unwrap()));
+    let [first, second] = LOGS.map(|partition| {
+        visible_offsets(
+            broker
+                .call(committed_fetch(partition, Offset::ZERO, 1 << 20))
+                .unwrap(),
+        )
+    });
     assert_eq!(first, second);
     first
 }
 
-fn committed_fetch(partition: PartitionId) -> Request {
-    let (offset, bytes_max) = (Offset::ZERO, 1 << 20);
+fn committed_fetch(partition: PartitionId, offset: Offset, bytes_max: usize) -> Request {
     let fetch = Fetch {
         partitions: std::vec![FetchPartition {
             partition,
@@ -305,7 +309,7 @@ fn open_transaction_stays_hidden_if_a_tiered_log_start_overtakes_the_read() {
         .unwrap();
     // The restart empties the cache, so the fetch waits for the disk.
     broker.stop_and_restart(|_| {});
-    let fetch = broker.send(committed_fetch(log));
+    let fetch = broker.send(committed_fetch(log, Offset::ZERO, 1 << 20));
     assert!(broker.take_response(fetch).is_none());
 
     // DeleteRecords moves the start, and with it the last stable offset, into the open transaction.
@@ -591,22 +595,8 @@ fn remote_tier_has_only_stable_records_and_knows_the_aborted_ones() {
     for (start, bytes_max) in (0..35).flat_map(|start| [(start, 1), (start, 1 << 20)]) {
         let (mut offset, mut visible) = (Offset(start), Vec::new());
         while offset < remote_end(&broker) {
-            let fetch = Fetch {
-                partitions: std::vec![FetchPartition {
-                    partition: log,
-                    offset,
-                    bytes_max,
-                    leader_epoch: None,
-                    last_fetched_epoch: None
-                }],
-                bytes_min: 0,
-                bytes_max,
-                wait_until: Monotonic(0),
-                client_zone: None,
-                isolation: Isolation::ReadCommitted,
-                reader: None,
-            };
-            let Ok(Response::Fetched(mut partitions)) = broker.call(Request::Fetch(fetch)) else {
+            let fetch = committed_fetch(log, offset, bytes_max);
+            let Ok(Response::Fetched(mut partitions)) = broker.call(fetch) else {
                 panic!("the fetch failed");
             };
             let fetched = partitions.remove(0).result.unwrap();
