@@ -15,7 +15,7 @@ import urllib.request
 from processes import free_ports, start, terminate_all
 from targets import flags
 
-START_TIMEOUT_S = 120
+START_TIMEOUT_S = 60
 
 
 class Launched(contextlib.AbstractContextManager):

@@ -24,7 +24,7 @@ import urllib.request
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
-from fixtures import Launched
+from fixtures import START_TIMEOUT_S, Launched
 from processes import ROOT, emit, progress, wait_for
 from targets import flags
 
@@ -53,7 +53,7 @@ class Broker(Launched):
         settings = dict(cores=cores, zones=self.zones, kafka_port=KAFKA_PORT, http_port=HTTP_PORT)
         started_at = time.monotonic()
         super().__init__([CORELOG, "dev", *flags(settings), *options], data, DIRECTORY / "broker.log")
-        wait_for("the broker to become ready", is_ready, [self.process], interval_s=0.005)
+        wait_for("the broker to become ready", is_ready, [self.process], timeout_s=START_TIMEOUT_S, interval_s=0.005)
         self.ready_s = time.monotonic() - started_at
 
     def __exit__(self, *_):
