@@ -135,7 +135,13 @@ impl Admission {
     ) -> Result<(), ControlError> {
         let _writing = self.writing.lock().await;
         let mut stored = self.stored();
+        let generation = stored.generation;
         change(&mut stored);
+        debug_assert!(
+            stored.generation >= generation,
+            "invariant 2: the generation fell from {generation} to {}",
+            stored.generation
+        );
         let saved = blocking(&self.database, move |database| {
             database.save_member_state(&stored)
         });
@@ -416,6 +422,10 @@ impl Admission {
         own: Position,
         peers: &BTreeMap<u64, Status>,
     ) -> Result<(), ControlError> {
+        debug_assert!(
+            !self.lock().stored.is_rolled_back,
+            "invariant 3: a rolled-back member is admitted"
+        );
         let voters = || peers.values().filter(|peer| peer.is_voter);
         self.lock().log_floors = voters()
             .map(|peer| (peer.broker, peer.position.log))

@@ -134,6 +134,14 @@ impl Shared {
     fn apply(&self, entry: Entry) -> Result<(Outcome, Notification), AnyError> {
         let index = AppliedIndex(entry.log_id.index);
         let mut state = self.lock();
+        debug_assert!(
+            state
+                .last_applied
+                .is_none_or(|last| last.index + 1 == index.0),
+            "invariant 3 of the crate: entry {} follows {:?}",
+            index.0,
+            state.last_applied
+        );
         let mut outcome = Outcome::default();
         let mut records = Vec::new();
         match entry.payload {

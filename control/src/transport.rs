@@ -118,6 +118,7 @@ impl Negotiation {
     ) -> io::Result<(T, Caller)> {
         transport.send(&handshake::challenge(self.nonce)).await?;
         let is_tls = transport.peek().await? == Some(TLS_FIRST_BYTE);
+        let is_tls_required = self.tls.as_ref().is_some_and(|tls| tls.is_required);
         let mismatch = match self.tls {
             Some(tls) if is_tls => {
                 let binding;
@@ -134,6 +135,10 @@ impl Negotiation {
             Some(error) => (handshake::reject(error), Err(error)),
             None => handshake::accept(&self.secret, self.nonce, &request, cluster, broker),
         };
+        debug_assert!(
+            caller.is_err() || is_tls || !is_tls_required,
+            "invariant 1: a plaintext peer is accepted although TLS is required"
+        );
         transport.send(&response).await?;
         Ok((transport, caller.map_err(io::Error::other)?))
     }

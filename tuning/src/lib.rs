@@ -17,6 +17,7 @@ pub mod probe;
 pub mod report;
 pub mod scenario;
 pub mod search;
+pub mod workload;
 
 pub use disk::{DiskCell, DiskMeasurement, DiskPlan, DiskReport};
 pub use latency::Latencies;

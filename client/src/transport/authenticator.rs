@@ -98,6 +98,10 @@ impl<R: Runtime> Authenticator<R> {
     pub fn queue(&mut self, request: EncodedBytes, outgoing: &mut VecDeque<Bytes>) {
         if let State::Authenticated { renew_at_ms } = self.state {
             if self.clock.now_ms() < renew_at_ms {
+                debug_assert!(
+                    self.held.is_empty(),
+                    "invariant 2: a request overtakes held ones"
+                );
                 return outgoing.extend(request.into_chunks());
             }
             self.state = State::Draining;
@@ -131,6 +135,11 @@ impl<R: Runtime> Authenticator<R> {
                 _ => return Ok(()),
             }
         };
+        debug_assert_eq!(
+            connection.requests_in_flight(),
+            self.held.len(),
+            "invariant 1: an exchange starts while a written request has no response"
+        );
         let mut session = SaslSession::new(&self.credentials, random_u128());
         if let Some(token) = token {
             session.set_token(&token);

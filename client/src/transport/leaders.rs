@@ -287,6 +287,11 @@ impl<R: Runtime, Id> LeaderConnection<R, Id> {
                 }
             }
         };
+        debug_assert!(
+            self.requests.is_empty(),
+            "invariant 2: a closed connection keeps {} requests",
+            self.requests.len()
+        );
         self.attempts = self.attempts.saturating_add(1);
         let retry_at_ms = client
             .clock

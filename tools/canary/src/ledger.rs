@@ -245,6 +245,11 @@ impl Ledger {
             is_reordered: false,
         };
         entries.insert(sequence, entry);
+        debug_assert!(
+            entries.len() <= ENTRIES_PER_PARTITION_MAX,
+            "invariant 1: partition {partition} has {} entries",
+            entries.len()
+        );
         let key = Key {
             partition,
             sequence,

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use corelog_bench::processes::Processes;
-use corelog_bench::scenario::splitmix64;
 use corelog_canary::Summary;
 use corelog_tools::{Error, StopRequest};
+use corelog_tuning::workload::splitmix64;
 use serde::Serialize;
 
 use super::api::wait_until;

@@ -178,6 +178,12 @@ impl Converter {
     }
 
     fn emit(&mut self, batch: Bytes, end: i64, records: i32) {
+        debug_assert!(
+            BatchHeader::parse(&batch)
+                .is_ok_and(|header| header.base_offset == self.end && header.next_offset() == end),
+            "invariant 1 of the crate: a converted batch does not cover the offsets {}..{end}",
+            self.end
+        );
         self.end = end;
         self.records += u64::from(records.unsigned_abs());
         self.bytes += batch.len();

@@ -1,9 +1,9 @@
 //! Load generators, for `corelog bench`, `corelog tune calibrate` and the fault matrix.
 //!
-//! Both generators follow the open-loop schedule in `schedule.rs`:
+//! All records come from [`corelog_tuning::workload`], and follow the open-loop schedule in `schedule.rs`. There are two ways to send them:
 //!
 //! - [`publish`] measures what brokers sustain. It sends prebuilt batches over plain connections, so
-//!   that a record costs it almost nothing, and its records have no identity.
+//!   that a record costs it almost nothing, and does not verify them.
 //! - [`scenario`] checks what an application receives. It sends self-identifying records through
 //!   the native client, and verifies each one that a group consumes.
 //!

@@ -107,3 +107,43 @@ impl Schedule {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rate_change_preserves_overdue_send_times() {
+        let mut schedule = Schedule::new(0, 1);
+        schedule.set_rate(0, 0.0, Some(10.0), 0);
+        assert_eq!((schedule.due_by(0.05), schedule.due_by(0.1)), (0, 1));
+        schedule.set_rate(1, 10.0, Some(1_000.0), 7);
+        assert_eq!(schedule.due_by(10.5), 100 + 500);
+        let late = schedule.send_time(99).unwrap();
+        assert_eq!((late.phase, late.at_s), (0, 10.0));
+        let first = schedule.send_time(100).unwrap();
+        assert_eq!((first.phase, first.at_s), (1, 10.001));
+    }
+
+    #[test]
+    fn rate_after_unthrottled_period_starts_at_first_unsent_record() {
+        let mut schedule = Schedule::new(0, 1);
+        schedule.set_rate(0, 0.0, None, 0);
+        assert_eq!(schedule.due_by(0.0), u64::MAX);
+        schedule.set_rate(1, 5.0, Some(0.0), 1_234);
+        schedule.set_rate(1, 6.0, Some(2.0), 1_234);
+        assert_eq!(schedule.send_time(1_233), None);
+        assert_eq!(schedule.send_time(1_234).unwrap().at_s, 6.5);
+        assert_eq!(schedule.due_by(7.0), 1_236);
+    }
+
+    #[test]
+    fn producers_with_equal_rates_are_staggered() {
+        let due = |index| {
+            let mut schedule = Schedule::new(index, 4);
+            schedule.set_rate(0, 0.0, Some(1.0), 0);
+            schedule.send_time(0).unwrap().at_s
+        };
+        assert_eq!([0, 1, 2, 3].map(due), [0.25, 0.5, 0.75, 1.0]);
+    }
+}

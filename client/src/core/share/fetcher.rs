@@ -174,6 +174,12 @@ impl Fetcher {
         let messages_max = if probe { 0 } else { free };
         leader.requests_in_flight += 1;
         self.requested += messages_max;
+        debug_assert!(
+            probe || self.requested + self.buffered.len() <= capacity,
+            "invariant 1: {} messages are requested and {} buffered, for a capacity of {capacity}",
+            self.requested,
+            self.buffered.len()
+        );
         if !probe {
             self.next_broker = broker.wrapping_add(1);
         }
@@ -219,6 +225,7 @@ impl Fetcher {
         retry_at_ms: u64,
     ) -> Option<FetchFailure> {
         self.requested -= pending.messages_max;
+        let buffered_before = self.buffered.len();
         let response = response.unwrap_or_else(|| ShareFetchResponse {
             error_code: ErrorCode::NETWORK_EXCEPTION,
             ..ShareFetchResponse::default()
@@ -262,6 +269,11 @@ impl Fetcher {
                 }
             }
         }
+        debug_assert!(
+            self.buffered.len() <= buffered_before + pending.messages_max,
+            "invariant 2: a response yielded more than {} messages",
+            pending.messages_max
+        );
         if let Some(leader) = self.leaders.get_mut(&pending.broker) {
             leader.requests_in_flight -= 1;
             leader.has_messages = has_messages;

@@ -172,6 +172,12 @@ impl<R: Runtime> CoordinatorConnection<R> {
                 deadline_ms: client.clock.now_ms().saturating_add(timeout_ms),
             });
         }
+        debug_assert!(
+            self.pending.is_some_and(|pending| pending.api == Q::API),
+            "invariant 2: the response to {:?} would be read as one to {:?}",
+            self.pending,
+            Q::API
+        );
         let response = self.receive(client, address).await?;
         let response = self.connection(address)?.decode::<Q>(response)?;
         Ok(CallResult::Response(response))

@@ -77,6 +77,12 @@ impl<R: Runtime> Place<'_, R> {
 impl<R: Runtime> Drop for Place<'_, R> {
     fn drop(&mut self) {
         self.owner.queues.with(|queues| {
+            debug_assert!(
+                queues
+                    .get(&self.hash)
+                    .is_some_and(|(_, lock)| Arc::ptr_eq(lock, &self.lock)),
+                "invariant 1: the queue of a key was removed before its last record"
+            );
             match queues.get_mut(&self.hash) {
                 Some((records @ 2.., _)) => *records -= 1,
                 _ => drop(queues.remove(&self.hash)),

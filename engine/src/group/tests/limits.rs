@@ -1,14 +1,17 @@
 //! Tests that a request stores no more than a later request may read.
 
 use super::*;
+use crate::controller::{TopicChange, TopicDefaults, change_topic};
+use crate::disk::DiskLevel;
 use crate::group::incremental::encode_assignment;
 use crate::group::settings::RECORD_BYTES_PER_MS;
 use crate::limits::{
     GROUP_OFFSET_METADATA_BYTES_MAX, GROUP_TOPIC_ENTRIES_MAX, OFFSET_METADATA_BYTES_MAX,
     SUBSCRIBED_TOPIC_BYTES_MIN, TOPIC_PARTITIONS_MAX,
 };
+use crate::metadata::MetadataRecord;
 use crate::rejection::GroupLimit;
-use crate::tests::metadata::{create, image_with_broker, request};
+use crate::tests::metadata::{apply_all, create, image_with_broker, request, sequential_ids};
 
 /// Commits offset 1 with `metadata_bytes` of metadata to each partition, and returns the results.
 fn commit_partitions(
@@ -152,6 +155,52 @@ fn withheld_partitions_count_toward_the_memory_of_the_groups() {
 
     harness.call("first", leave("a")).unwrap();
     assert_eq!(assign(&mut harness, "third"), Ok(()));
+}
+
+#[test]
+fn withheld_partitions_that_do_not_fit_are_derived_once_a_second() {
+    let mut harness = Harness::new();
+    harness.image = image_with_broker(1);
+    let mut topic = request("t", 1);
+    topic.configs = vec![("corelog.key_order".into(), Some("strict".into()))];
+    create(&mut harness.image, &topic, &mut || [1; 16]);
+    let change = TopicChange {
+        topic: topic_id(1),
+        partitions: Some(2),
+        ..TopicChange::default()
+    };
+    let (defaults, mut ids) = (TopicDefaults::default(), sequential_ids());
+    let plan = change_topic(
+        &harness.image,
+        &change,
+        &defaults,
+        DiskLevel::Normal,
+        &mut ids,
+    );
+    apply_all(&mut harness.image, &plan.unwrap().records);
+    let subscription = Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t");
+    let member = Join {
+        protocols: vec![("range".to_string(), subscription)],
+        ..join("a")
+    };
+    let fence = harness.stable_group_from("g", vec![member]).remove(0);
+    harness.settings.bytes_max = 0;
+    harness.restart();
+    assert_eq!(harness.heartbeat("g", &fence), Ok(()));
+
+    let drained = MetadataRecord::CutoverRecorded {
+        source: partition(1, 0),
+        slot_epoch: 1,
+        offset: Offset::ZERO,
+    };
+    apply_all(&mut harness.image, &[drained]);
+    harness.advance_clock_ms(999);
+    assert_eq!(harness.heartbeat("g", &fence), Ok(()));
+    harness.advance_clock_ms(1);
+    assert_eq!(
+        harness.heartbeat("g", &fence),
+        Err(Rejection::RebalanceInProgress)
+    );
 }
 
 #[test]

@@ -1,13 +1,17 @@
 //! Verifies a broker's data against the history that clients observed.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 
 use bytes::Bytes;
 use corelog_batch::{batches, decompress, records, verify_stored_batch};
+use corelog_tuning::workload::{
+    DeliveryTracker, ReadOutcome, RecordGenerator, RecordId, RecordPosition,
+};
 use corelog_wire::ErrorCode;
 
-use super::ledger::{Digest, History, RecordLocation};
+use super::ledger::{History, RecordLocation};
+use super::load::RECORDS;
 use super::{GROUP, PARTITIONS, TOPIC};
 use crate::kafka::Connection;
 
@@ -24,16 +28,20 @@ pub struct StoredRecord {
     pub value: Bytes,
 }
 
-impl StoredRecord {
-    /// Hashes the key and value.
-    pub fn digest(&self) -> Digest {
-        Digest::new(&self.key, &self.value)
-    }
+/// The contents of a workload's records.
+#[derive(Debug)]
+pub struct RecordFormat {
+    /// Generates the values.
+    pub values: RecordGenerator,
+    /// The key of a record, which is empty if it has none.
+    pub key: fn(RecordId) -> String,
+}
 
-    /// The counter at the start of the value, which increases within each key.
-    fn sequence(&self) -> Option<u64> {
-        let text = std::str::from_utf8(&self.value).ok()?;
-        text.split(' ').next()?.parse().ok()
+impl RecordFormat {
+    /// The identity of a record, or `None` if its key or value is corrupt.
+    pub fn identify(&self, record: &StoredRecord) -> Option<RecordId> {
+        let id = self.values.read(&record.value)?;
+        (record.key == (self.key)(id)).then_some(id)
     }
 }
 
@@ -144,7 +152,7 @@ pub fn check(
     }
     // The log may hold records that were sent after `history` was recorded.
     let attempted = current_history().attempted;
-    violations.extend(check_records(&partitions, history, &attempted));
+    violations.extend(check_records(&RECORDS, &partitions, history, attempted));
     for (partition, commits) in &history.commits {
         let committed = connection.committed(GROUP, TOPIC, *partition)?;
         if let Some(expected) = commits.acknowledged
@@ -162,15 +170,14 @@ pub fn check(
 /// Compares whole partitions with the records that clients acknowledged, read and `attempted`.
 /// Describes those that are lost, changed, duplicated, out of order or were never published.
 pub fn check_records(
+    format: &RecordFormat,
     partitions: &BTreeMap<i32, Vec<StoredRecord>>,
     history: &History,
-    attempted: &HashSet<Digest>,
+    mut attempted: DeliveryTracker,
 ) -> Vec<String> {
     let mut violations = Vec::new();
-    let mut stored: BTreeMap<RecordLocation, Digest> = BTreeMap::new();
-    let mut locations: HashMap<Digest, RecordLocation> = HashMap::new();
-    let mut last_sequences: HashMap<Bytes, u64> = HashMap::new();
-    let mut latest: HashMap<u64, RecordLocation> = HashMap::new();
+    let mut stored: BTreeMap<RecordLocation, Option<RecordId>> = BTreeMap::new();
+    let mut latest: HashMap<&[u8], RecordLocation> = HashMap::new();
     for (&partition, records) in partitions {
         for (expected_offset, record) in (0..).zip(records) {
             let location = (partition, record.offset);
@@ -180,24 +187,30 @@ pub fn check_records(
                 ));
                 break;
             }
-            if let Some(other) = locations.insert(record.digest(), location) {
-                violations.push(format!("{location:?} is a duplicate of {other:?}"));
-            }
-            let sequence = record.sequence();
-            let previous = last_sequences.insert(record.key.clone(), sequence.unwrap_or(0));
-            if previous >= sequence {
-                violations.push(format!("{location:?} is out of order within its key"));
-            }
-            stored.insert(location, record.digest());
-            latest.insert(record.digest().key, location);
+            let position = RecordPosition {
+                partition: partition as usize,
+                offset: record.offset,
+            };
+            let id = format.identify(record);
+            let fault = match attempted.record_read(0, position, id) {
+                ReadOutcome::New => None,
+                ReadOutcome::Duplicate | ReadOutcome::Redelivered => Some("is a duplicate"),
+                ReadOutcome::OutOfOrder => Some("is out of order"),
+                ReadOutcome::Corrupt => Some("was never published"),
+            };
+            violations.extend(fault.map(|fault| format!("{location:?} {fault}")));
+            stored.insert(location, id);
+            latest.insert(&record.key, location);
         }
     }
     for (kind, expected) in [("acknowledged", &history.stored), ("read", &history.seen)] {
         let mismatched = expected
             .iter()
-            .filter(|(location, digest)| match stored.get(*location) {
-                None if history.is_compacted => latest.get(&digest.key) < Some(*location),
-                found => found != Some(digest),
+            .filter(|(location, id)| match stored.get(*location) {
+                None if history.is_compacted => {
+                    latest.get((format.key)(**id).as_bytes()) < Some(*location)
+                }
+                found => found != Some(&Some(**id)),
             });
         violations.extend(
             mismatched
@@ -208,14 +221,6 @@ pub fn check_records(
                 }),
         );
     }
-    let unexpected = stored
-        .iter()
-        .filter(|(_, digest)| !attempted.contains(*digest));
-    violations.extend(
-        unexpected
-            .take(10)
-            .map(|(location, _)| format!("{location:?} was never published")),
-    );
     violations
 }
 
@@ -224,29 +229,34 @@ mod tests {
     use super::*;
     use crate::crash::ledger::Ledger;
 
-    /// Checks a log with these values, after 0 and 1 were acknowledged and 2 was attempted.
-    fn violations(values: &[&'static str]) -> String {
-        let digests = ["0", "1", "2"].map(|value| Digest::new(b"", value.as_bytes()));
-        let ledger = Ledger::default();
-        ledger.record_attempt(&digests);
-        ledger.record_acknowledgement(0, 0, &digests[..2]);
-        let records = (0..).zip(values).map(|(offset, value)| StoredRecord {
-            offset,
-            key: Bytes::new(),
-            value: Bytes::from(*value),
+    /// Checks a log with these sequences, after 0 and 1 were acknowledged and 2 was attempted.
+    fn violations(sequences: &[u64]) -> String {
+        let ledger = Ledger::new(1, 1);
+        let attempted = [(); 3].map(|()| ledger.next_record(0));
+        ledger.record_acknowledgement(0, 0, &attempted[..2]);
+        let records = (0..).zip(sequences).map(|(offset, &sequence)| {
+            let id = RecordId {
+                producer: 0,
+                sequence,
+            };
+            StoredRecord {
+                offset,
+                key: (RECORDS.key)(id).into(),
+                value: RECORDS.values.value(id).into(),
+            }
         });
         let (partitions, history) = (BTreeMap::from([(0, records.collect())]), ledger.history());
-        check_records(&partitions, &history, &history.attempted).join("; ")
+        check_records(&RECORDS, &partitions, &history, history.attempted.clone()).join("; ")
     }
 
     #[test]
     fn only_the_acknowledged_records_and_an_attempted_one_pass() {
-        assert_eq!(violations(&["0", "1"]), "");
-        assert_eq!(violations(&["0", "1", "2"]), "");
-        assert!(violations(&["0"]).contains("is lost"));
-        assert!(violations(&["0", "2"]).contains("a different record"));
-        assert!(violations(&["0", "1", "1"]).contains("a duplicate"));
-        assert!(violations(&["0", "2", "1"]).contains("out of order"));
-        assert!(violations(&["0", "1", "3"]).contains("never published"));
+        assert_eq!(violations(&[0, 1]), "");
+        assert_eq!(violations(&[0, 1, 2]), "");
+        assert!(violations(&[0]).contains("is lost"));
+        assert!(violations(&[0, 2]).contains("a different record"));
+        assert!(violations(&[0, 1, 1]).contains("a duplicate"));
+        assert!(violations(&[0, 2, 1]).contains("out of order"));
+        assert!(violations(&[0, 1, 3]).contains("never published"));
     }
 }

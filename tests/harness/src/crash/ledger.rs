@@ -1,30 +1,12 @@
 //! Records the history that clients observe: acknowledged publishes, reads and offset commits.
 
-use std::collections::{BTreeMap, HashSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use corelog_tuning::workload::{DeliveryTracker, RecordId};
 
 /// Partition and offset.
 pub type RecordLocation = (i32, i64);
-
-/// The hashes of a record's key and value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Digest {
-    /// The hash of the key.
-    pub key: u64,
-    value: u64,
-}
-
-impl Digest {
-    /// The digest of a record.
-    pub fn new(key: &[u8], value: &[u8]) -> Self {
-        let hash = |bytes| BuildHasherDefault::<DefaultHasher>::new().hash_one(bytes);
-        Self {
-            key: hash(key),
-            value: hash(value),
-        }
-    }
-}
 
 /// A group's commits on one partition.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,16 +18,16 @@ pub struct Commits {
 }
 
 /// All client observations so far.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct History {
     /// Whether a record may disappear once a later one has its key.
     pub is_compacted: bool,
     /// Every record ever sent.
-    pub attempted: HashSet<Digest>,
+    pub attempted: DeliveryTracker,
     /// Records whose publish was acknowledged.
-    pub stored: BTreeMap<RecordLocation, Digest>,
+    pub stored: BTreeMap<RecordLocation, RecordId>,
     /// Records returned to a consumer.
-    pub seen: BTreeMap<RecordLocation, Digest>,
+    pub seen: BTreeMap<RecordLocation, RecordId>,
     /// Commits by partition.
     pub commits: BTreeMap<i32, Commits>,
     /// Descriptions of the violations detected so far.
@@ -53,10 +35,22 @@ pub struct History {
 }
 
 /// A [`History`] shared by the workload threads.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Ledger(Mutex<History>);
 
 impl Ledger {
+    /// Creates an empty ledger for producers and partitions with indexes below these counts.
+    pub fn new(producers: usize, partitions: usize) -> Self {
+        Self(Mutex::new(History {
+            is_compacted: false,
+            attempted: DeliveryTracker::new(producers, partitions, 1),
+            stored: BTreeMap::new(),
+            seen: BTreeMap::new(),
+            commits: BTreeMap::new(),
+            violations: Vec::new(),
+        }))
+    }
+
     fn lock(&self) -> MutexGuard<'_, History> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -76,13 +70,14 @@ impl Ledger {
         self.lock().stored.len()
     }
 
-    /// Registers records that are about to be sent.
-    pub fn record_attempt(&self, records: &[Digest]) {
-        self.lock().attempted.extend(records);
+    /// Allocates the next record of a producer, which is about to be sent.
+    pub fn next_record(&self, producer: u32) -> RecordId {
+        let sequence = self.lock().attempted.next_sequence(producer as usize);
+        RecordId { producer, sequence }
     }
 
     /// Registers acknowledged records, starting at `offset`.
-    pub fn record_acknowledgement(&self, partition: i32, offset: i64, records: &[Digest]) {
+    pub fn record_acknowledgement(&self, partition: i32, offset: i64, records: &[RecordId]) {
         let mut history = self.lock();
         for (offset, record) in (offset..).zip(records) {
             if let Some(other) = history.stored.insert((partition, offset), *record)
@@ -96,7 +91,7 @@ impl Ledger {
     }
 
     /// Registers a record returned to a consumer.
-    pub fn record_read(&self, location: RecordLocation, record: Digest) {
+    pub fn record_read(&self, location: RecordLocation, record: RecordId) {
         let mut history = self.lock();
         let previous = history.seen.insert(location, record);
         if previous.is_some_and(|previous| previous != record) {

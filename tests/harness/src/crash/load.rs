@@ -2,29 +2,50 @@
 
 use std::io;
 use std::num::NonZeroU32;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, partition_for_key};
+use corelog_tuning::workload::{RecordGenerator, RecordId, splitmix64};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
-use super::ledger::{Digest, Ledger};
+use super::check::RecordFormat;
+use super::ledger::Ledger;
 use super::{GROUP, PARTITIONS, TOPIC, check};
 use crate::power_cut::rng::SplitMix64;
 use crate::{http, kafka};
 
+const KAFKA_PRODUCERS: u32 = 3;
 const KEYS_PER_PRODUCER: u64 = 20;
 /// A producer replaces its oldest key after this many records, so that old segments keep some latest values.
 const RECORDS_PER_KEY: u64 = 50;
-const RECORDS_PER_BATCH_MAX: u64 = 20;
-const VALUE_BYTES_MAX: u64 = 2_000;
+/// A producer keeps a key for this many consecutive records, which it divides into batches.
+const RECORDS_PER_RUN: u64 = 20;
+const VALUE_BYTES_MAX: usize = 2_000;
 /// Throttles each producer so that the log stays small enough to be reread in full repeatedly.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(4);
 const RETRY_BACKOFF: Duration = Duration::from_millis(15);
+
+/// The records of all producers.
+pub(super) static RECORDS: LazyLock<RecordFormat> = LazyLock::new(|| RecordFormat {
+    values: RecordGenerator::new(VALUE_BYTES_MAX, 0, 0.0).with_varying_sizes(),
+    key,
+});
+
+fn key(RecordId { producer, sequence }: RecordId) -> String {
+    let run = sequence / RECORDS_PER_RUN;
+    let oldest = run * RECORDS_PER_RUN / RECORDS_PER_KEY;
+    format!(
+        "producer{producer}-key{}",
+        oldest + splitmix64(run) % KEYS_PER_PRODUCER
+    )
+}
 
 /// The broker's listener addresses.
 #[derive(Clone, Debug)]
@@ -55,9 +76,10 @@ struct Worker {
 impl Load {
     /// Starts three Kafka producers, an HTTP producer, a consumer and an offset committer.
     pub fn start(addresses: &Addresses, seed: u64) -> Self {
-        static LOADS: AtomicU32 = AtomicU32::new(0);
-        let load = LOADS.fetch_add(1, Ordering::Relaxed);
-        let ledger = Arc::new(Ledger::default());
+        let ledger = Arc::new(Ledger::new(
+            KAFKA_PRODUCERS as usize + 1,
+            PARTITIONS as usize,
+        ));
         let is_stopping = Arc::new(AtomicBool::new(false));
         let worker = |number: u64| Worker {
             addresses: addresses.clone(),
@@ -66,15 +88,13 @@ impl Load {
             seed: seed.wrapping_mul(100).wrapping_add(number),
         };
         let mut threads = Vec::new();
-        for number in 0..3 {
-            let worker = worker(number);
-            let name = format!("load{load}-kafka{number}");
-            threads.push(std::thread::spawn(move || worker.produce_kafka(&name)));
+        for index in 0..KAFKA_PRODUCERS {
+            let worker = worker(index.into());
+            threads.push(std::thread::spawn(move || worker.produce_kafka(index)));
         }
         let http_producer = worker(3);
-        let name = format!("load{load}-http");
         threads.push(std::thread::spawn(move || {
-            http_producer.produce_http(&name)
+            http_producer.produce_http(KAFKA_PRODUCERS)
         }));
         let consumer = worker(4);
         threads.push(std::thread::spawn(move || consumer.read()));
@@ -120,8 +140,7 @@ impl Drop for Load {
 struct Publish {
     partition: i32,
     key: String,
-    values: Vec<String>,
-    digests: Vec<Digest>,
+    records: Vec<RecordId>,
     codec: Codec,
 }
 
@@ -130,37 +149,25 @@ impl Worker {
         !self.is_stopping.load(Ordering::Relaxed)
     }
 
-    /// Generates a producer's next publish. Each value starts with a counter that increases within
-    /// its key.
-    fn next_publish(&self, name: &str, counter: &mut u64, rng: &mut SplitMix64) -> Publish {
-        let number = *counter / RECORDS_PER_KEY + rng.below(KEYS_PER_PRODUCER);
-        let key = format!("{name}-key{number}");
-        let partition = partition_for_key(key.as_bytes(), partitions());
-        let values: Vec<String> = (0..=rng.below(RECORDS_PER_BATCH_MAX))
-            .map(|_| {
-                *counter += 1;
-                let padding = "x".repeat(rng.below(VALUE_BYTES_MAX) as usize);
-                format!("{counter} {padding}")
-            })
-            .collect();
-        let digests: Vec<Digest> = values
-            .iter()
-            .map(|value| Digest::new(key.as_bytes(), value.as_bytes()))
-            .collect();
-        self.ledger.record_attempt(&digests);
+    /// Generates a producer's next publish.
+    fn next_publish(&self, index: u32, rng: &mut SplitMix64) -> Publish {
+        let first = self.ledger.next_record(index);
+        let rest_of_run = RECORDS_PER_RUN - first.sequence % RECORDS_PER_RUN;
+        let more = rng.below(RECORDS_PER_RUN).min(rest_of_run - 1);
+        let mut records = vec![first];
+        records.extend((0..more).map(|_| self.ledger.next_record(index)));
+        let key = key(first);
         Publish {
-            partition: partition.cast_signed(),
+            partition: partition_for_key(key.as_bytes(), partitions()).cast_signed(),
             key,
-            values,
-            digests,
+            records,
             codec: Codec::ALL[rng.below(Codec::ALL.len() as u64) as usize],
         }
     }
 
     /// Produces through the Kafka protocol, retrying each batch until its outcome is known.
-    fn produce_kafka(&self, name: &str) {
+    fn produce_kafka(&self, index: u32) {
         let mut rng = SplitMix64::new(self.seed);
-        let mut counter = 0;
         let mut sequences = [0_i32; PARTITIONS as usize];
         let mut connection = None;
         let producer = self.retry_kafka(&mut connection, kafka::Connection::init_producer);
@@ -168,7 +175,7 @@ impl Worker {
             return;
         };
         while self.is_running() {
-            let publish = self.next_publish(name, &mut counter, &mut rng);
+            let publish = self.next_publish(index, &mut rng);
             let sequence = &mut sequences[publish.partition as usize];
             let batch = encode(&publish, producer_id, producer_epoch, *sequence);
             loop {
@@ -182,7 +189,7 @@ impl Worker {
                     {
                         let (partition, offset) = (publish.partition, response.base_offset);
                         self.ledger
-                            .record_acknowledgement(partition, offset, &publish.digests);
+                            .record_acknowledgement(partition, offset, &publish.records);
                         break;
                     }
                     code if is_transient(code) && self.is_running() => {
@@ -190,13 +197,14 @@ impl Worker {
                     }
                     code if is_transient(code) => return,
                     code => {
-                        let violation =
-                            format!("publish by {name} was rejected: {code:?} {response:?}");
+                        let violation = format!(
+                            "publish by producer {index} was rejected: {code:?} {response:?}"
+                        );
                         return self.ledger.record_violation(violation);
                     }
                 }
             }
-            *sequence += publish.values.len() as i32;
+            *sequence += publish.records.len() as i32;
             std::thread::sleep(PUBLISH_INTERVAL);
         }
     }
@@ -225,9 +233,8 @@ impl Worker {
     }
 
     /// Publishes through HTTP as an idempotent producer.
-    fn produce_http(&self, name: &str) {
+    fn produce_http(&self, index: u32) {
         let mut rng = SplitMix64::new(self.seed);
-        let mut counter = 0;
         let mut sequences = [0_u64; PARTITIONS as usize];
         let mut connection = None;
         let Some(producer) = self.retry_http(&mut connection, "/v1/producers", &json!({})) else {
@@ -235,12 +242,13 @@ impl Worker {
         };
         let path = format!("/v1/topics/{TOPIC}/messages:publish");
         while self.is_running() {
-            let publish = self.next_publish(name, &mut counter, &mut rng);
+            let publish = self.next_publish(index, &mut rng);
             let sequence = &mut sequences[publish.partition as usize];
             let messages: Vec<Value> = (*sequence..)
-                .zip(&publish.values)
-                .map(|(sequence, value)| {
-                    json!({ "message_key": publish.key, "payload": value, "partition": publish.partition,
+                .zip(&publish.records)
+                .map(|(sequence, record)| {
+                    let value = BASE64_STANDARD.encode(RECORDS.values.value(*record));
+                    json!({ "message_key": publish.key, "payload_base64": value, "partition": publish.partition,
                             "sequence": sequence })
                 })
                 .collect();
@@ -250,12 +258,12 @@ impl Worker {
                 let Some(response) = self.retry_http(&mut connection, &path, &body) else {
                     return;
                 };
-                match publish_outcome(&response, publish.values.len()) {
+                match publish_outcome(&response, publish.records.len()) {
                     PublishOutcome::Stored(offset) => {
                         self.ledger.record_acknowledgement(
                             publish.partition,
                             offset,
-                            &publish.digests,
+                            &publish.records,
                         );
                         break;
                     }
@@ -264,12 +272,13 @@ impl Worker {
                     }
                     PublishOutcome::Unknown => return,
                     PublishOutcome::Rejected => {
-                        let violation = format!("publish by {name} was rejected: {response:.500}");
+                        let violation =
+                            format!("publish by producer {index} was rejected: {response:.500}");
                         return self.ledger.record_violation(violation);
                     }
                 }
             }
-            *sequence += publish.values.len() as u64;
+            *sequence += publish.records.len() as u64;
             std::thread::sleep(PUBLISH_INTERVAL);
         }
     }
@@ -340,8 +349,13 @@ impl Worker {
                 }
             };
             for record in records.iter().filter(|record| record.offset >= *position) {
-                self.ledger
-                    .record_read((partition, record.offset), record.digest());
+                let location = (partition, record.offset);
+                match RECORDS.identify(record) {
+                    Some(id) => self.ledger.record_read(location, id),
+                    None => self
+                        .ledger
+                        .record_violation(format!("{location:?} is corrupt")),
+                }
             }
             *position = check::end_offset(fetched.records.to_bytes()).unwrap_or(*position);
         }
@@ -386,9 +400,9 @@ fn encode(publish: &Publish, producer_id: i64, producer_epoch: i16, base_sequenc
         base_sequence,
         ..BatchOptions::default()
     });
-    for value in &publish.values {
-        let (key, value) = (publish.key.as_bytes(), value.as_bytes());
-        let appended = builder.append(1_700_000_000_000, Some(key), Some(value), &[]);
+    for record in &publish.records {
+        let (key, value) = (publish.key.as_bytes(), RECORDS.values.value(*record));
+        let appended = builder.append(1_700_000_000_000, Some(key), Some(&value), &[]);
         assert!(
             appended.is_ok(),
             "failed to add a record to the batch: {appended:?}"

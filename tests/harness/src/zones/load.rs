@@ -2,21 +2,28 @@
 //! stored at its acknowledged offset, exactly once and in order.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
+use corelog_tuning::workload::{RecordGenerator, RecordId};
 use corelog_wire::ErrorCode;
 
 use super::leader;
-use crate::crash::check::{StoredRecord, check_records, decode_records, end_offset};
-use crate::crash::ledger::{Digest, Ledger};
+use crate::crash::check::{RecordFormat, StoredRecord, check_records, decode_records, end_offset};
+use crate::crash::ledger::Ledger;
 use crate::kafka::Connection;
 
 const VALUE_BYTES: usize = 200;
+
+/// The records of a producer. Each partition is checked on its own, so all producers have the index 0.
+static RECORDS: LazyLock<RecordFormat> = LazyLock::new(|| RecordFormat {
+    values: RecordGenerator::new(VALUE_BYTES, 0, 0.0),
+    key: |_| String::new(),
+});
 
 /// After this time the broker is assumed to be paused, and the producer reconnects.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
@@ -40,18 +47,15 @@ pub struct ProducerHistory {
 impl ProducerHistory {
     /// Compares the acknowledgements with the records of the partition.
     fn violations(&self, stored: Vec<StoredRecord>) -> Vec<String> {
-        let digest = |number| Digest::new(b"", value(number).as_bytes());
-        let ledger = Ledger::default();
-        for (number, offset) in self.acknowledged.iter().enumerate() {
-            let record = [digest(number)];
-            ledger.record_attempt(&record);
-            ledger.record_acknowledgement(self.partition, *offset, &record);
+        let ledger = Ledger::new(1, self.partition as usize + 1);
+        for offset in &self.acknowledged {
+            ledger.record_acknowledgement(self.partition, *offset, &[ledger.next_record(0)]);
         }
         // One more record may have been in flight when the producer stopped.
-        ledger.record_attempt(&[digest(self.acknowledged.len())]);
+        ledger.next_record(0);
         let history = ledger.history();
         let partitions = BTreeMap::from([(self.partition, stored)]);
-        let violations = check_records(&partitions, &history, &history.attempted);
+        let violations = check_records(&RECORDS, &partitions, &history, history.attempted.clone());
         [history.violations, violations].concat()
     }
 
@@ -111,8 +115,12 @@ struct Producer {
 }
 
 /// The value of a producer's record `number`.
-pub fn value(number: usize) -> String {
-    format!("{number:0width$}", width = VALUE_BYTES)
+pub fn value(number: usize) -> Bytes {
+    let id = RecordId {
+        producer: 0,
+        sequence: number as u64,
+    };
+    RECORDS.values.value(id).into()
 }
 
 /// Encodes a producer's record `number` as a batch.
@@ -123,7 +131,7 @@ pub fn batch(producer: (i64, i16), number: usize) -> Bytes {
         base_sequence: number as i32,
         ..BatchOptions::default()
     });
-    let appended = builder.append(1_700_000_000_000, None, Some(value(number).as_bytes()), &[]);
+    let appended = builder.append(1_700_000_000_000, None, Some(&value(number)), &[]);
     assert!(
         appended.is_ok(),
         "failed to add a record to the batch: {appended:?}"
@@ -262,11 +270,10 @@ fn produce(
 ///
 /// # Panics
 /// If reading takes more than a minute, or a batch is invalid.
-pub fn read(addresses: &[String], topic: &str, partition: i32, end: i64) -> Vec<(i64, String)> {
+pub fn read(addresses: &[String], topic: &str, partition: i32, end: i64) -> Vec<(i64, Bytes)> {
     let records = read_records(addresses, topic, partition, end).into_iter();
-    let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     records
-        .map(|record| (record.offset, text(&record.value)))
+        .map(|record| (record.offset, record.value))
         .collect()
 }
 

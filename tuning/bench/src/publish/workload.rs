@@ -9,6 +9,7 @@ use corelog_client::batch::{BatchBuilder, BatchOptions, BuildError, partition_fo
 use corelog_client::core::{BatchStamp, PreparedBatch};
 use corelog_client::wire::Records;
 use corelog_tools::Error;
+use corelog_tuning::workload::RecordGenerator;
 
 /// Batches shared by producers on the same thread.
 pub type SharedBatches = Rc<RefCell<PartitionBatches>>;
@@ -60,7 +61,7 @@ pub struct PartitionBatches {
 }
 
 impl PartitionBatches {
-    /// Prepares batches whose record values are `record_bytes` random bytes. `keys` is the number
+    /// Prepares batches whose record values have `record_bytes`. `keys` is the number
     /// of distinct keys in the topic, or 0 for no keys. Returns `None` if no key maps to this
     /// partition.
     pub fn new(
@@ -113,9 +114,8 @@ impl PartitionBatches {
     }
 
     fn build(&self, records: u32) -> Result<PreparedBatch, Error> {
-        let mut value = vec![0; self.record_bytes];
-        getrandom::fill(&mut value)
-            .map_err(|error| Error::new(format!("failed to read random bytes: {error}")))?;
+        let generator = RecordGenerator::new(self.record_bytes, 0, 0.0);
+        let mut value = Vec::new();
         let mut builder = BatchBuilder::new(BatchOptions {
             batch_bytes_max: self.batch_bytes_max,
             ..BatchOptions::default()
@@ -125,6 +125,8 @@ impl PartitionBatches {
                 0 => None,
                 count => self.keys.get(index as usize % count).map(Vec::as_slice),
             };
+            generator.write(0, index.into(), &mut value);
+            value.truncate(self.record_bytes);
             match builder.append(0, key, Some(&value), &[]) {
                 Ok(_) => {}
                 Err(BuildError::Full { .. }) if index > 0 => break,

@@ -9,10 +9,9 @@ use std::time::{Duration, Instant};
 use corelog_client::core::{ConsumedRecords, PublishError, Receipt};
 use corelog_tuning::Latencies;
 use corelog_tuning::scenario::{DeliveryResult, LatencySummary, Scenario};
+use corelog_tuning::workload::{DeliveryTracker, ReadOutcome, RecordGenerator, RecordPosition};
 use tokio::sync::Notify;
 
-use super::delivery::{DeliveryTracker, ReadOutcome, RecordPosition};
-use super::record::RecordGenerator;
 use super::retention::Retention;
 use crate::schedule::Schedule;
 

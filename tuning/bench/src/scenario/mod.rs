@@ -10,11 +10,7 @@ mod process_usage;
 mod producer;
 mod consumer;
 mod slow_disk;
-mod delivery;
-mod record;
 mod retention;
-#[cfg(test)]
-mod tests;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -34,7 +30,6 @@ use crate::connect;
 use crate::machine::{current_machine, utc_now};
 
 pub use self::load::{Load, SharedLoad};
-pub use self::record::splitmix64;
 pub use self::runner::{LoadTarget, Runner};
 
 /// The brokers and the rate of a run.

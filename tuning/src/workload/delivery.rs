@@ -7,16 +7,15 @@
 
 use std::collections::VecDeque;
 
-use corelog_tuning::scenario::DeliveryResult;
-
 use super::record::RecordId;
+use crate::scenario::DeliveryResult;
 
 const BITS: u64 = u64::BITS as u64;
 
 /// A set of one producer's sequence numbers. It stores one bit per sequence, starting at the first
 /// gap.
 #[derive(Clone, Debug, Default)]
-pub struct SequenceSet {
+struct SequenceSet {
     /// Number of leading words that were dropped because all their bits were set.
     full_words: u64,
     words: VecDeque<u64>,
@@ -24,7 +23,7 @@ pub struct SequenceSet {
 
 impl SequenceSet {
     /// Inserts a sequence. Returns `false` if it was already present.
-    pub fn insert(&mut self, sequence: u64) -> bool {
+    fn insert(&mut self, sequence: u64) -> bool {
         let Some(index) = (sequence / BITS).checked_sub(self.full_words) else {
             return false;
         };
@@ -45,7 +44,7 @@ impl SequenceSet {
     }
 
     /// Counts the sequences in this set that are not in `others`.
-    pub fn count_missing_from(&self, others: &Self) -> u64 {
+    fn count_missing_from(&self, others: &Self) -> u64 {
         let end = self.full_words + self.words.len() as u64;
         let words = others.full_words..end;
         let missing =
@@ -64,7 +63,9 @@ impl SequenceSet {
 /// Where a record is stored.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordPosition {
+    /// The index of the partition.
     pub partition: usize,
+    /// The offset in the partition.
     pub offset: i64,
 }
 

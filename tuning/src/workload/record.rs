@@ -4,19 +4,22 @@
 /// Number of distinct start positions in the filler buffer from which values are sliced.
 const FILLER_BYTES: usize = 4_096;
 /// Size of the producer index and sequence number at the start of each value.
-const HEADER_BYTES: usize = corelog_tuning::scenario::RECORD_BYTES_MIN as usize;
+const HEADER_BYTES: usize = crate::scenario::RECORD_BYTES_MIN as usize;
 
 /// The identity of a record, which its value starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordId {
+    /// The index of the producer.
     pub producer: u32,
+    /// The number of records that the producer sent before this one.
     pub sequence: u64,
 }
 
-/// Generates and verifies the records of a scenario.
+/// Generates and verifies the records of a workload.
 #[derive(Clone, Debug)]
 pub struct RecordGenerator {
     record_bytes: usize,
+    has_varying_sizes: bool,
     keys: u64,
     hot_key_share: f64,
     filler: Vec<u8>,
@@ -24,7 +27,7 @@ pub struct RecordGenerator {
 
 impl RecordGenerator {
     /// Creates a generator for values of `record_bytes`, raised to at least
-    /// [`HEADER_BYTES`]. `keys` is the number of distinct keys, or 0 for
+    /// 12 bytes. `keys` is the number of distinct keys, or 0 for
     /// unkeyed records. The fraction `hot_key_share` of the records uses the first key.
     pub fn new(record_bytes: usize, keys: u64, hot_key_share: f64) -> Self {
         let mut word = 1;
@@ -34,13 +37,22 @@ impl RecordGenerator {
         });
         Self {
             record_bytes: record_bytes.max(HEADER_BYTES),
+            has_varying_sizes: false,
             keys,
             hot_key_share,
             filler: filler.collect(),
         }
     }
 
-    /// The size of each value, in bytes.
+    /// Distributes the sizes of the values evenly between 12 bytes and the configured size.
+    pub fn with_varying_sizes(self) -> Self {
+        Self {
+            has_varying_sizes: true,
+            ..self
+        }
+    }
+
+    /// The size of the largest value, in bytes.
     pub fn record_bytes(&self) -> usize {
         self.record_bytes
     }
@@ -51,6 +63,13 @@ impl RecordGenerator {
         value.extend(producer.to_le_bytes());
         value.extend(sequence.to_le_bytes());
         value.extend_from_slice(self.filler_for(producer, sequence));
+    }
+
+    /// The value of the given record.
+    pub fn value(&self, RecordId { producer, sequence }: RecordId) -> Vec<u8> {
+        let mut value = Vec::with_capacity(self.record_bytes);
+        self.write(producer, sequence, &mut value);
+        value
     }
 
     /// Decodes the producer and sequence of a value. Returns `None` if the value is corrupt.
@@ -75,7 +94,10 @@ impl RecordGenerator {
 
     fn filler_for(&self, producer: u32, sequence: u64) -> &[u8] {
         let start = (sequence as usize).wrapping_add(producer as usize) % FILLER_BYTES;
-        let bytes = self.record_bytes - HEADER_BYTES;
+        let mut bytes = self.record_bytes - HEADER_BYTES;
+        if self.has_varying_sizes {
+            bytes = splitmix64(sequence ^ u64::from(producer)) as usize % (bytes + 1);
+        }
         self.filler.get(start..start + bytes).unwrap_or_default()
     }
 }

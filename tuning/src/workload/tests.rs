@@ -1,8 +1,5 @@
-use corelog_tuning::scenario::DeliveryResult;
-
-use super::delivery::{DeliveryTracker, ReadOutcome, RecordPosition};
-use super::record::{RecordGenerator, RecordId};
-use crate::schedule::Schedule;
+use super::*;
+use crate::scenario::DeliveryResult;
 
 fn at(partition: usize, offset: i64) -> RecordPosition {
     RecordPosition { partition, offset }
@@ -10,41 +7,6 @@ fn at(partition: usize, offset: i64) -> RecordPosition {
 
 fn id(producer: u32, sequence: u64) -> RecordId {
     RecordId { producer, sequence }
-}
-
-#[test]
-fn rate_change_preserves_overdue_send_times() {
-    let mut schedule = Schedule::new(0, 1);
-    schedule.set_rate(0, 0.0, Some(10.0), 0);
-    assert_eq!((schedule.due_by(0.05), schedule.due_by(0.1)), (0, 1));
-    schedule.set_rate(1, 10.0, Some(1_000.0), 7);
-    assert_eq!(schedule.due_by(10.5), 100 + 500);
-    let late = schedule.send_time(99).unwrap();
-    assert_eq!((late.phase, late.at_s), (0, 10.0));
-    let first = schedule.send_time(100).unwrap();
-    assert_eq!((first.phase, first.at_s), (1, 10.001));
-}
-
-#[test]
-fn rate_after_unthrottled_period_starts_at_first_unsent_record() {
-    let mut schedule = Schedule::new(0, 1);
-    schedule.set_rate(0, 0.0, None, 0);
-    assert_eq!(schedule.due_by(0.0), u64::MAX);
-    schedule.set_rate(1, 5.0, Some(0.0), 1_234);
-    schedule.set_rate(1, 6.0, Some(2.0), 1_234);
-    assert_eq!(schedule.send_time(1_233), None);
-    assert_eq!(schedule.send_time(1_234).unwrap().at_s, 6.5);
-    assert_eq!(schedule.due_by(7.0), 1_236);
-}
-
-#[test]
-fn producers_with_equal_rates_are_staggered() {
-    let due = |index| {
-        let mut schedule = Schedule::new(index, 4);
-        schedule.set_rate(0, 0.0, Some(1.0), 0);
-        schedule.send_time(0).unwrap().at_s
-    };
-    assert_eq!([0, 1, 2, 3].map(due), [0.25, 0.5, 0.75, 1.0]);
 }
 
 #[test]
@@ -119,9 +81,20 @@ fn hot_key_receives_configured_share() {
     let generator = RecordGenerator::new(12, 100, 0.5);
     let mut counts = [0; 100];
     for sequence in 0..10_000 {
-        let key = u64::from_be_bytes(generator.key(3, sequence).unwrap());
+        let key = u64::from_be_bytes(generator.key(3, sequence).expect("the record has no key"));
         counts[key as usize] += 1;
     }
     assert!((4_800..5_300).contains(&counts[0]), "{}", counts[0]);
     assert!(counts[1..].iter().all(|count| (10..120).contains(count)));
+}
+
+#[test]
+fn values_of_varying_size_are_verified_by_their_length() {
+    let generator = RecordGenerator::new(100, 0, 0.0).with_varying_sizes();
+    let values = [0, 1, 2].map(|sequence| generator.value(id(1, sequence)));
+    assert!(values.iter().any(|value| value.len() != values[0].len()));
+    for (sequence, value) in (0..).zip(values) {
+        assert_eq!(generator.read(&value), Some(id(1, sequence)));
+        assert_eq!(generator.read(&value[..value.len() - 1]), None);
+    }
 }
