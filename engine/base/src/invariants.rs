@@ -112,6 +112,9 @@ impl CheckSchedule {
     /// Checks the whole state after every step, in every build.
     pub const EVERY_STEP: Self = Self::paced(usize::MAX);
 
+    /// Never checks, so that a debug build allocates like a release build.
+    pub const NEVER: Self = Self::paced(0);
+
     const fn paced(entries_per_step: usize) -> Self {
         Self {
             entries_per_step: NonZeroUsize::new(entries_per_step),

@@ -124,6 +124,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("corelog-fixture", ALL),
+    ("corelog-cost", ALL),
     ("corelog-fuzz", &["corelog-fuzzer"]),
     ("corelog-client-api", &[]),
 ];

@@ -1,0 +1,119 @@
+//! The results of a measurement.
+
+use std::fmt;
+
+use crate::RECORD_BYTES;
+
+/// The replicas of each partition.
+const REPLICAS: f64 = 3.0;
+
+/// The work of one or more cores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Requests that write to a disk, including zero-filling and checkpoints.
+    pub disk_writes: u64,
+    /// The bytes of those requests, in whole blocks.
+    pub disk_bytes: u64,
+    /// Replication messages sent.
+    pub peer_messages: u64,
+    /// Messages sent to other cores of the same broker, including responses.
+    pub core_messages: u64,
+    /// The times that a core stopped sleeping.
+    pub wakeups: u64,
+    /// Heap allocations.
+    pub allocations: u64,
+}
+
+impl Counts {
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.disk_writes += other.disk_writes;
+        self.disk_bytes += other.disk_bytes;
+        self.peer_messages += other.peer_messages;
+        self.core_messages += other.core_messages;
+        self.wakeups += other.wakeups;
+        self.allocations += other.allocations;
+    }
+
+    /// Each count with its name.
+    pub fn named(&self) -> [(&'static str, u64); 6] {
+        [
+            ("disk writes", self.disk_writes),
+            ("disk bytes", self.disk_bytes),
+            ("peer messages", self.peer_messages),
+            ("core messages", self.core_messages),
+            ("wakeups", self.wakeups),
+            ("allocations", self.allocations),
+        ]
+    }
+}
+
+/// The result of one measurement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// The records that were acknowledged.
+    pub records: u64,
+    /// The batches of those records.
+    pub batches: u64,
+    /// The virtual duration, in microseconds.
+    pub duration_us: u64,
+    /// The 99th percentile of the time from a produce request to its response, in microseconds.
+    pub ack_p99_us: u64,
+    /// The sum over all cores.
+    pub total: Counts,
+    /// The number of cores that hold a replica.
+    pub cores_with_replicas: usize,
+    /// The sum over those cores.
+    pub with_replicas: Counts,
+    /// The position of the core with the most allocations among all cores of the cluster.
+    pub busiest_core: usize,
+    /// The counts of that core.
+    pub busiest: Counts,
+}
+
+impl Report {
+    /// Divides a count by the number of records and replicas.
+    pub fn per_replica(&self, count: u64) -> f64 {
+        count as f64 / self.records as f64 / REPLICAS
+    }
+
+    /// The bytes written to disk for each byte of a record's value, per replica.
+    pub fn write_amplification(&self) -> f64 {
+        self.per_replica(self.total.disk_bytes) / RECORD_BYTES as f64
+    }
+
+    /// The allocations of the busiest core, relative to the mean of the cores that hold a replica.
+    pub fn imbalance(&self) -> f64 {
+        let mean = self.with_replicas.allocations as f64 / self.cores_with_replicas as f64;
+        self.busiest.allocations as f64 / mean
+    }
+
+    /// Divides a count by the duration in seconds.
+    pub fn per_second(&self, count: u64) -> f64 {
+        count as f64 * 1e6 / self.duration_us as f64
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "{} records in {} batches; ack p99 {:.1} ms; the busiest core allocates {:.2} times the mean",
+            self.records,
+            self.batches,
+            self.ack_p99_us as f64 / 1e3,
+            self.imbalance()
+        )?;
+        write!(
+            f,
+            "{:<14} {:>22} {:>24}",
+            "", "per record and replica", "busiest core, per second"
+        )?;
+        for ((name, total), (_, busiest)) in
+            self.total.named().into_iter().zip(self.busiest.named())
+        {
+            let (total, busiest) = (self.per_replica(total), self.per_second(busiest));
+            write!(f, "\n{name:<14} {total:>22.3} {busiest:>24.0}")?;
+        }
+        Ok(())
+    }
+}
