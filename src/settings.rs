@@ -222,7 +222,8 @@ settings! {
     /// Size of each core's journal, which combines small writes to many partitions, in bytes; 0 disables it. It takes as much
     /// disk space, and as much memory outside the budget. `auto`: 64 MiB, at most an eighth of that budget and 1% of the volume.
     journal_bytes_per_core: AutoOr<u64> = AutoOr::Auto, "CORELOG_JOURNAL_BYTES_PER_CORE", "start";
-    /// A core uses its journal while at least this many partitions have a small write in flight. `auto`: 8.
+    /// A core uses its journal while at least this many partitions have a small write in flight, or a quarter as many start one
+    /// of less than 16 KiB together. `auto`: 8.
     journal_partitions_min: AutoOr<usize> = AutoOr::Auto, "CORELOG_JOURNAL_PARTITIONS_MIN", "start";
     /// Client connections per core. Above it, only health and admin requests are served.
     /// `auto`: one per 32 KiB of `memory_bytes_per_core`, at most 20,000. Always lowered to fit the open-file limit.
@@ -233,7 +234,7 @@ settings! {
     topics_max: u32 = 100_000, "CORELOG_TOPICS_MAX", "start";
     /// Maximum partitions of one topic, up to the format limit of 10,000. Use the same value on every broker.
     partitions_per_topic_max: u32 = 10_000, "CORELOG_PARTITIONS_PER_TOPIC_MAX", "start";
-    /// Maximum partition replicas on one broker, including 16 for group offsets. Use the same value on every broker.
+    /// Maximum partition replicas on one broker, including those for group offsets. Use the same value on every broker.
     partitions_per_broker_max: u32 = 100_000, "CORELOG_PARTITIONS_PER_BROKER_MAX", "start";
     /// Size of the cluster's metadata above which no topics, partitions or subscriptions are added, in bytes, from 64 KiB to 256 MiB.
     /// Use the same value on every broker.
@@ -258,6 +259,8 @@ settings! {
     balance_replicas: bool = true, "CORELOG_BALANCE_REPLICAS", "start";
     /// Default number of partitions of a new topic.
     default_partitions: u32 = 1, "CORELOG_DEFAULT_PARTITIONS", "start";
+    /// Partitions of the internal topics for groups and for transactions, from 1 to 1,024. Each is coordinated by one core. Only a new cluster uses it. Use the same value on all brokers.
+    coordinator_partitions: u32 = 16, "CORELOG_COORDINATOR_PARTITIONS", "start";
     /// Retries of an idempotent producer are deduplicated for at least this long after its last append, in milliseconds.
     producer_horizon_ms: u64 = ProducerLimits::default().horizon_ms, "CORELOG_PRODUCER_HORIZON_MS", "start";
     /// Memory for the state of idempotent producers on each core, in bytes, in addition to `memory_bytes_per_core`. `auto`: an
@@ -320,7 +323,7 @@ settings! {
     /// 64 MiB. A larger window raises their total throughput and the latency of quiet tenants.
     shared_disk_window_bytes: usize = 256 << 10, "CORELOG_SHARED_DISK_WINDOW_BYTES", "start";
     /// How long a core may collect small publishes before it writes them, in microseconds, up to 50,000; 0 disables it. A core
-    /// waits only while it uses its journal, and rarely unless clients keep sending during the wait.
+    /// waits only while at least three requests arrive in that time, and rarely unless clients keep sending during the wait.
     commit_window_us: usize = 4_000, "CORELOG_COMMIT_WINDOW_US", "start";
     /// File written by `corelog tune calibrate` on this machine; empty for none. Its values apply
     /// to settings that are not set explicitly.
@@ -489,6 +492,11 @@ impl Settings {
                 "partitions_per_topic_max",
                 self.partitions_per_topic_max as usize,
                 1..=TOPIC_PARTITIONS_MAX as usize,
+            ),
+            (
+                "coordinator_partitions",
+                self.coordinator_partitions as usize,
+                1..=1_024,
             ),
             (
                 "metadata_bytes_max",

@@ -445,7 +445,7 @@ impl BatchValidator {
         Self {
             bytes,
             rules,
-            batches: Vec::new(),
+            batches: Vec::with_capacity(1),
             decompressor: None,
             decompressed_bytes: 0,
             checked_end: 0,

@@ -252,6 +252,11 @@ impl<'a> Placement<'a> {
         view.is_online(self.0, broker)
     }
 
+    /// The number of partitions of the offsets topic, once it exists.
+    pub fn group_coordinators(self) -> Option<u32> {
+        self.0.offsets_topic().map(Topic::partition_count)
+    }
+
     /// See [`ClusterView::is_in_sync`].
     pub fn is_in_sync(
         self,

@@ -8,8 +8,8 @@ use crate::disk::{DiskLevel, DiskResult, OperationId};
 use crate::ids::{BrokerId, CoreIndex, LogId, PartitionId, TenantId, TopicId};
 use crate::log::IssuedRequest;
 use crate::metadata::MetadataRecord;
-use crate::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
-use crate::request::{Request, RequestId, RequestResult, Response};
+use crate::partition::protocol::{ControlRequest, PeerBody, PeerMessage, ReplicaReport};
+use crate::request::{Change, Request, RequestId, RequestResult, Response, WatcherId};
 use crate::store::{StoreId, StoreRequest, StoreResult};
 use crate::time::Wall;
 
@@ -81,14 +81,11 @@ pub enum Event {
 impl Event {
     /// Whether the event can share a step with others: it is a publish or a message from another replica.
     pub fn is_groupable(&self) -> bool {
-        matches!(
-            self,
-            Self::Peer(_)
-                | Self::Request {
-                    request: Request::Publish(_),
-                    ..
-                }
-        )
+        match self {
+            Self::Peer(message) => !matches!(message.body, PeerBody::Link(_)),
+            Self::Request { request, .. } => matches!(request, Request::Publish(_)),
+            _ => false,
+        }
     }
 
     /// Whether the publishes that arrived before this event must be handled before it.
@@ -130,6 +127,8 @@ pub enum Effect {
         /// The request.
         request: alloc::boxed::Box<Request>,
     },
+    /// Tell a connection which of its watched partitions have changed. The message may be lost.
+    Notify(WatcherId, Vec<Change>),
     /// Create the default dead-letter topic for this retry topic. Repeated until the topic exists.
     CreateDeadLetterTopic(TopicId),
     /// Propose a metadata record to the control plane. Once committed, it arrives as

@@ -29,7 +29,6 @@ pub mod failover;
 pub mod lag;
 pub mod quota;
 pub mod catalog;
-pub mod commit_window;
 pub mod store;
 mod report;
 
@@ -49,6 +48,8 @@ pub mod transaction;
 pub mod request;
 pub mod operation;
 pub mod effect;
+pub mod intake;
+pub mod fetch_interest;
 pub mod core_state;
 pub mod controller;
 pub mod broker;

@@ -25,8 +25,9 @@ pub use crate::group::request::{
 pub use crate::ids::RequestId;
 pub use crate::log::EpochEnd;
 pub use crate::partition::operation::{
-    Fetch, FetchPartition, FetchRejection, Fetched, FetchedPartition, FindEpochEnd, FindOffset,
-    FoundOffset, PartitionDescription, Publish, Published, RemoteDescription, ResponseLimit,
+    Change, Fetch, FetchPartition, FetchRejection, Fetched, FetchedPartition, FindEpochEnd,
+    FindOffset, FoundOffset, PartitionDescription, Publish, Published, RemoteDescription,
+    ResponseLimit, Watcher, WatcherId,
 };
 
 /// A request to the core that owns the partition or coordinates the group.
@@ -87,6 +88,27 @@ pub enum Request {
 }
 
 impl Request {
+    /// The partition whose core serves the request, or the first if there are several.
+    pub fn partition(&self) -> Option<PartitionId> {
+        Some(match self {
+            Self::Publish(publish) => publish.partition,
+            Self::Fetch(fetch) | Self::FindRecords(fetch) => fetch.partitions.first()?.partition,
+            Self::FindOffset(find) => find.partition,
+            Self::FindEpochEnd(find) => find.partition,
+            Self::Group(request) => request.coordinator,
+            Self::ShareFetch(fetch) => *fetch.logs.first()?,
+            Self::DescribePartition(partition)
+            | Self::DescribeReplicas(partition)
+            | Self::DeleteRecords(partition, _)
+            | Self::Query(partition, _)
+            | Self::Share(partition, _)
+            | Self::Object(partition, _)
+            | Self::ReferenceBounds(partition)
+            | Self::Transaction(partition, _)
+            | Self::Marker(partition, _) => *partition,
+        })
+    }
+
     /// When a broker that sends this request at `now` considers it lost: ten seconds after its own timeout.
     pub fn response_deadline(&self, now: Monotonic) -> Monotonic {
         let timeout = match self {

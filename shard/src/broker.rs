@@ -17,7 +17,7 @@ use corelog_engine::store::StoreSettings;
 use corelog_net::endpoint::{Endpoint, ListenerAddress};
 use corelog_net::http::payloads::UrlSigner;
 use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
-use corelog_runtime::channel::{Sender, bounded, reply};
+use corelog_runtime::channel::{Sender, bounded, deferrable, reply};
 use corelog_runtime::{
     BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions, check_io_uring,
     check_locked_memory, clock, place_cores, run_core,
@@ -87,6 +87,8 @@ pub struct BrokerOptions {
     pub balance_replicas: bool,
     /// The default partition count of new topics.
     pub default_partitions: u32,
+    /// The number of group coordinators and of transaction coordinators of a new cluster.
+    pub coordinator_partitions: u32,
     /// How long an idle core busy-polls before it sleeps, in microseconds. Applies only if every
     /// core has a dedicated CPU.
     pub busy_poll_us: u64,
@@ -154,6 +156,7 @@ impl BrokerOptions {
             colocate_retry_logs: true,
             balance_replicas: true,
             default_partitions: 1,
+            coordinator_partitions: corelog_engine::limits::OFFSETS_TOPIC_PARTITIONS,
             busy_poll_us: 0,
             io_backend: IoBackend::Auto,
             io_limits: IoLimits::default(),
@@ -285,13 +288,14 @@ impl Broker {
         }
         let defaults = TopicDefaults {
             partitions: options.default_partitions,
+            coordinator_partitions: options.coordinator_partitions,
             limits: options.capacity.topics,
             colocate_retry_logs: options.colocate_retry_logs,
             ..TopicDefaults::default()
         };
         let (to_support, support_inbox) = bounded(SUPPORT_MESSAGES_MAX);
         let (senders, inboxes): (CoreSenders, Vec<Inbox>) = (0..options.cores)
-            .map(|_| bounded(INBOX_MESSAGES_MAX))
+            .map(|_| deferrable(INBOX_MESSAGES_MAX))
             .unzip();
         let mut support_options =
             support_options(&options, &certificates, &directory, &defaults, resources);

@@ -1,7 +1,8 @@
 //! Forwards requests to partition leaders on other brokers. HTTP clients may send any request to
 //! any broker, whereas Kafka clients find the leader themselves.
 //!
-//! All requests to one remote core are multiplexed over one connection.
+//! A core has one connection to each other broker. It leads to the core with the same index, which relays each request to the core of
+//! its partition. Below feature level 11, a core connects to every remote core that it sends requests to.
 //!
 //! Invariants:
 //! 1. Every accepted request gets exactly one response: the leader's, or a local error when the
@@ -19,7 +20,8 @@ use std::rc::Rc;
 use bytes::{Bytes, BytesMut};
 use corelog_control::handshake::ConnectionKind;
 use corelog_engine::fairness::SharedLimit;
-use corelog_engine::ids::TenantId;
+use corelog_engine::ids::{CoreIndex, TenantId};
+use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::tenant::Principal;
@@ -39,8 +41,11 @@ use crate::tls::peer::{CONNECT_TIMEOUT, PeerIdentity};
 /// Maximum pending requests per remote core.
 const REQUESTS_MAX: usize = 4_096;
 
-/// Maximum queued frames per connection.
+/// Maximum queued frames per remote core.
 pub(crate) const QUEUED_FRAMES_MAX: usize = 1_024;
+
+/// The limits of a connection grow with the remote cores that it serves, up to this many.
+const LIMIT_FACTOR_MAX: usize = 128;
 
 /// The party on whose behalf a request is sent.
 #[derive(Clone, Copy, Debug)]
@@ -70,14 +75,16 @@ struct LeaderConnection {
 }
 
 impl LeaderConnection {
-    fn new() -> (Rc<Self>, Receiver<(TenantId, Bytes)>) {
+    /// Creates a connection that carries the requests for this many remote cores.
+    fn new(cores: usize) -> (Rc<Self>, Receiver<(TenantId, Bytes)>) {
+        let cores = cores.min(LIMIT_FACTOR_MAX);
         // The total of a shared limit stays below five fourths.
-        let (frames, queue) = bounded(QUEUED_FRAMES_MAX * 5 / 4);
+        let (frames, queue) = bounded(cores * QUEUED_FRAMES_MAX * 5 / 4);
         let connection = Self {
             frames,
-            frame_limit: RefCell::new(SharedLimit::new(QUEUED_FRAMES_MAX)),
+            frame_limit: RefCell::new(SharedLimit::new(cores * QUEUED_FRAMES_MAX)),
             pending: RefCell::default(),
-            pending_limit: RefCell::new(SharedLimit::new(REQUESTS_MAX)),
+            pending_limit: RefCell::new(SharedLimit::new(cores * REQUESTS_MAX)),
         };
         (Rc::new(connection), queue)
     }
@@ -140,12 +147,23 @@ impl LeaderConnection {
     }
 }
 
+/// Identifies a connection by its remote core and its use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Route {
+    /// For all partitions of the broker.
+    Relay(Owner),
+    /// For the partitions of that core, below feature level 11.
+    Direct(Owner),
+    /// For a mirror's writes to that core, which must check their fence itself.
+    Fenced(Owner),
+}
+
 /// One core's forwarding connections to other brokers.
 #[derive(Debug)]
 pub struct Forwarder {
     context: Rc<CoreContext>,
     pools: Rc<Pools>,
-    connections: RefCell<HashMap<Owner, Rc<LeaderConnection>>>,
+    connections: RefCell<HashMap<Route, Rc<LeaderConnection>>>,
 }
 
 impl Forwarder {
@@ -171,12 +189,20 @@ impl Forwarder {
         origin: Origin<'_>,
     ) -> Result<LocalReplyReceiver<RequestResult>, Rejection> {
         let mut connections = self.connections.borrow_mut();
-        let connection = connections.entry(owner).or_insert_with(|| {
-            let (connection, queue) = LeaderConnection::new();
+        let (route, cores) = match (origin, self.relay_for(owner)) {
+            (Origin::Mirror(..), _) => (Route::Fenced(owner), 1),
+            // An existing direct connection stays in use, so that a change of the feature level reorders no requests.
+            (_, Some((relay, cores))) if !connections.contains_key(&Route::Direct(owner)) => {
+                (Route::Relay(relay), cores)
+            }
+            _ => (Route::Direct(owner), 1),
+        };
+        let connection = connections.entry(route).or_insert_with(|| {
+            let (connection, queue) = LeaderConnection::new(cores);
             spawn_local(run_connection(
                 Rc::clone(self),
                 identity.clone(),
-                owner,
+                route,
                 Rc::clone(&connection),
                 queue,
             ))
@@ -209,12 +235,27 @@ impl Forwarder {
         })
     }
 
+    /// The core of the owner's broker that relays the requests of this core, and that broker's number of cores.
+    fn relay_for(&self, owner: Owner) -> Option<(Owner, usize)> {
+        self.context.image(|image| {
+            let cores = image.broker(owner.broker)?.cores();
+            let core = CoreIndex(self.context.core.get().checked_rem(cores)?);
+            (image.feature_level() >= FeatureLevel::MANY_CORES)
+                .then_some((Owner { core, ..owner }, cores.into()))
+        })
+    }
+
     /// Requests an immediate response to a waiting fetch.
     pub fn complete_early(&self, owner: Owner, id: RequestId) {
         let connections = self.connections.borrow();
-        let connection = connections.get(&owner).and_then(|connection| {
-            Some((connection, connection.pending.borrow().get(&id)?.tenant))
-        });
+        let relay = self.relay_for(owner).map(|(relay, _)| Route::Relay(relay));
+        let connection = [Route::Direct(owner), Route::Fenced(owner)]
+            .into_iter()
+            .chain(relay)
+            .find_map(|route| {
+                let connection = connections.get(&route)?;
+                Some((connection, connection.pending.borrow().get(&id)?.tenant))
+            });
         let frame =
             forward::encode_request(ForwardedRequest::CompleteEarly(id), clock::monotonic());
         if let (Some((connection, tenant)), Ok(frame)) = (connection, frame) {
@@ -224,13 +265,13 @@ impl Forwarder {
     }
 
     /// Removes a closed connection, so that the next request reconnects.
-    fn remove_connection(&self, owner: Owner, connection: &Rc<LeaderConnection>) {
+    fn remove_connection(&self, route: Route, connection: &Rc<LeaderConnection>) {
         let mut connections = self.connections.borrow_mut();
         if connections
-            .get(&owner)
+            .get(&route)
             .is_some_and(|current| Rc::ptr_eq(current, connection))
         {
-            connections.remove(&owner);
+            connections.remove(&route);
         }
     }
 }
@@ -239,10 +280,11 @@ impl Forwarder {
 async fn run_connection(
     forwarder: Rc<Forwarder>,
     identity: PeerIdentity,
-    owner: Owner,
+    route: Route,
     connection: Rc<LeaderConnection>,
     frames: Receiver<(TenantId, Bytes)>,
 ) {
+    let (Route::Relay(owner) | Route::Direct(owner) | Route::Fenced(owner)) = route;
     let lane = ConnectionKind::Requests { core: owner.core };
     let connected = timeout(
         CONNECT_TIMEOUT,
@@ -258,7 +300,7 @@ async fn run_connection(
         None => (Rejection::NotLeader, io::ErrorKind::TimedOut.into()),
     };
     tracing::debug!(broker = %owner.broker, core = %owner.core, %error, "forwarding connection closed");
-    forwarder.remove_connection(owner, &connection);
+    forwarder.remove_connection(route, &connection);
     connection.fail_pending(rejection);
 }
 
@@ -301,7 +343,7 @@ mod tests {
     #[test]
     fn one_tenant_exhausts_neither_the_queue_nor_the_pending_requests() {
         for (is_sending, limit) in [(false, QUEUED_FRAMES_MAX), (true, REQUESTS_MAX)] {
-            let (connection, queue) = LeaderConnection::new();
+            let (connection, queue) = LeaderConnection::new(1);
             let submit = |tenant, id| {
                 if is_sending && !queue.is_empty() {
                     let (sender, _) = futures_lite::future::block_on(queue.recv()).unwrap();

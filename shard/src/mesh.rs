@@ -16,6 +16,7 @@ use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
 };
+use corelog_engine::intake::{PublishResults, WindowId};
 use corelog_engine::lag::LagSeries;
 use corelog_engine::load::{BrokerLoad, Traffic};
 use corelog_engine::log::LogFloors;
@@ -23,7 +24,9 @@ use corelog_engine::metadata::{Image, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::quota::{QuotaView, Rate, TokenGrant, TokenRequest, UsageTable};
 use corelog_engine::rejection::DetailedRejection;
-use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
+use corelog_engine::request::{
+    Change, PartitionDescription, Publish, Request, RequestId, RequestResult, WatcherId,
+};
 use corelog_engine::share::Stall;
 use corelog_engine::tenant::{Author, Registry, RegistryChange, Role};
 use corelog_engine::time::{Monotonic, Wall};
@@ -38,6 +41,9 @@ use crate::tls::TlsState;
 
 /// Capacity of a core's inbox. When it is full, requests are rejected with `Overloaded`.
 pub const INBOX_MESSAGES_MAX: usize = 16_384;
+
+/// From this length of an inbox, publishes wait and changes of watched partitions are dropped. The rest is for other messages.
+pub const INBOX_BULK_MESSAGES_MAX: usize = INBOX_MESSAGES_MAX / 4 * 3;
 
 /// Capacity of the support thread's inbox.
 pub const SUPPORT_MESSAGES_MAX: usize = 65_536;
@@ -65,6 +71,21 @@ pub enum ToCore {
         /// The tenant whose share of the core the request uses.
         share: Share,
     },
+    /// The publishes of one request for the partitions that this core owns.
+    Publishes {
+        /// The publishes, in the order of the request.
+        publishes: Vec<Publish>,
+        /// The channel for their results.
+        reply: Reply<PublishResults>,
+        /// The tenant whose share of the core they use.
+        share: Share,
+        /// When they were sent.
+        sent_at: Monotonic,
+    },
+    /// From the core itself: a commit window has ended.
+    CloseWindow(WindowId, Share),
+    /// Partitions that a connection of this core reads have changed.
+    Changes(WatcherId, Vec<Change>),
     /// Completes a waiting fetch now, because its caller needs the response or was canceled.
     CompleteEarly(RequestId, Share),
     /// A core is using the disk for this tenant.

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use bytes::{Bytes, BytesMut};
 use corelog_control::handshake::{ConnectionKind, HandshakeError};
 use corelog_engine::effect::Event;
+use corelog_engine::ids::CoreIndex;
 use corelog_engine::request::RequestId;
 use corelog_engine::tenant::Principal;
 use corelog_net::peer::forward::{self, ForwardedRequest, ForwardedResponse};
@@ -69,10 +70,15 @@ async fn serve_replicas(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
         let mut next = Some(read_frame(&shard.pools, stream, &mut received).await?);
         while let Some(frame) = next {
             let message = replication::decode(frame).map_err(io::Error::other)?;
-            events.push(Event::Peer(message));
+            match Event::Peer(message) {
+                event if event.is_groupable() => events.push(event),
+                event => shard.step(event),
+            }
             next = take_frame(&mut received)?;
         }
-        shard.step_all(events.drain(..));
+        if !events.is_empty() {
+            shard.step_all(events.drain(..));
+        }
     }
 }
 
@@ -90,8 +96,8 @@ async fn serve_requests(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
             }
         }
     });
-    // Maps the remote core's request IDs to local ones.
-    let local_ids: Rc<RefCell<HashMap<RequestId, RequestId>>> = Rc::default();
+    // Maps the remote core's request IDs to the local cores and IDs.
+    let local_ids: Rc<RefCell<HashMap<RequestId, (CoreIndex, RequestId)>>> = Rc::default();
     let mut received = BytesMut::new();
     let anonymous = Service::new(shard, Principal::anonymous(), Routing::Broker);
     let close_error = loop {
@@ -104,7 +110,7 @@ async fn serve_requests(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
                 let local_id = local_ids.borrow().get(&id).copied();
                 local_id
                     .into_iter()
-                    .for_each(|local_id| shard.complete_early(shard.core(), local_id));
+                    .for_each(|(core, local_id)| shard.complete_early(core, local_id));
                 continue;
             }
             Ok(ForwardedRequest::Request(id, request)) => (id, request, Some(anonymous.clone())),
@@ -122,12 +128,15 @@ async fn serve_requests(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
         };
         let (local_id, pending) = match service {
             Some(service) => {
-                let (id, pending) = service.serve_forwarded(*request);
+                let (id, pending) = service.serve_forwarded(*request).await;
                 (id, pending.boxed_local())
             }
             None => {
-                let pending = shard.send_to_core(shard.core(), *request);
-                (Some(pending.id()), pending.boxed_local())
+                let pending = shard.relay(*request).await;
+                (
+                    Some((pending.owner().core, pending.id())),
+                    pending.boxed_local(),
+                )
             }
         };
         local_ids
@@ -147,8 +156,8 @@ async fn serve_requests(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
         .detach();
     };
     // A waiting share fetch would otherwise lease messages that cannot be sent.
-    for local_id in local_ids.take().into_values() {
-        shard.complete_early(shard.core(), local_id);
+    for (core, local_id) in local_ids.take().into_values() {
+        shard.complete_early(core, local_id);
     }
     write_task.cancel().await;
     Err(close_error)

@@ -19,15 +19,17 @@ use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
+use corelog_engine::fairness::Share;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::intake::Intake;
 use corelog_engine::lag::LagHistory;
 use corelog_engine::log::IssuedRequest;
 use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::protocol::PeerMessage;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{RequestId, RequestResult};
+use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::time::{Monotonic, Now};
 use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
 use corelog_runtime::{clock, sleep, spawn_background, spawn_local, tenants};
@@ -57,9 +59,12 @@ mod routing;
 mod reports;
 mod store_requests;
 mod tenant_inboxes;
+mod watchers;
 
-pub use pending::PendingResponse;
+use intake::Recipient;
+pub use pending::{PendingResponse, PendingResults};
 pub(crate) use tenant_inboxes::TenantInboxes;
+pub use watchers::FetchWatcher;
 
 /// Bit position of the sending core's index in a request ID.
 const CORE_SHIFT: u32 = 48;
@@ -77,18 +82,29 @@ const BUDGET_PER_VALIDATION_BYTES: usize = 256 << 20;
 /// The cluster view is discarded at this age, in milliseconds: the support thread has stopped refreshing it.
 const CLUSTER_VIEW_MS_MAX: u64 = 10_000;
 
-enum Responder {
-    Local(LocalReply<RequestResult>),
-    Remote(Reply<RequestResult>),
+enum Responder<T> {
+    Local(LocalReply<T>),
+    Remote(Reply<T>),
+}
+
+impl<T> Responder<T> {
+    /// The caller is gone if its connection has closed, which is not an error.
+    fn send(self, response: T) {
+        match self {
+            Self::Local(reply) => drop(reply.send(response)),
+            Self::Remote(reply) => drop(reply.send(response)),
+        }
+    }
 }
 
 /// The runtime state of one core, shared by its tasks through an `Rc`.
 pub struct Shard {
     context: Rc<CoreContext>,
     /// The broker generates the keys, so clients cannot cause hash collisions.
-    responders: RefCell<HashMap<RequestId, Responder, ahash::RandomState>>,
+    responders: RefCell<HashMap<RequestId, Responder<RequestResult>, ahash::RandomState>>,
     next_id: Cell<u64>,
-    intake: RefCell<intake::Intake>,
+    intake: RefCell<Intake<Recipient>>,
+    watchers: watchers::Watchers,
     timer_deadline: Cell<Option<Monotonic>>,
     cores: CoreSenders,
     proposals: proposals::ProposalQueue,
@@ -145,7 +161,8 @@ impl Shard {
                 1, 2, 3, 4,
             ))),
             next_id: Cell::new(0),
-            intake: RefCell::new(intake::Intake::new(settings.commit_window_us)),
+            intake: RefCell::new(Intake::new(settings.commit_window_us)),
+            watchers: Default::default(),
             timer_deadline: Cell::new(None),
             cores,
             proposals: Default::default(),
@@ -289,6 +306,7 @@ impl Shard {
                     partition,
                     request,
                 } => calls::spawn(self, id, partition, request),
+                Effect::Notify(watcher, changes) => self.notify(watcher, changes),
                 Effect::CreateDeadLetterTopic(retry) => self.create_dead_letter_topic(retry),
                 Effect::Store { id, request } => store_requests::spawn(self, id, request),
                 Effect::Propose(record) => self.propose(record),
@@ -324,7 +342,10 @@ impl Shard {
 
     fn queue_disk_operation(&self, work: DiskOperation) {
         let share = work.share;
-        if self.disk_queue.borrow_mut().push(work, clock::monotonic()) {
+        // Every core reports to every other, which only fairness between tenants justifies.
+        if self.disk_queue.borrow_mut().push(work, clock::monotonic())
+            && self.image(Image::has_several_tenants)
+        {
             for inbox in &self.cores {
                 // The report is repeated for as long as the tenant is active.
                 let _ = inbox.try_send(ToCore::DiskActivity(share));
@@ -364,12 +385,31 @@ impl Shard {
         }
     }
 
+    /// Passes a request of the tenant `share` to the engine. A publish may wait for others.
+    fn submit(
+        self: &Rc<Self>,
+        id: RequestId,
+        request: Request,
+        responder: Responder<RequestResult>,
+        share: Share,
+    ) {
+        if let Request::Publish(publish) = request {
+            return self.collect(
+                vec![publish],
+                Recipient::Single(responder),
+                share,
+                clock::monotonic(),
+            );
+        }
+        self.responders.borrow_mut().insert(id, responder);
+        self.step(Event::Request { id, request });
+    }
+
     fn respond(&self, id: RequestId, response: RequestResult) {
-        match self.responders.borrow_mut().remove(&id) {
-            // The caller is gone if its connection closed, which is not an error.
-            Some(Responder::Local(reply)) => drop(reply.send(response)),
-            Some(Responder::Remote(reply)) => drop(reply.send(response)),
-            None => {}
+        if Intake::<Recipient>::owns(id) {
+            self.respond_to_publish(id, response);
+        } else if let Some(responder) = self.responders.borrow_mut().remove(&id) {
+            responder.send(response);
         }
     }
 
@@ -404,12 +444,20 @@ impl Shard {
                 request,
                 reply,
                 share,
-            } => {
-                self.responders
-                    .borrow_mut()
-                    .insert(id, Responder::Remote(reply));
-                self.submit(id, request, share);
-            }
+            } => self.submit(id, request, Responder::Remote(reply), share),
+            ToCore::Publishes {
+                publishes,
+                reply,
+                share,
+                sent_at,
+            } => self.collect(
+                publishes,
+                Recipient::Group(Responder::Remote(reply)),
+                share,
+                sent_at,
+            ),
+            ToCore::CloseWindow(window, _) => self.close_window(window),
+            ToCore::Changes(watcher, changes) => self.notify(watcher, changes),
             ToCore::DiskActivity(share) => self
                 .disk_queue
                 .borrow_mut()

@@ -257,6 +257,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             colocate_retry_logs: settings.colocate_retry_logs,
             balance_replicas: settings.balance_replicas,
             default_partitions: settings.default_partitions,
+            coordinator_partitions: settings.coordinator_partitions,
             busy_poll_us: settings.busy_poll_us,
             io_limits: settings.io_limits(),
             producer_horizon_ms: settings.producer_horizon_ms,

@@ -34,6 +34,7 @@ const TAIL_CACHE_BYTES: usize = 4 << 20;
 /// The wall-clock time at the start, in milliseconds.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
+#[expect(clippy::large_enum_variant, reason = "the queue holds it in a box")]
 enum Scheduled {
     Core(usize, Input),
     Flush(u32),
@@ -117,7 +118,16 @@ impl Cluster {
             .iter_mut()
             .for_each(|core| core.counts = Counts::default());
         (self.clients.acknowledged, self.profile) = (Default::default(), profile);
+        let unflushed = Vec::from_iter(
+            self.cores
+                .iter()
+                .map(|metered| metered.core.unflushed_bytes()),
+        );
         self.run_for(duration_us);
+        // A short measurement would otherwise miss the journal's second write of each byte.
+        for (MeteredCore { core, counts, .. }, before) in self.cores.iter_mut().zip(unflushed) {
+            counts.disk_bytes = (counts.disk_bytes + core.unflushed_bytes()).saturating_sub(before);
+        }
         let (mut total, mut with_replicas, mut cores_with_replicas) = Default::default();
         for MeteredCore { core, counts, .. } in &self.cores {
             Counts::add(&mut total, counts);
@@ -208,7 +218,7 @@ impl Cluster {
     fn run_core(&mut self, index: usize, input: Input) {
         let (now, mut outputs) = (self.now(), std::mem::take(&mut self.outputs));
         let metered = &mut self.cores[index];
-        if !metered.core.sleeps_through(&input) {
+        if !metered.core.sleeps_through(&input, now.monotonic) {
             metered.counts.wakeups += u64::from(metered.awake_at_us < self.now_us);
             metered.awake_at_us = self.now_us;
         }

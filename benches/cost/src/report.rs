@@ -12,7 +12,7 @@ const REPLICAS: f64 = 3.0;
 pub struct Counts {
     /// Requests that write to a disk, including zero-filling and checkpoints.
     pub disk_writes: u64,
-    /// The bytes of those requests, in whole blocks.
+    /// The bytes of those requests, in whole blocks, and the growth of what the journal has yet to write to the segments.
     pub disk_bytes: u64,
     /// Replication messages sent.
     pub peer_messages: u64,

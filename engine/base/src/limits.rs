@@ -42,7 +42,7 @@ pub const METADATA_BYTES_MAX: usize = 256 << 20;
 /// Number of key slots per partition when a topic is created.
 pub const SLOTS_PER_PARTITION: u32 = 64;
 
-/// Number of partitions of the internal offsets topic.
+/// Default number of partitions of the internal offsets topic.
 pub const OFFSETS_TOPIC_PARTITIONS: u32 = 16;
 
 /// Maximum number of producers in one partition's table. This is a format limit, which bounds

@@ -96,6 +96,11 @@ pub enum Rule {
     /// Only voters respond to an election, and a response counts only for the log that sent it. If
     /// broken, a broker's replacement log responds for the lost one.
     ResponseOfLogId,
+    /// A core changes its generation when a quiesced replica is fenced, fails or closes. If broken, the heartbeats of its
+    /// links keep renewing the lease.
+    AgreementEndsWithRole,
+    /// Only a follower that has acknowledged the whole log quiesces. If broken, any follower that responds does.
+    AcknowledgedBeforeQuiesced,
     /// A failed message is parked for its retry. If broken, it is dropped.
     RetryCopied,
     /// Messages that retention deletes are counted. If broken, they are not.
@@ -258,7 +263,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 111] = [
+    pub const ALL: [Self; 113] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -291,6 +296,8 @@ impl Rule {
         Self::CheckedOnApply,
         Self::PendingThoughWithdrawn,
         Self::ResponseOfLogId,
+        Self::AgreementEndsWithRole,
+        Self::AcknowledgedBeforeQuiesced,
         Self::RetryCopied,
         Self::ExpiryCounted,
         Self::ReceiptOfLease,

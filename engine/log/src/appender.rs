@@ -36,6 +36,8 @@ use super::{DiskQueue, LogSettings, StepBytes};
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// The largest write that the journal may take over.
 const JOURNALED_BYTES_MAX: u64 = 256 << 10;
+/// Zeros spare each write an update of the file system's metadata. From this mean write size, they cost more than that update.
+const ZERO_FILLED_WRITE_BYTES_MAX: usize = 16 << 10;
 
 fn block_start(position: u64) -> u64 {
     position - position % BLOCK
@@ -264,7 +266,10 @@ impl SegmentAppender {
                 && self.mean_write_bytes < settings.extend_below_bytes
                 && range.end <= self.extended_to.min(range.start + JOURNALED_BYTES_MAX)
             {
-                queue.operations().mark_small_append(self.durable_position);
+                let is_tiny = self.mean_write_bytes < ZERO_FILLED_WRITE_BYTES_MAX;
+                queue
+                    .operations()
+                    .mark_small_append(self.durable_position, is_tiny);
             }
         }
         if let Some((range, mode)) = self.plan_extension(settings, preallocation_bytes) {
@@ -408,11 +413,19 @@ impl SegmentAppender {
         let last = &self.staged[durable_batches.checked_sub(1)?];
         let (durable_position, durable_offset) = (last.end(), last.end_offset);
         // Copy, so that a few bytes do not keep a large batch buffer alive.
-        let mut partial_block =
-            BytesMut::with_capacity((durable_position - block_start(durable_position)) as usize);
-        for part in self.parts(block_start(durable_position)..durable_position) {
-            partial_block.extend_from_slice(&part);
+        let start = block_start(durable_position);
+        let mut partial_block = BytesMut::with_capacity((durable_position - start) as usize);
+        if let PartialBlock::Cached(previous) = &self.partial_block
+            && start < self.durable_position
+        {
+            partial_block.extend_from_slice(previous);
         }
+        let first = self.staged.partition_point(|batch| batch.end() <= start);
+        for batch in self.staged.range(first..durable_batches) {
+            let skipped = start.saturating_sub(batch.start.position) as usize;
+            partial_block.extend_from_slice(&batch.bytes[skipped..]);
+        }
+        invariant_eq!(4, partial_block.len() as u64, durable_position - start);
         self.partial_block = PartialBlock::Cached(partial_block.freeze());
         self.staged.drain(..durable_batches);
         self.durable_position = durable_position;
@@ -422,7 +435,7 @@ impl SegmentAppender {
 
     /// Returns the buffers for `range`, which must not start before the partial block.
     fn parts(&self, range: Range<u64>) -> Vec<Bytes> {
-        let mut parts = Vec::new();
+        let mut parts = Vec::with_capacity(1 + self.staged.len());
         let partial_start = block_start(self.durable_position);
         assert!(
             partial_start <= range.start,
@@ -467,7 +480,7 @@ impl SegmentAppender {
         let StepBytes { min, max } = settings.extend_bytes;
         if self.mean_write_bytes >= settings.extend_below_bytes {
             (Preallocation::Reserved, settings.reserve_bytes)
-        } else if self.is_journaled {
+        } else if self.is_journaled || self.mean_write_bytes >= ZERO_FILLED_WRITE_BYTES_MAX {
             (
                 Preallocation::Reserved,
                 StepBytes {

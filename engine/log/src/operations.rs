@@ -20,6 +20,8 @@ struct Operation {
 #[derive(Debug)]
 pub struct OperationIds {
     last: u64,
+    /// The appends of a few blocks since the journal last asked.
+    tiny_appends: usize,
     in_flight: HashMap<OperationId, Operation, ahash::RandomState>,
 }
 
@@ -35,6 +37,7 @@ impl OperationIds {
     pub fn new() -> Self {
         Self {
             last: 0,
+            tiny_appends: 0,
             in_flight: HashMap::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4)),
         }
     }
@@ -59,7 +62,9 @@ impl OperationIds {
     }
 
     /// Marks the latest operation as an append that the journal may take over. Its new bytes start at `position`.
-    pub(super) fn mark_small_append(&mut self, position: u64) {
+    /// `is_tiny` means that the log's writes are so small that their padding is a large part of them.
+    pub(super) fn mark_small_append(&mut self, position: u64, is_tiny: bool) {
+        self.tiny_appends += usize::from(is_tiny);
         let latest = self.in_flight.get_mut(&OperationId(self.last));
         latest.expect("no operation in flight").small_append = Some(position);
     }
@@ -67,6 +72,11 @@ impl OperationIds {
     /// The position that [`OperationIds::mark_small_append`] has recorded.
     pub(super) fn small_append(&self, operation: OperationId) -> Option<u64> {
         self.in_flight.get(&operation)?.small_append
+    }
+
+    /// The number of tiny appends that were marked since the last call.
+    pub(super) fn take_tiny_appends(&mut self) -> usize {
+        core::mem::take(&mut self.tiny_appends)
     }
 
     /// The number of operations in flight.

@@ -138,8 +138,8 @@ pub struct Appended {
     pub end_offset: Offset,
     /// Append time in milliseconds. It never decreases.
     pub append_time_ms: u64,
-    /// The batches with offset and epoch set, one buffer each, for the tail cache.
-    pub batches: Vec<Bytes>,
+    /// The batches with offset and epoch set, for the tail cache.
+    pub bytes: Bytes,
 }
 
 /// Batches read from disk or memory.

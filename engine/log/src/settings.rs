@@ -40,12 +40,12 @@ pub struct LogSettings {
     /// Minimum bytes beyond a block that is being written to start a concurrent write. Smaller
     /// amounts wait and are coalesced (group commit).
     pub parallel_bytes_min: usize,
-    /// Preallocation writes zeros while the mean write size is below this. For larger writes it
-    /// only reserves extents, because the zeros would cost as much as the data.
+    /// While the mean write size is below this, the journal may take over writes, and space is preallocated in the
+    /// steps of `extend_bytes`. It is filled with zeros only for direct writes of less than 16 KiB.
     pub extend_below_bytes: usize,
-    /// The preallocation step when writing zeros.
+    /// The preallocation step for small writes.
     pub extend_bytes: StepBytes,
-    /// The preallocation step when reserving extents.
+    /// The preallocation step for large writes, which only reserves extents.
     pub reserve_bytes: StepBytes,
 }
 

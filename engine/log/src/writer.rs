@@ -79,15 +79,20 @@ impl Writer {
         );
         store.segments.advance_append_time(now.wall.0);
         let first_offset = store.segments.end();
-        let batches = stamp_all(buffer.bytes, &buffer.batches, first_offset, epoch);
-        for (batch, bytes) in buffer.batches.iter().zip(&batches) {
-            self.stage(&batch.header, bytes.clone(), now, store);
+        let bytes = stamp_all(buffer.bytes, &buffer.batches, first_offset, epoch);
+        for batch in &buffer.batches {
+            self.stage(
+                &batch.header,
+                bytes.slice(batch.start..batch.end),
+                now,
+                store,
+            );
         }
         Appended {
             first_offset,
             end_offset: store.segments.end(),
             append_time_ms: store.segments.last_append_ms(),
-            batches,
+            bytes,
         }
     }
 
@@ -283,7 +288,7 @@ fn stamp_all(
     verified: &[VerifiedBatch],
     first_offset: Offset,
     epoch: LeaderEpoch,
-) -> Vec<Bytes> {
+) -> Bytes {
     let mut buffer = if bytes.len() >= IN_PLACE_BYTES_MIN {
         BytesMut::from(bytes)
     } else {
@@ -298,9 +303,5 @@ fn stamp_all(
         );
         offset = offset.plus(record_count(&batch.header));
     }
-    let stamped = buffer.freeze();
-    verified
-        .iter()
-        .map(|batch| stamped.slice(batch.start..batch.end))
-        .collect()
+    buffer.freeze()
 }

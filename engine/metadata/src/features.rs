@@ -45,6 +45,9 @@ impl FeatureLevel {
 
     /// Partitioner checks, and share groups that follow a cutover key by key.
     pub const KEY_ORDER: Self = Self(10);
+
+    /// Heartbeats per link, requests that are forwarded through any core, and any number of transaction coordinators.
+    pub const MANY_CORES: Self = Self(11);
 }
 
 impl Default for FeatureLevel {
@@ -74,6 +77,6 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::KEY_ORDER,
+        max: FeatureLevel::MANY_CORES,
     };
 }

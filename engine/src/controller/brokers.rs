@@ -350,6 +350,7 @@ pub struct BrokerSettings {
 /// The broker's settings for DescribeConfigs, sorted by their Kafka names. All are read-only.
 pub fn describe_broker(settings: &BrokerSettings) -> Vec<SettingDescription> {
     let built_in = TopicDefaults::default();
+    let coordinators = settings.defaults.coordinator_partitions;
     let TopicDefaults {
         partitions,
         replication_factor,
@@ -448,7 +449,10 @@ pub fn describe_broker(settings: &BrokerSettings) -> Vec<SettingDescription> {
         describe(
             "offsets.topic.num.partitions",
             SettingKind::Int,
-            (crate::limits::OFFSETS_TOPIC_PARTITIONS.to_string(), true),
+            (
+                coordinators.to_string(),
+                coordinators == built_in.coordinator_partitions
+            ),
             "Partition count of the internal offsets topic.",
         ),
     ]

@@ -27,6 +27,8 @@ use crate::tenant::DEFAULT_TENANT;
 pub struct TopicDefaults {
     /// The partition count.
     pub partitions: u32,
+    /// The partitions of the offsets topic, if it is created. The transaction coordinators get as many as it has.
+    pub coordinator_partitions: u32,
     /// The replication factor. `None` means the number of zones, up to three.
     pub replication_factor: Option<u16>,
     /// The settings.
@@ -92,6 +94,7 @@ impl Default for TopicDefaults {
             replication_factor: None,
             topic: TopicSettings::default(),
             limits: TopicLimits::default(),
+            coordinator_partitions: OFFSETS_TOPIC_PARTITIONS,
             colocate_retry_logs: true,
             load: Default::default(),
         }
@@ -299,7 +302,7 @@ pub fn ensure_offsets_topic(
     }
     let shape = (
         OFFSETS_TOPIC,
-        OFFSETS_TOPIC_PARTITIONS,
+        defaults.coordinator_partitions,
         OFFSETS_SEGMENT_BYTES,
     );
     create_internal_topic(shape, image, defaults, random_id)
@@ -345,7 +348,13 @@ pub fn ensure_transactions_topic(
     supported.map_err(|error| {
         DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
     })?;
-    let partitions = crate::transaction::COORDINATOR_PARTITIONS;
+    // Earlier builds assume a fixed number.
+    let offsets = image
+        .offsets_topic()
+        .filter(|_| image.feature_level() >= crate::metadata::FeatureLevel::MANY_CORES);
+    let partitions = offsets.map_or(crate::transaction::COORDINATOR_PARTITIONS, |topic| {
+        topic.partition_count()
+    });
     let shape = (
         crate::metadata::TRANSACTIONS_TOPIC,
         partitions,

@@ -43,7 +43,7 @@ impl CoreState {
         subsystems
             .cache
             .check_invariants(env.settings.tail_cache_bytes, checker);
-        subsystems.fetches.check_invariants(checker);
+        subsystems.fetches.check_invariants(partitions, checker);
         subsystems.coordinators.check_invariants(checker);
         subsystems.shares.check_invariants(partitions, checker);
         subsystems.catalogs.check_invariants(checker);

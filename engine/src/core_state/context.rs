@@ -8,7 +8,7 @@ use super::calls::{Caller, Calls};
 use crate::context::{Context, Environment, PartitionEffect, Resources};
 use crate::effect::{CallId, Effect, Effects};
 use crate::ids::{PartitionId, TopicId};
-use crate::request::{Request, RequestId, RequestResult};
+use crate::request::{Change, Request, RequestId, RequestResult, WatcherId};
 
 /// Adds responses and calls to the [`Context`] of the partition layer, to which it dereferences.
 pub(super) struct CoreContext<'a> {
@@ -66,6 +66,11 @@ impl<'a> CoreContext<'a> {
             request: Box::new(request),
         });
         id
+    }
+
+    /// See [`Effect::Notify`].
+    pub fn notify(&mut self, watcher: WatcherId, changes: Vec<Change>) {
+        self.push(Effect::Notify(watcher, changes));
     }
 
     /// See [`Effect::CreateDeadLetterTopic`].

@@ -24,14 +24,17 @@ use super::scrubber::Scrubber;
 use super::share_cursors::ShareCursors;
 use super::shares::Shares;
 use super::state_logs::StateLogs;
-use crate::context::Environment;
+use crate::context::{Environment, Resources};
 use crate::effect::{CallId, Event};
 use crate::ids::PartitionId;
 use crate::limits::APPENDS_WAITING_MAX;
 use crate::log::{Journal, LogProgress};
 use crate::metadata::{Applied, FeatureLevel};
 use crate::objects::Catalog;
-use crate::partition::{PartitionEvent, Partitions, Replica, Scheduler, rejection_of};
+use crate::partition::protocol::{PeerBody, PeerMessage};
+use crate::partition::{
+    PartitionEvent, Partitions, Replica, on_link_message, rejection_of, send_link_heartbeats,
+};
 use crate::rejection::Rejection;
 use crate::request::{
     GroupAction, GroupRequest, Publish, Request, RequestId, RequestResult, Response,
@@ -158,6 +161,10 @@ impl Subsystems {
                 tier.on_store(id, result, partitions, cx);
                 self.retry_remote_reads(cx);
             }
+            Event::Peer(PeerMessage {
+                body: PeerBody::Link(message),
+                ..
+            }) => on_link_message(&message, cx),
             // The sender's metadata may be ahead of this core's, or behind it.
             Event::Peer(message) => {
                 if let Some(replica) = partitions.get_mut(message.partition) {
@@ -437,6 +444,7 @@ impl Subsystems {
         self.retry_remote_reads(cx);
         let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         partitions.fire_timers(cx);
+        send_link_heartbeats(cx);
         self.fetches.expire(
             &mut Sources {
                 partitions,
@@ -473,6 +481,7 @@ impl Subsystems {
             self.shares.maintain(&mut self.partitions, cx);
             self.cutovers.maintain(&self.partitions, cx);
             self.placements.maintain(cx.now);
+            self.fetches.expire_watches(cx.now);
             self.release_placed(cx);
             let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
             self.partitions.maintain_replicas(idle_before_ms, cx);
@@ -487,24 +496,32 @@ impl Subsystems {
         let (now, env) = (cx.now, cx.env);
         let is_enabled = !env.is_stopping && env.image.feature_level() >= FeatureLevel::SCALE;
         let is_shared = env.image.has_several_tenants();
-        let mut completion = self.journal.next_completion(now);
         loop {
-            if let Some((operation, result)) = completion
-                && let Some((id, progress)) = self.partitions.on_disk(operation, result, cx)
-            {
-                self.on_log_progress(id, progress, cx);
+            while let Some((operation, result)) = self.journal.next_completion(now) {
+                if let Some((id, progress)) = self.partitions.on_disk(operation, result, cx) {
+                    self.on_log_progress(id, progress, cx);
+                }
             }
             self.run_until_idle(cx);
             let queue = cx.disk_without_poll();
             self.journal
                 .intercept(first, is_enabled, is_shared, now, queue);
-            (first, completion) = (queue.effects.len(), self.journal.next_completion(now));
-            if completion.is_none() {
-                self.journal.advance(now, queue);
-                cx.counters.journal = self.journal.counters();
-                return;
+            first = queue.effects.len();
+            if self.journal.has_completions() {
+                continue;
+            }
+            // Fetches are woken last, so that each finds all records that the step has committed.
+            let sources = &mut Sources {
+                partitions: &mut self.partitions,
+                cache: &mut self.cache,
+                tier: &mut self.tier,
+            };
+            if !self.fetches.wake_changed(sources, cx) {
+                break;
             }
         }
+        self.journal.advance(now, cx.disk_without_poll());
+        cx.counters.journal = self.journal.counters();
     }
 
     /// Performs the work that the step has scheduled, and any work that results from it.
@@ -515,6 +532,8 @@ impl Subsystems {
                 self.poll_log(id, cx);
             } else if let Some(id) = cx.scheduler.next_dirty() {
                 self.advance_replica(id, cx);
+            } else if cx.links.take_recheck() {
+                self.partitions.recheck_quiesced(cx);
             } else if self.shares.advance_next(&mut self.partitions, cx) {
                 self.deliver_events(cx);
             } else {
@@ -524,13 +543,13 @@ impl Subsystems {
         self.producers.evict_idle(&mut self.partitions, cx);
     }
 
-    /// Collects log progress that needed no disk I/O, such as a lookup served from the index or a
+    /// Starts the write of a log's appends. Collects progress that needed no disk I/O, such as a lookup served from the index or a
     /// stop with nothing to write.
     fn poll_log(&mut self, id: PartitionId, cx: &mut CoreContext) {
         if let Some(replica) = self.partitions.get_mut(id) {
             self.producers.track(replica);
             let mut progress = Vec::new();
-            replica.store.drain_progress(&mut progress);
+            replica.store.poll(&mut progress, cx);
             self.on_log_progress(id, progress, cx);
         }
     }
@@ -593,15 +612,7 @@ impl Subsystems {
         match event {
             PartitionEvent::Cached { end, bytes } => cache.insert(id, end, bytes, partitions, cx),
             PartitionEvent::MemoryNeeded(bytes) => cache.evict_for(bytes, partitions, cx.memory),
-            PartitionEvent::HighWatermark => fetches.wake(
-                id,
-                &mut Sources {
-                    partitions,
-                    cache,
-                    tier,
-                },
-                cx,
-            ),
+            PartitionEvent::HighWatermark => fetches.mark_changed(id),
             PartitionEvent::BatchFailed(start, rejection) => {
                 producers.on_rejected(id, start, rejection, cx.now)
             }
@@ -679,7 +690,7 @@ impl Subsystems {
                 catalogs.unload(id, Rejection::StorageError, cx);
                 transactions.unload(id, Rejection::StorageError, cx);
                 coordinators.resign(id, cx);
-                fetches.wake(
+                fetches.retry_parked(
                     id,
                     &mut Sources {
                         partitions,
@@ -713,10 +724,12 @@ impl Subsystems {
         }
     }
 
-    pub fn next_wake(&self, scheduler: &Scheduler, now: Monotonic) -> Monotonic {
+    pub fn next_wake(&self, resources: &Resources, now: Monotonic) -> Monotonic {
+        let scheduler = &resources.scheduler;
         let deadlines = [
             (!scheduler.waiting().is_empty()).then_some(self.next_timeout_check),
             scheduler.next_deadline(),
+            resources.links.next_deadline(),
             self.fetches.next_deadline(),
             self.coordinators.next_deadline(),
             self.shares.next_deadline(),
@@ -730,10 +743,6 @@ impl Subsystems {
         ];
         let deadlines = deadlines.into_iter().flatten();
         deadlines.fold(self.next_maintenance, Monotonic::min)
-    }
-
-    pub fn is_journal_in_use(&self, now: Monotonic) -> bool {
-        self.journal.is_in_use(now)
     }
 
     pub fn is_stopped(&self) -> bool {

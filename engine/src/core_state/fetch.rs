@@ -9,6 +9,7 @@
 //! 3. Every in-flight read belongs to an empty slot of a pending fetch and holds a reservation in
 //!    the memory budget.
 //! 4. One tenant cannot take all fetch slots or, with its reads, the whole memory budget.
+//! 5. New records wake fetches once, at the end of their step.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -19,6 +20,7 @@ use super::CoreSettings;
 use super::cache::Cache;
 use super::context::CoreContext;
 use super::readahead::ReservedRead;
+use super::watches::Watches;
 use crate::fairness::{Share, SharedLimit};
 use crate::ids::{PartitionId, TenantId};
 use crate::invariants::{Checker, invariant, invariant_eq};
@@ -49,6 +51,9 @@ pub(super) struct Fetches {
     deadlines: BTreeSet<(Monotonic, RequestId)>,
     parked: BTreeMap<PartitionId, BTreeSet<RequestId>>,
     reads: BTreeMap<(PartitionId, ReadId), SlotRead>,
+    watches: Watches,
+    /// The parked or watched partitions whose high watermark may have advanced in this step.
+    changed: Vec<PartitionId>,
     pending_limit: SharedLimit,
     /// The reserved bytes of `reads`.
     read_limit: SharedLimit,
@@ -104,6 +109,8 @@ impl Fetches {
             deadlines: BTreeSet::new(),
             parked: BTreeMap::new(),
             reads: BTreeMap::new(),
+            watches: Watches::new(settings.fetches_waiting_max),
+            changed: Vec::new(),
             pending_limit: SharedLimit::new(settings.fetches_waiting_max),
             read_limit: SharedLimit::new(settings.memory_bytes / 4),
         }
@@ -160,12 +167,12 @@ impl Fetches {
             deadline: fetch.wait_until,
             remote_deadline: cx.now.plus_ms(REMOTE_WAIT_MS),
             is_loading: false,
+            complete_early: cx.env.is_stopping || fetch.watcher.is_some(),
             fetch,
             purpose,
             slots: Vec::new(),
             pending_reads: 0,
             spare_bytes: 0,
-            complete_early: cx.env.is_stopping,
             started_at: cx.now,
             available_bytes: 0,
         };
@@ -177,6 +184,7 @@ impl Fetches {
     fn serve(&mut self, mut state: PendingFetch, sources: &mut Sources, cx: &mut CoreContext) {
         state.spare_bytes = state.fetch.bytes_max.min(FETCH_BYTES_MAX);
         (state.started_at, state.is_loading) = (cx.now, false);
+        state.slots.reserve(state.fetch.partitions.len());
         for index in 0..state.fetch.partitions.len() {
             let slot = self.serve_partition(&mut state, index, sources, cx);
             state.slots.push(slot);
@@ -195,7 +203,7 @@ impl Fetches {
         let (partition, offset) = (requested.partition, requested.offset);
         let replica = match sources.partitions.resolve(partition, cx.env) {
             Ok(replica) => replica,
-            Err(rejection) => return Some(Err(missing_partition_error(rejection))),
+            Err(rejection) => return Some(Err(rejection.into())),
         };
         if let Some(reader) = state.fetch.reader {
             replica.readers.on_fetch(reader, offset);
@@ -354,7 +362,7 @@ impl Fetches {
         self.read_limit.release(state.tenant, reserved_bytes);
         let requested = state.fetch.partitions[index];
         state.slots[index] = match (sources.partitions.resolve(partition, cx.env), result) {
-            (Err(rejection), _) => Some(Err(missing_partition_error(rejection))),
+            (Err(rejection), _) => Some(Err(rejection.into())),
             (Ok(replica), Ok(chunks)) => {
                 // The next fetch could not use a readahead that exceeds its limit.
                 if reserved_bytes <= requested.bytes_max.min(DISK_READ_BYTES_MAX) {
@@ -399,7 +407,7 @@ impl Fetches {
             if state.is_complete(cx.now) {
                 self.pending_limit.release(state.tenant, 1);
                 return match state.purpose {
-                    Purpose::Batches => state.respond(cx),
+                    Purpose::Batches => state.respond(&mut self.watches, partitions, cx),
                     Purpose::Search => state.respond_to_search(partitions, cx),
                 };
             }
@@ -435,15 +443,49 @@ impl Fetches {
         parked.map_or(Vec::new(), |ids| ids.iter().copied().collect())
     }
 
-    /// Retries the parked fetches whose minimum size the partition's new records may satisfy.
-    pub fn wake(&mut self, partition: PartitionId, sources: &mut Sources, cx: &mut CoreContext) {
-        for id in self.parked_on(partition) {
-            let state = self.pending.get_mut(&id).expect("unknown fetch");
-            let replica = sources.partitions.get(partition);
-            if replica.is_none_or(|replica| state.has_min_bytes(replica)) {
-                self.retry(id, sources, cx);
+    /// Notes that the high watermark of a partition may have advanced.
+    pub fn mark_changed(&mut self, partition: PartitionId) {
+        let is_parked = self
+            .parked
+            .get(&partition)
+            .is_some_and(|ids| !ids.is_empty());
+        if is_parked || self.watches.covers(partition) {
+            self.changed.push(partition);
+        }
+    }
+
+    /// Reports the step's new records to their watchers, and retries the parked fetches whose minimum size they may
+    /// satisfy. Returns whether there were such fetches.
+    pub fn wake_changed(&mut self, sources: &mut Sources, cx: &mut CoreContext) -> bool {
+        let mut woken = Vec::new();
+        self.changed.sort_unstable();
+        self.changed.dedup();
+        for partition in self.changed.drain(..) {
+            // The fetches of a closed replica have been retried.
+            let Some(replica) = sources.partitions.get(partition) else {
+                continue;
+            };
+            self.watches.on_records(replica);
+            for id in self.parked.get(&partition).into_iter().flatten() {
+                if self
+                    .pending
+                    .get_mut(id)
+                    .expect("unknown fetch")
+                    .has_min_bytes(replica)
+                {
+                    woken.push(*id);
+                }
             }
         }
+        self.watches.notify(cx);
+        woken.sort_unstable();
+        woken.dedup();
+        woken.iter().for_each(|id| self.retry(*id, sources, cx));
+        !woken.is_empty()
+    }
+
+    pub fn expire_watches(&mut self, now: Monotonic) {
+        self.watches.expire(now);
     }
 
     /// Retries, once each, the parked fetches that wait for the remote tier of these partitions. Returns the number
@@ -467,13 +509,14 @@ impl Fetches {
         visits
     }
 
-    /// Retries all parked fetches of the partition.
+    /// Retries all parked fetches of the partition, and makes its watchers read it again.
     pub fn retry_parked(
         &mut self,
         partition: PartitionId,
         sources: &mut Sources,
         cx: &mut CoreContext,
     ) {
+        self.watches.cancel(partition);
         for id in self.parked_on(partition) {
             self.retry(id, sources, cx);
         }
@@ -532,7 +575,14 @@ impl Fetches {
         self.read_limit.total()
     }
 
-    pub fn check_invariants(&self, checker: &mut Checker) {
+    pub fn check_invariants(&self, partitions: &Partitions, checker: &mut Checker) {
+        invariant!(
+            5,
+            self.changed.is_empty(),
+            "{:?} have not woken their fetches",
+            self.changed
+        );
+        self.watches.check_invariants(partitions, checker);
         let mut reads = 0;
         for (id, state) in checker.walk(&self.pending) {
             let is_parked = self.deadlines.contains(&(state.deadline, *id));
@@ -596,12 +646,8 @@ impl PendingFetch {
             || self.response_bytes() >= self.fetch.bytes_min.max(1)
             || self.slots.is_empty()
             || self.slots.iter().flatten().any(|result| match result {
-                Ok(fetched) => fetched.diverging.is_some() || fetched.preferred_replica.is_some(),
-                // Returning these at once would make the client repeat its fetch in a tight loop.
-                Err(rejected) => !matches!(
-                    rejected.rejection,
-                    Rejection::ObjectStoreUnavailable | Rejection::ObjectLost
-                ),
+                Ok(fetched) => fetched.needs_client_action(),
+                Err(error) => error.ends_wait(),
             })
     }
 
@@ -614,28 +660,45 @@ impl PendingFetch {
         }
         let index = self.partitions().position(|id| id == replica.partition());
         let offset = self.fetch.partitions[index.expect("parked on the wrong partition")].offset;
-        let Some(chunks) = replica.read_tail(
-            offset,
-            bytes_min,
-            replica.store.readable_end(self.fetch.isolation),
-        ) else {
+        let readable = offset..replica.store.readable_end(self.fetch.isolation);
+        let Some(bytes) = replica.tail_bytes(readable, bytes_min) else {
             return true;
         };
-        self.available_bytes = self.available_bytes.saturating_add(total_bytes(&chunks));
+        self.available_bytes = self.available_bytes.saturating_add(bytes);
         self.available_bytes >= bytes_min
     }
 
-    fn respond(self, cx: &mut CoreContext) {
+    fn respond(self, watches: &mut Watches, partitions: &Partitions, cx: &mut CoreContext) {
         cx.counters.fetches += 1;
         let now = cx.now;
         cx.counters.fetch_latencies.record(self.started_at, now);
-        cx.counters.bytes_out += self.response_bytes() as u64;
+        // A watcher may drop the batches and read them again.
+        if self.fetch.watcher.is_none() {
+            cx.counters.bytes_out += self.response_bytes() as u64;
+        }
+        let watcher = self.fetch.watcher.filter(|_| !cx.env.is_stopping);
         let slots = self.fetch.partitions.iter().zip(self.slots);
-        let parts = slots.map(|(requested, slot)| FetchedPartition {
-            partition: requested.partition,
-            result: slot.expect("a fetch completed with a read in flight"),
+        let parts = slots.map(|(requested, slot)| {
+            let result = slot.expect("a fetch completed with a read in flight");
+            let watched_from = watcher
+                .zip(result.as_ref().ok())
+                .and_then(|(watcher, fetched)| {
+                    let replica = partitions.get(requested.partition)?;
+                    watches.start(
+                        (&self.fetch, watcher, self.tenant),
+                        replica,
+                        requested.offset,
+                        fetched,
+                    )
+                });
+            FetchedPartition {
+                partition: requested.partition,
+                result,
+                watched_from,
+            }
         });
-        cx.reply(self.id, Ok(Response::Fetched(parts.collect())));
+        let parts = parts.collect();
+        cx.reply(self.id, Ok(Response::Fetched(parts)));
     }
 
     fn respond_to_search(self, partitions: &mut Partitions, cx: &mut CoreContext) {
@@ -658,13 +721,4 @@ impl PendingFetch {
 
 fn total_bytes(chunks: &[Bytes]) -> usize {
     chunks.iter().map(Bytes::len).sum()
-}
-
-/// The error for a partition without a replica on this core.
-fn missing_partition_error(rejection: Rejection) -> FetchRejection {
-    FetchRejection {
-        rejection,
-        log_start_offset: None,
-        high_watermark: None,
-    }
 }

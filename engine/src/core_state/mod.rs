@@ -7,6 +7,7 @@
 //! | [`crate::partition`] | The replicas, with their logs, roles and pending writes. |
 //! | [`producers`] | The memory budget of the producer tables, and recently rejected batches. |
 //! | [`fetch`] | Fetches that wait for records or disk reads. |
+//! | [`watches`] | The partitions whose new records are reported to the cores of consumers. |
 //! | [`lookups`] | Timestamp lookups that are in flight or queued. |
 //! | [`cache`] | The eviction order of the tail caches, and [`readahead`] buffers. |
 //! | [`coordinators`] | The group coordinators of the offsets partitions that this core leads. |
@@ -49,6 +50,7 @@ mod share_cursors;
 mod shares;
 mod state_logs;
 mod verification;
+mod watches;
 mod writer;
 #[cfg(test)]
 mod tests;
@@ -64,6 +66,7 @@ use crate::log::LogFloors;
 use crate::metadata::{Applied, Image};
 use crate::objects::Catalog;
 use crate::partition::Replica;
+use crate::partition::protocol::{PeerBody, PeerMessage};
 use crate::producer::ProducerMemory;
 use crate::quota::UsageTable;
 use crate::rejection::Rejection;
@@ -110,6 +113,7 @@ impl CoreState {
             controller_responded_at: now.monotonic,
             metadata_current_at: now.monotonic,
             controller_time: None,
+            link_contacts: Default::default(),
             is_stopping: false,
         };
         let mut resources = Resources::new(&env.settings);
@@ -166,20 +170,32 @@ impl CoreState {
             Event::MetadataCurrent(at) => env.metadata_current_at = *at,
             Event::DiskLevel(level) => env.disk_level = *level,
             Event::Stop => env.is_stopping = true,
+            Event::Peer(PeerMessage {
+                body: PeerBody::Link(message),
+                ..
+            }) if env.is_peer(message.from) => {
+                let links = &mut self.resources.links;
+                if env
+                    .link_contacts
+                    .record(message, links.generation(), now.monotonic)
+                {
+                    links.schedule_recheck();
+                }
+            }
             _ => {}
         }
         None
     }
 
-    /// Whether many logs were receiving small writes at the last step.
-    pub fn is_journal_in_use(&self) -> bool {
-        self.subsystems.is_journal_in_use(self.env.now.monotonic)
+    /// Counts the bytes of a response that the core has assembled from the reads of a [`Watcher`](crate::request::Watcher).
+    pub fn count_bytes_out(&mut self, bytes: usize) {
+        self.resources.counters.bytes_out += bytes as u64;
     }
 
     /// Returns the time at which the next [`Event::Tick`] is due.
     pub fn next_wake(&self) -> Monotonic {
         self.subsystems
-            .next_wake(&self.resources.scheduler, self.env.now.monotonic)
+            .next_wake(&self.resources, self.env.now.monotonic)
     }
 
     /// This core's copy of the cluster metadata.
@@ -361,6 +377,11 @@ impl CoreState {
     /// Disk space allocated ahead of the logs' data that counts against the preallocation budget, in bytes.
     pub fn preallocated_bytes(&self) -> u64 {
         self.subsystems.partitions.preallocated_bytes()
+    }
+
+    /// The bytes that the journal has yet to write to their segments.
+    pub fn unflushed_bytes(&self) -> usize {
+        self.subsystems.journal.unflushed_bytes()
     }
 
     /// The memory of producer state.

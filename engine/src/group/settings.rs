@@ -2,8 +2,7 @@
 //!
 //! The limits on groups, memory and requests apply to all coordinators of a core together
 //! ([`super::GroupLoad`]). The limits on appends apply per coordinator, because each one waits for
-//! writes to its own partition. A core has at most
-//! [`OFFSETS_TOPIC_PARTITIONS`](crate::limits::OFFSETS_TOPIC_PARTITIONS) coordinators.
+//! writes to its own partition. A core has at most `coordinator_partitions` coordinators.
 
 use core::ops::RangeInclusive;
 

@@ -144,6 +144,7 @@ impl Probes {
             client_zone: None,
             isolation: Isolation::ReadUncommitted,
             reader: None,
+            watcher: None,
         };
         self.call = Some((
             cx.call(key.partition, CatalogCall::Fetch(fetch)),
@@ -305,6 +306,7 @@ mod tests {
                 Ok(CallResponse::Fetched(vec![FetchedPartition {
                     partition,
                     result,
+                    watched_from: None,
                 }])),
                 cx,
             );

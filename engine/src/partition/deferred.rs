@@ -36,6 +36,10 @@ pub(crate) struct DeferredLeaders {
 }
 
 impl DeferredLeaders {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty() && self.starting.is_empty()
+    }
+
     /// Ends the start of a leader whose epoch entry is committed.
     pub(super) fn on_started(&mut self, id: PartitionId) {
         self.starting.retain(|start| start.partition != id);

@@ -78,6 +78,7 @@ impl Replica {
     /// Schedules [`Replica::reconcile_role`] after the partition's metadata changed.
     pub(super) fn invalidate_role(&mut self, cx: &mut Context) {
         self.is_role_stale = true;
+        self.end_agreement(cx);
         cx.scheduler.mark_dirty(self.store.partition);
     }
 

@@ -6,8 +6,9 @@
 use alloc::collections::VecDeque;
 
 use super::protocol::follower::{Step, next_step};
+use super::protocol::link::{LinkContacts, LinkPeer};
 use super::protocol::validation::LeaderMessage;
-use super::protocol::{Acknowledge, Diverge, PeerBody};
+use super::protocol::{Acknowledge, Diverge, PeerBody, Quiesce};
 use super::reports::Reporter;
 use super::store::{Store, TruncationDecision};
 use crate::context::Context;
@@ -54,6 +55,8 @@ pub struct FollowerState {
     last_message: Option<AppliedMessage>,
     /// When a message was last applied, on the local clock.
     last_message_at: Monotonic,
+    /// The leader's core while the follower is quiesced, which lasts until a message after `last_message`.
+    quiesced_peer: Option<LinkPeer>,
     /// Whether an acknowledgment is required even without progress.
     is_ack_due: bool,
     /// The last acknowledgment.
@@ -79,9 +82,15 @@ impl FollowerState {
     /// Queues a message and returns whether it was accepted in full. Above the byte limit its
     /// batches are dropped and it acts as a probe. Above the message limit it is dropped entirely,
     /// as if lost in transit.
-    pub fn receive(&mut self, mut message: LeaderMessage) -> bool {
+    pub fn receive(&mut self, mut message: LeaderMessage, links: &LinkContacts) -> bool {
         if !holds(Rule::MatchedHighWatermark) {
             self.leader_high_watermark = self.leader_high_watermark.max(message.high_watermark);
+        }
+        if self
+            .last_message
+            .is_none_or(|last| last.sent_at < message.sent_at)
+        {
+            self.wake(links);
         }
         self.leader_log_start = self.leader_log_start.max(message.log_start_offset.offset);
         if self.queue.len() >= APPENDS_WAITING_MAX {
@@ -110,8 +119,60 @@ impl FollowerState {
         self.leader_log_start
     }
 
-    pub(super) fn has_leader_contact_since(&self, earliest: Monotonic) -> bool {
-        self.last_message.is_some() && self.last_message_at >= earliest
+    pub(super) fn has_leader_contact_since(
+        &self,
+        earliest: Monotonic,
+        links: &LinkContacts,
+    ) -> bool {
+        let heard_at = self.quiesced_peer.and_then(|peer| links.heard_at(peer));
+        self.last_message.is_some()
+            && (self.last_message_at >= earliest || heard_at >= Some(earliest))
+    }
+
+    pub(super) fn is_quiesced(&self) -> bool {
+        self.quiesced_peer.is_some()
+    }
+
+    /// Stops relying on the heartbeats of the link. Those that have arrived still count.
+    pub(super) fn wake(&mut self, links: &LinkContacts) {
+        let heard_at = self
+            .quiesced_peer
+            .take()
+            .and_then(|peer| links.heard_at(peer));
+        self.last_message_at = self.last_message_at.max(heard_at.unwrap_or_default());
+    }
+
+    /// Quiesces if the request is the leader's newest message, and the log is in the state that it names.
+    pub(super) fn quiesce(
+        &mut self,
+        store: &Store,
+        from: LogId,
+        peer: LinkPeer,
+        request: &Quiesce,
+        now: Monotonic,
+    ) -> bool {
+        let is_newest = self
+            .last_message
+            .is_some_and(|last| last.leader == from && last.sent_at <= request.sent_at);
+        let ends = [
+            self.match_offset,
+            store.log.end(),
+            store.log.durable_end(),
+            store.committed(),
+        ];
+        let has_log = ends == [request.end; 4]
+            && store.log.durable_epoch() == Some(request.epoch)
+            && store.log.start() >= request.start
+            && self.queue.is_empty();
+        let agrees = is_newest && (has_log || !holds(Rule::AcknowledgedBeforeQuiesced));
+        if agrees {
+            self.last_message = Some(AppliedMessage {
+                leader: from,
+                sent_at: request.sent_at,
+            });
+            (self.last_message_at, self.quiesced_peer) = (now, Some(peer));
+        }
+        agrees
     }
 
     pub(super) fn clear_queue(&mut self) {
@@ -216,10 +277,10 @@ impl FollowerState {
                     self.queue.push_front(message);
                 }
                 (Step::Append(count), _) => {
-                    let batches = message.take_batches(count);
-                    message.steps = 0;
-                    self.match_offset = batches.last().map_or(self.match_offset, |batch| batch.end);
-                    cached_bytes += store.append_as_follower(batches, message.append_time_ms, cx);
+                    let append_time_ms = message.append_time_ms;
+                    cached_bytes +=
+                        store.append_as_follower(message.take_batches(count), append_time_ms, cx);
+                    (message.steps, self.match_offset) = (0, message.preceding.offset);
                     self.queue.push_front(message);
                 }
                 (Step::Done, _) => self.finish_append(store, &message, cx),

@@ -72,6 +72,8 @@ pub struct LeaderState {
     is_established: bool,
     /// The last time that the high watermark advanced or no records were uncommitted.
     committed_at: Monotonic,
+    /// Whether no records were uncommitted after the last step. A quiesced leader has no steps until that changes.
+    was_all_committed: bool,
     /// The handover in progress, if any.
     handover: Option<Handover>,
     pub(super) startup: Startup,
@@ -133,10 +135,14 @@ impl LeaderState {
     }
 
     /// The voting followers that lag by at most [`REPLICA_LAG_MS_MAX`]. A new leader assumes that none lags.
-    pub fn in_sync_followers(&self, now: Monotonic) -> impl Iterator<Item = &FollowerProgress> {
+    pub(super) fn in_sync_followers(
+        &self,
+        env: &Environment,
+    ) -> impl Iterator<Item = &FollowerProgress> {
+        let now = env.now.monotonic;
         let is_new = self.is_new(now);
         self.voting()
-            .filter(move |follower| is_new || follower.is_in_sync(now))
+            .filter(move |follower| is_new || follower.is_in_sync(&env.link_contacts, now))
     }
 
     /// The offset up to which the log is durable on this many voters, or `None` until they have the
@@ -160,6 +166,15 @@ impl LeaderState {
             .voting()
             .filter(|follower| follower.has_responded_since(earliest));
         responded.count() + 1 >= self.quorum
+    }
+
+    /// Whether a quorum, including the leader, has been in contact within the lease.
+    fn has_lease(&self, env: &Environment) -> bool {
+        let earliest = env.lease_window_start();
+        let in_contact = self
+            .voting()
+            .filter(|follower| follower.has_contact_since(earliest, &env.link_contacts));
+        in_contact.count() + 1 >= self.quorum
     }
 
     /// Schedules an immediate message to every follower. Only messages sent after this call have a
@@ -244,9 +259,10 @@ impl LeaderState {
             return false;
         };
         let has_advanced = quorum_end > committed || !self.is_entry_committed;
-        if has_advanced || committed == end {
+        if has_advanced || committed == end || self.was_all_committed {
             self.committed_at = now;
         }
+        self.was_all_committed = committed.max(quorum_end) == end;
         self.is_entry_committed = true;
         self.startup = Startup::Done;
         store.commit(quorum_end);
@@ -267,11 +283,22 @@ impl LeaderState {
         }
     }
 
-    /// Sends each follower the messages that are due and fit in its window.
-    pub(super) fn replicate(&mut self, store: &mut Store, reads: &mut PeerReads, cx: &mut Context) {
+    /// Sends each follower the messages that are due and fit in its window. Returns whether one was asked to quiesce.
+    pub(super) fn replicate(
+        &mut self,
+        store: &mut Store,
+        reads: &mut PeerReads,
+        may_quiesce: bool,
+        cx: &mut Context,
+    ) -> bool {
+        let mut has_asked = false;
         for follower in &mut self.followers {
-            while Sender::new(follower, store).send_next(reads, cx) {}
+            follower.review_quiescence(&store.leader_offsets(), cx.links, &cx.env.link_contacts);
+            let mut sender = Sender::new(follower, store);
+            has_asked |= may_quiesce && sender.try_quiesce(cx);
+            while sender.send_next(reads, cx) {}
         }
+        has_asked
     }
 
     /// The reports that the leader's current state calls for.
@@ -417,7 +444,7 @@ impl Role {
             Some(leader) if leader.is_provisional() && env.metadata_current_at >= earliest => {
                 Ok(())
             }
-            Some(leader) if !leader.has_quorum_contact_since(earliest) => Err(Rejection::NotLeader),
+            Some(leader) if !leader.has_lease(env) => Err(Rejection::NotLeader),
             _ => Ok(()),
         }
     }

@@ -190,6 +190,10 @@ impl Replica {
         let before_ms = expired_before_ms.min(idle_before_ms);
         cx.counters.producers_evicted +=
             producers.expire(before_ms) + producers.expire_outboxes(before_ms, start);
+        // A quiesced replica has neither timers nor messages that would make it retry anything.
+        if self.agreement.is_some() {
+            cx.scheduler.mark_dirty(self.store.partition);
+        }
         self.maintain_compaction(cx);
         self.store.checkpoint_if_due(cx);
         self.reporter.propose_log_initialized(&self.store, cx);
@@ -209,6 +213,7 @@ impl Replica {
         self.store.clear_tail(cx.memory);
         cx.memory.budget.release(self.reserved_bytes);
         self.cancel_timer(cx);
+        self.end_agreement(cx);
         self.peer_reads.abort(cx);
         self.store.notify(PartitionEvent::Closed, cx);
     }

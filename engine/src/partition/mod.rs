@@ -40,6 +40,7 @@ mod peer_reads;
 mod produce;
 pub mod protocol;
 pub mod query;
+mod quiescence;
 pub mod readers;
 mod reads;
 mod reopen;
@@ -85,6 +86,7 @@ use crate::time::Monotonic;
 pub(crate) use deferred::DeferredLeaders;
 pub(crate) use peer_reads::PeerReadThrottle;
 pub(crate) use produce::Waiter;
+pub(crate) use quiescence::{on_link_message, send_link_heartbeats};
 pub use scheduler::AppendToken;
 pub(crate) use scheduler::{PartitionEvent, Scheduler};
 pub(crate) use table::Partitions;
@@ -121,6 +123,7 @@ pub struct Replica {
     /// The epoch of the ongoing election, which the replica has promised or is about to promise.
     election_epoch: Option<LeaderEpoch>,
     leadership_epochs: LeadershipEpochs,
+    agreement: Option<quiescence::Agreement>,
     /// The time of the last fetch.
     last_read_at: Option<Monotonic>,
     /// The latest publish that the replica rejected for its partitioner.
@@ -223,6 +226,7 @@ impl Replica {
             compaction: Compaction::default(),
             readers: readers::Readers::default(),
             gaps: gaps::Gaps::default(),
+            agreement: None,
             last_read_at: None,
             recent_conflict: None,
             is_role_stale: !is_unreplicated,
@@ -299,6 +303,15 @@ impl Replica {
         self.store.tail().read(offset, bytes_max, up_to)
     }
 
+    /// The size of the cached batches in `range`, counted until it reaches `bytes_enough`. Returns `None` on a cache miss.
+    pub(crate) fn tail_bytes(
+        &self,
+        range: core::ops::Range<Offset>,
+        bytes_enough: usize,
+    ) -> Option<usize> {
+        self.store.tail().bytes_in(range, bytes_enough)
+    }
+
     /// Returns the replica's epoch, offsets and size.
     pub fn describe(&self) -> PartitionDescription {
         PartitionDescription {
@@ -353,6 +366,7 @@ impl Replica {
                 "partition {id} has no timer at {due:?}"
             );
         }
+        self.check_agreement();
         self.store.check_invariants(checker);
         self.publishes.check_invariants(&self.role, checker);
         self.sequence_gaps.check_invariants(&self.role, checker);

@@ -12,7 +12,7 @@ use minicbor::{Decode, Encode};
 use super::readers::ReaderId;
 use crate::batch_validation::VerifiedBatches;
 use crate::encoding::byte_strings;
-use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
+use crate::ids::{BrokerId, CoreIndex, LeaderEpoch, Offset, PartitionId};
 use crate::log::EpochEnd;
 use crate::metadata::{Durability, Isolation, OffsetQuery};
 use crate::producer::{AbortedTransaction, TransactionRef};
@@ -102,10 +102,56 @@ pub struct Fetch {
     /// The client, if it may be a member of a consumer group.
     #[n(5)]
     pub reader: Option<ReaderId>,
+    /// Makes the fetch respond without waiting, and watch the partitions that it reads to the end. Never forwarded.
+    #[cbor(skip)]
+    pub watcher: Option<Watcher>,
+}
+
+/// Identifies a connection of this broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WatcherId {
+    /// The core that serves the connection.
+    pub core: CoreIndex,
+    /// Unique on that core.
+    pub number: u64,
+}
+
+impl WatcherId {
+    pub(crate) const MIN: Self = Self {
+        core: CoreIndex(0),
+        number: 0,
+    };
+    pub(crate) const MAX: Self = Self {
+        core: CoreIndex(u16::MAX),
+        number: u64::MAX,
+    };
+}
+
+/// A connection that wants to be told about new records.
+#[derive(Clone, Copy, Debug)]
+pub struct Watcher {
+    /// The connection. A new watch replaces its earlier one on the same partition.
+    pub id: WatcherId,
+    /// A number that each [`Change`] repeats.
+    pub round: u32,
+    /// When the watches expire.
+    pub until: Monotonic,
+}
+
+/// A change of a watched partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The partition.
+    pub partition: PartitionId,
+    /// [`Watcher::round`].
+    pub round: u32,
+    /// The size of the new records. It is at least the minimum size of the fetch if the partition must be read again for
+    /// another reason.
+    pub bytes: usize,
 }
 
 /// One partition of a [`Fetch`].
-#[derive(Clone, Copy, Debug, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FetchPartition {
     /// The partition.
     #[n(0)]
@@ -133,6 +179,9 @@ pub struct FetchedPartition {
     /// The records or an error.
     #[n(1)]
     pub result: Result<Fetched, FetchRejection>,
+    /// The offset from which new records are reported to the fetch's [`Watcher`], if they are.
+    #[cbor(skip)]
+    pub watched_from: Option<Offset>,
 }
 
 /// Records of one partition.
@@ -162,6 +211,11 @@ pub struct Fetched {
 }
 
 impl Fetched {
+    /// Whether the client must truncate its log or fetch from another replica.
+    pub fn needs_client_action(&self) -> bool {
+        self.diverging.is_some() || self.preferred_replica.is_some()
+    }
+
     /// The last stable offset.
     pub fn stable_end(&self) -> Offset {
         self.last_stable_offset.unwrap_or(self.high_watermark)
@@ -191,6 +245,27 @@ pub struct FetchRejection {
     /// The high watermark, if known.
     #[n(2)]
     pub high_watermark: Option<Offset>,
+}
+
+impl FetchRejection {
+    /// Whether a fetch returns this error without waiting. Otherwise its client would repeat the fetch in a tight loop.
+    pub fn ends_wait(&self) -> bool {
+        !matches!(
+            self.rejection,
+            Rejection::ObjectStoreUnavailable | Rejection::ObjectLost
+        )
+    }
+}
+
+/// The error for a partition whose offsets are unknown.
+impl From<Rejection> for FetchRejection {
+    fn from(rejection: Rejection) -> Self {
+        Self {
+            rejection,
+            log_start_offset: None,
+            high_watermark: None,
+        }
+    }
 }
 
 /// Looks up one offset of one partition.
@@ -311,6 +386,11 @@ impl ResponseLimit {
             bytes_max,
             bytes: 0,
         }
+    }
+
+    /// The size of the batches that were kept.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Drops a partition's batches if they do not fit. The first non-empty partition is always kept, so that a consumer

@@ -162,7 +162,7 @@ impl Publishes {
         let Some((leader, required)) = self.required_replicas(role) else {
             return Ok(());
         };
-        let in_sync = leader.in_sync_followers(env.now.monotonic);
+        let in_sync = leader.in_sync_followers(env);
         let live = in_sync.filter_map(|follower| store.live_broker_of(follower.log_id, env));
         ReplicaCount::check(1 + live.count(), required)
     }

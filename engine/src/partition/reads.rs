@@ -205,7 +205,8 @@ impl Replica {
         let env = cx.env;
         if let Some(follower) = self.role.follower() {
             let is_local = client_zone.is_some() && client_zone == env.zone_of(env.settings.broker);
-            let has_contact = follower.has_leader_contact_since(env.lease_window_start());
+            let has_contact =
+                follower.has_leader_contact_since(env.lease_window_start(), &env.link_contacts);
             // Only the leader reads the remote tier.
             let is_remote =
                 self.store.tiering.is_some() && requested.offset < self.store.log.start();
@@ -249,7 +250,7 @@ impl Replica {
         let log = Some(self.store.leader_offsets()).filter(|log| log.start <= offset)?;
         let caught_up = self.role.followers().iter().filter(|follower| {
             follower.match_offset() >= Some(offset)
-                && follower.has_responded_since(env.lease_window_start())
+                && follower.has_contact_since(env.lease_window_start(), &env.link_contacts)
                 && follower.is_nearly_caught_up(&log, &env.settings.replication)
         });
         let mut brokers =
@@ -269,7 +270,8 @@ impl Replica {
         let mut followers = self.role.followers().iter();
         self.has_consumers(env.now.monotonic)
             || followers.any(|follower| {
-                follower.has_responded_since(earliest) && follower.match_offset() < Some(end)
+                follower.has_contact_since(earliest, &env.link_contacts)
+                    && follower.match_offset() < Some(end)
             })
     }
 
@@ -277,9 +279,7 @@ impl Replica {
     pub(crate) fn replicated_start(&self) -> Offset {
         let (start, store) = (self.store.log_start(), &self.store);
         let recorded = store.tiering().remote.unwrap_or_default().start;
-        // A follower acknowledges a message only once the log start offset in it is durable. The margin covers
-        // timestamps that were advanced to keep them distinct.
-        let since = store.start_changed_at.plus_ms(10);
+        let since = store.start_confirmable_at();
         let mut followers = self.role.followers().iter();
         if followers.all(|follower| {
             follower.match_offset() >= Some(start) && follower.has_responded_since(since)
@@ -324,7 +324,7 @@ impl Replica {
             .is_some_and(|leader| !is_starting(leader))
         {
             let behind = self.role.followers().iter();
-            let behind = behind.filter(|follower| !follower.is_in_sync(now));
+            let behind = behind.filter(|follower| !follower.is_in_sync(&env.link_contacts, now));
             lagging.extend(behind.map(|follower| follower.log_id));
         }
         (!is_available || !lagging.is_empty()).then(|| DegradedPartition {

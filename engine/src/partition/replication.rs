@@ -73,7 +73,7 @@ impl Replica {
             self.follow_epoch(epoch, cx.disk(self.store.partition));
         }
         let follower = self.role.follower_mut().expect("not a follower");
-        if !follower.receive(message) {
+        if !follower.receive(message, &cx.env.link_contacts) {
             cx.counters.appends_dropped += 1;
         }
     }
@@ -144,14 +144,21 @@ impl Replica {
 
     /// Sends the messages that are due to peers and to the controller.
     fn transmit(&mut self, cx: &mut Context) {
+        self.review_agreement(cx);
         match self.role {
             Role::Unreplicated => return,
             Role::Leader(_) if self.is_deferred() => return,
             Role::Leader(_) => self.advance_deletions(cx),
             Role::Follower(_) => {}
         }
-        if let Some(leader) = self.role.leader_mut() {
-            leader.replicate(&mut self.store, &mut self.peer_reads, cx);
+        // The last message before the silence must be able to confirm the log start.
+        let may_quiesce = self.publishes.is_empty()
+            && cx.now >= self.store.start_confirmable_at()
+            && self.may_quiesce(cx.env);
+        if let Some(leader) = self.role.leader_mut()
+            && leader.replicate(&mut self.store, &mut self.peer_reads, may_quiesce, cx)
+        {
+            self.record_agreement(cx);
         }
         self.reserve_queued_appends(cx);
         self.reporter.propose_log_initialized(&self.store, cx);
@@ -194,6 +201,10 @@ impl Replica {
                 clean_offset,
                 batches,
             } => self.on_copy(clean_offset, batches, cx),
+            PeerBody::Quiesce(request) => self.on_quiesce(from, request, cx),
+            PeerBody::Quiesced(response) => self.on_quiesced(from, response, cx),
+            // The core handles it.
+            PeerBody::Link(_) => return,
             PeerBody::Compaction(progress) => self.on_compaction_progress(from, progress),
             PeerBody::Diverge(response) => {
                 if let Some(leader) = self.role.leader_of(response.epoch) {

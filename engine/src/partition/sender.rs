@@ -5,7 +5,7 @@
 
 use super::peer_reads::{PeerRead, PeerReads};
 use super::protocol::progress::{FollowerProgress, NextMessage};
-use super::protocol::{Append, PeerBody, Reset};
+use super::protocol::{Append, PeerBody, Quiesce, Reset};
 use super::store::Store;
 use crate::context::Context;
 use crate::ids::{LeaderEpoch, Offset};
@@ -22,6 +22,33 @@ pub(super) struct Sender<'a> {
 impl<'a> Sender<'a> {
     pub fn new(follower: &'a mut FollowerProgress, store: &'a mut Store) -> Self {
         Self { follower, store }
+    }
+
+    /// Sends a request to quiesce, if a heartbeat is due and the follower has nothing left to learn.
+    pub fn try_quiesce(&mut self, cx: &mut Context) -> bool {
+        let (log, to) = (self.store.leader_offsets(), self.follower.log_id);
+        let is_due = || {
+            self.follower
+                .next_deadline(&log, &cx.env.settings.replication)
+                .is_some_and(|due| due <= cx.now)
+        };
+        if !self.follower.may_quiesce(&log) || !is_due() {
+            return false;
+        }
+        let Some(address) = self.store.address_of(to, cx.env) else {
+            return false;
+        };
+        let request = Quiesce {
+            epoch: self.store.epoch,
+            start: log.start,
+            end: log.end,
+            generation: cx.links.generation(),
+            sent_at: self.follower.next_timestamp(log.high_watermark, cx.now),
+        };
+        self.follower.record_quiesce(request, address);
+        cx.links.add_target(address, cx.now);
+        self.store.send(to, PeerBody::Quiesce(request), cx);
+        true
     }
 
     /// Sends the next message to a follower. Returns whether there may be more to send.

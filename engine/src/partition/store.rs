@@ -173,6 +173,12 @@ impl Store {
         self.committed
     }
 
+    /// A response to a message from this time or later proves that the follower has stored the log start offset. The margin
+    /// covers timestamps that were advanced to keep them distinct.
+    pub(super) fn start_confirmable_at(&self) -> Monotonic {
+        self.start_changed_at.plus_ms(10)
+    }
+
     pub(super) fn has_pending_start(&self) -> bool {
         self.log.start() < self.requested_start
     }
@@ -348,16 +354,14 @@ impl Store {
                 .record(&batch.header, bytes, first);
             first = first.plus(u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1);
         }
-        let appended = self
-            .log
-            .append(batches.into_buffer(), self.epoch, now, queue);
+        let appended = self.log.append(batches.into_buffer(), self.epoch, now);
         assert_eq!(
             appended.end_offset, first,
             "the log and the producer table assigned different offsets"
         );
         let (mut first, mut tail_bytes) = (appended.first_offset, 0);
-        for bytes in appended.batches {
-            let header = BatchHeader::parse(&bytes).expect("an appended batch is invalid");
+        for batch in corelog_batch::batches(appended.bytes) {
+            let (header, bytes) = batch.expect("an appended batch is invalid");
             let end = first.plus(u64::from(header.last_offset_delta.unsigned_abs()) + 1);
             tail_bytes += bytes.len();
             self.tail.push(first, end, bytes, cx.memory);
@@ -383,13 +387,14 @@ impl Store {
 
     pub(super) fn append_as_follower(
         &mut self,
-        batches: Vec<StoredBatch>,
+        batches: impl Iterator<Item = StoredBatch>,
         append_time_ms: u64,
         cx: &mut Context,
     ) -> usize {
         let mut tail_bytes = 0;
-        let mut replicated = Vec::with_capacity(batches.len());
-        for batch in batches {
+        let now = cx.env.now;
+        cx.scheduler.schedule_poll(self.partition);
+        let replicated = batches.map(|batch| {
             self.producers
                 .replay(&batch.header, batch.first, batch.epoch, append_time_ms);
             self.producers
@@ -400,11 +405,9 @@ impl Store {
             self.meter.record(records, batch.bytes.len(), cx.now);
             self.tail
                 .push(batch.first, batch.end, batch.bytes.clone(), cx.memory);
-            replicated.push((batch.header, batch.bytes));
-        }
-        let (now, disk) = (cx.env.now, cx.disk(self.partition));
-        self.log
-            .append_replicated(replicated, append_time_ms, now, disk);
+            (batch.header, batch.bytes)
+        });
+        self.log.append_replicated(replicated, append_time_ms, now);
         tail_bytes
     }
 
@@ -560,7 +563,9 @@ impl Store {
         progress
     }
 
-    pub(crate) fn drain_progress(&mut self, progress: &mut Vec<LogProgress>) {
+    /// Starts the write of the step's appends, and collects the progress that needed no disk I/O.
+    pub(crate) fn poll(&mut self, progress: &mut Vec<LogProgress>, cx: &mut Context) {
+        self.log.flush(cx.disk_without_poll());
         self.log.drain_progress(progress);
     }
 

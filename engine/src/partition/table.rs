@@ -174,7 +174,14 @@ impl Partitions {
     }
 
     /// Opens queued logs and starts deferred leaders, up to their limits. The offsets topic has no priority.
+    #[inline]
     pub fn open_queued(&mut self, cx: &mut Context) {
+        if !self.to_open.is_empty() || !cx.deferred.is_empty() {
+            self.open_next(cx);
+        }
+    }
+
+    fn open_next(&mut self, cx: &mut Context) {
         super::deferred::start_queued(&mut self.replicas, !self.to_open.is_empty(), cx);
         while self.recovering.len() < CONCURRENT_RECOVERIES_MAX
             && let Some(id) = self.to_open.pop_front()
@@ -518,6 +525,15 @@ impl Partitions {
                 replica.wake_at = None;
             }
             cx.scheduler.mark_dirty(id);
+        }
+    }
+
+    /// Marks the leaders as dirty whose agreement with a quiesced follower has ended.
+    pub fn recheck_quiesced(&self, cx: &mut Context) {
+        for replica in self.iter() {
+            if replica.has_ended_agreement(cx) {
+                cx.scheduler.mark_dirty(replica.partition());
+            }
         }
     }
 

@@ -13,6 +13,9 @@ use crate::ids::Offset;
 use crate::invariants::{Checker, invariant_eq};
 use crate::log::{BatchChunks, Log, LogPhase};
 
+/// A read reserves space for at most this many batches, because its size limit may end it much earlier.
+const CHUNKS_RESERVED_MAX: usize = 128;
+
 #[derive(Clone, Debug)]
 struct TailBatch {
     first: Offset,
@@ -65,7 +68,9 @@ impl TailCache {
             return None;
         }
         let start = self.batches.partition_point(|batch| batch.end <= offset);
-        let mut chunks = BatchChunks::new();
+        let end = self.batches.partition_point(|batch| batch.end <= up_to);
+        let mut chunks =
+            BatchChunks::with_capacity(end.saturating_sub(start).min(CHUNKS_RESERVED_MAX));
         let mut bytes = 0_usize;
         for batch in self.batches.range(start..) {
             let fits = chunks.is_empty() || bytes + batch.bytes.len() <= bytes_max;
@@ -76,6 +81,24 @@ impl TailCache {
             chunks.push(batch.bytes.clone());
         }
         Some(chunks)
+    }
+
+    /// See [`Replica::tail_bytes`](super::Replica::tail_bytes).
+    pub fn bytes_in(&self, range: core::ops::Range<Offset>, bytes_enough: usize) -> Option<usize> {
+        if !self.covers(range.start) {
+            return None;
+        }
+        let start = self
+            .batches
+            .partition_point(|batch| batch.end <= range.start);
+        let mut bytes = 0;
+        for batch in self.batches.range(start..) {
+            if batch.end > range.end || bytes >= bytes_enough {
+                break;
+            }
+            bytes += batch.bytes.len();
+        }
+        Some(bytes)
     }
 
     pub fn check_invariants(&self, log: &Log, checker: &mut Checker) {

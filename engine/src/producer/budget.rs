@@ -20,7 +20,7 @@ use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
 use crate::time::{Monotonic, Now};
 
-/// Estimated memory of one entry, in bytes: five batches, and slots in two half-full B-trees.
+/// Estimated memory of one entry, in bytes: five batches, and slots in a half-full B-tree and in the eviction order.
 pub const ENTRY_BYTES: usize = 320;
 
 /// Limits one tenant to seven eighths of the capacity, the next to seven eighths of the remainder, and so on.

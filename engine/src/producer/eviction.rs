@@ -3,9 +3,10 @@
 //! Invariants:
 //! 1. The order has the current key of every producer that is not an outbox, and no other entries.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use super::order::{AppendOrder, LastAppend};
 use super::{BatchMetadata, ProducerState, ProducerTable};
 use crate::ids::{Offset, ProducerId};
 use crate::invariants::{Checker, invariant, invariant_eq};
@@ -15,19 +16,11 @@ use crate::time::Monotonic;
 /// Minimum number of new producers that makes a snapshot due.
 const SNAPSHOT_ADDED_MIN: usize = 64;
 
-/// A producer's last batch. The order of the fields is the order of eviction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct LastAppend {
-    appended_ms: u64,
-    end: Offset,
-    producer: ProducerId,
-}
-
 /// The eviction order of a table. It is derived state and not part of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Recency {
     /// Excludes dead-letter outboxes.
-    order: BTreeSet<LastAppend>,
+    order: AppendOrder,
     /// Batches below this offset have been in the log for a whole horizon of monotonic time.
     idle_below: Offset,
     /// The next value of `idle_below`, and when it applies.
@@ -43,7 +36,7 @@ impl Recency {
     }
 
     pub(super) fn remove(&mut self, id: ProducerId, state: &ProducerState) {
-        self.order.remove(&key(id, state));
+        self.order.remove(key(id, state));
     }
 
     pub(super) fn check_invariants(
@@ -54,10 +47,11 @@ impl Recency {
         let mut evictable = 0;
         for (id, state) in checker.walk(producers).filter(|(id, _)| !id.is_outbox()) {
             let key = key(*id, state);
-            invariant!(1, self.order.contains(&key), "the order lacks {key:?}");
+            invariant!(1, self.order.contains(key), "the order lacks {key:?}");
             evictable += 1;
         }
         invariant_eq!(1, self.order.len(), evictable);
+        self.order.check_invariants(checker);
     }
 }
 
@@ -73,7 +67,7 @@ fn key(id: ProducerId, state: &ProducerState) -> LastAppend {
 impl ProducerTable {
     /// Append time of the least recently active producer, or 0 if [`ProducerTable::tick`] found it idle.
     pub fn oldest_ms(&self) -> Option<u64> {
-        let Some(&LastAppend {
+        let Some(LastAppend {
             appended_ms, end, ..
         }) = self.recency.order.first()
         else {
@@ -171,18 +165,29 @@ impl ProducerTable {
     /// Lowers the append times that recovery overestimated to that of a later batch, so that the eviction order
     /// remains the order of the log.
     pub(super) fn cap_append_times(&mut self, later_ms: u64) {
-        while let Some(&LastAppend {
-            appended_ms,
-            producer: id,
-            ..
-        }) = self.recency.order.last()
-            && appended_ms > later_ms
-            && let Some(state) = self.producers.get_mut(&id)
+        if self
+            .recency
+            .order
+            .last()
+            .is_none_or(|last| last.appended_ms <= later_ms)
         {
-            self.recency.remove(id, state);
-            state.appended_ms = later_ms;
-            self.recency.insert(id, state);
+            return;
         }
+        // Removing those of the same time as well lets all be inserted at the end.
+        let newest_first = self.recency.order.iter().rev().copied();
+        let mut moved =
+            Vec::from_iter(newest_first.take_while(|last| last.appended_ms >= later_ms));
+        for last in &mut moved {
+            self.recency.order.remove(*last);
+            last.appended_ms = later_ms;
+            self.producers
+                .entry(last.producer)
+                .and_modify(|state| state.appended_ms = later_ms);
+        }
+        moved.sort_unstable();
+        moved
+            .into_iter()
+            .for_each(|last| self.recency.order.insert(last));
     }
 
     /// Rebuilds the order after a bulk change.
@@ -197,8 +202,9 @@ impl ProducerTable {
     fn evict_oldest(&mut self) {
         let outboxes = self.producers.range(ProducerId::OUTBOXES).count();
         assert_eq!(self.recency.order.len() + outboxes, self.producers.len());
-        if let Some(LastAppend { producer: id, .. }) = self.recency.order.pop_first() {
-            self.producers.remove(&id);
+        if let Some(oldest) = self.recency.order.first() {
+            self.recency.order.remove(oldest);
+            self.producers.remove(&oldest.producer);
         }
     }
 }

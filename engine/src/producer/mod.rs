@@ -21,6 +21,7 @@
 mod budget;
 mod eviction;
 mod markers;
+mod order;
 mod rejections;
 mod snapshot;
 mod transactions;

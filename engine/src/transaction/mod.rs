@@ -29,7 +29,7 @@ pub use crate::producer::{
     TransactionTable, aborted_in,
 };
 
-/// The number of partitions of the coordinators' topic.
+/// The number of partitions of the coordinators' topic, if it is created below feature level 11.
 pub const COORDINATOR_PARTITIONS: u32 = 16;
 /// Maximum length of a transactional id, in bytes.
 pub const ID_BYTES_MAX: usize = 1_024;
@@ -47,11 +47,12 @@ pub fn is_valid_id(id: &str) -> bool {
 
 /// The partition that coordinates a transactional id, or `None` before its topic is created.
 pub fn coordinator_of(image: &Image, tenant: TenantId, id: &str) -> Option<PartitionId> {
-    let hash =
-        corelog_batch::partition_for_key(id.as_bytes(), NonZeroU32::new(COORDINATOR_PARTITIONS)?);
+    let topic = image.transactions_topic()?;
+    let partitions = NonZeroU32::new(topic.partition_count())?;
+    let hash = corelog_batch::partition_for_key(id.as_bytes(), partitions);
     Some(PartitionId {
-        topic: image.transactions_topic()?.id,
-        partition: PartitionIndex(hash.wrapping_add(tenant.get()) % COORDINATOR_PARTITIONS),
+        topic: topic.id,
+        partition: PartitionIndex(hash.wrapping_add(tenant.get()) % partitions),
     })
 }
 

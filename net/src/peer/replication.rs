@@ -5,11 +5,14 @@
 //! through unmodified. Integers are little-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use corelog_engine::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::ids::{
+    BrokerId, CoreIndex, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId,
+};
 use corelog_engine::limits::{BATCH_BYTES_MAX, HISTORY_ENTRIES_MAX};
 use corelog_engine::log::{EpochStart, Preceding};
 use corelog_engine::partition::protocol::{
-    Acknowledge, Append, CompactionProgress, Diverge, PeerBody, PeerMessage, Reset,
+    Acknowledge, Append, CompactionProgress, CoreAddress, Diverge, LinkMessage, PeerBody,
+    PeerMessage, Quiesce, Reset,
 };
 use corelog_engine::time::Monotonic;
 use rkyv::api::high::to_bytes_in;
@@ -122,6 +125,44 @@ enum WireBody {
     CopyResponse {
         clean_offset: u64,
     },
+    Quiesce(WireQuiesce),
+    Quiesced(WireQuiesce),
+    Link {
+        broker: u32,
+        core: u16,
+        generation: u64,
+        sent_at: u64,
+        responds_to: Option<u64>,
+    },
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct WireQuiesce {
+    epoch: u32,
+    start: u64,
+    end: u64,
+    generation: u64,
+    sent_at: u64,
+}
+
+fn quiesce_to_wire(quiesce: Quiesce) -> WireQuiesce {
+    WireQuiesce {
+        epoch: quiesce.epoch.0,
+        start: quiesce.start.0,
+        end: quiesce.end.0,
+        generation: quiesce.generation,
+        sent_at: quiesce.sent_at.0,
+    }
+}
+
+fn quiesce_from_wire(wire: &WireQuiesce) -> Quiesce {
+    Quiesce {
+        epoch: LeaderEpoch(wire.epoch),
+        start: Offset(wire.start),
+        end: Offset(wire.end),
+        generation: wire.generation,
+        sent_at: Monotonic(wire.sent_at),
+    }
 }
 
 fn preceding_to_wire(preceding: Preceding) -> OffsetAndEpoch {
@@ -184,6 +225,12 @@ impl Frames {
             )));
         }
         self.bytes += LENGTH_BYTES + length;
+        let copied = payload
+            .iter()
+            .map(Bytes::len)
+            .filter(|bytes| *bytes <= COPIED_BYTES_MAX);
+        self.buffer
+            .reserve(2 * LENGTH_BYTES + self.header.len() + copied.sum::<usize>());
         self.buffer.put_u32_le(length as u32);
         self.buffer.put_u32_le(self.header.len() as u32);
         self.buffer.put_slice(&self.header);
@@ -263,6 +310,15 @@ fn split_body(body: PeerBody) -> (WireBody, Vec<Bytes>) {
             clean_offset: progress.clean_offset.0,
             target: progress.target.0,
             horizon: progress.horizon.0,
+        },
+        PeerBody::Quiesce(request) => WireBody::Quiesce(quiesce_to_wire(request)),
+        PeerBody::Quiesced(response) => WireBody::Quiesced(quiesce_to_wire(response)),
+        PeerBody::Link(message) => WireBody::Link {
+            broker: message.from.broker.0,
+            core: message.from.core.0,
+            generation: message.generation,
+            sent_at: message.sent_at.0,
+            responds_to: message.responds_to,
         },
         PeerBody::CopyRequest { offset } => WireBody::CopyRequest { offset: offset.0 },
         PeerBody::CopyResponse {
@@ -379,6 +435,23 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
             target: Offset(target),
             horizon: Offset(horizon),
         }),
+        WireBody::Quiesce(request) => PeerBody::Quiesce(quiesce_from_wire(&request)),
+        WireBody::Quiesced(response) => PeerBody::Quiesced(quiesce_from_wire(&response)),
+        WireBody::Link {
+            broker,
+            core,
+            generation,
+            sent_at,
+            responds_to,
+        } => PeerBody::Link(LinkMessage {
+            from: CoreAddress {
+                broker: BrokerId(broker),
+                core: CoreIndex(core),
+            },
+            generation,
+            sent_at: Monotonic(sent_at),
+            responds_to,
+        }),
         WireBody::CopyRequest { offset } => PeerBody::CopyRequest {
             offset: Offset(offset),
         },
@@ -423,6 +496,13 @@ pub(super) mod tests {
                 first_offset: Offset(i64::MAX as u64),
             },
         ];
+        let quiesce = Quiesce {
+            epoch: LeaderEpoch(5),
+            start: Offset(6),
+            end: Offset(7),
+            generation: 8,
+            sent_at: Monotonic(9),
+        };
         let bodies = [
             PeerBody::Append(Append {
                 epoch: LeaderEpoch(5),
@@ -474,6 +554,17 @@ pub(super) mod tests {
                 clean_offset: Offset(9),
                 batches: Bytes::from_static(b"copy"),
             },
+            PeerBody::Quiesce(quiesce),
+            PeerBody::Quiesced(quiesce),
+            PeerBody::Link(LinkMessage {
+                from: CoreAddress {
+                    broker: BrokerId(3),
+                    core: CoreIndex(63),
+                },
+                generation: u64::MAX,
+                sent_at: Monotonic(4),
+                responds_to: Some(7),
+            }),
         ];
         let message = |body| PeerMessage {
             partition: PartitionId {

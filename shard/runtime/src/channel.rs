@@ -3,13 +3,21 @@
 //!
 //! A channel is bounded and has any number of senders and one receiver. Both ends work on any
 //! thread and any runtime.
+//!
+//! The receiver of a [`deferrable`] channel can ask not to be woken for the messages with one key.
+//!
+//! Invariant: a message whose sender does not wake the receiver was queued before [`Sender::resume`] woke it.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
+
+use tokio::sync::Notify;
 
 use crate::tasks::{on_core, yield_now};
 
@@ -62,23 +70,50 @@ pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     );
     let (sender, receiver) = flume::bounded(capacity);
     (
-        Sender { sender },
+        Sender { sender, bell: None },
         Receiver {
             receiver,
+            bell: None,
             received: Cell::new(0),
         },
     )
 }
 
+/// Like [`bounded`], for a channel that supports [`Sender::defer`]. A receiver that is waiting does not notice that all senders were
+/// dropped.
+pub fn deferrable<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+    let (mut sender, mut receiver) = bounded(capacity);
+    let bell = Arc::new(Bell {
+        notify: Notify::new(),
+        deferred_key: AtomicU64::new(NO_KEY),
+        deferred_max: capacity / 4,
+    });
+    (sender.bell, receiver.bell) = (Some(Arc::clone(&bell)), Some(bell));
+    (sender, receiver)
+}
+
+const NO_KEY: u64 = u64::MAX;
+
+/// Wakes the receiver of a [`deferrable`] channel.
+struct Bell {
+    notify: Notify,
+    /// Only the receiver's thread writes it.
+    deferred_key: AtomicU64,
+    /// The receiver is woken for any message once this many are queued.
+    deferred_max: usize,
+}
+
 /// The sending side. Clones send into the same channel.
 pub struct Sender<T> {
     sender: flume::Sender<T>,
+    bell: Option<Arc<Bell>>,
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
         Self {
             sender: self.sender.clone(),
+            bell: self.bell.clone(),
         }
     }
 }
@@ -103,7 +138,9 @@ impl<T> Sender<T> {
         self.sender.try_send(message).map_err(|error| match error {
             flume::TrySendError::Full(message) => SendError::Full(message),
             flume::TrySendError::Disconnected(message) => SendError::Closed(message),
-        })
+        })?;
+        self.wake();
+        Ok(())
     }
 
     /// Sends a message, waiting for capacity. Waiting messages do not count toward the capacity, so
@@ -112,10 +149,48 @@ impl<T> Sender<T> {
     /// # Errors
     /// Returns the message if the channel is closed.
     pub async fn send(&self, message: T) -> Result<(), SendError<T>> {
-        self.sender
-            .send_async(message)
-            .await
-            .map_err(|error| SendError::Closed(error.0))
+        self.send_with_key(message, None).await
+    }
+
+    /// Like [`Self::send`], but does not wake a receiver that defers `key`.
+    ///
+    /// # Errors
+    /// Returns the message if the channel is closed.
+    pub async fn send_with_key(&self, message: T, key: Option<u32>) -> Result<(), SendError<T>> {
+        let sent = self.sender.send_async(message).await;
+        sent.map_err(|error| SendError::Closed(error.0))?;
+        // The key is read after the message was queued, which establishes the invariant.
+        let is_deferred = self.bell.as_ref().zip(key).is_some_and(|(bell, key)| {
+            bell.deferred_key.load(Ordering::SeqCst) == key.into() && self.len() < bell.deferred_max
+        });
+        if !is_deferred {
+            self.wake();
+        }
+        Ok(())
+    }
+
+    /// Lets the messages with this key wait until [`Self::resume`], or until another message wakes the receiver. It replaces
+    /// any other deferred key. Only the receiver's thread may call it.
+    pub fn defer(&self, key: u32) {
+        if let Some(bell) = &self.bell {
+            bell.deferred_key.store(key.into(), Ordering::SeqCst);
+        }
+    }
+
+    /// Ends the deferral of `key`, and wakes the receiver. Only the receiver's thread may call it.
+    pub fn resume(&self, key: u32) {
+        if let Some(bell) = &self.bell
+            && bell.deferred_key.load(Ordering::SeqCst) == key.into()
+        {
+            bell.deferred_key.store(NO_KEY, Ordering::SeqCst);
+        }
+        self.wake();
+    }
+
+    fn wake(&self) {
+        if let Some(bell) = &self.bell {
+            bell.notify.notify_one();
+        }
     }
 
     /// The number of queued messages.
@@ -137,6 +212,7 @@ impl<T> Sender<T> {
 /// The receiving side.
 pub struct Receiver<T> {
     receiver: flume::Receiver<T>,
+    bell: Option<Arc<Bell>>,
     /// Messages received since the last wait or yield.
     received: Cell<u32>,
 }
@@ -169,7 +245,15 @@ impl<T> Receiver<T> {
             return Ok(message);
         }
         self.received.set(0);
-        self.receiver.recv_async().await.map_err(|_| Closed)
+        let Some(bell) = &self.bell else {
+            return self.receiver.recv_async().await.map_err(|_| Closed);
+        };
+        loop {
+            bell.notify.notified().await;
+            if let Some(message) = self.try_recv()? {
+                return Ok(message);
+            }
+        }
     }
 
     /// Returns the next message, or `None` if the channel is empty.
@@ -344,5 +428,42 @@ impl<T> Future for LocalReplyReceiver<T> {
             SlotState::Ready(value) => Poll::Ready(Ok(value)),
             SlotState::Waiting | SlotState::Closed => Poll::Ready(Err(Closed)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    fn poll<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
+        future.poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    /// Whether a waiting receiver gets a message with `key` at once, while key 1 is deferred.
+    fn is_woken(capacity: usize, key: Option<u32>) -> bool {
+        let (sender, receiver) = deferrable(capacity);
+        let mut received = pin!(receiver.recv());
+        assert_eq!(poll(received.as_mut()), Poll::Pending);
+        sender.defer(1);
+        assert_eq!(
+            poll(pin!(sender.send_with_key(7, key))),
+            Poll::Ready(Ok(()))
+        );
+        let is_woken = poll(received.as_mut()).is_ready();
+        if !is_woken {
+            sender.resume(1);
+            assert_eq!(poll(received), Poll::Ready(Ok(7)));
+        }
+        is_woken
+    }
+
+    #[test]
+    fn only_the_deferred_key_waits_and_only_while_the_channel_has_room() {
+        assert!(!is_woken(64, Some(1)));
+        assert!(is_woken(64, Some(2)));
+        assert!(is_woken(64, None));
+        assert!(is_woken(4, Some(1)));
     }
 }

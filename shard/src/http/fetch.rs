@@ -398,6 +398,7 @@ async fn read_from(
     };
     let requested: Vec<_> = starts.iter().map(|start| start.map(entry)).collect();
     let parameters = FetchParameters {
+        watcher: None,
         bytes_min: 1,
         bytes_max: request.bytes_max,
         records_max: Some(request.messages_max),

@@ -230,6 +230,7 @@ async fn send(
                 },
             );
         }
+        produce.dispatch().await;
         for (index, pending) in round.into_iter().zip(pending) {
             consume_budget().await;
             let outcome = async { pending?.response().await }.await;

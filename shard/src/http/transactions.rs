@@ -230,6 +230,7 @@ async fn write(
                 let submitted = produce.submit(target.allow_codec_overhead(), bytes, false);
                 pending.push((index, submitted.await.map_err(|error| error.rejection)?));
             }
+            produce.dispatch().await;
             for (index, pending) in pending {
                 let published = pending.response().await.map_err(|error| error.rejection)?;
                 first_offsets[index] = published.first_offset;

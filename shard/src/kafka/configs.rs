@@ -121,10 +121,15 @@ fn describe_broker(
 fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescription> {
     let settings = call.shard.settings();
     let string_kind = SettingKind::String;
+    let mut defaults = settings.defaults.clone();
+    // The cluster may have been created with another value.
+    defaults.coordinator_partitions = placement
+        .group_coordinators()
+        .unwrap_or(defaults.coordinator_partitions);
     let mut described = controller::describe_broker(&BrokerSettings {
         broker: settings.broker,
         zone: settings.zone.clone(),
-        defaults: settings.defaults.clone(),
+        defaults,
         auto_create_topics: settings.auto_create_topics,
     });
     let advertised = |listener| {

@@ -1,6 +1,6 @@
 //! One Kafka connection: a reader task starts requests, and a writer task sends their responses.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ use crate::counters::Counter;
 use crate::quotas::RequestKind;
 use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
 use crate::service::{Routing, Service};
-use crate::shard::{InFlightGuard, Shard};
+use crate::shard::{FetchWatcher, InFlightGuard, Shard};
 
 /// How long pending responses are still sent after a half-close or the start of shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,6 +41,8 @@ pub(super) struct Connection {
     pub shard: Rc<Shard>,
     /// The connection's fetch sessions. A client that reconnects must open a new session.
     pub sessions: Rc<FetchSessions>,
+    /// The partitions that the connection reads, with or without a session.
+    pub watcher: OnceCell<Rc<FetchWatcher>>,
     /// The connection's share sessions.
     pub share_sessions: Rc<ShareSessions>,
     /// Incremented on each fetch to rotate the partition that is read first.
@@ -92,6 +94,7 @@ pub(super) async fn serve(
         shard: Rc::clone(shard),
         service,
         sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
+        watcher: OnceCell::new(),
         share_sessions: Rc::default(),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),

@@ -20,6 +20,7 @@ use super::connection::Connection;
 use super::fetch_sessions::FetchSessions;
 use super::produce::current_leader;
 use crate::service::{Delivery, FetchParameters};
+use crate::shard::FetchWatcher;
 
 /// First version whose error responses include the current leader's endpoint (KIP-951).
 const LEADER_TAGS_FROM: i16 = 16;
@@ -49,6 +50,11 @@ pub(super) fn fetch(
     let rotation = connection.fetch_rotation.get();
     connection.fetch_rotation.set(rotation.wrapping_add(1));
     let sessions = Rc::clone(&connection.sessions);
+    let watcher = Rc::clone(
+        connection
+            .watcher
+            .get_or_init(|| Rc::new(FetchWatcher::new(&call.shard))),
+    );
     Pending::deferred(async move {
         if call.throttle.rejection.is_some() {
             return throttled(&call, &sessions, session);
@@ -63,6 +69,7 @@ pub(super) fn fetch(
             isolation: options.isolation,
             delivery: Delivery::ZeroCopy,
             reader: Some(reader),
+            watcher: Some(&watcher),
         };
         let resolved =
             collect_yielding(requested.iter().map(|partition| resolve(&call, partition))).await;

@@ -207,6 +207,9 @@ pub(super) async fn append(call: &Call, request: AppendMirrorRequest) -> AppendM
         };
         submitted.push(pending.await);
     }
+    if let Ok(produce) = &mut admitted {
+        produce.dispatch().await;
+    }
     let mut response = AppendMirrorResponse::default();
     for pending in submitted {
         consume_budget().await;

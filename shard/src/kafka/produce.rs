@@ -18,7 +18,7 @@ use super::call::{Call, Disconnect, Pending, ResponseAction};
 use super::client_library::ClientLibrary;
 use super::connection::Connection;
 use crate::counters::Counter;
-use crate::service::{PendingPublish, Produce};
+use crate::service::{PendingPublish, Produce, ProduceTarget};
 
 /// First version whose error responses include the current leader (KIP-951).
 const LEADER_TAGS_FROM: i16 = 10;
@@ -56,6 +56,8 @@ pub(super) async fn produce(
         ..
     } = plan;
     let mut submitted = Vec::with_capacity(partitions.len());
+    // The last topic that was authorized, and one of its partitions.
+    let mut authorized: Option<(usize, ProduceTarget)> = None;
     for planned in partitions {
         consume_budget().await;
         let (topic, index) = (planned.topic, planned.index);
@@ -69,7 +71,14 @@ pub(super) async fn produce(
         let mut may_reorder = false;
         let outcome = async {
             let produce = admitted.as_mut().map_err(|rejection| *rejection)?;
-            let target = produce.target(key, index)?;
+            let known = authorized.as_ref().filter(|(known, _)| *known == topic);
+            let target = match known.and_then(|(_, target)| target.sibling(index)) {
+                Some(target) => target,
+                None => authorized
+                    .insert((topic, produce.target(key, index)?))
+                    .1
+                    .clone(),
+            };
             let target = target.with_client_default(connection.library.default_hash());
             may_reorder = target.is_ordered() && !submission.is_idempotent();
             check_records(&planned.records, call.version)?;
@@ -86,6 +95,9 @@ pub(super) async fn produce(
             may_reorder,
             outcome,
         });
+    }
+    if let Ok(produce) = &mut admitted {
+        produce.dispatch().await;
     }
     let library = Rc::clone(&connection.library);
     Ok(Pending::deferred(async move {

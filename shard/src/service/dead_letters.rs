@@ -451,6 +451,7 @@ impl DeadLetters<'_> {
             last_fetched_epoch: None,
         };
         let parameters = FetchParameters {
+            watcher: None,
             bytes_min: 1,
             bytes_max,
             records_max: None,

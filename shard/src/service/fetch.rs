@@ -1,7 +1,7 @@
 //! Fetch: sends one request to each core that serves a requested partition and merges the responses.
 //!
-//! Each core waits for data independently. The first response makes the other cores complete early,
-//! so the client receives data as soon as any is available.
+//! A Kafka connection with a [`FetchWatcher`] reads only the partitions that have changed, and waits on its own core.
+//! Otherwise each core waits for data independently, and the first response makes the others complete early.
 //!
 //! Invariants:
 //! 1. The batches of a result total at most `bytes_max` and at most a sixteenth of the core's memory
@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_batch::batches;
+use corelog_engine::fetch_interest::{FetchInterest, Next, PartitionResult};
 use corelog_engine::metadata::Isolation;
 use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
@@ -27,13 +28,14 @@ use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::{sleep, timeout};
+use futures_lite::future::or;
 
 use super::Service;
 use super::request_rules::ReadChecker;
 use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS, Routing, is_retriable};
 use crate::mesh::Owner;
 use crate::reservation::{Pool, Reservation};
-use crate::shard::PendingResponse;
+use crate::shard::{FetchWatcher, PendingResponse};
 
 /// How long a [`Delivery::Decoded`] fetch waits for memory.
 pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,6 +84,8 @@ pub struct FetchParameters<'a> {
     pub isolation: Isolation,
     /// How the records are sent.
     pub delivery: Delivery,
+    /// The partitions that the connection has read before. Requires a routing that stays on this broker.
+    pub watcher: Option<&'a FetchWatcher>,
 }
 
 /// The merged responses of all cores.
@@ -94,11 +98,20 @@ pub struct FetchResult {
     pub reservation: Reservation,
 }
 
+/// A requested partition that the principal may read.
+#[derive(Clone, Copy)]
+struct RoutedPartition {
+    /// Its position in the request.
+    index: usize,
+    owner: Owner,
+    entry: FetchPartition,
+}
+
 /// The part of a fetch that one core serves.
 struct CoreRead {
     owner: Owner,
     partitions: Vec<FetchPartition>,
-    /// The position of each partition in the request.
+    /// The position of each partition among the routed ones.
     indexes: Vec<usize>,
 }
 
@@ -118,7 +131,7 @@ impl Fetcher<'_> {
         parameters: &FetchParameters<'_>,
     ) -> FetchResult {
         let failed = |rejection| FetchResult {
-            partitions: vec![Err(fetch_error(rejection)); requested.len()],
+            partitions: vec![Err(FetchRejection::from(rejection)); requested.len()],
             bytes: 0,
             reservation: Reservation::new(&self.service.shard.pools, Pool::Responses),
         };
@@ -224,44 +237,157 @@ impl Fetcher<'_> {
         requested: &[Result<FetchPartition, Rejection>],
         parameters: &FetchParameters<'_>,
     ) -> Vec<Result<Fetched, FetchRejection>> {
-        let mut results = vec![Err(fetch_error(Rejection::NotLeader)); requested.len()];
+        let mut results = vec![Err(FetchRejection::from(Rejection::NotLeader)); requested.len()];
         let mut wait_until = parameters.wait_until;
-        // Ordered by first partition, so the rotation also decides which core may exceed the limit.
-        let mut cores: Vec<CoreRead> = Vec::new();
+        let mut routed = Vec::with_capacity(requested.len());
         let mut read_checker = ReadChecker::default();
         let first = parameters.rotation % requested.len().max(1);
         for index in (first..requested.len()).chain(0..first) {
-            let routed = match requested[index] {
+            let route = match requested[index] {
                 Ok(entry) => {
                     let allowed = read_checker.check(self.service, entry.partition).await;
                     allowed.and_then(|()| Ok((self.service.route(entry.partition)?, entry)))
                 }
                 Err(rejection) => Err(rejection),
             };
-            match routed {
-                Ok((owner, entry)) => {
-                    let known = cores.iter().position(|core| core.owner == owner);
-                    let position = known.unwrap_or_else(|| {
-                        cores.push(CoreRead {
-                            owner,
-                            partitions: Vec::new(),
-                            indexes: Vec::new(),
-                        });
-                        cores.len() - 1
-                    });
-                    cores[position].partitions.push(entry);
-                    cores[position].indexes.push(index);
-                }
+            match route {
+                Ok((owner, entry)) => routed.push(RoutedPartition {
+                    index,
+                    owner,
+                    entry,
+                }),
                 Err(rejection) => {
-                    results[index] = Err(fetch_error(rejection));
+                    results[index] = Err(FetchRejection::from(rejection));
                     wait_until = self.service.shard.now().monotonic;
                 }
             }
         }
         // One slow consumer must not fill the response pool.
         let budget_share = self.service.shard.settings().resources.memory_bytes / 16;
-        let bytes_max = parameters.bytes_max.min(budget_share);
-        let bytes_min = parameters.bytes_min.min(budget_share / 2);
+        let whole = Fetch {
+            partitions: Vec::new(),
+            bytes_min: parameters.bytes_min.min(budget_share / 2),
+            bytes_max: parameters.bytes_max.min(budget_share),
+            wait_until,
+            client_zone: parameters.client_zone.map(str::to_owned),
+            isolation: parameters.isolation,
+            reader: parameters.reader,
+            watcher: None,
+        };
+        let watched = match parameters.watcher {
+            Some(watcher) => self.read_watched(watcher, &routed, &whole).await,
+            None => None,
+        };
+        let is_watched = watched.is_some();
+        let parts = match watched {
+            Some(parts) => parts,
+            None => self.read_parked(&routed, &whole, budget_share).await,
+        };
+        let mut read_checker = ReadChecker::default();
+        // Every core may return one oversized batch, so the limit is applied again to the total.
+        let mut limit = ResponseLimit::new(whole.bytes_max);
+        for (RoutedPartition { index, entry, .. }, mut result) in routed.into_iter().zip(parts) {
+            if self.service.is_revocable()
+                && let Err(rejection) = read_checker.check(self.service, entry.partition).await
+            {
+                result = Err(FetchRejection::from(rejection));
+            }
+            if let Ok(fetched) = &mut result {
+                limit.apply(fetched);
+            }
+            results[index] = result;
+        }
+        if is_watched {
+            self.service.shard.count_bytes_out(limit.bytes());
+        }
+        results
+    }
+
+    /// Reads the partitions that have changed, and waits for changes. Returns the results in the order of `routed`, or `None` if
+    /// the fetch must be parked.
+    async fn read_watched(
+        self,
+        watcher: &FetchWatcher,
+        routed: &[RoutedPartition],
+        whole: &Fetch,
+    ) -> Option<Vec<PartitionResult>> {
+        let shard = &self.service.shard;
+        let cores = Vec::from_iter(routed.iter().map(|partition| partition.owner.core));
+        // A fetch that does not wait must see every record that was acknowledged before it.
+        let may_wait = shard.now().monotonic < whole.wait_until && !shard.is_stopping();
+        if !may_wait || !FetchInterest::is_useful(&cores) || !watcher.reserve(routed.len()) {
+            return None;
+        }
+        let partitions = routed.iter().map(|partition| partition.entry).collect();
+        if !watcher.interest().begin(
+            Fetch {
+                partitions,
+                ..whole.clone()
+            },
+            &cores,
+        ) {
+            return None;
+        }
+        let mut interrupted = pin!(or(
+            self.until_revoked(routed, whole.wait_until),
+            shard.until_stopping()
+        ));
+        loop {
+            let now = shard.now().monotonic;
+            let next = watcher.interest().next(now);
+            match next {
+                Next::Read(reads) => {
+                    let send =
+                        |(core, read)| (core, shard.send_to_core(core, Request::Fetch(read)));
+                    for (core, pending) in Vec::from_iter(reads.into_iter().map(send)) {
+                        let response = pending.await;
+                        watcher.interest().on_response(core, response);
+                    }
+                }
+                Next::Wait(until) => {
+                    let wait = Duration::from_micros(until.0 - now.0);
+                    let changed = watcher.changed();
+                    let is_interrupted = async {
+                        interrupted.as_mut().await;
+                        true
+                    };
+                    let may_continue = async {
+                        timeout(wait, changed).await;
+                        false
+                    };
+                    if or(is_interrupted, may_continue).await {
+                        break;
+                    }
+                }
+                Next::Respond => break,
+                Next::Park => return None,
+            }
+        }
+        Some(watcher.interest().finish().collect())
+    }
+
+    /// Lets each core wait for data. Returns the results in the order of `routed`.
+    async fn read_parked(
+        self,
+        routed: &[RoutedPartition],
+        whole: &Fetch,
+        budget_share: usize,
+    ) -> Vec<PartitionResult> {
+        let mut cores: Vec<CoreRead> = Vec::new();
+        for (index, &RoutedPartition { owner, entry, .. }) in routed.iter().enumerate() {
+            let known = cores.iter().position(|core| core.owner == owner);
+            let position = known.unwrap_or_else(|| {
+                cores.push(CoreRead {
+                    owner,
+                    partitions: Vec::new(),
+                    indexes: Vec::new(),
+                });
+                cores.len() - 1
+            });
+            cores[position].partitions.push(entry);
+            cores[position].indexes.push(index);
+        }
+        let (bytes_min, bytes_max) = (whole.bytes_min, whole.bytes_max);
         // Cores apply byte limits independently, so each gets an equal share. A fetch that spans the
         // cluster may read more than it returns, or one busy partition would get a tiny share.
         let read_limit = match self.service.routing {
@@ -274,10 +400,7 @@ impl Fetcher<'_> {
                 partitions: std::mem::take(&mut core.partitions),
                 bytes_min: bytes_min.div_ceil(core_count),
                 bytes_max: bytes_max.min(read_limit.div_ceil(core_count)),
-                wait_until,
-                client_zone: parameters.client_zone.map(str::to_owned),
-                isolation: parameters.isolation,
-                reader: parameters.reader,
+                ..whole.clone()
             };
             self.service.shard.send_to_owner(
                 core.owner,
@@ -285,29 +408,21 @@ impl Fetcher<'_> {
                 &self.service.principal,
             )
         });
-        let responses =
-            collect_responses(pending.collect(), self.until_revoked(requested, wait_until)).await;
-        let mut read_checker = ReadChecker::default();
-        // Every core may return one oversized batch, so the limit is applied again to the total.
-        let mut limit = ResponseLimit::new(bytes_max);
+        let responses = collect_responses(
+            pending.collect(),
+            self.until_revoked(routed, whole.wait_until),
+        )
+        .await;
+        let mut results = vec![Err(FetchRejection::from(Rejection::NotLeader)); routed.len()];
         for (response, CoreRead { indexes, .. }) in responses.into_iter().zip(cores) {
             match response {
                 Ok(Response::Fetched(fetched)) if fetched.len() == indexes.len() => {
-                    for (mut part, index) in fetched.into_iter().zip(indexes) {
-                        if self.service.is_revocable()
-                            && let Err(rejection) =
-                                read_checker.check(self.service, part.partition).await
-                        {
-                            part.result = Err(fetch_error(rejection));
-                        }
-                        if let Ok(fetched) = &mut part.result {
-                            limit.apply(fetched);
-                        }
+                    for (part, index) in fetched.into_iter().zip(indexes) {
                         results[index] = part.result;
                     }
                 }
                 other => {
-                    let error = fetch_error(other.err().unwrap_or(Rejection::NotLeader));
+                    let error = FetchRejection::from(other.err().unwrap_or(Rejection::NotLeader));
                     for index in indexes {
                         results[index] = Err(error);
                     }
@@ -318,21 +433,16 @@ impl Fetcher<'_> {
     }
 
     /// Completes if the principal loses read access to a requested topic well before `wait_until`.
-    async fn until_revoked(
-        self,
-        requested: &[Result<FetchPartition, Rejection>],
-        wait_until: Monotonic,
-    ) {
+    async fn until_revoked(self, routed: &[RoutedPartition], wait_until: Monotonic) {
         while self.service.is_revocable()
             && wait_until.ms_since(self.service.shard.now().monotonic)
                 > REVOCATION_CHECK_INTERVAL_MS
         {
             sleep(Duration::from_millis(REVOCATION_CHECK_INTERVAL_MS)).await;
             let mut previous = None;
-            for topic in requested
+            for topic in routed
                 .iter()
-                .flatten()
-                .map(|entry| entry.partition.topic)
+                .map(|partition| partition.entry.partition.topic)
             {
                 if previous.replace(topic) != Some(topic) {
                     consume_budget().await;
@@ -374,14 +484,6 @@ fn count_records(
         has_more |= next < readable_end.get();
     }
     (records, has_more)
-}
-
-const fn fetch_error(rejection: Rejection) -> FetchRejection {
-    FetchRejection {
-        rejection,
-        log_start_offset: None,
-        high_watermark: None,
-    }
 }
 
 /// Waits for all responses. The first response or `interrupt` makes the remaining fetches complete

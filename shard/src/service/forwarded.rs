@@ -1,21 +1,24 @@
 //! Serves the requests that other brokers forward for their clients.
 
+use corelog_engine::ids::CoreIndex;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult, Response};
 
 use super::{Leases, Service};
-use crate::shard::PendingResponse;
 
 impl Service {
-    /// Authorizes a request that another broker forwarded, and enqueues it on this core. Returns its
-    /// local id, unless it was denied, and its response.
+    /// Authorizes a request that another broker forwarded, and enqueues it on the core of its partition.
+    /// Returns that core and the request's local id, unless it was denied, and its response.
     ///
     /// The sender has authorized the request, so a denial means that one of the two brokers has
     /// older metadata. The error is therefore retriable, and the sender decides again.
-    pub fn serve_forwarded(
+    pub async fn serve_forwarded(
         self,
         request: Request,
-    ) -> (Option<RequestId>, impl Future<Output = RequestResult>) {
+    ) -> (
+        Option<(CoreIndex, RequestId)>,
+        impl Future<Output = RequestResult>,
+    ) {
         let retriable = |rejection: Rejection| {
             if rejection.is_retriable() {
                 rejection
@@ -25,24 +28,32 @@ impl Service {
         };
         let allowed = self.authorize_request(&request).map_err(retriable);
         let allowed = allowed.and_then(|()| self.check_fence());
-        let sent = allowed.map(|()| self.shard.send_to_core(self.shard.core(), request));
-        (sent.as_ref().ok().map(PendingResponse::id), async move {
-            let response = sent?.await?;
-            if let Response::Fetched(partitions) = &response {
-                self.authorize_reads(partitions.iter().map(|fetched| fetched.partition))
-                    .map_err(retriable)?;
-            }
-            if let Response::ShareFetched(logs) = response {
-                let leases = Leases::new(&self, logs);
-                leases
-                    .logs()
-                    .iter()
-                    .map(|fetched| fetched.log)
-                    .try_for_each(self.lease_checker())
-                    .map_err(retriable)?;
-                return Ok(Response::ShareFetched(leases.deliver()));
-            }
-            Ok(response)
-        })
+        let sent = match allowed {
+            Ok(()) => Ok(self.shard.relay(request).await),
+            Err(rejection) => Err(rejection),
+        };
+        (
+            sent.as_ref()
+                .ok()
+                .map(|pending| (pending.owner().core, pending.id())),
+            async move {
+                let response = sent?.await?;
+                if let Response::Fetched(partitions) = &response {
+                    self.authorize_reads(partitions.iter().map(|fetched| fetched.partition))
+                        .map_err(retriable)?;
+                }
+                if let Response::ShareFetched(logs) = response {
+                    let leases = Leases::new(&self, logs);
+                    leases
+                        .logs()
+                        .iter()
+                        .map(|fetched| fetched.log)
+                        .try_for_each(self.lease_checker())
+                        .map_err(retriable)?;
+                    return Ok(Response::ShareFetched(leases.deliver()));
+                }
+                Ok(response)
+            },
+        )
     }
 }

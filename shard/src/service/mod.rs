@@ -76,7 +76,7 @@ pub use self::lag::{Lag, NextRecords, ReadPosition, ShareStatuses};
 pub use self::offsets::{Offsets, Positions};
 pub use self::partitions::Partitions;
 pub use self::payloads::Payloads;
-pub use self::produce::{PendingPublish, Produce, Publisher, WritableTopic};
+pub use self::produce::{PendingPublish, Produce, ProduceTarget, Publisher, WritableTopic};
 pub use self::redrives::Redrives;
 pub use self::routing::{IN_FLIGHT_REQUESTS_MAX, Routing};
 pub use self::share::ShareGroups;

@@ -1,4 +1,5 @@
-//! Produce: validates each batch on the receiving core, then sends it to the partition's leader.
+//! Produce: validates each batch on the receiving core, then sends it to the partition's leader. The batches of a
+//! request that one core of this broker owns travel in one message.
 //!
 //! Invariants:
 //! 1. A batch is decompressed only after its partition was authorized, and beyond its first slice only
@@ -9,6 +10,10 @@
 //! 3. Each batch is checked against the quota of stored bytes. Once a quota has rejected a batch, the
 //!    later ones of the request are rejected without being decompressed.
 //! 4. A batch that validation has enlarged reserves the additional memory before it waits for a quota or a permit.
+//! 5. Each core receives the batches of a request in the order in which they were submitted.
+
+use std::cell::{Cell, OnceCell};
+use std::rc::Rc;
 
 use bytes::Bytes;
 use corelog_batch::KeyHash;
@@ -17,13 +22,14 @@ use corelog_engine::batch_validation::{
     BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
 };
 use corelog_engine::catalog::{TopicRef, resolve_partition};
-use corelog_engine::ids::{PartitionId, Producer, TopicId};
+use corelog_engine::ids::{CoreIndex, PartitionId, PartitionIndex, Producer, TopicId};
+use corelog_engine::intake::{LARGE_PUBLISH_BYTES, PublishResults, is_group_full};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::log::VerifiedBatch;
 use corelog_engine::metadata::Setting;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
+use corelog_engine::request::{Publish, Published, Request, Response};
 use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
 use corelog_engine::time::{Monotonic, Now, Wall};
 use corelog_engine::transaction::TransactionRef;
@@ -34,7 +40,7 @@ use super::catalog::topic_error;
 use crate::counters::AdmissionRejection;
 use crate::mesh::ToSupport;
 use crate::reservation::{Pool, Reservation};
-use crate::shard::PendingResponse;
+use crate::shard::{PendingResponse, PendingResults};
 
 /// Bytes that batch validation decompresses before it yields.
 const VALIDATION_SLICE_BYTES: usize = 256 << 10;
@@ -66,6 +72,22 @@ pub struct Produce {
     has_expanded: bool,
     /// The error of the quota that has rejected a batch (invariant 3).
     quota_rejection: Option<Rejection>,
+    unsent: Vec<UnsentGroup>,
+}
+
+/// The submitted batches for one core of this broker.
+struct UnsentGroup {
+    core: CoreIndex,
+    publishes: Vec<Publish>,
+    bytes: usize,
+    response: Rc<GroupResponse>,
+}
+
+/// The response that the batches of a group share.
+#[derive(Default)]
+struct GroupResponse {
+    pending: Cell<Option<PendingResults>>,
+    results: OnceCell<PublishResults>,
 }
 
 /// A topic that the principal may write to.
@@ -91,8 +113,10 @@ struct BatchCost {
 }
 
 /// A partition that the principal may write to, with its topic's validation rules.
+#[derive(Clone)]
 pub struct ProduceTarget {
     partition: PartitionId,
+    partition_count: u32,
     rules: PublishRules,
     routing: Option<KeyRouting>,
     client_default: Option<KeyHash>,
@@ -100,6 +124,20 @@ pub struct ProduceTarget {
 }
 
 impl ProduceTarget {
+    /// Another partition of the same topic, if it existed when the topic was authorized.
+    pub fn sibling(&self, index: i32) -> Option<Self> {
+        let index = u32::try_from(index)
+            .ok()
+            .filter(|index| *index < self.partition_count)?;
+        Some(Self {
+            partition: PartitionId {
+                partition: PartitionIndex(index),
+                ..self.partition
+            },
+            ..self.clone()
+        })
+    }
+
     /// Whether the topic's contract relies on the order of each key, as an ordered or a versioned one does.
     pub fn is_ordered(&self) -> bool {
         self.is_ordered
@@ -127,20 +165,36 @@ impl ProduceTarget {
     }
 }
 
-/// A batch that is enqueued for its partition's leader, or its result.
-pub struct PendingPublish(Result<PendingResponse, Box<RequestResult>>);
+/// A batch that is submitted for its partition's leader.
+pub struct PendingPublish(Route);
+
+enum Route {
+    /// With this index in a group.
+    Local(Rc<GroupResponse>, usize),
+    Forwarded(PendingResponse),
+    Completed(Box<Result<Published, PublishRejection>>),
+}
 
 impl PendingPublish {
-    /// Waits until the batch meets the topic's durability requirement or fails.
+    /// Waits until the batch meets the topic's durability requirement or fails. It must follow [`Produce::dispatch`], and the
+    /// batches of a request must be awaited one after another.
     pub async fn response(self) -> Result<Published, PublishRejection> {
-        let response = match self.0 {
-            Ok(pending) => pending.await,
-            Err(completed) => *completed,
-        };
-        match response? {
-            Response::Published(published) => Ok(published),
-            // A faulty peer sent another kind of response, so the outcome is unknown.
-            _ => Err(Rejection::RequestTimedOut.into()),
+        match self.0 {
+            Route::Local(group, index) => {
+                if let Some(pending) = group.pending.take()
+                    && let Some(results) = pending.await
+                {
+                    group.results.get_or_init(|| results);
+                }
+                // There are no results if the broker is stopping.
+                Ok(group.results.get().ok_or(Rejection::NotLeader)?[index]?)
+            }
+            Route::Forwarded(pending) => match pending.await? {
+                Response::Published(published) => Ok(published),
+                // A faulty peer sent another kind of response, so the outcome is unknown.
+                _ => Err(Rejection::RequestTimedOut.into()),
+            },
+            Route::Completed(result) => *result,
         }
     }
 }
@@ -167,6 +221,7 @@ impl Produce {
             }
             Ok(ProduceTarget {
                 partition: resolve_partition(topic, index)?,
+                partition_count: topic.partition_count(),
                 rules: PublishRules::for_topic(&topic.settings, self.received),
                 routing: topic.key_routing(),
                 client_default: None,
@@ -195,7 +250,7 @@ impl Produce {
         })
     }
 
-    /// Validates a batch and enqueues it. Each partition receives batches in the order of the calls.
+    /// Validates a batch, which is sent by [`Self::dispatch`] at the latest. Each partition receives batches in the order of the calls.
     /// See [`Publish::follows_rejected`].
     ///
     /// # Errors
@@ -238,12 +293,67 @@ impl Produce {
             serial: None,
             key_check,
         };
-        let pending = self.service.send(partition, Request::Publish(publish));
-        match pending.rejection() {
-            Some(rejection) => Err(rejection.into()),
-            None if is_barrier => Ok(PendingPublish(Err(Box::new(pending.await)))),
-            None => Ok(PendingPublish(Ok(pending))),
+        let pending = PendingPublish(self.enqueue(publish).await?);
+        if !is_barrier {
+            return Ok(pending);
         }
+        self.dispatch().await;
+        Ok(PendingPublish(Route::Completed(Box::new(
+            pending.response().await,
+        ))))
+    }
+
+    /// Adds a publish to the group of its core, or forwards it to another broker.
+    async fn enqueue(&mut self, publish: Publish) -> Result<Route, Rejection> {
+        let (partition, shard) = (publish.partition, &self.service.shard);
+        self.service.check_fence()?;
+        let owner = self.service.route(partition)?;
+        if owner.broker != shard.settings().broker {
+            let pending = self.service.send(partition, Request::Publish(publish));
+            return pending
+                .rejection()
+                .map_or(Ok(Route::Forwarded(pending)), Err);
+        }
+        let known = self
+            .unsent
+            .iter()
+            .position(|group| group.core == owner.core);
+        let position = known.unwrap_or_else(|| {
+            self.unsent.push(UnsentGroup {
+                core: owner.core,
+                publishes: Vec::with_capacity(1),
+                bytes: 0,
+                response: Rc::default(),
+            });
+            self.unsent.len() - 1
+        });
+        let (group, bytes) = (&mut self.unsent[position], publish.batches.bytes().len());
+        let route = Route::Local(Rc::clone(&group.response), group.publishes.len());
+        group.publishes.push(publish);
+        group.bytes += bytes;
+        if bytes >= LARGE_PUBLISH_BYTES
+            || shard.image(|image| is_group_full(image, group.publishes.len(), group.bytes))
+        {
+            let group = self.unsent.swap_remove(position);
+            self.send(group).await;
+        }
+        Ok(route)
+    }
+
+    /// Sends the submitted batches that are not sent yet. Waits while the inbox of their core is full.
+    pub async fn dispatch(&mut self) {
+        while let Some(group) = self.unsent.pop() {
+            self.send(group).await;
+        }
+    }
+
+    async fn send(&self, group: UnsentGroup) {
+        let pending = self
+            .service
+            .shard
+            .send_publishes(group.core, group.publishes)
+            .await;
+        group.response.pending.set(pending);
     }
 
     /// Validates a publish and applies the topic's compression. If that enlarges the batches, the additional memory is
@@ -388,6 +498,7 @@ impl Publisher<'_> {
             reservations: Vec::new(),
             has_expanded: false,
             quota_rejection: None,
+            unsent: Vec::new(),
         })
     }
 

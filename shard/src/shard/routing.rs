@@ -1,20 +1,26 @@
 //! Delivers requests to a core of this broker or another. The service layer chooses the core.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use corelog_engine::effect::Event;
+use corelog_engine::fairness::Share;
 use corelog_engine::ids::CoreIndex;
+use corelog_engine::intake::LARGE_PUBLISH_BYTES;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Request, RequestId};
+use corelog_engine::request::{Publish, Request, RequestId};
 use corelog_engine::tenant::Principal;
-use corelog_runtime::channel::{SendError, local_reply, reply};
-use corelog_runtime::tenants;
+use corelog_runtime::channel::{SendError, Sender, local_reply, reply};
+use corelog_runtime::{clock, sleep, tenants};
 
 use super::pending::ResponseState;
-use super::{CORE_SHIFT, PendingResponse, Responder, Shard};
+use super::{CORE_SHIFT, PendingResponse, PendingResults, Recipient, Responder, Shard};
 use crate::counters::AdmissionRejection;
 use crate::forwarding::Origin;
-use crate::mesh::{Owner, ToCore};
+use crate::mesh::{INBOX_BULK_MESSAGES_MAX, Owner, ToCore};
+
+/// How long a publish waits before it looks at a full inbox again.
+const FULL_INBOX_DELAY: Duration = Duration::from_millis(2);
 
 impl Shard {
     fn next_request_id(&self) -> RequestId {
@@ -23,47 +29,70 @@ impl Shard {
         RequestId(u64::from(self.context.core.get()) << CORE_SHIFT | counter)
     }
 
-    /// Sends a request to a core of this broker.
+    /// The inbox of another core. During shutdown, a core does not read messages that arrive after the one that ends its loop.
+    fn open_inbox(&self, core: CoreIndex) -> Option<&Sender<ToCore>> {
+        self.cores
+            .get(usize::from(core.get()))
+            .filter(|_| !self.is_stopping())
+    }
+
+    fn pending(
+        self: &Rc<Self>,
+        core: CoreIndex,
+        id: RequestId,
+        state: ResponseState,
+    ) -> PendingResponse {
+        PendingResponse {
+            shard: Some(Rc::clone(self)),
+            owner: Owner {
+                broker: self.context.settings.broker,
+                core,
+            },
+            id,
+            state,
+        }
+    }
+
+    /// The inbox of another core, once it has room for a publish. Publishes wait instead of being rejected, so that a later
+    /// one cannot overtake them.
+    async fn inbox_for_publish(&self, core: CoreIndex) -> Option<&Sender<ToCore>> {
+        loop {
+            let inbox = self.open_inbox(core)?;
+            if inbox.len() < INBOX_BULK_MESSAGES_MAX || inbox.is_closed() {
+                return Some(inbox);
+            }
+            sleep(FULL_INBOX_DELAY).await;
+        }
+    }
+
+    /// Sends a request to a core of this broker, unless its inbox is full.
     pub fn send_to_core(self: &Rc<Self>, core: CoreIndex, request: Request) -> PendingResponse {
+        self.send_as(tenants::current(), core, request)
+    }
+
+    fn send_as(
+        self: &Rc<Self>,
+        share: Share,
+        core: CoreIndex,
+        request: Request,
+    ) -> PendingResponse {
         let id = self.next_request_id();
         if core == self.context.core {
             let (reply_to, receiver) = local_reply();
-            self.responders
-                .borrow_mut()
-                .insert(id, Responder::Local(reply_to));
-            self.submit(id, request, tenants::current());
-            return PendingResponse {
-                shard: Some(Rc::clone(self)),
-                owner: Owner {
-                    broker: self.context.settings.broker,
-                    core,
-                },
-                id,
-                state: ResponseState::Local(receiver),
-            };
+            self.submit(id, request, Responder::Local(reply_to), share);
+            return self.pending(core, id, ResponseState::Local(receiver));
         }
-        // During shutdown, a core does not read messages that arrive after the one that ends its
-        // loop.
-        let inbox = self.cores.get(usize::from(core.get()));
-        let Some(inbox) = inbox.filter(|_| !self.is_stopping()) else {
+        let Some(inbox) = self.open_inbox(core) else {
             return PendingResponse::rejected(Rejection::NotLeader);
         };
-        let (reply_to, receiver) = reply();
+        let (reply, receiver) = reply();
         match inbox.try_send(ToCore::Request {
             id,
             request,
-            reply: reply_to,
-            share: tenants::current(),
+            reply,
+            share,
         }) {
-            Ok(()) => PendingResponse {
-                shard: Some(Rc::clone(self)),
-                owner: Owner {
-                    broker: self.context.settings.broker,
-                    core,
-                },
-                id,
-                state: ResponseState::Remote(receiver),
-            },
+            Ok(()) => self.pending(core, id, ResponseState::Remote(receiver)),
             Err(SendError::Full(_)) => {
                 self.counters
                     .record_rejection(AdmissionRejection::CoreQueueFull);
@@ -71,6 +100,72 @@ impl Shard {
             }
             Err(SendError::Closed(_)) => PendingResponse::rejected(Rejection::NotLeader),
         }
+    }
+
+    /// Sends a request that another broker has forwarded to the core of its partition.
+    pub(crate) async fn relay(self: &Rc<Self>, request: Request) -> PendingResponse {
+        let broker = self.context.settings.broker;
+        let owner = self.image(|image| Some(image.replica(request.partition()?, broker)?.core));
+        let core = owner.unwrap_or(self.core());
+        let Request::Publish(publish) = &request else {
+            return self.send_to_core(core, request);
+        };
+        // One connection serves all tenants, but each has its own commit window.
+        let share = self.image(|image| image.share_of_topic(publish.partition.topic));
+        let Some(inbox) = self
+            .inbox_for_publish(core)
+            .await
+            .filter(|_| core != self.core())
+        else {
+            return self.send_as(share, core, request);
+        };
+        let (id, (reply, receiver)) = (self.next_request_id(), reply());
+        match inbox
+            .send(ToCore::Request {
+                id,
+                request,
+                reply,
+                share,
+            })
+            .await
+        {
+            Ok(()) => self.pending(core, id, ResponseState::Remote(receiver)),
+            Err(_) => PendingResponse::rejected(Rejection::NotLeader),
+        }
+    }
+
+    /// Sends a group of publishes to a core of this broker. Returns `None` if the broker is stopping.
+    pub(crate) async fn send_publishes(
+        self: &Rc<Self>,
+        core: CoreIndex,
+        publishes: Vec<Publish>,
+    ) -> Option<PendingResults> {
+        let (share, sent_at) = (tenants::current(), clock::monotonic());
+        if core == self.context.core {
+            let (reply_to, receiver) = local_reply();
+            self.collect(
+                publishes,
+                Recipient::Group(Responder::Local(reply_to)),
+                share,
+                sent_at,
+            );
+            return Some(PendingResults::Local(receiver));
+        }
+        let may_wait = publishes
+            .iter()
+            .all(|publish| publish.batches.bytes().len() < LARGE_PUBLISH_BYTES);
+        let (reply, receiver) = reply();
+        let message = ToCore::Publishes {
+            publishes,
+            reply,
+            share,
+            sent_at,
+        };
+        let sent = self
+            .inbox_for_publish(core)
+            .await?
+            .send_with_key(message, may_wait.then_some(share.tenant.get()));
+        sent.await.ok().map(|()| PendingResults::Remote(receiver))
     }
 
     /// Sends a request to a core of any broker. Another broker authorizes it again for `principal`.

@@ -32,7 +32,11 @@ type TenantSender = Sender<(Share, ToCore)>;
 impl TenantInboxes {
     /// Queues a tenant's message, or returns the message if the caller should handle it now.
     pub async fn offer(&self, shard: &Rc<Shard>, message: ToCore) -> Option<ToCore> {
-        let (ToCore::Request { share, .. } | ToCore::CompleteEarly(_, share)) = message else {
+        let (ToCore::Request { share, .. }
+        | ToCore::Publishes { share, .. }
+        | ToCore::CloseWindow(_, share)
+        | ToCore::CompleteEarly(_, share)) = message
+        else {
             return Some(message);
         };
         let is_contended = tenants::record_activity(share) && share != Share::SYSTEM;
@@ -51,7 +55,7 @@ impl TenantInboxes {
             }
         };
         // Rejecting a batch here would let the producer's next batch overtake it. Waiting fills the
-        // core's inbox instead, and the sending core records the rejection.
+        // core's inbox instead, and the sending core then waits too.
         if let Err(SendError::Full(entry)) = sent {
             let sender = self.0.borrow().get(&share.tenant).cloned()?;
             let _ = sender.send(entry).await;

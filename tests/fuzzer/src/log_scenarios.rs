@@ -33,7 +33,10 @@ fn append(log: &mut LogHarness, batches: usize) {
         let producer = (index % 2 == 1).then_some((7, index as i32 * 9));
         let verified = VerifiedBatches::from_internal(Bytes::from(batch(codec, 9, producer)));
         let epoch = log.log.epoch().unwrap_or_default();
-        log.call(|log, now, queue| log.append(verified.into_buffer(), epoch, now, queue));
+        log.call(|log, now, queue| {
+            log.append(verified.into_buffer(), epoch, now);
+            log.flush(queue)
+        });
         log.run();
         if log.log.checkpoint_due() {
             log.call(|log, _, queue| log.checkpoint(producers_snapshot(), queue));

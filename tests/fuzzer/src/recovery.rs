@@ -217,8 +217,11 @@ fn append(log: &mut LogHarness, is_forged: bool) -> bool {
     log.call(|log, _, queue| log.begin_epoch(epoch, queue));
     log.run();
     let verified = VerifiedBatches::from_internal(Bytes::from(batch(Codec::None, 3, None)));
-    let appended =
-        log.call(|log, now, queue| log.append(verified.into_buffer(), epoch, now, queue));
+    let appended = log.call(|log, now, queue| {
+        let appended = log.append(verified.into_buffer(), epoch, now);
+        log.flush(queue);
+        appended
+    });
     log.run();
     if is_forged && log.log.phase() != LogPhase::Ready {
         return false;

@@ -31,8 +31,8 @@
 //! - State that can no longer have an effect is cleared ([`reduction`]), and brokers are
 //!   interchangeable ([`fingerprint`]).
 //!
-//! Not modeled: corruption and recovery, retention, producer state expiry, leases and
-//! `unsafe-recover`.
+//! Not modeled: corruption and recovery, retention, producer state expiry, the duration of leases
+//! and `unsafe-recover`. [`quiescence`] has a separate model of the heartbeats that renew them.
 
 pub mod log_matching;
 pub mod append;
@@ -40,6 +40,7 @@ pub mod display;
 pub mod election;
 pub mod fingerprint;
 pub mod protocol;
+pub mod quiescence;
 pub mod reduction;
 pub mod cases;
 pub mod rules;

@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::cases::{MUTANTS, protocol};
 use super::log_matching::check_all_pairs;
 use super::protocol::{Action, Bounds, Message, Protocol};
+use super::quiescence;
 use super::rules::Rule;
 use super::search::{Budget, Verdict, search};
 use super::state::{LogId, State, VoterSet};
@@ -449,4 +450,12 @@ fn log_matching_finds_common_prefix() {
     let report = check_all_pairs(4, 3);
     assert_eq!(report.failed, None, "{report:?}");
     assert!(report.pairs > 1000 && report.rounds <= 5);
+}
+
+#[test]
+fn link_heartbeats_are_safe_and_need_each_rule() {
+    assert_eq!(quiescence::violations(None), [""; 0]);
+    for rule in quiescence::Rule::ALL {
+        assert!(!quiescence::violations(Some(rule)).is_empty(), "{rule:?}");
+    }
 }

@@ -8,6 +8,7 @@ use Runs::{
 use corelog_delivery_checker as delivery;
 use corelog_engine::mutations::{Rule, break_rule};
 use corelog_simulator::cluster::delivery::cutovers;
+use corelog_simulator::cluster::invariants;
 use corelog_simulator::cluster::scenarios::{self, Scenario};
 use corelog_simulator::cluster::{objects, transactions};
 use corelog_simulator::features::{Feature, Selection};
@@ -46,6 +47,14 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::DurablePromise => (
             "a promise is durable before the election response",
             Replicated,
+        ),
+        Rule::AgreementEndsWithRole => (
+            invariants::LINK_LEASE,
+            Scripted("quiesced-follower-is-fenced"),
+        ),
+        Rule::AcknowledgedBeforeQuiesced => (
+            invariants::QUIESCED_LOG,
+            Scripted("idle-partition-with-stalled-follower"),
         ),
         Rule::KeptPromise => (TRUNCATION, Replicated),
         Rule::FencedLeader => (ONE_LEADER, Replicated),

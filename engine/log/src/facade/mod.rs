@@ -67,6 +67,8 @@ pub struct Log {
     truncation: Option<Box<Truncation>>,
     reset: Option<Box<Reset>>,
     removal: Option<Removal>,
+    /// Whether a batch was staged since the last flush.
+    needs_flush: bool,
 }
 
 /// Lifecycle.
@@ -104,6 +106,7 @@ impl Log {
             truncation: None,
             reset: None,
             removal: None,
+            needs_flush: false,
         }
     }
 
@@ -394,33 +397,31 @@ impl Log {
 
 /// Appends and reads.
 impl Log {
-    /// Assigns offsets to `batches` and stages them for a durable write. Reports `DurableEnd` on
-    /// completion.
+    /// Assigns offsets to `batches` and stages them. [`Log::flush`] starts their durable write, which reports
+    /// `DurableEnd` on completion.
     ///
-    /// The headers are updated in place if the buffer is uniquely owned. Otherwise the buffer is
+    /// The headers are updated in place if the buffer is large and uniquely owned. Otherwise the buffer is
     /// copied once.
     ///
     /// # Panics
     /// If the phase is not `Ready` (the caller must wait for `Truncating` to end), or `epoch` is
     /// not [`Log::epoch`].
-    pub fn append(
-        &mut self,
-        batches: BatchBuffer,
-        epoch: LeaderEpoch,
-        now: Now,
-        queue: &mut dyn DiskQueue,
-    ) -> Appended {
+    pub fn append(&mut self, batches: BatchBuffer, epoch: LeaderEpoch, now: Now) -> Appended {
         self.store.status.assert_ready("append");
         let appended = self.writer.append(batches, epoch, now, &mut self.store);
-        for batch in &appended.batches {
-            self.checkpointer.on_appended(batch);
-        }
-        self.advance(queue);
+        self.checkpointer.on_appended(&appended.bytes);
+        self.needs_flush = true;
         appended
     }
 
-    /// Stages batches whose offsets and epochs were assigned by the leader. Reports `DurableEnd`
-    /// once they are written.
+    /// Issues the writes of the batches that were staged since the last call, so that they share one.
+    pub fn flush(&mut self, queue: &mut dyn DiskQueue) {
+        if core::mem::take(&mut self.needs_flush) {
+            self.advance(queue);
+        }
+    }
+
+    /// Stages batches whose offsets and epochs were assigned by the leader. [`Log::flush`] writes them.
     ///
     /// The caller must have validated each batch's magic, length, CRC and place in the log.
     /// `append_time_ms` is the leader's append time, and is ignored if it is earlier than the last
@@ -431,21 +432,17 @@ impl Log {
     /// epoch does not match the history.
     pub fn append_replicated(
         &mut self,
-        batches: Vec<(BatchHeader, Bytes)>,
+        batches: impl IntoIterator<Item = (BatchHeader, Bytes)>,
         append_time_ms: u64,
         now: Now,
-        queue: &mut dyn DiskQueue,
     ) {
         self.store.status.assert_ready("append");
         self.store.segments.advance_append_time(append_time_ms);
-        if batches.is_empty() {
-            return;
-        }
         for (header, bytes) in batches {
             self.checkpointer.on_appended(&bytes);
             self.writer.replicate(&header, bytes, now, &mut self.store);
+            self.needs_flush = true;
         }
-        self.advance(queue);
     }
 
     /// Reads complete batches below `up_to`, starting with the one that contains `offset`.

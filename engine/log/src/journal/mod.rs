@@ -63,13 +63,16 @@ const FLUSHES_MAX: Flushes = Flushes {
 };
 /// How long the journal stays in use after enough logs have written at once, and how long it waits after an error.
 const HOLD_MS: u64 = 1_000;
+/// Appends of one step share a group without waiting for each other, so this many times fewer of them justify the journal.
+const SIMULTANEOUS_WEIGHT: usize = 4;
 
 /// The configuration of a core's journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalSettings {
     /// The size of both files together, in bytes. Zero disables the journal.
     pub bytes: u64,
-    /// The journal is used once this many logs have a small write in flight. Fewer are served faster by direct writes.
+    /// The journal is used once this many logs have a small write in flight, or a quarter as many, and at least two, start
+    /// one of less than 16 KiB in the same step. Fewer are served faster by direct writes.
     pub partitions_min: usize,
     /// A random number that clients cannot learn.
     pub salt: u64,
@@ -229,13 +232,26 @@ impl Journal {
     }
 
     /// Whether enough logs have recently had small writes in flight at once.
-    pub fn is_in_use(&self, now: Monotonic) -> bool {
+    fn is_in_use(&self, now: Monotonic) -> bool {
         now < self.in_use_until
+    }
+
+    /// The bytes that have yet to be written to their segments. Takes time proportional to the number of partitions.
+    pub fn unflushed_bytes(&self) -> usize {
+        self.partitions
+            .iter()
+            .map(|(_, partition)| partition.tail.bytes())
+            .sum()
     }
 
     /// Whether the segments are complete without a replay, or an error prevents that.
     pub fn is_idle(&self) -> bool {
         self.tasks.is_empty() && (self.partitions.is_empty() || self.retry_at.is_some())
+    }
+
+    /// Whether [`Journal::next_completion`] has a result.
+    pub fn has_completions(&self) -> bool {
+        !self.completions.is_empty()
     }
 
     /// Takes the next result that the owner must pass to its log.
@@ -258,8 +274,11 @@ impl Journal {
         queue: &mut dyn DiskQueue,
     ) {
         let is_enabled = is_enabled && self.settings.bytes > 0 && now >= self.paused_until;
+        let simultaneous = queue.operations().take_tiny_appends();
         if !is_enabled {
             self.in_use_until = Monotonic::default();
+        } else if simultaneous >= (self.settings.partitions_min / SIMULTANEOUS_WEIGHT).max(2) {
+            self.in_use_until = now.plus_ms(HOLD_MS);
         }
         let mut blocked = Vec::new();
         let is_taken = &mut |operations: &OperationIds, issued: &mut IssuedRequest| {

@@ -92,7 +92,7 @@ impl Core {
             let queue: &mut dyn DiskQueue = queue;
             queue.push(request.partition(), request, false);
             if is_small {
-                queue.operations().mark_small_append(from);
+                queue.operations().mark_small_append(from, false);
             }
             0
         });

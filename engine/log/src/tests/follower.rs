@@ -48,7 +48,7 @@ fn append_time_follows_leader_and_never_decreases() {
     let mut append = |append_time_ms: u64, fill: Option<u8>| {
         let batches: Vec<Bytes> = fill.map(|fill| batch(10, fill)).into_iter().collect();
         let stamped = stamp_batches(harness.log.end(), LeaderEpoch(2), &batches);
-        harness.call(|log, now, queue| log.append_replicated(stamped, append_time_ms, now, queue));
+        harness.call(|log, now, _| log.append_replicated(stamped, append_time_ms, now));
         harness.log.last_append_ms()
     };
     assert_eq!(append(9_000_000, Some(1)), 9_000_000);
@@ -62,7 +62,7 @@ fn append_time_follows_leader_and_never_decreases() {
 fn replicated_batch_after_gap_panics() {
     let mut harness = follower();
     let stamped = stamp_batches(Offset(4), LeaderEpoch(2), &[batch(10, 1)]);
-    harness.call(|log, now, queue| log.append_replicated(stamped, 0, now, queue));
+    harness.call(|log, now, _| log.append_replicated(stamped, 0, now));
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn replicated_batch_after_gap_panics() {
 fn replicated_batch_of_unknown_epoch_panics() {
     let mut harness = follower();
     let stamped = stamp_batches(Offset(3), LeaderEpoch(4), &[batch(10, 1)]);
-    harness.call(|log, now, queue| log.append_replicated(stamped, 0, now, queue));
+    harness.call(|log, now, _| log.append_replicated(stamped, 0, now));
 }
 
 #[test]

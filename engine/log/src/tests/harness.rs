@@ -13,9 +13,8 @@ use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec};
 use super::disk::Disk;
 use super::rng::Rng;
 use crate::{
-    Appended, BatchBuffer, BatchChunks, DiskQueue, EpochStart, FoundRecord, Log, LogError,
-    LogPhase, LogProgress, LogSettings, ReadId, ReadStatus, Recovered, RequestList, TimeQuery,
-    VerifiedBatch,
+    BatchBuffer, BatchChunks, DiskQueue, EpochStart, FoundRecord, Log, LogError, LogPhase,
+    LogProgress, LogSettings, ReadId, ReadStatus, Recovered, RequestList, TimeQuery, VerifiedBatch,
 };
 
 pub const PARTITION: PartitionId = PartitionId {
@@ -108,6 +107,14 @@ pub fn crash_at_every_step(
             }
         }
     }
+}
+
+/// The result of one or more appends, with a buffer for each batch.
+pub struct Appended {
+    pub first_offset: Offset,
+    pub end_offset: Offset,
+    pub append_time_ms: u64,
+    pub batches: Vec<Bytes>,
 }
 
 pub struct Harness {
@@ -264,7 +271,18 @@ impl Harness {
             self.begin_epoch(1);
         }
         let epoch = self.log.epoch().unwrap();
-        let appended = self.call(|log, now, queue| log.append(batches, epoch, now, queue));
+        let appended = self.call(|log, now, queue| {
+            let appended = log.append(batches, epoch, now);
+            log.flush(queue);
+            appended
+        });
+        let batches = corelog_batch::batches(appended.bytes).map(|batch| batch.unwrap().1);
+        let appended = Appended {
+            first_offset: appended.first_offset,
+            end_offset: appended.end_offset,
+            append_time_ms: appended.append_time_ms,
+            batches: batches.collect(),
+        };
         for batch in &appended.batches {
             let header = corelog_batch::verify_stored_batch(batch).unwrap();
             self.appended
@@ -282,7 +300,10 @@ impl Harness {
                 .insert(header.base_offset as u64, bytes.clone());
         }
         let append_time_ms = self.now_ms;
-        self.call(|log, now, queue| log.append_replicated(stamped, append_time_ms, now, queue));
+        self.call(|log, now, queue| {
+            log.append_replicated(stamped, append_time_ms, now);
+            log.flush(queue)
+        });
     }
 
     pub fn promise(&mut self, epoch: u32) {

@@ -63,6 +63,7 @@ pub struct Broker {
     pub core: CoreState,
     pub disks: BTreeMap<PartitionId, Disk>,
     pub reports: Vec<Report>,
+    pub notifications: Vec<Vec<crate::request::Change>>,
     /// The content of the object store.
     pub objects: BTreeMap<String, Vec<u8>>,
     pub is_store_down: bool,
@@ -101,6 +102,7 @@ impl Broker {
             ),
             disks: BTreeMap::new(),
             reports: Vec::new(),
+            notifications: Vec::new(),
             objects: BTreeMap::new(),
             is_store_down: false,
             rejects_deletions: false,
@@ -221,6 +223,13 @@ impl Broker {
         self.apply_effects(effects);
     }
 
+    pub fn step_all(&mut self, events: Vec<Event>) {
+        let mut effects = Effects::new();
+        self.core
+            .step_all(events.into_iter(), self.now(), &mut effects);
+        self.apply_effects(effects);
+    }
+
     fn apply_effects(&mut self, mut effects: Effects) {
         for effect in effects.drain() {
             match effect {
@@ -263,6 +272,7 @@ impl Broker {
                 Effect::Send { .. } | Effect::ReportToController(..) => {
                     panic!("a standalone broker must not send peer or controller messages")
                 }
+                Effect::Notify(_, changes) => self.notifications.push(changes),
                 Effect::CreateDeadLetterTopic(_) => {
                     unreachable!("the test has no share groups")
                 }
@@ -514,6 +524,7 @@ impl Broker {
             client_zone: None,
             isolation: Default::default(),
             reader: None,
+            watcher: None,
         }))
     }
 

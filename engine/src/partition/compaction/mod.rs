@@ -39,6 +39,11 @@ pub(super) use repair::{SegmentRepair, send_copy};
 const BACKOFF_MS: u64 = 1_000;
 const BACKOFF_MS_MAX: u64 = 256_000;
 
+/// A quiesced replica sends unchanged progress in this many maintenance rounds, because messages can be lost.
+const PROGRESS_REPEATS: u32 = 3;
+/// After those, it sends it once in this many rounds.
+const PROGRESS_REFRESH_ROUNDS: u32 = 600;
+
 /// The limits of one core's cleaner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionSettings {
@@ -106,6 +111,25 @@ pub(super) struct Compaction {
     reports_epoch: LeaderEpoch,
     backoff_ms: u64,
     retry_at: Monotonic,
+    /// The latest progress, and the number of rounds since it changed or the replica quiesced.
+    announced: Option<(CompactionProgress, u32)>,
+}
+
+impl Compaction {
+    /// Repeats the progress, because a peer may have restarted.
+    pub fn on_agreement(&mut self) {
+        self.announced = None;
+    }
+
+    /// Whether this round must send `progress`.
+    fn must_send(&mut self, progress: CompactionProgress, is_quiesced: bool) -> bool {
+        let unchanged = self
+            .announced
+            .filter(|(last, _)| is_quiesced && *last == progress);
+        let rounds = unchanged.map_or(0, |(_, rounds)| rounds.wrapping_add(1));
+        self.announced = Some((progress, rounds));
+        rounds < PROGRESS_REPEATS || rounds.is_multiple_of(PROGRESS_REFRESH_ROUNDS)
+    }
 }
 
 /// The work of one pass.
@@ -194,6 +218,7 @@ impl Replica {
             .forget_aborted_below(clean_offset);
         clean_offset = self.log().reliable(clean_offset);
         let (epoch, own_target) = (self.store.epoch, self.compacted_end());
+        let is_quiesced = self.is_quiesced();
         if let Some(follower) = self.role.follower() {
             // Later records may still be truncated after `unsafe-recover`.
             if let Some((leader, matched)) = follower.leader_match() {
@@ -206,7 +231,9 @@ impl Replica {
                     target,
                     horizon,
                 };
-                self.store.send(leader, PeerBody::Compaction(progress), cx);
+                if self.compaction.must_send(progress, is_quiesced) {
+                    self.store.send(leader, PeerBody::Compaction(progress), cx);
+                }
             }
         } else {
             let (state, replicas) = (&mut self.compaction, &self.store.metadata(cx.env).replicas);
@@ -241,7 +268,8 @@ impl Replica {
                 target,
                 horizon: state.horizon,
             };
-            for replica in others {
+            let must_send = state.must_send(progress, is_quiesced);
+            for replica in others.filter(|_| must_send) {
                 self.store
                     .send(replica.log_id, PeerBody::Compaction(progress), cx);
             }

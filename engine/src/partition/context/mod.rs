@@ -13,6 +13,8 @@ use crate::ids::{BrokerId, PartitionId, RequestId};
 use crate::log::OperationIds;
 use crate::metadata::Image;
 use crate::pacer::Pacer;
+use crate::partition::protocol::CoreAddress;
+use crate::partition::protocol::link::{LinkContacts, LinkHeartbeats};
 use crate::partition::{DeferredLeaders, PeerReadThrottle, Scheduler};
 use crate::rejection::Rejection;
 use crate::report::Report;
@@ -37,6 +39,7 @@ pub(crate) struct Environment {
     pub metadata_current_at: Monotonic,
     /// The controller's wall clock in its last response.
     pub controller_time: Option<Wall>,
+    pub link_contacts: LinkContacts,
     pub is_stopping: bool,
 }
 
@@ -46,6 +49,13 @@ impl Environment {
         let lease_ms = self.settings.replication.leader_lease_ms;
         let lease_us = lease_ms.saturating_mul(1_000);
         Monotonic(self.now.monotonic.0.saturating_sub(lease_us))
+    }
+
+    /// Whether the metadata has such a core on another broker.
+    pub fn is_peer(&self, address: CoreAddress) -> bool {
+        let broker = self.image.broker(address.broker);
+        address.broker != self.settings.broker
+            && broker.is_some_and(|broker| address.core.get() < broker.cores())
     }
 
     pub fn zone_of(&self, broker: BrokerId) -> Option<&str> {
@@ -89,6 +99,7 @@ pub(crate) struct Resources {
     pub counters: Counters,
     pub scheduler: Scheduler,
     pub peer_reads: PeerReadThrottle,
+    pub links: LinkHeartbeats,
     deferred: DeferredLeaders,
     key_sampling: Pacer,
     operations: OperationIds,
@@ -105,6 +116,7 @@ impl Resources {
             counters: Counters::default(),
             scheduler: Scheduler::default(),
             peer_reads: PeerReadThrottle::default(),
+            links: LinkHeartbeats::new(settings.incarnation),
             deferred: DeferredLeaders::default(),
             key_sampling: Pacer::default(),
             operations: OperationIds::new(),
@@ -124,6 +136,7 @@ impl Resources {
             counters: &mut self.counters,
             scheduler: &mut self.scheduler,
             peer_reads: &mut self.peer_reads,
+            links: &mut self.links,
             deferred: &mut self.deferred,
             key_sampling: &mut self.key_sampling,
             last_id: &mut self.last_id,
@@ -143,6 +156,7 @@ pub(crate) struct Context<'a> {
     pub counters: &'a mut Counters,
     pub scheduler: &'a mut Scheduler,
     pub peer_reads: &'a mut PeerReadThrottle,
+    pub links: &'a mut LinkHeartbeats,
     pub deferred: &'a mut DeferredLeaders,
     /// The budget for hot key detection.
     pub key_sampling: &'a mut Pacer,
@@ -153,7 +167,7 @@ pub(crate) struct Context<'a> {
 
 impl<'a> Context<'a> {
     /// Returns the queue for an operation on the partition's log, and schedules a poll of that log.
-    /// An operation can complete without disk I/O, and no I/O completion would report it.
+    /// The poll writes the log's appends, and collects the operations that have completed without disk I/O.
     pub fn disk(&mut self, partition: PartitionId) -> &mut EffectQueue<'a> {
         self.scheduler.schedule_poll(partition);
         &mut self.queue

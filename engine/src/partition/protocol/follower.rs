@@ -71,7 +71,7 @@ pub fn next_step(
         .iter()
         .take_while(|batch| contains_batch(log, batch))
         .count();
-    message.take_batches(duplicates);
+    drop(message.take_batches(duplicates));
     if let Some(batch) = message.batches.front() {
         message.cut_placeholder(shared_end(log, batch));
     }

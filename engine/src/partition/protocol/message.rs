@@ -7,7 +7,10 @@ use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::ids::{
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex,
+    TopicId,
+};
 use crate::log::{BatchChunks, EpochStart, LogStart, Preceding};
 use crate::time::Monotonic;
 
@@ -22,6 +25,21 @@ pub struct PeerMessage {
     pub to: LogId,
     /// The payload.
     pub body: PeerBody,
+}
+
+impl PeerMessage {
+    /// Wraps a message that concerns no partition. The ids of the partition and the logs are zero.
+    pub fn of_link(message: LinkMessage) -> Self {
+        Self {
+            partition: PartitionId {
+                topic: TopicId::ZERO,
+                partition: PartitionIndex::ZERO,
+            },
+            from: LogId::ZERO,
+            to: LogId::ZERO,
+            body: PeerBody::Link(message),
+        }
+    }
 }
 
 /// The payload of a [`PeerMessage`].
@@ -65,6 +83,49 @@ pub enum PeerBody {
         /// Complete, consecutive batches, without aborted records and transactional flags.
         batches: bytes::Bytes,
     },
+    /// From the leader, instead of a heartbeat: a request to rely on the link's heartbeats. Requires feature level 11.
+    Quiesce(Quiesce),
+    /// From a follower that agrees: the request, with the generation of the follower's core.
+    Quiesced(Quiesce),
+    /// Between two cores: a heartbeat for all their quiesced partitions, or its response. Requires feature level 11.
+    Link(LinkMessage),
+}
+
+/// A core of a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CoreAddress {
+    /// The broker.
+    pub broker: BrokerId,
+    /// The index of the core.
+    pub core: CoreIndex,
+}
+
+/// The state in which a leader and a follower stop their heartbeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quiesce {
+    /// The leader's epoch.
+    pub epoch: LeaderEpoch,
+    /// The log start offset.
+    pub start: Offset,
+    /// The log end offset, which is also the high watermark and the follower's durable end offset.
+    pub end: Offset,
+    /// The generation of the sender's core.
+    pub generation: u64,
+    /// As in [`Append`].
+    pub sent_at: Monotonic,
+}
+
+/// A heartbeat of a link, or its response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkMessage {
+    /// The sender.
+    pub from: CoreAddress,
+    /// The sender's generation. Every replica that has quiesced in it still has its role.
+    pub generation: u64,
+    /// The send time of the heartbeat, on its sender's clock.
+    pub sent_at: Monotonic,
+    /// In a response, the generation of the heartbeat.
+    pub responds_to: Option<u64>,
 }
 
 /// How far the replicas of a partition have been compacted.

@@ -9,11 +9,12 @@
 pub mod progress;
 pub mod follower;
 pub mod validation;
+pub mod link;
 pub mod message;
 mod settings;
 
 pub use message::{
-    Acknowledge, Append, CompactionProgress, ControlRequest, Diverge, PeerBody, PeerMessage,
-    Promised, ReplicaReport, Reset,
+    Acknowledge, Append, CompactionProgress, ControlRequest, CoreAddress, Diverge, LinkMessage,
+    PeerBody, PeerMessage, Promised, Quiesce, ReplicaReport, Reset,
 };
 pub use settings::ReplicationSettings;

@@ -9,10 +9,12 @@
 //! 2. Message timestamps are unique, so a response identifies its request.
 //! 3. Unacknowledged bytes are limited to the window plus one append.
 //! 4. `in_flight_bytes` is the size of the appends in `in_flight`.
+//! 5. A quiesced follower has acknowledged the whole log, and has agreed to the last message that it was sent.
 
 use alloc::collections::VecDeque;
 
-use super::message::{Acknowledge, Diverge};
+use super::link::{LinkContacts, LinkHeartbeats, LinkPeer};
+use super::message::{Acknowledge, CoreAddress, Diverge, Quiesce};
 use super::settings::ReplicationSettings;
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::invariants::{Checker, invariant_eq};
@@ -38,6 +40,15 @@ enum Mode {
     Resetting,
     /// The follower lost acknowledged data and no longer counts toward a quorum.
     Lost,
+}
+
+/// A request to quiesce that was the last message to the follower.
+#[derive(Clone, Copy, Debug)]
+struct Quiescence {
+    request: Quiesce,
+    address: CoreAddress,
+    /// The generation of the follower's core, once it has agreed.
+    generation: Option<u64>,
 }
 
 /// The kind of message to send next.
@@ -112,6 +123,9 @@ pub struct FollowerProgress {
     /// Responses to messages older than this are stale.
     stale_before: Monotonic,
     last_contact: Option<Monotonic>,
+    quiescence: Option<Quiescence>,
+    /// The last contact of the link when the follower stopped being quiesced.
+    link_contact: Option<Monotonic>,
     /// The follower holds every record that was committed at this time.
     caught_up_at: Option<Monotonic>,
     /// Set until the follower has reached it.
@@ -143,6 +157,8 @@ impl FollowerProgress {
             timestamp: Monotonic::default(),
             stale_before: Monotonic::default(),
             last_contact: None,
+            quiescence: None,
+            link_contact: None,
             caught_up_at: None,
             catch_up_target: None,
             sent_high_watermark: Offset::ZERO,
@@ -176,6 +192,109 @@ impl FollowerProgress {
                 .is_some_and(|last_contact| last_contact >= earliest)
     }
 
+    /// Like [`Self::has_responded_since`], but the heartbeats of the link count while the follower is quiesced.
+    pub fn has_contact_since(&self, earliest: Monotonic, links: &LinkContacts) -> bool {
+        self.has_responded_since(earliest)
+            || (!self.is_lost() && self.link_contact(links) >= Some(earliest))
+    }
+
+    fn link_contact(&self, links: &LinkContacts) -> Option<Monotonic> {
+        let current = self
+            .quiesced_peer()
+            .and_then(|peer| links.answered_at(peer));
+        current.max(self.link_contact)
+    }
+
+    /// The follower's core, if the follower is quiesced.
+    pub fn quiesced_peer(&self) -> Option<LinkPeer> {
+        let Quiescence {
+            address,
+            generation,
+            ..
+        } = self.quiescence?;
+        Some(LinkPeer {
+            address,
+            generation: generation?,
+        })
+    }
+
+    fn has_acknowledged_all(&self, log: &LeaderOffsets) -> bool {
+        let has_log = self.match_offset == Some(log.end) && self.sent_high_watermark == log.end;
+        self.mode == Mode::Streaming
+            && self.next_offset == log.end
+            && self.last_sent_at.is_some()
+            && !self.is_reading
+            && (has_log || !holds(Rule::AcknowledgedBeforeQuiesced))
+    }
+
+    /// Whether the heartbeat that is due can be a request to quiesce. One that is ignored is followed by a heartbeat.
+    pub fn may_quiesce(&self, log: &LeaderOffsets) -> bool {
+        self.probes == 0 && self.has_acknowledged_all(log)
+    }
+
+    /// Records that the message with the last timestamp is `request`.
+    pub fn record_quiesce(&mut self, request: Quiesce, address: CoreAddress) {
+        self.quiescence = Some(Quiescence {
+            request,
+            address,
+            generation: None,
+        });
+    }
+
+    /// Handles the follower's agreement in the leader's epoch.
+    pub fn on_quiesced(&mut self, response: &Quiesce, now: Monotonic) {
+        let generation = response.generation;
+        if let Some(quiescence) = &mut self.quiescence
+            && *response
+                == (Quiesce {
+                    generation,
+                    ..quiescence.request
+                })
+        {
+            quiescence.generation = Some(generation);
+            self.record_response(response.sent_at, now);
+            self.caught_up_at = self.caught_up_at.max(self.last_contact);
+        }
+    }
+
+    /// Whether the follower is quiesced, although the link no longer speaks for both replicas.
+    pub fn has_ended_agreement(&self, heartbeats: &LinkHeartbeats, links: &LinkContacts) -> bool {
+        let agreement = self.quiescence.zip(self.quiesced_peer());
+        agreement.is_some_and(|(Quiescence { request, .. }, peer)| {
+            request.generation != heartbeats.generation()
+                || !heartbeats.has_target(peer.address)
+                || links.has_ended(peer)
+        })
+    }
+
+    /// Resumes the follower's own heartbeats if the log has changed or the agreement has ended.
+    pub fn review_quiescence(
+        &mut self,
+        log: &LeaderOffsets,
+        heartbeats: &LinkHeartbeats,
+        links: &LinkContacts,
+    ) {
+        let Some(Quiescence {
+            request,
+            generation: Some(_),
+            ..
+        }) = self.quiescence
+        else {
+            return;
+        };
+        let has_ended = self.has_ended_agreement(heartbeats, links);
+        if has_ended
+            || (request.start, request.end) != (log.start, log.end)
+            || !self.has_acknowledged_all(log)
+        {
+            self.link_contact = self.link_contact(links);
+            self.quiescence = None;
+            // The next message must be a heartbeat. A follower that has left its role would ignore another request, and the
+            // request would restore the link's heartbeats before the other partitions have noticed their end.
+            self.probes = self.probes.max(u32::from(has_ended));
+        }
+    }
+
     /// Whether the follower has reached the high watermark and receives batches as they are
     /// appended.
     pub fn is_caught_up(&self, log: &LeaderOffsets) -> bool {
@@ -206,9 +325,11 @@ impl FollowerProgress {
     }
 
     /// Whether the follower lags by at most [`REPLICA_LAG_MS_MAX`].
-    pub fn is_in_sync(&self, now: Monotonic) -> bool {
+    pub fn is_in_sync(&self, links: &LinkContacts, now: Monotonic) -> bool {
         let is_recent = |at| now.ms_since(at) <= REPLICA_LAG_MS_MAX;
-        !self.is_lost() && self.caught_up_at.is_some_and(is_recent)
+        !self.is_lost()
+            && (self.caught_up_at.is_some_and(is_recent)
+                || self.link_contact(links).is_some_and(is_recent))
     }
 
     /// Whether the follower is within one append of the log end.
@@ -410,6 +531,7 @@ impl FollowerProgress {
     ) -> Option<Monotonic> {
         let after_ms = match self.mode {
             Mode::Lost => return None,
+            _ if self.quiesced_peer().is_some() => return None,
             Mode::Resetting => settings.heartbeat_ms.max(settings.report_retry_ms),
             Mode::Streaming if self.sent_high_watermark < log.high_watermark => {
                 let factor = if self.has_consumers {
@@ -451,6 +573,7 @@ impl FollowerProgress {
     /// timestamp.
     pub fn next_timestamp(&mut self, high_watermark: Offset, now: Monotonic) -> Monotonic {
         self.is_paused = false;
+        self.quiescence = None;
         self.probes = (self.probes + 1).min(FAST_PROBES);
         self.last_sent_at = Some(now);
         self.sent_high_watermark = high_watermark;
@@ -472,5 +595,17 @@ impl FollowerProgress {
     pub(crate) fn check_invariants(&self, checker: &mut Checker) {
         let sizes = checker.walk(&self.in_flight).map(|append| append.bytes);
         invariant_eq!(4, self.in_flight_bytes, sizes.sum::<usize>());
+        if let Some(Quiescence {
+            request,
+            generation: Some(_),
+            ..
+        }) = self.quiescence
+        {
+            invariant_eq!(
+                5,
+                (self.match_offset, self.timestamp),
+                (Some(request.end), request.sent_at)
+            );
+        }
     }
 }

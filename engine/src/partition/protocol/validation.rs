@@ -213,12 +213,11 @@ impl LeaderMessage {
     }
 
     /// Removes the first `count` batches and advances `preceding` past them.
-    pub fn take_batches(&mut self, count: usize) -> Vec<StoredBatch> {
-        let taken: Vec<StoredBatch> = self.batches.drain(..count).collect();
-        if let Some(last) = taken.last() {
-            self.preceding = last.as_preceding();
+    pub fn take_batches(&mut self, count: usize) -> impl Iterator<Item = StoredBatch> {
+        if let Some(last) = count.checked_sub(1) {
+            self.preceding = self.batches[last].as_preceding();
         }
-        taken
+        self.batches.drain(..count)
     }
 
     /// Removes the offsets below `at` from the first batch, if it is a placeholder that contains `at`.

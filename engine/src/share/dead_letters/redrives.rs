@@ -342,6 +342,7 @@ impl Redrives {
             client_zone: None,
             isolation: Default::default(),
             reader: None,
+            watcher: None,
         };
         cx.effects.push(ShareEffect::Call(
             Self::TOKEN,

@@ -256,7 +256,11 @@ impl World {
                         aborted: Vec::new(),
                     })
                 };
-                let response = CallResponse::Fetched(vec![FetchedPartition { partition, result }]);
+                let response = CallResponse::Fetched(vec![FetchedPartition {
+                    partition,
+                    result,
+                    watched_from: None,
+                }]);
                 self.after(0, |cx| redrives.on_response(Ok(response), cx));
             }
         }

@@ -10,9 +10,9 @@ use crate::ids::{
     TopicId,
 };
 use crate::metadata::{
-    Applied, ApplyError, ElectionStarted, FeatureLevel, Image, LeaderAssigned, Leadership,
-    LossAccepted, MetadataRecord, Partition, PartitionAssignment, Partitioner, ReplicaAssignment,
-    TopicCreated, TopicSettings, VoterSet,
+    Applied, ApplyError, ElectionStarted, Image, LeaderAssigned, Leadership, LossAccepted,
+    MetadataRecord, Partition, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated,
+    TopicSettings, VoterSet,
 };
 use crate::tenant::DEFAULT_TENANT;
 
@@ -521,8 +521,6 @@ fn rolled_back_replicas_are_marked_lost_except_the_last_voter() {
 #[test]
 fn brokers_that_mark_their_replicas_at_the_same_time_leave_one_voter() {
     let mut image = image(3);
-    let level = FeatureLevel::KEY_ORDER;
-    apply_all(&mut image, &[MetadataRecord::FeatureLevel { level }]);
     let marks = [1, 2, 3].map(|id| crate::controller::mark_replicas_lost(&image, BrokerId(id)));
     let results = marks.map(|records| image.apply(&records[0]));
     assert!(

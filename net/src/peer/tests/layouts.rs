@@ -56,6 +56,7 @@ fn requests() -> Vec<Request> {
         client_zone: Some("not serialized".into()),
         isolation: Default::default(),
         reader: None,
+        watcher: None,
     };
     let find = FindOffset {
         partition: PARTITION,
@@ -126,6 +127,7 @@ fn responses() -> Vec<Response> {
                 last_stable_offset: None,
                 aborted: Vec::new(),
             }),
+            watched_from: None,
         }]),
         Response::Group(GroupResponse::Committed(vec![(
             PARTITION,

@@ -207,6 +207,7 @@ impl Writer {
     /// Appends record batches without copying them.
     pub fn write_records(&mut self, records: &Records, flexible: bool) {
         self.write_length(Some(records.bytes_len()), flexible);
+        self.splices.reserve(records.chunks().len());
         for chunk in records.chunks().iter().filter(|chunk| !chunk.is_empty()) {
             self.splices.push((self.buffer.len(), chunk.clone()));
             self.spliced_bytes += chunk.len();

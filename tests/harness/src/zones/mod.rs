@@ -47,7 +47,7 @@ pub struct BrokerSpec {
 }
 
 /// Maximum number of cores per broker in a test cluster.
-pub const CORES_MAX: usize = 2;
+pub const CORES_MAX: usize = 4;
 
 impl BrokerSpec {
     /// A default broker on the local host in `zone`.

@@ -12,19 +12,27 @@
 //!    leader, except for epochs without records that precede the first entry of an earlier leader.
 //! 7. A replica responds to an election only when its promise is durable and it has no writes in
 //!    flight.
+//! 8. The response to a link's heartbeat renews a lease only for a follower that is unfenced, works and has the leader's whole log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
+use corelog_engine::ids::{
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId,
+};
 use corelog_engine::log::{EpochStart, LogPhase};
 use corelog_engine::partition::Replica;
-use corelog_engine::partition::protocol::{PeerBody, PeerMessage, ReplicaReport};
+use corelog_engine::partition::protocol::{LinkMessage, PeerBody, PeerMessage, ReplicaReport};
 
 use super::log_inspection::{self, StoredBatch};
 use super::requests::PendingRequest;
 use super::transactions::{COMPACTED_COPIES, is_compacted_copy};
 use super::world::World;
 use crate::violation::{CheckResult, ensure};
+
+/// The first part of invariant 8.
+pub const LINK_LEASE: &str = "a link renews no lease for a fenced or failed follower";
+/// The second part of invariant 8.
+pub const QUIESCED_LOG: &str = "a quiesced follower has the leader's whole log";
 
 /// A committed batch.
 #[derive(Clone, Debug)]
@@ -369,7 +377,10 @@ impl World {
             PeerBody::Diverge(diverge) => self.check_promise(message.from, diverge.epoch, true),
             PeerBody::RepairRequest { .. }
             | PeerBody::CopyRequest { .. }
+            | PeerBody::Link(_)
             | PeerBody::Compaction(_) => Ok(()),
+            PeerBody::Quiesce(request) => self.check_leader(id, partition, request.epoch),
+            PeerBody::Quiesced(response) => self.check_promise(message.from, response.epoch, true),
             PeerBody::RepairResponse { batch } | PeerBody::CopyResponse { batches: batch, .. } => {
                 let epoch = self.consensus.image.partition(partition);
                 let epoch = epoch.map_or(LeaderEpoch::ZERO, |metadata| metadata.leader_epoch);
@@ -381,6 +392,48 @@ impl World {
             }
             PeerBody::StaleEpoch { promised } => self.check_promise(message.from, *promised, true),
         }
+    }
+
+    /// Checks invariant 8 for a message to the given core.
+    pub(super) fn check_link_message(
+        &mut self,
+        message: &LinkMessage,
+        broker: BrokerId,
+        core: CoreIndex,
+    ) -> CheckResult {
+        let recipient = self
+            .broker(broker)
+            .running_cores()
+            .get(usize::from(core.get()));
+        let mut has_renewed = false;
+        for leader in recipient.into_iter().flat_map(|core| core.state.replicas()) {
+            let (partition, epoch, end) = (leader.partition(), leader.epoch(), leader.log().end());
+            let renewed = leader.quiesced_followers().filter(|(_, peer)| {
+                message.responds_to.is_some()
+                    && (peer.address, peer.generation) == (message.from, message.generation)
+            });
+            for (log_id, _) in renewed {
+                let follower = self
+                    .broker(message.from.broker)
+                    .replica_with_log(partition, log_id);
+                let follower = follower.filter(|follower| {
+                    follower.election_epoch().is_none()
+                        && follower.log().promised() == epoch
+                        && matches!(follower.log().phase(), LogPhase::Ready | LogPhase::Stopping)
+                });
+                let details =
+                    || format!("{partition} in epoch {epoch}, which ends at {end}: {message:?}");
+                ensure(follower.is_some(), LINK_LEASE, details)?;
+                ensure(
+                    follower.is_some_and(|follower| follower.log().durable_end() >= end),
+                    QUIESCED_LOG,
+                    details,
+                )?;
+                has_renewed = true;
+            }
+        }
+        self.trace.cover_if(has_renewed, "lease renewed by a link");
+        Ok(())
     }
 
     /// Checks invariant 7 for a replica's report to the controller.

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
+use corelog_engine::ids::{BrokerId, CoreIndex, LeaderEpoch, Offset, PartitionId};
 use corelog_engine::metadata::{Isolation, OffsetQuery};
 use corelog_engine::request::{
-    Fetch, FetchPartition, FindOffset, PartitionDescription, Request, RequestId, Response,
+    Fetch, FetchPartition, FindOffset, PartitionDescription, Request, RequestId, Response, Watcher,
+    WatcherId,
 };
 use corelog_engine::time::Monotonic;
 
@@ -118,6 +119,14 @@ impl World {
             client_zone: None,
             isolation,
             reader: None,
+            watcher: self.rng.one_in(4).then_some(Watcher {
+                id: WatcherId {
+                    core: CoreIndex::ZERO,
+                    number: client as u64,
+                },
+                round: 0,
+                until: Monotonic(u64::MAX),
+            }),
         };
         let wait_ms = self.rng.pick(&[0, 0, 100, 2_000]);
         let id = self.send_fetch(client, route, fetch, wait_ms);

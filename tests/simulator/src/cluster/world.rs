@@ -11,6 +11,7 @@ use corelog_engine::effect::{Effect, Effects, Event, Report};
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, PartitionId, TopicId};
 use corelog_engine::log::IssuedRequest;
 use corelog_engine::metadata::MetadataRecord;
+use corelog_engine::partition::protocol::PeerBody;
 use corelog_engine::request::{Request, RequestId};
 use corelog_engine::store::{StoreId, StoreResult};
 
@@ -553,6 +554,9 @@ impl World {
                 message,
             } => {
                 self.check_message(id, &message)?;
+                if let PeerBody::Link(link) = &message.body {
+                    self.check_link_message(link, broker, to)?;
+                }
                 self.send(id, broker, Payload::Peer(to, message));
                 Ok(())
             }
@@ -562,6 +566,11 @@ impl World {
                 request,
             } => {
                 self.send_call((id, core), call, partition, *request);
+                Ok(())
+            }
+            // The core checks that its watches miss no record.
+            Effect::Notify(..) => {
+                self.trace.cover_if(true, "change of a watched partition");
                 Ok(())
             }
             Effect::CreateDeadLetterTopic(retry) => {

@@ -48,7 +48,10 @@ pub(super) async fn append(sample: &Sample, directory: &Path) -> io::Result<CpuU
         }
         let started_ns = clock::process_cpu_ns();
         for batches in verified {
-            log.call(|log, queue| log.append(batches.into_buffer(), EPOCH, clock::now(), queue));
+            log.call(|log, queue| {
+                log.append(batches.into_buffer(), EPOCH, clock::now());
+                log.flush(queue)
+            });
         }
         log.flush().await?;
         cost.cpu_ns += clock::process_cpu_ns() - started_ns;

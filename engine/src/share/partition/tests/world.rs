@@ -86,6 +86,7 @@ impl Log {
         Some(Ok(CallResponse::Fetched(vec![FetchedPartition {
             partition: part.partition,
             result,
+            watched_from: None,
         }])))
     }
 }

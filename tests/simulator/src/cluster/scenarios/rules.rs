@@ -82,6 +82,20 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: Plan::fault_free,
         run: follower_misses_empty_epochs,
     },
+    Scenario {
+        name: "quiesced-follower-is-fenced",
+        description: "AgreementEndsWithRole: a link's heartbeats do not speak for a follower that has promised a newer epoch",
+        variants: 1,
+        plan: Plan::fault_free,
+        run: quiesced_follower_is_fenced,
+    },
+    Scenario {
+        name: "idle-partition-with-stalled-follower",
+        description: "AcknowledgedBeforeQuiesced: a follower that lacks records keeps its own heartbeats",
+        variants: 1,
+        plan: Plan::fault_free,
+        run: idle_partition_with_stalled_follower,
+    },
 ];
 
 fn one_batch_per_append() -> Plan {
@@ -401,4 +415,40 @@ fn follower_misses_empty_epochs(world: &mut World, variant: u64) -> CheckResult 
     }
     world.reconnect(isolated);
     world.await_in_sync(&[isolated])
+}
+
+fn quiesced_followers(world: &World, leader: BrokerId) -> usize {
+    let replica = world.broker(leader).replica(world.first_partition());
+    replica.map_or(0, |(_, replica, _)| replica.quiesced_followers().count())
+}
+
+/// The leader of an idle partition loses its session and sees no new metadata, but its links work.
+fn quiesced_follower_is_fenced(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let voters = world.voters()?;
+    let (old_leader, controller) = (voters[0], voters[1]);
+    world.move_controller(controller)?;
+    world.run_until("both followers are quiesced", |world| {
+        quiesced_followers(world, old_leader) == 2
+    })?;
+    world.disconnect(old_leader, controller);
+    world.await_new_leader(old_leader)?;
+    world.run_until("the old leader has stopped relying on its links", |world| {
+        quiesced_followers(world, old_leader) == 0
+    })?;
+    world.reconnect(old_leader);
+    world.await_in_sync(&[old_leader])
+}
+
+/// A follower responds to heartbeats, but its write of the last batch does not complete.
+fn idle_partition_with_stalled_follower(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let voters = world.voters()?;
+    world.await_in_sync(&voters)?;
+    world.stall_batches(voters[2]);
+    world.publish_batches(1)?;
+    world.run_until("a follower is quiesced", |world| {
+        quiesced_followers(world, voters[0]) > 0
+    })?;
+    world.run_for_ms(3_000)
 }

@@ -1,0 +1,108 @@
+//! Checks the counts of small clusters against a budget. Each partition has the load that it has at the target rate.
+
+use corelog_cost::{Report, Scenario};
+
+const SMALL: Scenario = Scenario {
+    brokers: 3,
+    cores: 8,
+    partitions: 16,
+    rate: 125_000,
+    producers: 2,
+    linger_us: 5_000,
+    consumers: 2,
+    commit_window_us: 4_000,
+    warm_up_records: 25_000,
+    records: 25_000,
+};
+
+/// The number of producers, and the counts for them. Update a row if a change is meant to alter it.
+const BUDGETS: [(u32, Budget); 2] = [
+    (
+        2,
+        Budget {
+            disk_writes: 3_840,
+            disk_bytes: 92_233_728,
+            peer_messages: 5_120,
+            core_messages: 4_400,
+            wakeups: 9_024,
+            allocations_max: 80_000,
+        },
+    ),
+    (
+        400,
+        Budget {
+            disk_writes: 2_357,
+            disk_bytes: 91_123_712,
+            peer_messages: 3_082,
+            core_messages: 45_238,
+            wakeups: 34_318,
+            allocations_max: 480_000,
+        },
+    ),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Budget {
+    disk_writes: u64,
+    disk_bytes: u64,
+    peer_messages: u64,
+    core_messages: u64,
+    wakeups: u64,
+    /// A limit, because the count depends on the standard library and on the optimization level.
+    allocations_max: u64,
+}
+
+fn assert_requirements(report: &Report) {
+    assert!(
+        report.per_replica(report.total.disk_writes) <= 0.1,
+        "{report}"
+    );
+    assert!(report.write_amplification() <= 1.5, "{report}");
+    assert!(
+        report.per_replica(report.total.peer_messages) <= 0.2,
+        "{report}"
+    );
+    assert!(report.ack_p99_us < 15_000, "{report}");
+}
+
+#[test]
+fn counts_match_the_budget() {
+    let measured = BUDGETS.map(|(producers, budget)| {
+        let report = Scenario { producers, ..SMALL }.run();
+        assert_requirements(&report);
+        let counts = report.total;
+        let measured = Budget {
+            disk_writes: counts.disk_writes,
+            disk_bytes: counts.disk_bytes,
+            peer_messages: counts.peer_messages,
+            core_messages: counts.core_messages,
+            wakeups: counts.wakeups,
+            allocations_max: counts.allocations.max(budget.allocations_max),
+        };
+        (producers, measured)
+    });
+    assert_eq!(measured, BUDGETS);
+}
+
+#[test]
+fn target_load_meets_the_requirements() {
+    if std::env::var_os("CORELOG_LONG").is_none_or(|value| value != "1") {
+        return println!("skipped: the target load (use ./test --long)");
+    }
+    for (brokers, cores) in [(9, 8), (3, 64)] {
+        for producers in [16, 400] {
+            let scenario = Scenario {
+                brokers,
+                cores,
+                partitions: 128,
+                rate: 1_000_000,
+                producers,
+                consumers: 16,
+                warm_up_records: 200_000,
+                records: 200_000,
+                ..SMALL
+            };
+            assert_requirements(&scenario.run());
+        }
+    }
+}

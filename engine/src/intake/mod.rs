@@ -1,0 +1,407 @@
+//! Collects the publishes that reach a core, so that one step handles them together (`docs/decisions/0019-grouped-steps.md`).
+//!
+//! Publishes arrive in *groups*: the batches of one request that this core owns. A group has one response, with a result for each
+//! publish. Each tenant's publishes wait separately, until the next iteration of the reactor or the end of its commit window.
+//!
+//! Invariants:
+//! 1. The publishes of a tenant are handled in their order of arrival.
+//! 2. Fewer publishes and bytes of a tenant wait than one step may have.
+//! 3. A group is answered once, after each of its publishes has a result.
+
+mod window;
+
+use alloc::collections::BTreeMap;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use hashbrown::HashMap;
+use window::CommitWindow;
+
+use crate::effect::Event;
+use crate::ids::TenantId;
+use crate::invariants::invariant;
+use crate::metadata::Image;
+use crate::rejection::Rejection;
+use crate::request::{Publish, Published, Request, RequestId, RequestResult, Response};
+use crate::time::Monotonic;
+
+/// A publish of this many bytes gains nothing from waiting, and is handled while it is still in the CPU's cache.
+pub const LARGE_PUBLISH_BYTES: usize = 64 << 10;
+
+/// The size at which waiting publishes are handled at once.
+const STEP_MAX: StepSize = StepSize {
+    publishes: 1 << INDEX_BITS,
+    bytes: 1 << 20,
+};
+/// The same while several tenants use the core, whose time slices must stay short.
+const SHARED_STEP_MAX: StepSize = StepSize {
+    publishes: 64,
+    bytes: 128 << 10,
+};
+
+/// The id of a publish has this bit, then the number of its group, and its index in the lowest bits.
+const GROUP_FLAG: u64 = 1 << 63;
+const INDEX_BITS: u32 = 10;
+
+/// The state of a tenant is dropped after this time without a publish, in milliseconds.
+const IDLE_MS: u64 = 10_000;
+
+#[derive(Clone, Copy, Debug)]
+struct StepSize {
+    publishes: usize,
+    bytes: usize,
+}
+
+/// The results of a group, in the order of its publishes.
+pub type PublishResults = Vec<Result<Published, Rejection>>;
+
+/// Whether a sender must add nothing to a group of this many publishes and bytes.
+pub fn is_group_full(image: &Image, publishes: usize, bytes: usize) -> bool {
+    let limit = if image.has_several_tenants() {
+        SHARED_STEP_MAX
+    } else {
+        STEP_MAX
+    };
+    publishes >= limit.publishes || bytes >= limit.bytes
+}
+
+/// The circumstances in which a group reaches a core.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    /// The tenant that is charged for the publishes.
+    pub tenant: TenantId,
+    /// When the group was sent. A core that is collecting may receive it later.
+    pub at: Monotonic,
+    /// Whether several tenants use the core.
+    pub is_contended: bool,
+}
+
+/// Identifies one wait of a tenant's publishes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WindowId {
+    tenant: TenantId,
+    number: u64,
+}
+
+/// What the caller of [`Intake::add`] must do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Pass the result of [`Intake::take`] to a step now.
+    Handle,
+    /// Call [`Intake::close`] at this time, or in the next iteration of the reactor if there is none.
+    Open(WindowId, Option<Monotonic>),
+    /// Nothing, because the group has joined an open window.
+    Joined,
+}
+
+/// The publishes that wait on one core, and the groups that await results. `R` is the recipient of a group's results.
+#[derive(Debug)]
+pub struct Intake<R> {
+    width_us: u64,
+    tenants: BTreeMap<TenantId, Collector>,
+    groups: HashMap<u64, Group<R>, ahash::RandomState>,
+    last_group: u64,
+    /// The number of waiting publishes.
+    waiting: usize,
+    next_sweep: Monotonic,
+}
+
+/// The publishes of one tenant.
+#[derive(Debug)]
+struct Collector {
+    events: Vec<Event>,
+    bytes: usize,
+    window: CommitWindow,
+    /// The number of the first waiting group.
+    window_number: u64,
+    unanswered_groups: usize,
+}
+
+#[derive(Debug)]
+struct Group<R> {
+    tenant: TenantId,
+    recipient: R,
+    results: PublishResults,
+    missing: usize,
+}
+
+impl<R> Intake<R> {
+    /// Creates an intake whose publishes wait for at most `width_us` microseconds.
+    pub fn new(width_us: u64) -> Self {
+        Self {
+            width_us,
+            tenants: BTreeMap::new(),
+            // Fixed seeds are safe because clients do not choose the keys.
+            groups: HashMap::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4)),
+            last_group: 0,
+            waiting: 0,
+            next_sweep: Monotonic::default(),
+        }
+    }
+
+    /// Adds a group.
+    ///
+    /// # Panics
+    /// If it is empty, or has more than 1,024 publishes.
+    pub fn add(&mut self, publishes: Vec<Publish>, recipient: R, arrival: Arrival) -> Decision {
+        let Arrival {
+            tenant,
+            at,
+            is_contended,
+        } = arrival;
+        let count = publishes.len();
+        invariant!(
+            3,
+            (1..=STEP_MAX.publishes).contains(&count),
+            "a group has {count} publishes"
+        );
+        self.drop_idle_tenants(at);
+        self.last_group += 1;
+        let number = self.last_group;
+        let results = vec![Err(Rejection::RequestTimedOut); count];
+        self.groups.insert(
+            number,
+            Group {
+                tenant,
+                recipient,
+                results,
+                missing: count,
+            },
+        );
+        self.waiting += count;
+
+        let collector = self
+            .tenants
+            .entry(tenant)
+            .or_insert_with(|| Collector::new(self.width_us));
+        collector
+            .window
+            .observe(collector.unanswered_groups > 0, at);
+        collector.unanswered_groups += 1;
+        let (is_first, mut has_large) = (collector.events.is_empty(), false);
+        for (index, publish) in (0..).zip(publishes) {
+            let bytes = publish.batches.bytes().len();
+            collector.bytes += bytes;
+            has_large |= bytes >= LARGE_PUBLISH_BYTES;
+            collector.events.push(Event::Request {
+                id: RequestId(GROUP_FLAG | number << INDEX_BITS | index),
+                request: Request::Publish(publish),
+            });
+        }
+        let limit = if is_contended {
+            SHARED_STEP_MAX
+        } else {
+            STEP_MAX
+        };
+        if has_large || collector.bytes >= limit.bytes || collector.events.len() >= limit.publishes
+        {
+            return Decision::Handle;
+        }
+        let decision = if is_first {
+            collector.window_number = number;
+            Decision::Open(WindowId { tenant, number }, collector.window.open(at))
+        } else {
+            Decision::Joined
+        };
+        collector.window.record(count, at);
+        decision
+    }
+
+    /// Ends a window. Returns the tenant whose publishes are now due, or `None` if they were taken earlier.
+    pub fn close(&mut self, id: WindowId) -> Option<TenantId> {
+        let collector = self.tenants.get_mut(&id.tenant)?;
+        let is_open = collector.window_number == id.number && !collector.events.is_empty();
+        is_open.then(|| {
+            collector.window.close();
+            id.tenant
+        })
+    }
+
+    /// A tenant whose publishes wait, if there is one.
+    pub fn waiting_tenant(&self) -> Option<TenantId> {
+        if self.waiting == 0 {
+            return None;
+        }
+        let mut tenants = self.tenants.iter();
+        tenants.find_map(|(tenant, collector)| (!collector.events.is_empty()).then_some(*tenant))
+    }
+
+    /// Removes the waiting publishes of a tenant, for [`CoreState::step_all`](crate::core_state::CoreState::step_all).
+    pub fn take(&mut self, tenant: TenantId) -> impl Iterator<Item = Event> {
+        let collector = self.tenants.get_mut(&tenant);
+        let events = collector.map(|collector| {
+            self.waiting -= collector.events.len();
+            collector.bytes = 0;
+            collector.events.drain(..)
+        });
+        events.into_iter().flatten()
+    }
+
+    /// Whether [`Intake::add`] has assigned this id. The ids of other requests must not have their highest bit set.
+    pub fn owns(id: RequestId) -> bool {
+        id.0 & GROUP_FLAG != 0
+    }
+
+    /// Records the response to a publish. Returns the recipient and the results of its group if it was the last.
+    ///
+    /// # Panics
+    /// If the publish does not await a response.
+    pub fn on_response(
+        &mut self,
+        id: RequestId,
+        response: RequestResult,
+    ) -> Option<(R, PublishResults)> {
+        let (number, index) = (
+            (id.0 & !GROUP_FLAG) >> INDEX_BITS,
+            id.0 as usize % STEP_MAX.publishes,
+        );
+        let group = self
+            .groups
+            .get_mut(&number)
+            .expect("invariant 3: a group was answered twice");
+        group.results[index] = response.map(|response| match response {
+            Response::Published(published) => published,
+            other => unreachable!("a publish has the response {other:?}"),
+        });
+        group.missing -= 1;
+        if group.missing > 0 {
+            return None;
+        }
+        let group = self.groups.remove(&number)?;
+        self.tenants.get_mut(&group.tenant)?.unanswered_groups -= 1;
+        Some((group.recipient, group.results))
+    }
+
+    fn drop_idle_tenants(&mut self, now: Monotonic) {
+        if now >= self.next_sweep {
+            self.next_sweep = now.plus_ms(IDLE_MS);
+            self.tenants.retain(|_, collector| {
+                collector.unanswered_groups > 0
+                    || now.ms_since(collector.window.active_at()) < IDLE_MS
+            });
+        }
+    }
+}
+
+impl Collector {
+    fn new(width_us: u64) -> Self {
+        Self {
+            events: Vec::new(),
+            bytes: 0,
+            window: CommitWindow::new(width_us),
+            window_number: 0,
+            unanswered_groups: 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_batch::{BatchBuilder, BatchOptions};
+
+    use super::*;
+    use crate::batch_validation::VerifiedBatches;
+    use crate::ids::{PartitionId, PartitionIndex, TopicId};
+
+    fn publishes(count: u32, value_bytes: usize) -> Vec<Publish> {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder
+            .append(0, None, Some(&vec![0; value_bytes]), &[])
+            .expect("the record does not fit");
+        let batches = VerifiedBatches::from_internal(builder.build().expect("no batch").freeze());
+        let publish = |index| Publish {
+            partition: PartitionId {
+                topic: TopicId([1; 16]),
+                partition: PartitionIndex(index),
+            },
+            batches: batches.clone(),
+            leader_epoch: None,
+            deadline: Monotonic(0),
+            follows_rejected: false,
+            ignores_min_insync: false,
+            transaction: None,
+            serial: None,
+            key_check: None,
+        };
+        (0..count).map(publish).collect()
+    }
+
+    fn arrival(tenant: u32, at_us: u64) -> Arrival {
+        Arrival {
+            tenant: TenantId(tenant),
+            at: Monotonic(at_us),
+            is_contended: false,
+        }
+    }
+
+    fn take_ids(intake: &mut Intake<&str>, tenant: u32) -> Vec<RequestId> {
+        let ids = intake.take(TenantId(tenant)).map(|event| match event {
+            Event::Request { id, .. } => id,
+            _ => unreachable!(),
+        });
+        ids.collect()
+    }
+
+    #[test]
+    fn group_is_answered_once_with_its_results_in_order() {
+        let mut intake = Intake::new(4_000);
+        let Decision::Open(window, None) = intake.add(publishes(2, 10), "first", arrival(0, 0))
+        else {
+            unreachable!("a lone request waits");
+        };
+        assert_eq!(
+            intake.add(publishes(1, 10), "second", arrival(0, 0)),
+            Decision::Joined
+        );
+        assert_eq!(intake.close(window), Some(TenantId(0)));
+        let ids = take_ids(&mut intake, 0);
+        assert_eq!(
+            (intake.close(window), intake.waiting_tenant()),
+            (None, None)
+        );
+        assert_eq!(intake.on_response(ids[1], Err(Rejection::Overloaded)), None);
+        let results = vec![Err(Rejection::NotLeader), Err(Rejection::Overloaded)];
+        assert_eq!(
+            intake.on_response(ids[0], Err(Rejection::NotLeader)),
+            Some(("first", results))
+        );
+        assert!(
+            intake
+                .on_response(ids[2], Err(Rejection::NotLeader))
+                .is_some()
+        );
+    }
+
+    #[test]
+    fn window_of_one_tenant_does_not_delay_another() {
+        let mut intake = Intake::new(4_000);
+        for at_us in (0..4_000).step_by(500) {
+            intake.add(publishes(1, 10), "", arrival(1, at_us));
+            take_ids(&mut intake, 1);
+        }
+        let busy = intake.add(publishes(1, 10), "", arrival(1, 4_000));
+        assert!(
+            matches!(busy, Decision::Open(_, Some(Monotonic(8_000)))),
+            "{busy:?}"
+        );
+        let quiet = intake.add(publishes(1, 10), "", arrival(2, 4_100));
+        assert!(matches!(quiet, Decision::Open(_, None)), "{quiet:?}");
+        assert_eq!(take_ids(&mut intake, 2).len(), 1);
+        assert_eq!(intake.waiting_tenant(), Some(TenantId(1)));
+    }
+
+    #[test]
+    fn full_steps_and_large_publishes_do_not_wait() {
+        let contended = Arrival {
+            is_contended: true,
+            ..arrival(0, 0)
+        };
+        for (group, arrival) in [
+            (publishes(1, LARGE_PUBLISH_BYTES), arrival(0, 0)),
+            (publishes(1_024, 10), arrival(0, 0)),
+            (publishes(64, 10), contended),
+        ] {
+            assert_eq!(Intake::new(4_000).add(group, "", arrival), Decision::Handle);
+        }
+    }
+}
