@@ -60,16 +60,16 @@ class Launched(contextlib.AbstractContextManager):
 
 
 class Corelog(Launched):
-    """Brokers with one core each and empty data directories. Without `zones`, one standalone broker."""
+    """Brokers with empty data directories. Without `zones`, one standalone broker."""
 
-    def __init__(self, program, directory, *settings, zones=None):
+    def __init__(self, program, directory, *settings, zones=None, cores=1):
         ports, data = free_ports(6), directory / "corelog"
         self.bootstrap, self.http = f"127.0.0.1:{ports[0]}", f"127.0.0.1:{ports[3]}"
         command, options = "serve", dict(kafka_listen=self.bootstrap, http_listen=self.http)
         if zones:
             command, options = "dev", dict(zones=zones, kafka_port=ports[0], http_port=ports[3])
         shutil.rmtree(data, ignore_errors=True)
-        super().__init__([program, command, *settings, "--cores=1", *flags(options)], data, directory / "corelog.log")
+        super().__init__([program, command, *settings, f"--cores={cores}", *flags(options)], data, directory / "corelog.log")
 
     def call(self, path, **body):
         data = json.dumps(body).encode() if body else None

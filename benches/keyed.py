@@ -17,17 +17,23 @@ import os
 import pathlib
 import statistics
 import sys
+import time
+import unittest.mock
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
 from fixtures import Corelog
 from processes import ROOT, emit, progress
 from targets import header, missed, row
-from workloads import RECORD_BYTES, STEADY_RATE, WORKLOADS, build_load, load, measure, options_of
+from workloads import RECORD_BYTES, STEADY_RATE, WORKLOADS, build_load, cpu_seconds, load, measure, options_of
 
 ZONES = 3
 ROWS = [*(name for name in WORKLOADS if name != "D-peak"), "create"]
 THIS, PREVIOUS = "this", "previous"
+# The brokers of the row `cores` have more cores than the machine, and a window that is slowed down like their load.
+MANY_CORES, SLOW_WINDOW = 8, {"CORELOG_COMMIT_WINDOW_US": "50000"}
+# Logs store their durable end offset within a minute of their last write, and are idle after that.
+SETTLE_S = 65
 # The unit of the kernel's disk statistics, regardless of the device's sector size.
 SECTOR_BYTES = 512
 
@@ -42,11 +48,26 @@ def disk_counters():
     return int(fields[4]), int(fields[6]) * SECTOR_BYTES
 
 
+def idle_cpu_percent(pids):
+    """Returns the CPU load of one broker."""
+    time.sleep(SETTLE_S)
+    before = sum(cpu_seconds(pids))
+    time.sleep(ARGUMENTS.seconds)
+    return 100 * (sum(cpu_seconds(pids)) - before) / ARGUMENTS.seconds / ZONES
+
+
+def start(name, program):
+    cores, environment = (MANY_CORES, SLOW_WINDOW) if name == "cores" else (1, {})
+    with unittest.mock.patch.dict(os.environ, environment):
+        return Corelog(program, ARGUMENTS.directory, zones=ZONES, cores=cores)
+
+
 def run_row(name, program):
-    with Corelog(program, ARGUMENTS.directory, zones=ZONES) as corelog:
+    with start(name, program) as corelog:
         os.sync()
         if name == "create":
-            return load(corelog.bootstrap, "create", partitions=ARGUMENTS.partitions, records=1, setup_timeout="9m")
+            result = load(corelog.bootstrap, "create", partitions=ARGUMENTS.partitions, records=1, setup_timeout="9m")
+            return result | {"idle_cpu": idle_cpu_percent(corelog.pids())}
         options = options_of(name)
         _, bytes_before = disk_counters()
         load(corelog.bootstrap, "create", partitions=options["partitions"])
@@ -81,7 +102,8 @@ def print_row(name, build):
 
     if name == "create":
         written = f"after {seconds} s" if (seconds := cell("written_s", ".1f")) else "not within another minute"
-        return emit(f"| create {ARGUMENTS.partitions:,} partitions | {build} | ready after {cell('ready_s', '.1f')} s; a record in each {written} |")
+        return emit(f"| create {ARGUMENTS.partitions:,} partitions | {build} | ready after {cell('ready_s', '.1f')} s; a record in each {written}; "
+                    f"then {cell('idle_cpu', '.1f')}% of a CPU per broker |")
     cpu = f"{cell('cpu_per_record', '.1f')} ({cell('user_cpu_per_record', '.1f')} + {cell('system_cpu_per_record', '.1f')})"
     cells = [cell("records_per_s", ",.0f"), *(cell(field, ",.2f") for field in ("ack_p50", "ack_p99", "round_trip_p99")), cpu,
              cell("writes_per_s", ",.0f"), cell("amplification", ".2f")]
@@ -99,18 +121,21 @@ def print_targets():
         check(f"{name}: {label}, this / previous build", median(name, THIS, field), median(name, PREVIOUS, field), **bound)
 
     header("check", "measured")
-    for name, share in (("B", 0.7), ("B-partitions", 0.5), ("B-producers", 0.5)):
-        check(f"records/s, {name} / A", median(name, THIS, "records_per_s"), median("A", THIS, "records_per_s"), at_least=share)
+    for name, base, share in (("B", "A", 0.7), ("B-partitions", "A", 0.5), ("B-producers", "B", 0.6)):
+        check(f"records/s, {name} / {base}", median(name, THIS, "records_per_s"), median(base, THIS, "records_per_s"), at_least=share)
+    check("ack p99, D-group / D", median("D-group", THIS, "ack_p99"), median("D", THIS, "ack_p99"), at_most=1.25)
+    check("new-topic: records/s, achieved / scheduled", median("new-topic", THIS, "records_per_s"), options_of("new-topic")["rate"], at_least=0.98)
+    check("create: % of a CPU per idle broker", median("create", THIS, "idle_cpu"), at_most=2)
+    check("cores: bytes written per byte", median("cores", THIS, "amplification"), at_most=1.5)
     for name in ("C", "D", "D-group"):
         check(f"{name}: ack p99, ms", median(name, THIS, "ack_p99"), at_most=50)
         check(f"{name}: records/s, achieved / scheduled", median(name, THIS, "records_per_s"), STEADY_RATE, at_least=0.98)
     for name in "ABCD":
         check(f"{name}: bytes written per byte", median(name, THIS, "amplification"), at_most=2.2)
-    against_previous("CPU per record", "D", "cpu_per_record", at_most=1 / 3)
+    against_previous("CPU per record", "D", "cpu_per_record", at_most=1 / 2)
     # "No regression" allows for 5% of noise.
     against_previous("records/s", "A", "records_per_s", at_least=0.95)
     against_previous("ack p50", "single", "ack_p50", at_most=1.05)
-    against_previous("seconds until ready", "create", "ready_s", at_most=1 / 5)
     lost = sum(result.get("lost", 0) for (_, build), results in RESULTS.items() if build == THIS for result in results)
     row("records that failed or were not consumed", f"{lost:,}", target="0", is_met=not lost)
 

@@ -24,6 +24,9 @@ WORKLOADS = {
     "B-producers": ("as B, 400 producers", MANY | dict(producers=400)),
     "D-group": ("as D, with a consumer group", MANY | dict(rate=STEADY_RATE, group="readers")),
     "D-peak": ("as D, with a consumer group and a threefold peak", MANY | dict(rate=STEADY_RATE, group="readers", peak=3)),
+    "new-topic": ("10,000 new partitions, 5,000 records/s", MANY | dict(partitions=10_000, rate=5_000)),
+    # With a window of 50 ms, a partition receives about as many records per window as at the target rate with 4 ms.
+    "cores": ("8 cores per broker, 40 partitions, 16,000 records/s", MANY | dict(partitions=40, rate=16_000, linger_ms=60, group="readers")),
     "single": ("one record at a time", dict(partitions=1, producers=1, linger_ms=0, buffered=1)),
 }
 

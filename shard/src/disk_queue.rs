@@ -48,6 +48,22 @@ const ACTIVE_MS: u64 = 5_000;
 /// different tenant is reported after a tenth of this time.
 const REPORT_INTERVAL_MS: u64 = 1_000;
 
+/// The last report that was sent, and its time.
+#[derive(Debug, Default)]
+struct ReportLimit(Option<(Share, Monotonic)>);
+
+impl ReportLimit {
+    fn admit(&mut self, share: Share, now: Monotonic) -> bool {
+        let is_due = self.0.is_none_or(|(last, at)| {
+            now.ms_since(at) >= REPORT_INTERVAL_MS / if last == share { 1 } else { 10 }
+        });
+        if is_due {
+            self.0 = Some((share, now));
+        }
+        is_due
+    }
+}
+
 /// A queued disk operation.
 #[derive(Debug)]
 pub struct DiskOperation {
@@ -161,7 +177,8 @@ pub struct DiskQueue {
     in_flight_bytes: usize,
     contention: Contention<ACTIVE_MS>,
     is_contended: bool,
-    last_report: Option<(Share, Monotonic)>,
+    reports: ReportLimit,
+    relays: ReportLimit,
 }
 
 impl DiskQueue {
@@ -180,7 +197,8 @@ impl DiskQueue {
             in_flight_bytes: 0,
             contention: Contention::default(),
             is_contended: false,
-            last_report: None,
+            reports: ReportLimit::default(),
+            relays: ReportLimit::default(),
         }
     }
 
@@ -204,15 +222,13 @@ impl DiskQueue {
         }
         let share = if background { Share::SYSTEM } else { share };
         self.record_activity(share, now);
-        let is_report_due = share != Share::SYSTEM
-            && self.last_report.is_none_or(|(last, at)| {
-                now.ms_since(at) >= REPORT_INTERVAL_MS / if last == share { 1 } else { 10 }
-            });
-        if is_report_due {
-            self.last_report = Some((share, now));
-        }
         self.check_invariants();
-        is_report_due
+        share != Share::SYSTEM && self.reports.admit(share, now)
+    }
+
+    /// Whether the core that collects all reports must pass this one on to the others.
+    pub fn must_relay(&mut self, share: Share, now: Monotonic) -> bool {
+        self.relays.admit(share, now)
     }
 
     /// Records that a tenant uses the disk, on this core or another.

@@ -29,7 +29,7 @@ use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::protocol::PeerMessage;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{Request, RequestId, RequestResult};
+use corelog_engine::request::{Fetch, Request, RequestId, RequestResult};
 use corelog_engine::time::{Monotonic, Now};
 use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
 use corelog_runtime::{clock, sleep, spawn_background, spawn_local, tenants};
@@ -51,6 +51,7 @@ use crate::stop_signal::StopWait;
 use crate::tls::CoreTls;
 
 mod calls;
+mod fetches;
 mod intake;
 mod pending;
 mod proposals;
@@ -61,6 +62,7 @@ mod store_requests;
 mod tenant_inboxes;
 mod watchers;
 
+pub(crate) use fetches::read_parked;
 use intake::Recipient;
 pub use pending::{PendingResponse, PendingResults};
 pub(crate) use tenant_inboxes::TenantInboxes;
@@ -105,6 +107,7 @@ pub struct Shard {
     next_id: Cell<u64>,
     intake: RefCell<Intake<Recipient>>,
     watchers: watchers::Watchers,
+    sessions: fetches::Sessions,
     timer_deadline: Cell<Option<Monotonic>>,
     cores: CoreSenders,
     proposals: proposals::ProposalQueue,
@@ -163,6 +166,7 @@ impl Shard {
             next_id: Cell::new(0),
             intake: RefCell::new(Intake::new(settings.commit_window_us)),
             watchers: Default::default(),
+            sessions: Default::default(),
             timer_deadline: Cell::new(None),
             cores,
             proposals: Default::default(),
@@ -342,12 +346,22 @@ impl Shard {
 
     fn queue_disk_operation(&self, work: DiskOperation) {
         let share = work.share;
-        // Every core reports to every other, which only fairness between tenants justifies.
         if self.disk_queue.borrow_mut().push(work, clock::monotonic())
             && self.image(Image::has_several_tenants)
+            && let Some(collector) = self.cores.last()
         {
-            for inbox in &self.cores {
-                // The report is repeated for as long as the tenant is active.
+            // The report is repeated for as long as the tenant is active.
+            let _ = collector.try_send(ToCore::DiskActivity(share));
+        }
+    }
+
+    /// Records a report. The last core relays them, so that not every core has to send to every other.
+    fn on_disk_activity(&self, share: Share) {
+        let (mut queue, now) = (self.disk_queue.borrow_mut(), clock::monotonic());
+        queue.record_activity(share, now);
+        let others = &self.cores[..self.cores.len() - 1];
+        if usize::from(self.core().get()) == others.len() && queue.must_relay(share, now) {
+            for inbox in others {
                 let _ = inbox.try_send(ToCore::DiskActivity(share));
             }
         }
@@ -393,16 +407,24 @@ impl Shard {
         responder: Responder<RequestResult>,
         share: Share,
     ) {
-        if let Request::Publish(publish) = request {
-            return self.collect(
+        match request {
+            Request::Publish(publish) => self.collect(
                 vec![publish],
                 Recipient::Single(responder),
                 share,
                 clock::monotonic(),
-            );
+            ),
+            Request::Fetch(
+                fetch @ Fetch {
+                    session: Some(session),
+                    ..
+                },
+            ) => self.start_session_fetch(id, session, fetch, responder),
+            request => {
+                self.responders.borrow_mut().insert(id, responder);
+                self.step(Event::Request { id, request });
+            }
         }
-        self.responders.borrow_mut().insert(id, responder);
-        self.step(Event::Request { id, request });
     }
 
     fn respond(&self, id: RequestId, response: RequestResult) {
@@ -458,10 +480,7 @@ impl Shard {
             ),
             ToCore::CloseWindow(window, _) => self.close_window(window),
             ToCore::Changes(watcher, changes) => self.notify(watcher, changes),
-            ToCore::DiskActivity(share) => self
-                .disk_queue
-                .borrow_mut()
-                .record_activity(share, clock::monotonic()),
+            ToCore::DiskActivity(share) => self.on_disk_activity(share),
             ToCore::CompleteEarly(id, _) => self.step(Event::CompleteEarly(id)),
             ToCore::Metadata(record) => self.step(Event::Metadata(record)),
             ToCore::Peer(message) => self.step(Event::Peer(message)),

@@ -675,11 +675,15 @@ impl Support {
 
     /// Waits until every core has processed the messages in its inbox.
     async fn wait_for_cores(&self) {
+        let mut barriers = Vec::with_capacity(self.cores.len());
         for core in &self.cores {
             let (done, receiver) = reply();
             if core.send(ToCore::Barrier(done)).await.is_ok() {
-                let _ = receiver.await;
+                barriers.push(receiver);
             }
+        }
+        for barrier in barriers {
+            let _ = barrier.await;
         }
     }
 

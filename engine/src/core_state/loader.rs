@@ -231,6 +231,7 @@ pub(super) fn fetch(kind: LogKind, replica: &Replica, offset: Offset, cx: &mut C
         client_zone: None,
         isolation: Default::default(),
         reader: None,
+        session: None,
         watcher: None,
     });
     cx.call(Caller::Log(kind, log, Purpose::Load), log, request);

@@ -33,7 +33,7 @@ pub const PARTITION_BYTES: usize =
 
 /// All partitions are read again after this many milliseconds. That bounds the effect of a lost change, the age of the offsets
 /// in a response, and the time for which the watches of a closed connection remain.
-const WATCH_MS: u64 = 5_000;
+pub const WATCH_MS: u64 = 5_000;
 
 /// A fetch of at most this many partitions on one core costs less if it waits on that core.
 const PARKED_PARTITIONS_MAX: usize = 16;

@@ -72,6 +72,7 @@ impl Broker {
             client_zone: None,
             isolation: Default::default(),
             reader: None,
+            session: None,
             watcher: None,
         };
         self.reads = 0;

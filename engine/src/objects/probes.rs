@@ -144,6 +144,7 @@ impl Probes {
             client_zone: None,
             isolation: Isolation::ReadUncommitted,
             reader: None,
+            session: None,
             watcher: None,
         };
         self.call = Some((

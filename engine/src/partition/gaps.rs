@@ -59,6 +59,7 @@ pub fn search_read(partitions: Vec<FetchPartition>, isolation: Isolation, now: M
         client_zone: None,
         isolation,
         reader: None,
+        session: None,
         watcher: None,
     }
 }

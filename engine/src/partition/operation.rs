@@ -105,6 +105,10 @@ pub struct Fetch {
     /// Makes the fetch respond without waiting, and watch the partitions that it reads to the end. Never forwarded.
     #[cbor(skip)]
     pub watcher: Option<Watcher>,
+    /// Identifies a consumer that repeats this fetch. The partitions may then belong to any cores of the broker, and the
+    /// shard remembers which of them have no new records. Requires feature level 11.
+    #[n(6)]
+    pub session: Option<u64>,
 }
 
 /// Identifies a connection of this broker.

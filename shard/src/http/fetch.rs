@@ -1,6 +1,7 @@
 //! `POST /v1/groups/{group}/messages:fetch`, and `POST /v1/topics/{topic}/messages:read`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ use super::context::{RequestContext, entry_work, next_request_number, offload_if
 use super::decoder::BatchDecoder;
 use super::{payloads, share};
 use crate::reservation::Reservation;
-use crate::service::{Delivery, FetchParameters, NextRecords, ReadPosition};
+use crate::service::{Consumer, Delivery, FetchParameters, NextRecords, ReadPosition};
 
 /// Once this many sources of withheld partitions have messages for a reader, the others are left to its later fetches.
 const SEARCHED_SOURCES_MAX: usize = 16;
@@ -109,6 +110,7 @@ pub(super) async fn fetch(
         wait_until = wait_until.min(context.shard.now().monotonic.plus_ms(DRAINING_WAIT_MS));
     }
     let mut starts = Vec::new();
+    let consumer = session_of(group, &request);
     let mut read = loop {
         starts.extend(resolve_starts(context, &planned[starts.len()..], &request).await);
         context.retain_entries(readable.len().max(request.topics.len()));
@@ -116,7 +118,15 @@ pub(super) async fn fetch(
             if planned.is_empty() {
                 sleep(Duration::from_millis(request.wait_ms).min(UNASSIGNED_WAIT)).await;
             }
-            let read = read_visible(context, &request, &planned, &mut starts, wait_until).await;
+            let read = read_visible(
+                context,
+                &request,
+                consumer,
+                &planned,
+                &mut starts,
+                wait_until,
+            )
+            .await;
             Ok::<_, Problem>(Some(read))
         };
         let watch_future = async {
@@ -179,7 +189,15 @@ pub(super) async fn read_positions(
     let planned = plan_fetch(&request, &readable, &BTreeMap::new(), rotation)?;
     let mut starts = resolve_starts(context, &planned, &request).await;
     context.retain_entries(planned.len());
-    let mut read = read_visible(context, &request, &planned, &mut starts, wait_until).await;
+    let mut read = read_visible(
+        context,
+        &request,
+        Consumer::Unknown,
+        &planned,
+        &mut starts,
+        wait_until,
+    )
+    .await;
     payloads::link(context, &mut read.messages).await;
     Ok(respond(context, read).await)
 }
@@ -346,6 +364,7 @@ pub(super) struct ReadResult {
 async fn read_visible(
     context: &RequestContext,
     request: &FetchRequest,
+    consumer: Consumer<'_>,
     planned: &[PlannedFetch],
     starts: &mut [Result<(PartitionId, Offset), Rejection>],
     wait_until: Monotonic,
@@ -354,7 +373,7 @@ async fn read_visible(
     let deadline = wait_until.max(now().plus_ms(TRANSACTION_WAIT_MS_MIN));
     let mut previous = None;
     loop {
-        let mut read = read_from(context, request, planned, starts, wait_until).await;
+        let mut read = read_from(context, request, consumer, planned, starts, wait_until).await;
         if !read.messages.is_empty() {
             return read;
         }
@@ -385,6 +404,7 @@ async fn read_visible(
 async fn read_from(
     context: &RequestContext,
     request: &FetchRequest,
+    consumer: Consumer<'_>,
     planned: &[PlannedFetch],
     starts: &[Result<(PartitionId, Offset), Rejection>],
     wait_until: Monotonic,
@@ -398,7 +418,7 @@ async fn read_from(
     };
     let requested: Vec<_> = starts.iter().map(|start| start.map(entry)).collect();
     let parameters = FetchParameters {
-        watcher: None,
+        consumer,
         bytes_min: 1,
         bytes_max: request.bytes_max,
         records_max: Some(request.messages_max),
@@ -435,7 +455,15 @@ pub(super) async fn read_next(
 ) -> ReadResult {
     let request = FetchRequest::single_message(Isolation::ReadUncommitted);
     let (planned, now) = (plan_one("", id, offset), context.shard.now().monotonic);
-    read_visible(context, &request, &planned, &mut [Ok((id, offset))], now).await
+    read_visible(
+        context,
+        &request,
+        Consumer::Unknown,
+        &planned,
+        &mut [Ok((id, offset))],
+        now,
+    )
+    .await
 }
 
 /// Reads the batch that contains `offset`, up to its first message from there on. `topic` only labels the result.
@@ -448,7 +476,15 @@ pub(super) async fn read_one(
 ) -> ReadResult {
     let request = FetchRequest::single_message(isolation);
     let (planned, now) = (plan_one(topic, id, offset), context.shard.now().monotonic);
-    read_from(context, &request, &planned, &[Ok((id, offset))], now).await
+    read_from(
+        context,
+        &request,
+        Consumer::Unknown,
+        &planned,
+        &[Ok((id, offset))],
+        now,
+    )
+    .await
 }
 
 fn plan_one(topic: &str, id: PartitionId, offset: Offset) -> [PlannedFetch; 1] {
@@ -585,6 +621,14 @@ async fn committed_offsets(
         }
     }
     Ok((committed, uncommitted))
+}
+
+/// Identifies the fetches that one consumer repeats.
+fn session_of(group: &str, request: &FetchRequest) -> Consumer<'static> {
+    let member = request.fence.as_ref().map(|fence| &fence.member_id);
+    let mut hasher = DefaultHasher::new();
+    (group, member, &request.topics).hash(&mut hasher);
+    Consumer::Session(hasher.finish())
 }
 
 /// The id under which the coordinator finds out where a member has started.

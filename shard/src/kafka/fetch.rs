@@ -19,7 +19,7 @@ use super::call::{Call, Pending, ResponseAction};
 use super::connection::Connection;
 use super::fetch_sessions::FetchSessions;
 use super::produce::current_leader;
-use crate::service::{Delivery, FetchParameters};
+use crate::service::{Consumer, Delivery, FetchParameters};
 use crate::shard::FetchWatcher;
 
 /// First version whose error responses include the current leader's endpoint (KIP-951).
@@ -69,7 +69,7 @@ pub(super) fn fetch(
             isolation: options.isolation,
             delivery: Delivery::ZeroCopy,
             reader: Some(reader),
-            watcher: Some(&watcher),
+            consumer: Consumer::Connection(&watcher),
         };
         let resolved =
             collect_yielding(requested.iter().map(|partition| resolve(&call, partition))).await;

@@ -28,7 +28,7 @@ use corelog_net::operations::groups::is_assigned;
 use corelog_runtime::{sleep, timeout};
 
 use super::routing::RETRY_DELAY;
-use super::{Delivery, FetchParameters, Service};
+use super::{Consumer, Delivery, FetchParameters, Service};
 use crate::counters::AdmissionRejection;
 use crate::reservation::{Pool, Reservation};
 
@@ -451,7 +451,7 @@ impl DeadLetters<'_> {
             last_fetched_epoch: None,
         };
         let parameters = FetchParameters {
-            watcher: None,
+            consumer: Consumer::Unknown,
             bytes_min: 1,
             bytes_max,
             records_max: None,

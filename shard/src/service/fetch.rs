@@ -1,7 +1,4 @@
-//! Fetch: sends one request to each core that serves a requested partition and merges the responses.
-//!
-//! A Kafka connection with a [`FetchWatcher`] reads only the partitions that have changed, and waits on its own core.
-//! Otherwise each core waits for data independently, and the first response makes the others complete early.
+//! Fetch: authorizes and routes the requested partitions, reads them from their owners and merges the responses.
 //!
 //! Invariants:
 //! 1. The batches of a result total at most `bytes_max` and at most a sixteenth of the core's memory
@@ -10,32 +7,30 @@
 //! 3. Read access is checked again after the wait, so a fetch returns no records once this core has
 //!    applied a revocation.
 
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::task::Poll;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_batch::batches;
-use corelog_engine::fetch_interest::{FetchInterest, Next, PartitionResult};
-use corelog_engine::metadata::Isolation;
+use corelog_engine::fetch_interest::{FetchInterest, PartitionResult};
+use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::metadata::{FeatureLevel, Isolation};
 use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Fetch, FetchPartition, FetchRejection, Fetched, Request, RequestResult, Response, ResponseLimit,
+    Fetch, FetchPartition, FetchRejection, Fetched, Request, ResponseLimit,
 };
 use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::{sleep, timeout};
-use futures_lite::future::or;
 
 use super::Service;
 use super::request_rules::ReadChecker;
 use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS, Routing, is_retriable};
 use crate::mesh::Owner;
 use crate::reservation::{Pool, Reservation};
-use crate::shard::{FetchWatcher, PendingResponse};
+use crate::shard::{FetchWatcher, read_parked};
 
 /// How long a [`Delivery::Decoded`] fetch waits for memory.
 pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,6 +57,17 @@ pub enum Delivery {
     Decoded,
 }
 
+/// How a consumer is recognized in its next fetch, which then reads only the partitions that have changed.
+#[derive(Clone, Copy, Debug)]
+pub enum Consumer<'a> {
+    /// The fetch is not repeated.
+    Unknown,
+    /// By its connection. Requires a routing that stays on this broker.
+    Connection(&'a FetchWatcher),
+    /// By a hash of its names. A collision only causes more reads.
+    Session(u64),
+}
+
 /// The request-level parameters of a fetch.
 #[derive(Debug)]
 pub struct FetchParameters<'a> {
@@ -84,8 +90,8 @@ pub struct FetchParameters<'a> {
     pub isolation: Isolation,
     /// How the records are sent.
     pub delivery: Delivery,
-    /// The partitions that the connection has read before. Requires a routing that stays on this broker.
-    pub watcher: Option<&'a FetchWatcher>,
+    /// Where the partitions without new records are remembered.
+    pub consumer: Consumer<'a>,
 }
 
 /// The merged responses of all cores.
@@ -105,14 +111,6 @@ struct RoutedPartition {
     index: usize,
     owner: Owner,
     entry: FetchPartition,
-}
-
-/// The part of a fetch that one core serves.
-struct CoreRead {
-    owner: Owner,
-    partitions: Vec<FetchPartition>,
-    /// The position of each partition among the routed ones.
-    indexes: Vec<usize>,
 }
 
 /// Reads of records by offset.
@@ -262,26 +260,37 @@ impl Fetcher<'_> {
                 }
             }
         }
-        // One slow consumer must not fill the response pool.
-        let budget_share = self.service.shard.settings().resources.memory_bytes / 16;
         let whole = Fetch {
-            partitions: Vec::new(),
-            bytes_min: parameters.bytes_min.min(budget_share / 2),
-            bytes_max: parameters.bytes_max.min(budget_share),
+            partitions: routed.iter().map(|partition| partition.entry).collect(),
+            bytes_min: parameters.bytes_min.min(self.response_bytes_max() / 2),
+            bytes_max: parameters.bytes_max.min(self.response_bytes_max()),
             wait_until,
             client_zone: parameters.client_zone.map(str::to_owned),
             isolation: parameters.isolation,
             reader: parameters.reader,
             watcher: None,
+            session: None,
         };
-        let watched = match parameters.watcher {
-            Some(watcher) => self.read_watched(watcher, &routed, &whole).await,
-            None => None,
+        let owners = Vec::from_iter(routed.iter().map(|partition| partition.owner));
+        let revoked = || self.until_revoked(&routed, wait_until);
+        let (watched, session) = match parameters.consumer {
+            Consumer::Connection(watcher) => (
+                self.service
+                    .shard
+                    .read_watched(watcher, &whole, &owners, revoked())
+                    .await,
+                None,
+            ),
+            Consumer::Session(session) => (None, Some(session)),
+            Consumer::Unknown => (None, None),
         };
         let is_watched = watched.is_some();
         let parts = match watched {
             Some(parts) => parts,
-            None => self.read_parked(&routed, &whole, budget_share).await,
+            None => {
+                self.read_from_owners(&whole, owners, session, revoked())
+                    .await
+            }
         };
         let mut read_checker = ReadChecker::default();
         // Every core may return one oversized batch, so the limit is applied again to the total.
@@ -303,133 +312,63 @@ impl Fetcher<'_> {
         results
     }
 
-    /// Reads the partitions that have changed, and waits for changes. Returns the results in the order of `routed`, or `None` if
-    /// the fetch must be parked.
-    async fn read_watched(
+    /// Sends the fetch to the owners of its partitions. If it has a session, one core of each broker stands in for the others.
+    async fn read_from_owners(
         self,
-        watcher: &FetchWatcher,
-        routed: &[RoutedPartition],
-        whole: &Fetch,
-    ) -> Option<Vec<PartitionResult>> {
-        let shard = &self.service.shard;
-        let cores = Vec::from_iter(routed.iter().map(|partition| partition.owner.core));
-        // A fetch that does not wait must see every record that was acknowledged before it.
-        let may_wait = shard.now().monotonic < whole.wait_until && !shard.is_stopping();
-        if !may_wait || !FetchInterest::is_useful(&cores) || !watcher.reserve(routed.len()) {
-            return None;
-        }
-        let partitions = routed.iter().map(|partition| partition.entry).collect();
-        if !watcher.interest().begin(
-            Fetch {
-                partitions,
-                ..whole.clone()
-            },
-            &cores,
-        ) {
-            return None;
-        }
-        let mut interrupted = pin!(or(
-            self.until_revoked(routed, whole.wait_until),
-            shard.until_stopping()
-        ));
-        loop {
-            let now = shard.now().monotonic;
-            let next = watcher.interest().next(now);
-            match next {
-                Next::Read(reads) => {
-                    let send =
-                        |(core, read)| (core, shard.send_to_core(core, Request::Fetch(read)));
-                    for (core, pending) in Vec::from_iter(reads.into_iter().map(send)) {
-                        let response = pending.await;
-                        watcher.interest().on_response(core, response);
-                    }
-                }
-                Next::Wait(until) => {
-                    let wait = Duration::from_micros(until.0 - now.0);
-                    let changed = watcher.changed();
-                    let is_interrupted = async {
-                        interrupted.as_mut().await;
-                        true
-                    };
-                    let may_continue = async {
-                        timeout(wait, changed).await;
-                        false
-                    };
-                    if or(is_interrupted, may_continue).await {
-                        break;
-                    }
-                }
-                Next::Respond => break,
-                Next::Park => return None,
-            }
-        }
-        Some(watcher.interest().finish().collect())
-    }
-
-    /// Lets each core wait for data. Returns the results in the order of `routed`.
-    async fn read_parked(
-        self,
-        routed: &[RoutedPartition],
-        whole: &Fetch,
-        budget_share: usize,
+        fetch: &Fetch,
+        mut owners: Vec<Owner>,
+        session: Option<u64>,
+        interrupted: impl Future<Output = ()>,
     ) -> Vec<PartitionResult> {
-        let mut cores: Vec<CoreRead> = Vec::new();
-        for (index, &RoutedPartition { owner, entry, .. }) in routed.iter().enumerate() {
-            let known = cores.iter().position(|core| core.owner == owner);
-            let position = known.unwrap_or_else(|| {
-                cores.push(CoreRead {
-                    owner,
-                    partitions: Vec::new(),
-                    indexes: Vec::new(),
-                });
-                cores.len() - 1
-            });
-            cores[position].partitions.push(entry);
-            cores[position].indexes.push(index);
-        }
-        let (bytes_min, bytes_max) = (whole.bytes_min, whole.bytes_max);
-        // Cores apply byte limits independently, so each gets an equal share. A fetch that spans the
-        // cluster may read more than it returns, or one busy partition would get a tiny share.
-        let read_limit = match self.service.routing {
-            Routing::Broker | Routing::VirtualNode(_) => bytes_max,
-            Routing::Cluster | Routing::ClusterWithoutRetries => budget_share,
+        let shard = &self.service.shard;
+        let has_sessions = shard.image(|image| image.feature_level() >= FeatureLevel::MANY_CORES);
+        let session = session.filter(|_| has_sessions && shard.now().monotonic < fetch.wait_until);
+        let merged = session
+            .map(|_| self.merge_cores(&mut owners))
+            .unwrap_or_default();
+        // A fetch that spans the cluster may read more than it returns, or one busy partition would get a tiny share.
+        let read_bytes_max = match self.service.routing {
+            Routing::Broker | Routing::VirtualNode(_) => fetch.bytes_max,
+            Routing::Cluster | Routing::ClusterWithoutRetries => self.response_bytes_max(),
         };
-        let core_count = cores.len();
-        let pending = cores.iter_mut().map(|core| {
-            let fetch = Fetch {
-                partitions: std::mem::take(&mut core.partitions),
-                bytes_min: bytes_min.div_ceil(core_count),
-                bytes_max: bytes_max.min(read_limit.div_ceil(core_count)),
-                ..whole.clone()
-            };
-            self.service.shard.send_to_owner(
-                core.owner,
-                Request::Fetch(fetch),
+        let send = |owner, part| {
+            let session = session.filter(|_| merged.contains(&owner));
+            shard.send_to_owner(
+                owner,
+                Request::Fetch(Fetch { session, ..part }),
                 &self.service.principal,
             )
-        });
-        let responses = collect_responses(
-            pending.collect(),
-            self.until_revoked(routed, whole.wait_until),
-        )
-        .await;
-        let mut results = vec![Err(FetchRejection::from(Rejection::NotLeader)); routed.len()];
-        for (response, CoreRead { indexes, .. }) in responses.into_iter().zip(cores) {
-            match response {
-                Ok(Response::Fetched(fetched)) if fetched.len() == indexes.len() => {
-                    for (part, index) in fetched.into_iter().zip(indexes) {
-                        results[index] = part.result;
-                    }
-                }
-                other => {
-                    let error = FetchRejection::from(other.err().unwrap_or(Rejection::NotLeader));
-                    for index in indexes {
-                        results[index] = Err(error);
-                    }
-                }
-            }
+        };
+        read_parked(fetch, &owners, read_bytes_max, send, interrupted).await
+    }
+
+    /// Replaces the owners on each broker with one core, if a session is useful there. Returns those cores.
+    fn merge_cores(self, owners: &mut [Owner]) -> Vec<Owner> {
+        let mut brokers: BTreeMap<BrokerId, Vec<CoreIndex>> = BTreeMap::new();
+        for owner in owners.iter() {
+            brokers.entry(owner.broker).or_default().push(owner.core);
         }
-        results
+        brokers.retain(|_, cores| FetchInterest::is_useful(cores));
+        let (shard, mut merged) = (&self.service.shard, Vec::new());
+        for (broker, cores) in brokers {
+            // The choice must not depend on the order of the partitions, which rotates.
+            let lowest = cores
+                .into_iter()
+                .min()
+                .filter(|_| broker != shard.settings().broker);
+            let core = lowest.unwrap_or(shard.core());
+            owners
+                .iter_mut()
+                .filter(|owner| owner.broker == broker)
+                .for_each(|owner| owner.core = core);
+            merged.push(Owner { broker, core });
+        }
+        merged
+    }
+
+    /// One slow consumer must not fill the response pool.
+    fn response_bytes_max(self) -> usize {
+        self.service.shard.settings().resources.memory_bytes / 16
     }
 
     /// Completes if the principal loses read access to a requested topic well before `wait_until`.
@@ -484,41 +423,4 @@ fn count_records(
         has_more |= next < readable_end.get();
     }
     (records, has_more)
-}
-
-/// Waits for all responses. The first response or `interrupt` makes the remaining fetches complete
-/// early.
-async fn collect_responses(
-    mut pending: Vec<PendingResponse>,
-    interrupt: impl Future<Output = ()>,
-) -> Vec<RequestResult> {
-    let mut interrupt = pin!(interrupt);
-    let mut responses: Vec<Option<RequestResult>> = pending.iter().map(|_| None).collect();
-    let mut waits_canceled = false;
-    poll_fn(|context| {
-        for (pending, response) in pending.iter_mut().zip(&mut responses) {
-            if response.is_none()
-                && let Poll::Ready(result) = Pin::new(pending).poll(context)
-            {
-                *response = Some(result);
-            }
-        }
-        if !waits_canceled
-            && (responses.iter().any(Option::is_some)
-                || interrupt.as_mut().poll(context).is_ready())
-        {
-            waits_canceled = true;
-            let waiting = pending.iter().zip(&responses);
-            for (pending, _) in waiting.filter(|(_, response)| response.is_none()) {
-                pending.complete_early();
-            }
-        }
-        if responses.iter().all(Option::is_some) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
-    })
-    .await;
-    responses.into_iter().flatten().collect()
 }

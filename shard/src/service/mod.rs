@@ -69,7 +69,7 @@ use crate::shard::Shard;
 
 pub use self::cluster::Cluster;
 pub use self::dead_letters::{DeadLetters, RedriveCounts};
-pub use self::fetch::{Delivery, FetchParameters, Fetcher};
+pub use self::fetch::{Consumer, Delivery, FetchParameters, Fetcher};
 pub use self::group_settings::GroupSettings;
 pub use self::groups::Groups;
 pub use self::lag::{Lag, NextRecords, ReadPosition, ShareStatuses};

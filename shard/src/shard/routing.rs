@@ -106,7 +106,8 @@ impl Shard {
     pub(crate) async fn relay(self: &Rc<Self>, request: Request) -> PendingResponse {
         let broker = self.context.settings.broker;
         let owner = self.image(|image| Some(image.replica(request.partition()?, broker)?.core));
-        let core = owner.unwrap_or(self.core());
+        let has_session = matches!(&request, Request::Fetch(fetch) if fetch.session.is_some());
+        let core = owner.filter(|_| !has_session).unwrap_or(self.core());
         let Request::Publish(publish) = &request else {
             return self.send_to_core(core, request);
         };
@@ -204,7 +205,9 @@ impl Shard {
     /// Completes a fetch that is waiting on a core of this broker.
     pub(crate) fn complete_early(self: &Rc<Self>, core: CoreIndex, id: RequestId) {
         if core == self.context.core {
-            self.step(Event::CompleteEarly(id));
+            if !self.sessions.complete_early(id) {
+                self.step(Event::CompleteEarly(id));
+            }
         } else if let Some(inbox) = self.cores.get(usize::from(core.get())) {
             // If the inbox is full, the fetch completes at its own deadline.
             let _ = inbox.try_send(ToCore::CompleteEarly(id, tenants::current()));

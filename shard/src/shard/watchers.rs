@@ -20,7 +20,7 @@ use crate::reservation::{Pool, Reservation};
 /// The connections of one core that have a [`FetchWatcher`].
 #[derive(Default)]
 pub(super) struct Watchers {
-    by_number: RefCell<HashMap<u64, Rc<Shared>, ahash::RandomState>>,
+    by_number: RefCell<HashMap<u64, Rc<Shared>>>,
     last_number: Cell<u64>,
 }
 

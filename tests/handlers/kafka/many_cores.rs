@@ -274,3 +274,31 @@ fn core_forwards_over_one_connection_per_broker() {
         "{opened} connections"
     );
 }
+
+#[test]
+fn http_fetch_of_one_record_visits_one_core_of_the_cluster() {
+    const FETCHES: u64 = 30;
+    let cluster = Cluster::start_zones_with_cores(4);
+    let mut http = cluster.brokers[0].http().unwrap();
+    message_api::create_topic(&mut http, TOPIC, 24).unwrap();
+    cluster.wait_fully_replicated();
+    let reads = || -> u64 {
+        cluster
+            .brokers
+            .iter()
+            .map(|broker| broker.counter("corelog_fetches_total").unwrap())
+            .sum()
+    };
+    let mut round = |number: u64| {
+        message_api::publish(&mut http, TOPIC, &[(&format!("key-{number}"), "value")]).unwrap();
+        let messages = message_api::fetch(&mut http, "readers", TOPIC, 10, 20_000).unwrap();
+        assert_eq!(messages.len(), 1);
+        message_api::commit(&mut http, "readers", TOPIC, &messages).unwrap();
+    };
+    let started_at = Instant::now();
+    round(0);
+    let before = reads();
+    (1..=FETCHES).for_each(&mut round);
+    let (visits, renewals) = (reads() - before, started_at.elapsed().as_secs() / 5);
+    assert!(visits <= FETCHES + renewals * 12, "{visits} visits");
+}

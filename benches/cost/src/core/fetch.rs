@@ -99,6 +99,7 @@ impl Core {
             client_zone: None,
             isolation: options.isolation,
             reader: None,
+            session: None,
             watcher: None,
         };
         let id = WatcherId {

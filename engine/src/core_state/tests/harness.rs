@@ -524,6 +524,7 @@ impl Broker {
             client_zone: None,
             isolation: Default::default(),
             reader: None,
+            session: None,
             watcher: None,
         }))
     }

@@ -39,6 +39,7 @@ fn only_the_first_batch_read_from_disk_exceeds_the_response_limit() {
             client_zone: None,
             isolation: Default::default(),
             reader: None,
+            session: None,
             watcher: None,
         };
         let Ok(Response::Fetched(parts)) = cluster.call(1, Request::Fetch(fetch)) else {

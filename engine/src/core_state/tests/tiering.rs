@@ -266,6 +266,7 @@ fn wide_fetch_is_not_repeated_after_each_load() {
         client_zone: None,
         isolation: Default::default(),
         reader: None,
+        session: None,
         watcher: None,
     }));
     broker.run();

@@ -173,6 +173,7 @@ fn committed_fetch(partition: PartitionId, offset: Offset, bytes_max: usize) -> 
         client_zone: None,
         isolation: Isolation::ReadCommitted,
         reader: None,
+        session: None,
         watcher: None,
     };
     Request::Fetch(fetch)

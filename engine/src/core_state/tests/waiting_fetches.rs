@@ -58,6 +58,7 @@ fn fetch_all(offset: u64, bytes_min: usize, watcher: Option<Watcher>) -> Request
         isolation: Default::default(),
         reader: None,
         watcher,
+        session: None,
     })
 }
 

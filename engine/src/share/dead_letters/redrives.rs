@@ -342,6 +342,7 @@ impl Redrives {
             client_zone: None,
             isolation: Default::default(),
             reader: None,
+            session: None,
             watcher: None,
         };
         cx.effects.push(ShareEffect::Call(

@@ -130,6 +130,7 @@ impl Reader {
             client_zone: None,
             isolation: self.isolation,
             reader: None,
+            session: None,
             watcher: None,
         };
         cx.effects.push(ShareEffect::Call(

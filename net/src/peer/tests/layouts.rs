@@ -56,6 +56,7 @@ fn requests() -> Vec<Request> {
         client_zone: Some("not serialized".into()),
         isolation: Default::default(),
         reader: None,
+        session: None,
         watcher: None,
     };
     let find = FindOffset {

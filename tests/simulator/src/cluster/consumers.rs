@@ -187,6 +187,7 @@ impl World {
             client_zone: reader_zone.filter(|_| epoch.is_none()),
             isolation,
             reader: None,
+            session: None,
             watcher: None,
         };
         self.send_fetch(client, route, fetch, timeout_ms)

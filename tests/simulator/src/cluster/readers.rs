@@ -119,6 +119,7 @@ impl World {
             client_zone: None,
             isolation,
             reader: None,
+            session: None,
             watcher: self.rng.one_in(4).then_some(Watcher {
                 id: WatcherId {
                     core: CoreIndex::ZERO,

@@ -135,6 +135,7 @@ pub fn fetch(offset: u64, client_zone: Option<String>, wait_until: Monotonic) ->
         client_zone,
         isolation: Default::default(),
         reader: None,
+        session: None,
         watcher: None,
     })
 }

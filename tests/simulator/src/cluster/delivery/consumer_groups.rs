@@ -361,6 +361,7 @@ impl World {
             client_zone: None,
             isolation: Isolation::ReadUncommitted,
             reader,
+            session: None,
             watcher: None,
         });
         self.ask(id, fetch)?.ok_or(Interruption::FailedRequest)?;
