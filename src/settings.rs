@@ -223,7 +223,7 @@ settings! {
     /// disk space, and as much memory outside the budget. `auto`: 64 MiB, at most an eighth of that budget and 1% of the volume.
     journal_bytes_per_core: AutoOr<u64> = AutoOr::Auto, "CORELOG_JOURNAL_BYTES_PER_CORE", "start";
     /// A core uses its journal while at least this many partitions have a small write in flight, or a quarter as many start one
-    /// of less than 16 KiB together. `auto`: 8.
+    /// of less than 8 KiB together. `auto`: 8.
     journal_partitions_min: AutoOr<usize> = AutoOr::Auto, "CORELOG_JOURNAL_PARTITIONS_MIN", "start";
     /// Client connections per core. Above it, only health and admin requests are served.
     /// `auto`: one per 32 KiB of `memory_bytes_per_core`, at most 20,000. Always lowered to fit the open-file limit.

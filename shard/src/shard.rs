@@ -481,7 +481,7 @@ impl Shard {
             ToCore::CloseWindow(window, _) => self.close_window(window),
             ToCore::Changes(watcher, changes) => self.notify(watcher, changes),
             ToCore::DiskActivity(share) => self.on_disk_activity(share),
-            ToCore::CompleteEarly(id, _) => self.step(Event::CompleteEarly(id)),
+            ToCore::CompleteEarly(id, _) => self.complete_early(self.core(), id),
             ToCore::Metadata(record) => self.step(Event::Metadata(record)),
             ToCore::Peer(message) => self.step(Event::Peer(message)),
             ToCore::Control(partition, request) => self.step(Event::Control(partition, request)),

@@ -292,7 +292,12 @@ fn flip_bits(data_directory: &Path, topic: &str) -> usize {
 #[test]
 fn bit_flips_are_detected_and_never_served() {
     for round in 0..rounds().max(2) {
-        let mut zones = TestCluster::start().unwrap();
+        // The replay of a journal would overwrite some of the flips before anything detects them.
+        let spec = |zone| BrokerSpec {
+            arguments: vec!["--journal-bytes-per-core=0".to_owned()],
+            ..BrokerSpec::in_zone(zone)
+        };
+        let mut zones = TestCluster::start_brokers(["a", "b", "c"].map(spec).to_vec()).unwrap();
         zones.create_topic(TOPIC, PARTITIONS).unwrap();
         let id = topic_id(&zones);
         let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);

@@ -37,7 +37,7 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 /// The largest write that the journal may take over.
 const JOURNALED_BYTES_MAX: u64 = 256 << 10;
 /// Zeros spare each write an update of the file system's metadata. From this mean write size, they cost more than that update.
-const ZERO_FILLED_WRITE_BYTES_MAX: usize = 16 << 10;
+const ZERO_FILLED_WRITE_BYTES_MAX: usize = 8 << 10;
 
 fn block_start(position: u64) -> u64 {
     position - position % BLOCK

@@ -41,7 +41,7 @@ pub struct LogSettings {
     /// amounts wait and are coalesced (group commit).
     pub parallel_bytes_min: usize,
     /// While the mean write size is below this, the journal may take over writes, and space is preallocated in the
-    /// steps of `extend_bytes`. It is filled with zeros only for direct writes of less than 16 KiB.
+    /// steps of `extend_bytes`. It is filled with zeros only for direct writes of less than 8 KiB.
     pub extend_below_bytes: usize,
     /// The preallocation step for small writes.
     pub extend_bytes: StepBytes,

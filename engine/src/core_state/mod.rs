@@ -55,6 +55,8 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+use alloc::vec::Vec;
+
 use crate::admission::ByteBudget;
 use crate::context::{Environment, Resources};
 use crate::disk::DiskLevel;
@@ -248,13 +250,14 @@ impl CoreState {
 
     /// The health of this core and of the partitions it leads, as of the last step.
     pub fn health(&self) -> BrokerHealth {
-        let degraded = self
-            .replicas()
-            .filter_map(|replica| replica.degradation(&self.env));
+        let replicas = self.subsystems.partitions.unordered();
+        let mut degraded =
+            Vec::from_iter(replicas.filter_map(|replica| replica.degradation(&self.env)));
+        degraded.sort_unstable_by_key(|degraded| degraded.partition);
         BrokerHealth {
             disk_level: self.env.disk_level,
             has_stalled_core: false,
-            degraded: degraded.collect(),
+            degraded,
         }
     }
 
@@ -302,10 +305,8 @@ impl CoreState {
     /// The partitions, stored bytes and groups of each tenant that this core leads.
     pub fn tenant_amounts(&self) -> UsageTable {
         let (mut table, image) = (UsageTable::default(), self.image());
-        for replica in self
-            .replicas()
-            .filter(|replica| replica.check_leader().is_ok())
-        {
+        let replicas = self.subsystems.partitions.unordered();
+        for replica in replicas.filter(|replica| replica.check_leader().is_ok()) {
             let topic = image
                 .topic(replica.partition().topic)
                 .filter(|topic| !topic.is_cluster_wide());

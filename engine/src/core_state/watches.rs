@@ -71,7 +71,11 @@ impl Watches {
             None => offset,
         };
         let end = replica.store.readable_end(fetch.isolation);
-        if next < end || fetched.needs_client_action() || !self.limit.fits(tenant, 1) {
+        let fits = self.limit.fits(tenant, 1)
+            || self
+                .watches
+                .contains_key(&(replica.partition(), watcher.id));
+        if next < end || fetched.needs_client_action() || !fits {
             return None;
         }
         let watch = Watch {

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! 1. A partition is left unread only while its owner watches it from the requested offset. All watches expire together.
-//! 2. A fetch that reaches its deadline reads all partitions, so a response without records is never based on remembered state.
+//! 2. A fetch that reaches its deadline reads all partitions. Only its caller can end it without records before that.
 //! 3. Reads do not wait, and one round of them is in flight at a time.
 
 #[cfg(test)]
@@ -67,6 +67,8 @@ pub struct FetchInterest {
     /// Counts fetches and their rounds of reads.
     round: u32,
     phase: Phase,
+    /// What all cores together may read, if it exceeds the limit of the fetch.
+    read_bytes_max: usize,
     /// When the watches expire.
     expires_at: Monotonic,
     /// The sum of [`Slot::unread_bytes`].
@@ -107,9 +109,16 @@ impl FetchInterest {
             order: Vec::new(),
             round: 0,
             phase: Phase::Idle,
+            read_bytes_max: 0,
             expires_at: Monotonic::default(),
             unread_bytes: 0,
         }
+    }
+
+    /// Lets all cores together read this many bytes, so that a single partition with a backlog can fill a response. The caller
+    /// must apply the limit of the fetch to the results.
+    pub fn allow_reads_of(&mut self, bytes: usize) {
+        self.read_bytes_max = bytes;
     }
 
     /// Whether a fetch whose partitions have these owners gains from watches.
@@ -291,7 +300,8 @@ impl FetchInterest {
             reads[position].1.partitions.push(slot.requested);
         }
         // Cores apply their limits independently, so each gets an equal share.
-        let bytes_max = fetch.bytes_max.div_ceil(reads.len().max(1));
+        let total = fetch.bytes_max.max(self.read_bytes_max);
+        let bytes_max = fetch.bytes_max.min(total.div_ceil(reads.len().max(1)));
         reads
             .iter_mut()
             .for_each(|(_, read)| read.bytes_max = bytes_max);

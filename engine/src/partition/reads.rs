@@ -301,10 +301,7 @@ impl Replica {
 
     /// The health report of a partition's leader. `None` on other replicas and for a healthy partition.
     pub(crate) fn degradation(&self, env: &Environment) -> Option<DegradedPartition> {
-        let (partition, now) = (self.store.metadata(env), env.now.monotonic);
-        if !self.store.is_assigned_leader(env) {
-            return None;
-        }
+        let now = env.now.monotonic;
         let mut is_available = !self.store.has_failed();
         let mut lagging = Vec::new();
         // The followers of a new partition are still creating their logs, and nothing is committed.
@@ -327,9 +324,11 @@ impl Replica {
             let behind = behind.filter(|follower| !follower.is_in_sync(&env.link_contacts, now));
             lagging.extend(behind.map(|follower| follower.log_id));
         }
-        (!is_available || !lagging.is_empty()).then(|| DegradedPartition {
+        // The metadata is looked up last, because this runs for every replica twice a second.
+        let is_degraded = !is_available || !lagging.is_empty();
+        (is_degraded && self.store.is_assigned_leader(env)).then(|| DegradedPartition {
             partition: self.partition(),
-            epoch: partition.leader_epoch,
+            epoch: self.store.metadata(env).leader_epoch,
             is_available,
             lagging,
         })

@@ -262,8 +262,12 @@ impl Fetcher<'_> {
         }
         let whole = Fetch {
             partitions: routed.iter().map(|partition| partition.entry).collect(),
-            bytes_min: parameters.bytes_min.min(self.response_bytes_max() / 2),
-            bytes_max: parameters.bytes_max.min(self.response_bytes_max()),
+            bytes_min: parameters
+                .bytes_min
+                .min(self.service.shard.response_bytes_max() / 2),
+            bytes_max: parameters
+                .bytes_max
+                .min(self.service.shard.response_bytes_max()),
             wait_until,
             client_zone: parameters.client_zone.map(str::to_owned),
             isolation: parameters.isolation,
@@ -329,7 +333,9 @@ impl Fetcher<'_> {
         // A fetch that spans the cluster may read more than it returns, or one busy partition would get a tiny share.
         let read_bytes_max = match self.service.routing {
             Routing::Broker | Routing::VirtualNode(_) => fetch.bytes_max,
-            Routing::Cluster | Routing::ClusterWithoutRetries => self.response_bytes_max(),
+            Routing::Cluster | Routing::ClusterWithoutRetries => {
+                self.service.shard.response_bytes_max()
+            }
         };
         let send = |owner, part| {
             let session = session.filter(|_| merged.contains(&owner));
@@ -364,11 +370,6 @@ impl Fetcher<'_> {
             merged.push(Owner { broker, core });
         }
         merged
-    }
-
-    /// One slow consumer must not fill the response pool.
-    fn response_bytes_max(self) -> usize {
-        self.service.shard.settings().resources.memory_bytes / 16
     }
 
     /// Completes if the principal loses read access to a requested topic well before `wait_until`.

@@ -5,7 +5,7 @@
 //!
 //! A Kafka connection has its own watcher. An HTTP consumer reads from all brokers, so each keeps a watcher for it in a *session*.
 //!
-//! Invariant: a session is used by one fetch at a time, and is dropped once its watches have expired.
+//! Invariant: a watcher is used by one fetch at a time, and is dropped once its watches have expired.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -30,8 +30,8 @@ use futures_lite::future::or;
 use super::{FetchWatcher, PendingResponse, Responder, Shard};
 use crate::mesh::Owner;
 
-/// The watchers that no fetch is using, each with the end of its last fetch.
-type IdleSessions = RefCell<HashMap<(TenantId, u64), (FetchWatcher, Monotonic)>>;
+/// The watchers that no fetch is using, each with the end of its last fetch. Consumers that are not members of their group share a key.
+type IdleSessions = RefCell<HashMap<(TenantId, u64), Vec<(FetchWatcher, Monotonic)>>>;
 
 /// The sessions of one core.
 #[derive(Default)]
@@ -49,11 +49,21 @@ impl Sessions {
     }
 
     fn take(&self, key: (TenantId, u64)) -> Option<FetchWatcher> {
-        let (watcher, _) = self.idle.borrow().upgrade()?.borrow_mut().remove(&key)?;
+        let (watcher, _) = self
+            .idle
+            .borrow()
+            .upgrade()?
+            .borrow_mut()
+            .get_mut(&key)?
+            .pop()?;
         Some(watcher)
     }
 
     fn keep(&self, key: (TenantId, u64), watcher: FetchWatcher) {
+        // The reservations bound the number of sessions.
+        if !watcher.is_reserved() {
+            return;
+        }
         let existing = self.idle.borrow().upgrade();
         let idle = existing.unwrap_or_else(|| {
             let idle = Rc::default();
@@ -61,7 +71,10 @@ impl Sessions {
             spawn_local(expire_sessions(Rc::clone(&idle))).detach();
             idle
         });
-        idle.borrow_mut().insert(key, (watcher, clock::monotonic()));
+        idle.borrow_mut()
+            .entry(key)
+            .or_default()
+            .push((watcher, clock::monotonic()));
     }
 }
 
@@ -69,7 +82,10 @@ async fn expire_sessions(idle: Rc<IdleSessions>) {
     loop {
         sleep(Duration::from_millis(WATCH_MS)).await;
         let (mut sessions, now) = (idle.borrow_mut(), clock::monotonic());
-        sessions.retain(|_, (_, used_at)| now.ms_since(*used_at) < WATCH_MS);
+        sessions.retain(|_, watchers| {
+            watchers.retain(|(_, used_at)| now.ms_since(*used_at) < WATCH_MS);
+            !watchers.is_empty()
+        });
         if sessions.is_empty() {
             return;
         }
@@ -77,6 +93,11 @@ async fn expire_sessions(idle: Rc<IdleSessions>) {
 }
 
 impl Shard {
+    /// The most that one fetch may read, in bytes. One slow consumer must not fill the response pool.
+    pub(crate) fn response_bytes_max(&self) -> usize {
+        self.settings().resources.memory_bytes / 16
+    }
+
     /// Serves a fetch with this session, whose partitions may belong to any cores of the broker.
     pub(super) fn start_session_fetch(
         self: &Rc<Self>,
@@ -129,18 +150,18 @@ impl Shard {
             .sessions
             .take(key)
             .unwrap_or_else(|| FetchWatcher::new(self));
+        let read_bytes_max = self.response_bytes_max();
+        watcher.interest().allow_reads_of(read_bytes_max);
         let watched = self
             .read_watched(&watcher, fetch, &owners, interrupted.as_mut())
             .await;
+        self.sessions.keep(key, watcher);
         let is_watched = watched.is_some();
         let results = match watched {
-            Some(results) => {
-                self.sessions.keep(key, watcher);
-                results
-            }
+            Some(results) => results,
             None => {
                 let send = |owner: Owner, part| self.send_to_core(owner.core, Request::Fetch(part));
-                read_parked(fetch, &owners, fetch.bytes_max, send, interrupted).await
+                read_parked(fetch, &owners, read_bytes_max, send, interrupted).await
             }
         };
         // Every core may return one oversized batch.

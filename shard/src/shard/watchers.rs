@@ -79,13 +79,17 @@ impl FetchWatcher {
     pub fn reserve(&self, partitions: usize) -> bool {
         let (mut reservation, bytes) =
             (self.reservation.borrow_mut(), partitions * PARTITION_BYTES);
-        let missing = bytes.saturating_sub(reservation.bytes());
-        let fits = missing == 0 || reservation.try_grow(missing);
+        let fits = reservation.try_grow_if_idle(bytes);
         if !fits {
             self.interest().clear();
         }
         reservation.shrink_to(if fits { bytes } else { 0 });
         fits
+    }
+
+    /// Whether it has memory for any partitions.
+    pub(super) fn is_reserved(&self) -> bool {
+        self.reservation.borrow().bytes() > 0
     }
 
     /// The state of the connection. It must not be borrowed across an `.await`.

@@ -72,7 +72,7 @@ pub struct JournalSettings {
     /// The size of both files together, in bytes. Zero disables the journal.
     pub bytes: u64,
     /// The journal is used once this many logs have a small write in flight, or a quarter as many, and at least two, start
-    /// one of less than 16 KiB in the same step. Fewer are served faster by direct writes.
+    /// one of less than 8 KiB in the same step. Fewer are served faster by direct writes.
     pub partitions_min: usize,
     /// A random number that clients cannot learn.
     pub salt: u64,

@@ -323,6 +323,13 @@ impl Replica {
             }
             let is_current =
                 core::mem::replace(&mut state.reports_epoch, progress.epoch) == progress.epoch;
+            // The follower could not accept a horizon above its earlier clean offset.
+            let is_known = |report: &CleanReport| {
+                (report.from, report.clean_offset) == (from, progress.clean_offset)
+            };
+            state
+                .announced
+                .take_if(|_| !state.reports.iter().any(is_known));
             state
                 .reports
                 .retain(|report| is_current && report.from != from);
