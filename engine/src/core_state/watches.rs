@@ -86,13 +86,14 @@ impl Watches {
             end: next,
             missing_bytes: fetch.bytes_min.max(1),
         };
-        if self
+        // The tenant of a connection's fetches changes when a second tenant is created.
+        if let Some(replaced) = self
             .watches
             .insert((replica.partition(), watcher.id), watch)
-            .is_none()
         {
-            self.limit.add(tenant, 1);
+            self.limit.release(replaced.tenant, 1);
         }
+        self.limit.add(tenant, 1);
         Some(next)
     }
 

@@ -62,6 +62,7 @@ impl Replica {
             }
             LogProgress::LogStart(_) => {
                 self.store.start_changed_at = cx.now;
+                self.store.on_log_start(cx);
                 self.advance_deletions(cx);
             }
             LogProgress::NoSpace => {

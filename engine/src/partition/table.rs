@@ -230,6 +230,7 @@ impl Partitions {
             Applied::RemoteLog(id) => {
                 if let Some(replica) = self.get_mut(*id) {
                     replica.store.refresh_tiering(cx.env);
+                    replica.store.on_log_start(cx);
                     if replica.check_leader().is_ok() && replica.lacks_remote_records(cx.env) {
                         replica.step_down(cx);
                         replica.invalidate_role(cx);

@@ -2,9 +2,9 @@
 
 use corelog_batch::transaction::EndMarker;
 
-use super::Replica;
 use super::produce::Waiter;
 use super::store::Store;
+use super::{PartitionEvent, Replica};
 use crate::batch_validation::VerifiedBatches;
 use crate::context::{Acknowledgment, Context};
 use crate::ids::{Offset, Producer, RequestId};
@@ -26,6 +26,11 @@ impl Store {
             stable if stable == high_watermark => stable,
             stable => stable.max(self.log_start()).min(high_watermark),
         }
+    }
+
+    /// Wakes waiting fetches, because a new log start offset can take the last stable offset past an open transaction.
+    pub(super) fn on_log_start(&self, cx: &mut Context) {
+        self.notify(PartitionEvent::HighWatermark, cx);
     }
 
     /// The last stable offset, if it is below the high watermark.
