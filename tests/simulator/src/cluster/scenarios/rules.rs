@@ -444,7 +444,6 @@ fn quiesced_follower_is_fenced(world: &mut World, _: u64) -> CheckResult {
 fn idle_partition_with_stalled_follower(world: &mut World, _: u64) -> CheckResult {
     world.publish_batches(1)?;
     let voters = world.voters()?;
-    world.await_in_sync(&voters)?;
     world.stall_batches(voters[2]);
     world.publish_batches(1)?;
     world.run_until("a follower is quiesced", |world| {
