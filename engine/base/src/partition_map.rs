@@ -87,11 +87,6 @@ impl<T> PartitionMap<T> {
         self.keys.iter().map(|id| (*id, &self.values[id]))
     }
 
-    /// The values, without a lookup for each. The caller's result must not depend on their order (invariant 1).
-    pub fn unordered_values(&self) -> impl Iterator<Item = &T> {
-        self.values.values()
-    }
-
     /// Visits the entries in `range`, in the order of their ids.
     pub fn update(
         &mut self,

@@ -14,14 +14,13 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-
 use super::CoreSettings;
 use super::cache::Cache;
 use super::context::CoreContext;
 use super::readahead::ReservedRead;
 use super::watches::Watches;
 use crate::fairness::{Share, SharedLimit};
+use crate::fetch_interest::total_bytes;
 use crate::ids::{PartitionId, TenantId};
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
@@ -717,8 +716,4 @@ impl PendingFetch {
         }
         cx.reply(self.id, Ok(Response::RecordsFound(found)));
     }
-}
-
-fn total_bytes(chunks: &[Bytes]) -> usize {
-    chunks.iter().map(Bytes::len).sum()
 }

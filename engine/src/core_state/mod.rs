@@ -55,8 +55,6 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-use alloc::vec::Vec;
-
 use crate::admission::ByteBudget;
 use crate::context::{Environment, Resources};
 use crate::disk::DiskLevel;
@@ -250,14 +248,13 @@ impl CoreState {
 
     /// The health of this core and of the partitions it leads, as of the last step.
     pub fn health(&self) -> BrokerHealth {
-        let replicas = self.subsystems.partitions.unordered();
-        let mut degraded =
-            Vec::from_iter(replicas.filter_map(|replica| replica.degradation(&self.env)));
-        degraded.sort_unstable_by_key(|degraded| degraded.partition);
+        let degraded = self
+            .replicas()
+            .filter_map(|replica| replica.degradation(&self.env));
         BrokerHealth {
             disk_level: self.env.disk_level,
             has_stalled_core: false,
-            degraded,
+            degraded: degraded.collect(),
         }
     }
 
@@ -305,8 +302,10 @@ impl CoreState {
     /// The partitions, stored bytes and groups of each tenant that this core leads.
     pub fn tenant_amounts(&self) -> UsageTable {
         let (mut table, image) = (UsageTable::default(), self.image());
-        let replicas = self.subsystems.partitions.unordered();
-        for replica in replicas.filter(|replica| replica.check_leader().is_ok()) {
+        for replica in self
+            .replicas()
+            .filter(|replica| replica.check_leader().is_ok())
+        {
             let topic = image
                 .topic(replica.partition().topic)
                 .filter(|topic| !topic.is_cluster_wide());

@@ -389,6 +389,6 @@ impl Slot {
     }
 }
 
-fn total_bytes(chunks: &[Bytes]) -> usize {
+pub(crate) fn total_bytes(chunks: &[Bytes]) -> usize {
     chunks.iter().map(Bytes::len).sum()
 }

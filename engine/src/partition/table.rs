@@ -120,11 +120,6 @@ impl Partitions {
         self.replicas.iter().map(|(_, replica)| &**replica)
     }
 
-    /// Like [`Self::iter`], but faster, and in no defined order.
-    pub fn unordered(&self) -> impl Iterator<Item = &Replica> {
-        self.replicas.unordered_values().map(|replica| &**replica)
-    }
-
     /// The open replica that follows `id`.
     pub fn after(&self, id: PartitionId) -> Option<PartitionId> {
         self.replicas
