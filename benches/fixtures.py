@@ -65,11 +65,18 @@ class Corelog(Launched):
     def __init__(self, program, directory, *settings, zones=None, cores=1):
         ports, data = free_ports(6), directory / "corelog"
         self.bootstrap, self.http = f"127.0.0.1:{ports[0]}", f"127.0.0.1:{ports[3]}"
+        self.http_ports = range(ports[3], ports[3] + (zones or 1))
         command, options = "serve", dict(kafka_listen=self.bootstrap, http_listen=self.http)
         if zones:
             command, options = "dev", dict(zones=zones, kafka_port=ports[0], http_port=ports[3])
         shutil.rmtree(data, ignore_errors=True)
         super().__init__([program, command, *settings, f"--cores={cores}", *flags(options)], data, directory / "corelog.log")
+
+    def totals(self, *metrics):
+        """Returns the sum of each metric over all brokers and labels. It is zero if the build lacks the metric."""
+        pages = [urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics").read().decode() for port in self.http_ports]
+        lines = "".join(pages).splitlines()
+        return [sum(float(line.split()[-1]) for line in lines if line.startswith(metric + "{")) for metric in metrics]
 
     def call(self, path, **body):
         data = json.dumps(body).encode() if body else None

@@ -32,8 +32,10 @@ ROWS = [*(name for name in WORKLOADS if name != "D-peak"), "create"]
 THIS, PREVIOUS = "this", "previous"
 # The brokers of the row `cores` have more cores than the machine, and a window that is slowed down like their load.
 MANY_CORES, SLOW_WINDOW = 8, {"CORELOG_COMMIT_WINDOW_US": "50000"}
-# Logs store their durable end offset within a minute of their last write, and are idle after that.
-SETTLE_S = 65
+# What the cost benchmark counts, in the same way.
+COUNTERS = ("corelog_disk_writes_total", "corelog_disk_written_bytes_total", "corelog_peer_messages_total")
+# A replica is idle after two maintenance rounds without a write. A round over 10,000 replicas takes 40 s.
+SETTLE_S = 100
 # The unit of the kernel's disk statistics, regardless of the device's sector size.
 SECTOR_BYTES = 512
 
@@ -71,9 +73,11 @@ def run_row(name, program):
         options = options_of(name)
         _, bytes_before = disk_counters()
         load(corelog.bootstrap, "create", partitions=options["partitions"])
+        counters_before = corelog.totals(*COUNTERS)
         writes_before, _ = disk_counters()
         result = measure(corelog.bootstrap, corelog.pids(), ZONES, ARGUMENTS.seconds, **options)
         writes = disk_counters()[0] - writes_before
+        counts = [(after - before) / (max(1, result["acknowledged"]) * ZONES) for before, after in zip(counters_before, corelog.totals(*COUNTERS))]
         corelog.stop()
         os.sync()
         written = disk_counters()[1] - bytes_before
@@ -82,7 +86,7 @@ def run_row(name, program):
     latencies = {f"ack_{quantile}": result["ack_us"][quantile] / 1e3 for quantile in ("p50", "p99")}
     if result.get("round_trip_us"):
         latencies["round_trip_p99"] = result["round_trip_us"]["p99"] / 1e3
-    return result | latencies | {
+    return result | latencies | dict(zip(COUNTERS, counts)) | {
         "writes_per_s": writes / result["elapsed_s"],
         "amplification": written / (max(1, result["acknowledged"]) * RECORD_BYTES * ZONES),
         "lost": result["errors"] + result.get("unseen_records", 0),
@@ -106,7 +110,7 @@ def print_row(name, build):
                     f"then {cell('idle_cpu', '.1f')}% of a CPU per broker |")
     cpu = f"{cell('cpu_per_record', '.1f')} ({cell('user_cpu_per_record', '.1f')} + {cell('system_cpu_per_record', '.1f')})"
     cells = [cell("records_per_s", ",.0f"), *(cell(field, ",.2f") for field in ("ack_p50", "ack_p99", "round_trip_p99")), cpu,
-             cell("writes_per_s", ",.0f"), cell("amplification", ".2f")]
+             cell("writes_per_s", ",.0f"), cell("amplification", ".2f"), cell("generator_cpus", ".2f")]
     emit(f"| {name}: {WORKLOADS[name][0]} | {build} | " + " | ".join(cells) + " |")
 
 
@@ -127,6 +131,10 @@ def print_targets():
     check("new-topic: records/s, achieved / scheduled", median("new-topic", THIS, "records_per_s"), options_of("new-topic")["rate"], at_least=0.98)
     check("create: % of a CPU per idle broker", median("create", THIS, "idle_cpu"), at_most=2)
     check("cores: bytes written per byte", median("cores", THIS, "amplification"), at_most=1.5)
+    writes, written, messages = (median("cores", THIS, counter) for counter in COUNTERS)
+    check("cores: the brokers' writes per 100 records", writes, 0.01, at_most=10)
+    check("cores: the brokers' bytes per byte", written, RECORD_BYTES, at_most=1.5)
+    check("cores: peer messages per 100 records", messages, 0.01, at_most=20)
     for name in ("C", "D", "D-group"):
         check(f"{name}: ack p99, ms", median(name, THIS, "ack_p99"), at_most=50)
         check(f"{name}: records/s, achieved / scheduled", median(name, THIS, "records_per_s"), STEADY_RATE, at_least=0.98)
@@ -157,7 +165,7 @@ if __name__ == "__main__":
     builds = [(build, program) for build, program in ((THIS, ARGUMENTS.corelog), (PREVIOUS, ARGUMENTS.previous)) if program]
     RESULTS = {}
     emit("| workload | build | records/s | ack p50, ms | ack p99, ms | end-to-end p99, ms | CPU per record, µs (user + system) "
-         "| disk writes/s | bytes written per byte |\n|" + " --- |" * 9)
+         "| disk writes/s | bytes written per byte | CPUs of the generator |\n|" + " --- |" * 10)
     for row_name in ARGUMENTS.only:
         for number in range(ARGUMENTS.rounds):
             # The order alternates, so that a drift of the machine's speed favors neither build.

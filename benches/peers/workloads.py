@@ -55,8 +55,10 @@ def cpu_seconds(pids):
 
 def measure(bootstrap, pids, replicas, seconds, warm_up_seconds=0, **options):
     """Runs franz-go on an existing topic. Adds the CPU time of the brokers `pids` per record and replica, in µs."""
-    before = cpu_seconds(pids)
+    before, generator_before = cpu_seconds(pids), sum(os.times()[2:4])
     result = load(bootstrap, "keyed", duration=f"{seconds}s", warm_up=f"{warm_up_seconds}s", **options)
     copies = max(1, result["acknowledged"]) * replicas
     user, system = ((end - begin) * 1e6 / copies for begin, end in zip(before, cpu_seconds(pids)))
+    # The generator is the only child process that has exited in the meantime.
+    result["generator_cpus"] = (sum(os.times()[2:4]) - generator_before) / result["elapsed_s"]
     return result | {"cpu_per_record": user + system, "user_cpu_per_record": user, "system_cpu_per_record": system}

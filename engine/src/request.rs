@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{LogId, Offset, PartitionId};
+use crate::ids::{CoreIndex, LogId, Offset, PartitionId};
 use crate::objects::{ObjectAction, ObjectResponse, ReferenceBounds};
 use crate::partition::gaps::NextRecord;
 use crate::partition::query::{Query, QueryResponse};
@@ -85,6 +85,11 @@ pub enum Request {
     /// Requires feature level 10.
     #[n(15)]
     FindRecords(#[n(0)] Fetch),
+    /// The publishes of one client request to partitions of this core. The shard passes them to its
+    /// [`Intake`](crate::intake::Intake). The sender chooses the core, so that the move of one partition does not misdirect the
+    /// others. Requires feature level 12.
+    #[n(16)]
+    Publishes(#[n(0)] CoreIndex, #[n(1)] Vec<Publish>),
 }
 
 impl Request {
@@ -92,6 +97,7 @@ impl Request {
     pub fn partition(&self) -> Option<PartitionId> {
         Some(match self {
             Self::Publish(publish) => publish.partition,
+            Self::Publishes(_, publishes) => publishes.first()?.partition,
             Self::Fetch(fetch) | Self::FindRecords(fetch) => fetch.partitions.first()?.partition,
             Self::FindOffset(find) => find.partition,
             Self::FindEpochEnd(find) => find.partition,
@@ -109,6 +115,15 @@ impl Request {
         })
     }
 
+    /// The publishes that the request carries.
+    pub fn publishes(&self) -> &[Publish] {
+        match self {
+            Self::Publish(publish) => core::slice::from_ref(publish),
+            Self::Publishes(_, publishes) => publishes,
+            _ => &[],
+        }
+    }
+
     /// When a broker that sends this request at `now` considers it lost: ten seconds after its own timeout.
     pub fn response_deadline(&self, now: Monotonic) -> Monotonic {
         let timeout = match self {
@@ -119,6 +134,9 @@ impl Request {
         timeout.max(now).plus_ms(10_000)
     }
 }
+
+/// The results of several publishes, in their order.
+pub type PublishResults = Vec<Result<Published, Rejection>>;
 
 /// A response, or an error that applies to the entire request.
 pub type RequestResult = Result<Response, Rejection>;
@@ -172,4 +190,7 @@ pub enum Response {
     /// Response to [`Request::FindRecords`]. Partitions that cannot be read are omitted.
     #[n(14)]
     RecordsFound(#[n(0)] Vec<NextRecord>),
+    /// Response to [`Request::Publishes`].
+    #[n(15)]
+    PublishResults(#[n(0)] PublishResults),
 }

@@ -1,9 +1,11 @@
 //! The accept loop of a listener, which runs until its core stops.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_engine::ids::CoreIndex;
 use corelog_runtime::channel::reply;
 use corelog_runtime::{Accepted, BoundAddress, sleep, spawn_local, timeout};
 
@@ -20,9 +22,10 @@ const ACCEPT_BURST: usize = 16;
 /// A stalled core delays the next burst by at most this long.
 const PING_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Waits until every core has taken the connections sent to it.
-async fn wait_for_cores(shard: &Shard) {
-    let pings = shard.core_senders().iter().filter_map(|core| {
+/// Waits until these cores have taken the connections sent to them.
+async fn wait_for_cores(shard: &Shard, cores: BTreeSet<CoreIndex>) {
+    let pings = cores.into_iter().filter_map(|core| {
+        let core = &shard.core_senders()[usize::from(core.get())];
         let (sender, receiver) = reply();
         core.try_send(ToCore::Ping(sender)).ok().map(|()| receiver)
     });
@@ -31,14 +34,14 @@ async fn wait_for_cores(shard: &Shard) {
     }
 }
 
-/// Listens on this core and calls `on_accept` for every connection.
+/// Listens on this core and calls `on_accept` for every connection. It returns the core that serves the connection.
 ///
 /// # Errors
 /// If `listen(2)` fails, for example because another process started listening after the bind.
 pub fn accept(
     shard: &Rc<Shard>,
     bound: BoundAddress,
-    mut on_accept: impl FnMut(&Rc<Shard>, Accepted) + 'static,
+    mut on_accept: impl FnMut(&Rc<Shard>, Accepted) -> CoreIndex + 'static,
 ) -> io::Result<()> {
     let address = bound.address();
     let listener = bound.listen();
@@ -46,12 +49,17 @@ pub fn accept(
         listener.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))?;
     let shard = Rc::clone(shard);
     spawn_local(async move {
+        let mut recipients = BTreeSet::new();
         for attempt in (1_usize..).take_while(|_| !shard.is_stopping()) {
             if attempt.is_multiple_of(ACCEPT_BURST) {
-                timeout(PING_TIMEOUT, wait_for_cores(&shard)).await;
+                timeout(
+                    PING_TIMEOUT,
+                    wait_for_cores(&shard, std::mem::take(&mut recipients)),
+                )
+                .await;
             }
             match listener.accept().await {
-                Ok(accepted) => on_accept(&shard, accepted),
+                Ok(accepted) => _ = recipients.insert(on_accept(&shard, accepted)),
                 Err(error) => {
                     tracing::warn!(%error, %address, "failed to accept a connection");
                     sleep(ACCEPT_BACKOFF).await;

@@ -33,7 +33,8 @@ use crate::event_loop::{self, CoreAddresses, CoreSetup};
 use crate::http::ConsoleFiles;
 use crate::io_limits::IoLimits;
 use crate::mesh::{
-    CoreSenders, INBOX_MESSAGES_MAX, Inbox, SUPPORT_MESSAGES_MAX, ToCore, ToSupport,
+    CoreSenders, INBOX_BULK_MESSAGES_MAX, INBOX_MESSAGES_MAX, Inbox, SUPPORT_MESSAGES_MAX, ToCore,
+    ToSupport,
 };
 use crate::password_hashing::hash_password_file;
 use crate::randomness::random_id;
@@ -89,6 +90,8 @@ pub struct BrokerOptions {
     pub default_partitions: u32,
     /// The number of group coordinators and of transaction coordinators of a new cluster.
     pub coordinator_partitions: u32,
+    /// The length of a core's inbox from which publishes wait. It must be below [`INBOX_MESSAGES_MAX`]. Only tests change it.
+    pub inbox_bulk_messages: usize,
     /// How long an idle core busy-polls before it sleeps, in microseconds. Applies only if every
     /// core has a dedicated CPU.
     pub busy_poll_us: u64,
@@ -157,6 +160,7 @@ impl BrokerOptions {
             balance_replicas: true,
             default_partitions: 1,
             coordinator_partitions: corelog_engine::limits::OFFSETS_TOPIC_PARTITIONS,
+            inbox_bulk_messages: INBOX_BULK_MESSAGES_MAX,
             busy_poll_us: 0,
             io_backend: IoBackend::Auto,
             io_limits: IoLimits::default(),
@@ -778,6 +782,7 @@ fn build_api_settings(
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),
         resources,
         fetch_sessions_max: options.capacity.fetch_sessions_per_connection,
+        inbox_bulk_messages: options.inbox_bulk_messages,
         commit_window_us: options.io_limits.commit_window_us as u64,
         shared_disk_window_bytes: options.io_limits.shared_disk_window_bytes,
         request_bytes_per_connection: options.io_limits.request_bytes_per_connection,

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use corelog_control::transport::Outcome;
+use corelog_engine::disk::DiskRequest;
 use corelog_net::operations::payloads::Direction;
 
 /// A counter and its labels.
@@ -50,6 +51,8 @@ pub enum Counter {
     Rejected(AdmissionRejection),
     /// A frame, body or response that waited for the memory budget.
     BudgetWait,
+    /// Publishes that waited for room in the inbox of another core.
+    InboxWait,
     /// Publishes that waited together for the commit window.
     CommitWindow,
     /// A Metadata or FindCoordinator response that waited for a leader election.
@@ -62,6 +65,25 @@ pub enum Counter {
     PayloadUrl(Direction, &'static str),
     /// A large payload that the broker streamed, by outcome.
     PayloadTransfer(Direction, &'static str),
+}
+
+/// What a core has asked of its disk and its links. The cost benchmark counts the same.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IoTotals {
+    /// Disk requests that write.
+    pub disk_writes: u64,
+    /// The sum of their [`DiskRequest::device_bytes`].
+    pub disk_bytes: u64,
+    /// Replication messages sent.
+    pub peer_messages: u64,
+}
+
+impl IoTotals {
+    pub(crate) fn count_disk_request(&mut self, request: &DiskRequest) {
+        let bytes = request.device_bytes();
+        self.disk_writes += u64::from(bytes > 0);
+        self.disk_bytes += bytes;
+    }
 }
 
 /// The reason why the broker closed a connection.

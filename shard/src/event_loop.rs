@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::fairness::Share;
+use corelog_engine::ids::CoreIndex;
 use corelog_engine::metadata::Image;
 use corelog_runtime::channel::{Reply, Sender};
 use corelog_runtime::{Accepted, BoundAddress, spawn_local, tenants};
@@ -109,7 +110,7 @@ pub(crate) async fn run(setup: CoreSetup) {
 
 async fn report_floors(shard: Rc<Shard>) {
     while !shard.is_stopping() {
-        shard.report_floors();
+        shard.report_floors().await;
         corelog_runtime::sleep(support::FLOORS_INTERVAL).await;
     }
 }
@@ -150,8 +151,9 @@ impl Server {
         }
         if let Some(bound) = addresses.node {
             let (server, node) = (Rc::clone(self), shard.core().get());
-            accept(shard, bound, move |_, accepted| {
+            accept(shard, bound, move |shard, accepted| {
                 server.serve(accepted, Protocol::Kafka, Some(node));
+                shard.core()
             })?;
         }
         Ok(())
@@ -178,7 +180,9 @@ impl Server {
                     .counters
                     .record_rejection(AdmissionRejection::Connection);
             }
+            let recipient = CoreIndex(index as u16);
             index = (index + 1) % cores.len();
+            recipient
         })
     }
 

@@ -9,11 +9,11 @@
 //!    connection closes. A publish that was sent without a response is reported as having an
 //!    unknown outcome.
 //! 2. The send queue and the number of pending requests are bounded, and one tenant cannot
-//!    exhaust either for the others.
+//!    exhaust either for the others. Each remote core has its own limit of pending requests, so a stalled one affects no other.
 //! 3. A client's request carries its principal, and the receiver's service layer authorizes it again.
 
-use std::cell::RefCell;
-use std::collections::HashMap;
+use std::cell::{RefCell, RefMut};
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::rc::Rc;
 
@@ -41,10 +41,16 @@ use crate::tls::peer::{CONNECT_TIMEOUT, PeerIdentity};
 /// Maximum pending requests per remote core.
 const REQUESTS_MAX: usize = 4_096;
 
+/// The same for all tenants together.
+pub(crate) const PENDING_PER_CORE_MAX: usize = REQUESTS_MAX * 5 / 4;
+
+/// Maximum frames that share a write.
+const WRITE_FRAMES_MAX: usize = 64;
+
 /// Maximum queued frames per remote core.
 pub(crate) const QUEUED_FRAMES_MAX: usize = 1_024;
 
-/// The limits of a connection grow with the remote cores that it serves, up to this many.
+/// The send queue of a connection grows with the remote cores that it serves, up to this many.
 const LIMIT_FACTOR_MAX: usize = 128;
 
 /// The party on whose behalf a request is sent.
@@ -62,6 +68,7 @@ pub enum Origin<'a> {
 #[derive(Debug)]
 struct PendingRequest {
     tenant: TenantId,
+    core: CoreIndex,
     reply: LocalReply<RequestResult>,
 }
 
@@ -71,7 +78,7 @@ struct LeaderConnection {
     frames: Sender<(TenantId, Bytes)>,
     frame_limit: RefCell<SharedLimit>,
     pending: RefCell<HashMap<RequestId, PendingRequest>>,
-    pending_limit: RefCell<SharedLimit>,
+    pending_limits: RefCell<BTreeMap<CoreIndex, SharedLimit>>,
 }
 
 impl LeaderConnection {
@@ -84,7 +91,7 @@ impl LeaderConnection {
             frames,
             frame_limit: RefCell::new(SharedLimit::new(cores * QUEUED_FRAMES_MAX)),
             pending: RefCell::default(),
-            pending_limit: RefCell::new(SharedLimit::new(cores * REQUESTS_MAX)),
+            pending_limits: RefCell::default(),
         };
         (Rc::new(connection), queue)
     }
@@ -99,29 +106,48 @@ impl LeaderConnection {
         is_queued
     }
 
-    /// Queues a request, or returns `None` if the tenant has reached a limit.
+    /// Queues a request for a remote core, or returns `None` if the tenant has reached a limit.
     fn submit(
         &self,
         tenant: TenantId,
+        core: CoreIndex,
         id: RequestId,
         frame: Bytes,
     ) -> Option<LocalReplyReceiver<RequestResult>> {
-        if !self.pending_limit.borrow().fits(tenant, 1) || !self.enqueue(tenant, frame) {
+        if !self.pending_limit(core).fits(tenant, 1) || !self.enqueue(tenant, frame) {
             return None;
         }
-        self.pending_limit.borrow_mut().add(tenant, 1);
+        self.pending_limit(core).add(tenant, 1);
         let (reply, receiver) = local_reply();
-        self.pending
-            .borrow_mut()
-            .insert(id, PendingRequest { tenant, reply });
+        self.pending.borrow_mut().insert(
+            id,
+            PendingRequest {
+                tenant,
+                core,
+                reply,
+            },
+        );
         self.check_invariants();
         Some(receiver)
     }
 
+    fn pending_limit(&self, core: CoreIndex) -> RefMut<'_, SharedLimit> {
+        RefMut::map(self.pending_limits.borrow_mut(), |limits| {
+            limits
+                .entry(core)
+                .or_insert_with(|| SharedLimit::new(REQUESTS_MAX))
+        })
+    }
+
     fn complete(&self, id: RequestId, result: RequestResult) {
         let pending = self.pending.borrow_mut().remove(&id);
-        if let Some(PendingRequest { tenant, reply }) = pending {
-            self.pending_limit.borrow_mut().release(tenant, 1);
+        if let Some(PendingRequest {
+            tenant,
+            core,
+            reply,
+        }) = pending
+        {
+            self.pending_limit(core).release(tenant, 1);
             self.check_invariants();
             // The caller may have been canceled.
             drop(reply.send(result));
@@ -137,7 +163,13 @@ impl LeaderConnection {
     /// Asserts invariant 2 in debug builds.
     fn check_invariants(&self) {
         debug_assert!(
-            self.pending.borrow().len() <= self.pending_limit.borrow().capped_total(),
+            self.pending.borrow().len()
+                <= self
+                    .pending_limits
+                    .borrow()
+                    .values()
+                    .map(SharedLimit::capped_total)
+                    .sum(),
             "invariant 2: a pending request is not counted"
         );
         debug_assert!(
@@ -227,12 +259,14 @@ impl Forwarder {
         };
         let frame = forward::encode_request(message, now);
         let frame = frame.map_err(|_| Rejection::MessageTooLarge)?;
-        connection.submit(tenant, id, frame).ok_or_else(|| {
-            self.context
-                .counters
-                .record_rejection(AdmissionRejection::LinkFull);
-            Rejection::Overloaded
-        })
+        connection
+            .submit(tenant, owner.core, id, frame)
+            .ok_or_else(|| {
+                self.context
+                    .counters
+                    .record_rejection(AdmissionRejection::LinkFull);
+                Rejection::Overloaded
+            })
     }
 
     /// The core of the owner's broker that relays the requests of this core, and that broker's number of cores.
@@ -312,9 +346,13 @@ async fn exchange_frames(
     frames: &Receiver<(TenantId, Bytes)>,
 ) -> io::Error {
     let sending = async {
-        while let Ok((tenant, frame)) = frames.recv().await {
-            connection.frame_limit.borrow_mut().release(tenant, 1);
-            if let Err(error) = stream.write_all_parts(&mut [frame]).await {
+        while let Ok(first) = frames.recv().await {
+            let mut parts = Vec::new();
+            for (tenant, frame) in with_queued(first, frames) {
+                connection.frame_limit.borrow_mut().release(tenant, 1);
+                parts.push(frame);
+            }
+            if let Err(error) = stream.write_all_parts(&mut parts).await {
                 return error;
             }
         }
@@ -336,6 +374,15 @@ async fn exchange_frames(
     futures_lite::future::or(sending, receiving).await
 }
 
+/// The frames for one write: `first`, and those that are already queued behind it.
+pub(crate) fn with_queued<T>(first: T, queue: &Receiver<T>) -> Vec<T> {
+    let queued = std::iter::from_fn(|| queue.try_recv().ok().flatten());
+    std::iter::once(first)
+        .chain(queued)
+        .take(WRITE_FRAMES_MAX)
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -350,7 +397,7 @@ mod tests {
                     connection.frame_limit.borrow_mut().release(sender, 1);
                 }
                 connection
-                    .submit(TenantId(tenant), RequestId(id), Bytes::new())
+                    .submit(TenantId(tenant), CoreIndex(0), RequestId(id), Bytes::new())
                     .is_some()
             };
             assert_eq!((0..9_000).filter(|id| submit(1, *id)).count(), limit);
@@ -358,5 +405,17 @@ mod tests {
             assert_eq!(submit(1, 0), is_sending);
             assert!(submit(2, 9_000));
         }
+    }
+
+    #[test]
+    fn stalled_core_leaves_room_for_the_others() {
+        let (connection, _queue) = LeaderConnection::new(8);
+        let submit = |core, id| {
+            let pending =
+                connection.submit(TenantId(1), CoreIndex(core), RequestId(id), Bytes::new());
+            pending.is_some()
+        };
+        assert_eq!((0..9_000).filter(|id| submit(0, *id)).count(), REQUESTS_MAX);
+        assert!(submit(1, 9_000));
     }
 }

@@ -56,6 +56,9 @@ const MESSAGE_OVERHEAD_BYTES: usize = 256;
 /// Delay before reconnecting to a core.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
+/// A connection is closed after this time without a message, because the two cores no longer share a partition.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Read size while the next frame's length is unknown. One read receives several small frames, and
 /// little of a large frame needs copying.
 const RECEIVE_BYTES: usize = 32 << 10;
@@ -225,7 +228,12 @@ async fn send_messages(stream: &Stream, queue: &RefCell<SendQueue>) -> io::Error
     });
     let mut frames = Frames::default();
     let error = loop {
-        wait_for_message(queue).await;
+        if timeout(IDLE_TIMEOUT, wait_for_message(queue))
+            .await
+            .is_none()
+        {
+            break io::ErrorKind::TimedOut.into();
+        }
         if is_closed.get() {
             break io::ErrorKind::ConnectionAborted.into();
         }

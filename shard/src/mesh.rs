@@ -16,7 +16,7 @@ use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
 };
-use corelog_engine::intake::{PublishResults, WindowId};
+use corelog_engine::intake::{LARGE_PUBLISH_BYTES, WindowId};
 use corelog_engine::lag::LagSeries;
 use corelog_engine::load::{BrokerLoad, Traffic};
 use corelog_engine::log::LogFloors;
@@ -35,7 +35,7 @@ use corelog_runtime::Accepted;
 use corelog_runtime::channel::{Receiver, Reply, Sender};
 
 use crate::connection_limit::Protocol;
-use crate::counters::CounterValues;
+use crate::counters::{CounterValues, IoTotals};
 use crate::disk_queue::QueueDepths;
 use crate::tls::TlsState;
 
@@ -76,7 +76,7 @@ pub enum ToCore {
         /// The publishes, in the order of the request.
         publishes: Vec<Publish>,
         /// The channel for their results.
-        reply: Reply<PublishResults>,
+        reply: Reply<RequestResult>,
         /// The tenant whose share of the core they use.
         share: Share,
         /// When they were sent.
@@ -94,8 +94,8 @@ pub enum ToCore {
     Accepted(Accepted, Protocol),
     /// The TLS files changed.
     Tls(Arc<TlsState>),
-    /// The next record of the metadata log.
-    Metadata(MetadataRecord),
+    /// Committed metadata records, in order. All cores share them, so the sender copies nothing.
+    Metadata(Arc<[MetadataRecord]>),
     /// Replied to once the core has handled all earlier messages and every log is open.
     Barrier(Reply<()>),
     /// The free space level of the disk changed.
@@ -133,6 +133,20 @@ pub enum ToCore {
     Stop(Reply<()>),
     /// Closes the logs and exits.
     Finish,
+}
+
+impl ToCore {
+    /// The key with which a core that is collecting publishes may leave the message in its inbox.
+    pub(crate) fn deferral_key(&self) -> Option<u32> {
+        let Self::Publishes {
+            publishes, share, ..
+        } = self
+        else {
+            return None;
+        };
+        let is_small = |publish: &Publish| publish.batches.bytes().len() < LARGE_PUBLISH_BYTES;
+        publishes.iter().all(is_small).then_some(share.tenant.get())
+    }
 }
 
 /// The status of one core, for metrics, health checks and describe requests.
@@ -186,6 +200,8 @@ pub struct CoreReport {
     pub open_transactions: u64,
     /// The age of the oldest of them, in milliseconds.
     pub oldest_transaction_ms: u64,
+    /// The disk writes and peer messages since the core started.
+    pub io_totals: IoTotals,
     /// Each tenant with its CPU time in nanoseconds and its number of waiting tasks.
     pub tenant_cpu: Vec<QueueUsage>,
     /// Each tenant with its disk traffic in bytes and its number of waiting operations.

@@ -22,7 +22,7 @@ use corelog_runtime::{BoundAddress, Stream, spawn_local};
 use futures_lite::FutureExt;
 
 use crate::acceptor::accept;
-use crate::forwarding::QUEUED_FRAMES_MAX;
+use crate::forwarding::{QUEUED_FRAMES_MAX, with_queued};
 use crate::links::{read_frame, take_frame};
 use crate::service::{Routing, Service};
 use crate::shard::Shard;
@@ -35,7 +35,7 @@ use crate::tls::peer::{self, PeerIdentity};
 pub fn listen(shard: &Rc<Shard>, identity: &PeerIdentity, bound: BoundAddress) -> io::Result<()> {
     let identity = identity.clone();
     accept(shard, bound, move |shard, accepted| {
-        let (shard, identity) = (Rc::clone(shard), identity.clone());
+        let (core, shard, identity) = (shard.core(), Rc::clone(shard), identity.clone());
         spawn_local(async move {
             let served = match accepted.into_stream() {
                 Ok(stream) => serve(&shard, &identity, stream).await,
@@ -46,6 +46,7 @@ pub fn listen(shard: &Rc<Shard>, identity: &PeerIdentity, bound: BoundAddress) -
             }
         })
         .detach();
+        core
     })
 }
 
@@ -91,7 +92,8 @@ async fn serve_requests(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
     let writer = stream.clone();
     let write_task = spawn_local(async move {
         while let Ok(frame) = response_queue.recv().await {
-            if writer.write_all_parts(&mut [frame]).await.is_err() {
+            let mut frames = with_queued(frame, &response_queue);
+            if writer.write_all_parts(&mut frames).await.is_err() {
                 return;
             }
         }
@@ -128,11 +130,11 @@ async fn serve_requests(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
         };
         let (local_id, pending) = match service {
             Some(service) => {
-                let (id, pending) = service.serve_forwarded(*request).await;
+                let (id, pending) = service.serve_forwarded(*request);
                 (id, pending.boxed_local())
             }
             None => {
-                let pending = shard.relay(*request).await;
+                let pending = shard.relay(*request);
                 (
                     Some((pending.owner().core, pending.id())),
                     pending.boxed_local(),

@@ -37,7 +37,7 @@ use corelog_runtime::{clock, sleep, spawn_background, spawn_local, tenants};
 use crate::audit::AuditLog;
 use crate::connection_limit::Protocol;
 use crate::core_context::CoreContext;
-use crate::counters::{AdmissionRejection, ShardCounters};
+use crate::counters::{AdmissionRejection, IoTotals, ShardCounters};
 use crate::disk::Disk;
 use crate::disk_queue::{DiskOperation, DiskQueue, IoClass};
 use crate::forwarding::Forwarder;
@@ -50,6 +50,7 @@ use crate::settings::ApiSettings;
 use crate::stop_signal::StopWait;
 use crate::tls::CoreTls;
 
+mod backlogs;
 mod calls;
 mod fetches;
 mod intake;
@@ -64,7 +65,7 @@ mod watchers;
 
 pub(crate) use fetches::read_parked;
 use intake::Recipient;
-pub use pending::{PendingResponse, PendingResults};
+pub use pending::PendingResponse;
 pub(crate) use tenant_inboxes::TenantInboxes;
 pub use watchers::FetchWatcher;
 
@@ -110,9 +111,11 @@ pub struct Shard {
     sessions: fetches::Sessions,
     timer_deadline: Cell<Option<Monotonic>>,
     cores: CoreSenders,
+    backlogs: backlogs::Backlogs,
     proposals: proposals::ProposalQueue,
     disk: Rc<Disk>,
     disk_queue: RefCell<DiskQueue>,
+    io_totals: RefCell<IoTotals>,
     spare_effects: RefCell<Vec<Effects>>,
     /// Completed once every log is open.
     barriers: RefCell<Vec<Reply<()>>>,
@@ -169,9 +172,11 @@ impl Shard {
             sessions: Default::default(),
             timer_deadline: Cell::new(None),
             cores,
+            backlogs: Default::default(),
             proposals: Default::default(),
             disk: Rc::new(disk),
             disk_queue: RefCell::new(DiskQueue::new(settings.shared_disk_window_bytes)),
+            io_totals: RefCell::default(),
             spare_effects: RefCell::default(),
             barriers: RefCell::default(),
             lag_history: RefCell::default(),
@@ -334,6 +339,7 @@ impl Shard {
 
     /// Sends a message to another replica. A standalone broker has no remote peers.
     fn send_to_peer(self: &Rc<Self>, broker: BrokerId, core: CoreIndex, message: PeerMessage) {
+        self.io_totals.borrow_mut().peer_messages += 1;
         if broker == self.context.settings.broker {
             if let Some(inbox) = self.cores.get(usize::from(core.get())) {
                 let _ = inbox.try_send(ToCore::Peer(message));
@@ -345,6 +351,9 @@ impl Shard {
     }
 
     fn queue_disk_operation(&self, work: DiskOperation) {
+        self.io_totals
+            .borrow_mut()
+            .count_disk_request(&work.request);
         let share = work.share;
         if self.disk_queue.borrow_mut().push(work, clock::monotonic())
             && self.image(Image::has_several_tenants)
@@ -411,6 +420,12 @@ impl Shard {
             Request::Publish(publish) => self.collect(
                 vec![publish],
                 Recipient::Single(responder),
+                share,
+                clock::monotonic(),
+            ),
+            Request::Publishes(_, publishes) => self.collect(
+                publishes,
+                Recipient::Group(responder),
                 share,
                 clock::monotonic(),
             ),
@@ -482,7 +497,11 @@ impl Shard {
             ToCore::Changes(watcher, changes) => self.notify(watcher, changes),
             ToCore::DiskActivity(share) => self.on_disk_activity(share),
             ToCore::CompleteEarly(id, _) => self.complete_early(self.core(), id),
-            ToCore::Metadata(record) => self.step(Event::Metadata(record)),
+            ToCore::Metadata(records) => {
+                for record in records.iter() {
+                    self.step(Event::Metadata(record.clone()));
+                }
+            }
             ToCore::Peer(message) => self.step(Event::Peer(message)),
             ToCore::Control(partition, request) => self.step(Event::Control(partition, request)),
             ToCore::HeartbeatAcked(wall) => self.step(Event::ControllerResponded(wall)),
@@ -580,6 +599,7 @@ impl Shard {
             share_memory_bytes: state.share_memory_bytes(),
             open_transactions,
             oldest_transaction_ms,
+            io_totals: *self.io_totals.borrow(),
             tenant_cpu: tenants::usage(),
             tenant_disk: self.disk_queue.borrow().usage(),
             disk_operations: self.disk_queue.borrow().depths(),
@@ -612,10 +632,9 @@ impl Shard {
     }
 
     /// Passes the floors of this core's logs to the support thread, which stores them.
-    pub(crate) fn report_floors(&self) {
-        let floors = self.context.state.borrow().floors();
-        // If the inbox is full, the previous floors remain valid.
-        let _ = self.context.support.try_send(ToSupport::Floors(floors));
+    pub(crate) async fn report_floors(&self) {
+        let floors = self.context.state.borrow_mut().take_floors();
+        let _ = self.context.support.send(ToSupport::Floors(floors)).await;
     }
 
     /// Whether a request that needs `bytes` is larger than the whole budget. If so, it is counted and logged.
@@ -673,7 +692,12 @@ impl Shard {
         while !self.context.state.borrow().is_stopped() && self.now().monotonic < deadline {
             sleep(Duration::from_millis(1)).await;
         }
-        self.report_floors();
+        // If the support thread has no room for them, the previous floors remain valid.
+        corelog_runtime::timeout(
+            Duration::from_millis(DRAIN_TIMEOUT_MS),
+            self.report_floors(),
+        )
+        .await;
         // Connections close on their own. The wait is bounded in case a client does not read its
         // response.
         let deadline = deadline.min(self.now().monotonic.plus_ms(DRAIN_TIMEOUT_MS));

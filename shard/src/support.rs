@@ -462,6 +462,9 @@ async fn run(
     control.shutdown().await
 }
 
+/// The most metadata records in one message to a core, which applies them without serving clients in between.
+const RECORDS_PER_MESSAGE_MAX: usize = 32;
+
 /// Delivers every metadata record to every core, in order. Records are never dropped, so a slow
 /// core delays the other cores and the control plane.
 async fn distribute(
@@ -493,16 +496,28 @@ async fn distribute(
                 continue;
             }
         };
-        let Some(AppliedRecord { index, record }) = next else {
+        let Some(AppliedRecord { mut index, record }) = next else {
             return;
         };
+        let mut batch = vec![record];
+        while batch.len() < RECORDS_PER_MESSAGE_MAX
+            && let Ok(applied) = records.try_recv()
+        {
+            index = applied.index;
+            batch.push(applied.record);
+        }
+        let batch = Arc::<[_]>::from(batch);
         for core in &support.cores {
-            if core.send(ToCore::Metadata(record.clone())).await.is_err() {
+            if core
+                .send(ToCore::Metadata(Arc::clone(&batch)))
+                .await
+                .is_err()
+            {
                 return;
             }
         }
         // The cleanup's queries must follow the record in each core's inbox.
-        for topic in record.deleted_topics() {
+        for topic in batch.iter().flat_map(|record| record.deleted_topics()) {
             tokio::spawn(Arc::clone(&support).clean_up_topic(topic));
         }
         progress.send_replace(index);

@@ -7,10 +7,9 @@ use corelog_engine::controller::{
     BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
 };
 use corelog_engine::core_state::CoreSettings;
-use corelog_engine::disk::{DiskLevel, DiskReply, DiskRequest, Preallocation};
+use corelog_engine::disk::{DiskLevel, DiskReply, DiskRequest};
 use corelog_engine::effect::Event;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
-use corelog_engine::limits::BLOCK_BYTES;
 use corelog_engine::log::IssuedRequest;
 use corelog_engine::metadata::{Image, MetadataRecord};
 use corelog_engine::tenant::DEFAULT_TENANT;
@@ -237,7 +236,7 @@ impl Cluster {
             Output::Disk(IssuedRequest {
                 operation, request, ..
             }) => {
-                let bytes = written_bytes(&request).next_multiple_of(BLOCK_BYTES as u64);
+                let bytes = request.device_bytes();
                 counts.disk_writes += u64::from(bytes > 0);
                 counts.disk_bytes += bytes;
                 let (after_us, reply) = match request {
@@ -299,19 +298,6 @@ impl Cluster {
                 );
             }
         }
-    }
-}
-
-fn written_bytes(request: &DiskRequest) -> u64 {
-    match request {
-        DiskRequest::Extend {
-            from,
-            to,
-            mode: Preallocation::ZeroFilled,
-            ..
-        } => to.get() - from.get(),
-        DiskRequest::Replace { content, .. } => content.len() as u64,
-        _ => request.write_bytes() as u64,
     }
 }
 

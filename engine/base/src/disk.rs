@@ -300,6 +300,21 @@ impl DiskRequest {
         }
     }
 
+    /// The bytes of records, zeros and small files that the request writes, in whole blocks. Excludes the file system's metadata.
+    pub fn device_bytes(&self) -> u64 {
+        let bytes = match self {
+            Self::Extend {
+                from,
+                to,
+                mode: Preallocation::ZeroFilled,
+                ..
+            } => to.get() - from.get(),
+            Self::Replace { content, .. } => content.len() as u64,
+            _ => self.write_bytes() as u64,
+        };
+        bytes.next_multiple_of(BLOCK_BYTES as u64)
+    }
+
     /// Asserts invariant 1. Called both when a request is issued and when it is executed.
     ///
     /// # Panics

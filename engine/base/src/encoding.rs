@@ -34,6 +34,11 @@ pub fn encoded_bytes(value: &impl Encode<()>) -> usize {
     size
 }
 
+/// For `skip_if` on a flag that was added later, and that is omitted unless it is set.
+pub fn is_false(value: &bool) -> bool {
+    !*value
+}
+
 /// One writer type for both passes of [`encode`], so that each encoder is compiled once.
 enum Sink<'a> {
     Count(&'a mut usize),

@@ -30,6 +30,7 @@ use corelog_batch::BatchHeader;
 use super::batch_check::{add_batch_crc, record_count};
 use super::cursor::Cursor;
 use super::io::LogIo;
+use super::operations::SmallAppend;
 use super::task::{AppendTask, Task};
 use super::{DiskQueue, LogSettings, StepBytes};
 
@@ -267,9 +268,10 @@ impl SegmentAppender {
                 && range.end <= self.extended_to.min(range.start + JOURNALED_BYTES_MAX)
             {
                 let is_tiny = self.mean_write_bytes < ZERO_FILLED_WRITE_BYTES_MAX;
-                queue
-                    .operations()
-                    .mark_small_append(self.durable_position, is_tiny);
+                queue.operations().mark_small_append(SmallAppend {
+                    from: self.durable_position,
+                    is_tiny,
+                });
             }
         }
         if let Some((range, mode)) = self.plan_extension(settings, preallocation_bytes) {

@@ -10,8 +10,16 @@ use hashbrown::HashMap;
 #[derive(Clone, Copy, Debug)]
 struct Operation {
     partition: PartitionId,
-    /// The position of the new bytes, if it is an append that the journal may take over.
-    small_append: Option<u64>,
+    small_append: Option<SmallAppend>,
+}
+
+/// An append that the journal may take over.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SmallAppend {
+    /// The position of the new bytes.
+    pub from: u64,
+    /// Whether the log's writes are so small that their padding is a large part of them.
+    pub is_tiny: bool,
 }
 
 /// Allocates operation ids and tracks the partition of each in-flight operation.
@@ -61,16 +69,15 @@ impl OperationIds {
         Some(self.in_flight.remove(&operation)?.partition)
     }
 
-    /// Marks the latest operation as an append that the journal may take over. Its new bytes start at `position`.
-    /// `is_tiny` means that the log's writes are so small that their padding is a large part of them.
-    pub(super) fn mark_small_append(&mut self, position: u64, is_tiny: bool) {
-        self.tiny_appends += usize::from(is_tiny);
+    /// Marks the latest operation as an append that the journal may take over.
+    pub(super) fn mark_small_append(&mut self, append: SmallAppend) {
+        self.tiny_appends += usize::from(append.is_tiny);
         let latest = self.in_flight.get_mut(&OperationId(self.last));
-        latest.expect("no operation in flight").small_append = Some(position);
+        latest.expect("no operation in flight").small_append = Some(append);
     }
 
-    /// The position that [`OperationIds::mark_small_append`] has recorded.
-    pub(super) fn small_append(&self, operation: OperationId) -> Option<u64> {
+    /// What [`OperationIds::mark_small_append`] has recorded.
+    pub(super) fn small_append(&self, operation: OperationId) -> Option<SmallAppend> {
         self.in_flight.get(&operation)?.small_append
     }
 

@@ -140,6 +140,7 @@ impl SegmentSet {
     }
 
     /// The appender that receives appends.
+    #[inline]
     pub fn active(&self) -> Option<&SegmentAppender> {
         self.appenders.back()
     }
@@ -158,11 +159,13 @@ impl SegmentSet {
         self.iter().map(Segment::bytes).sum()
     }
 
+    #[inline]
     pub fn end(&self) -> Offset {
         let active = self.active();
         active.map_or(self.initial_end, |appender| appender.end().offset)
     }
 
+    #[inline]
     pub fn durable_end(&self) -> Offset {
         let first = self.appenders.front();
         first.map_or(self.initial_end, |appender| appender.durable_end().offset)

@@ -48,6 +48,9 @@ impl FeatureLevel {
 
     /// Heartbeats per link, requests that are forwarded through any core, and any number of transaction coordinators.
     pub const MANY_CORES: Self = Self(11);
+
+    /// Forwarded publishes that share a request, and fetches that skip deleted records.
+    pub const GROUPED_FORWARDING: Self = Self(12);
 }
 
 impl Default for FeatureLevel {
@@ -77,6 +80,6 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::MANY_CORES,
+        max: FeatureLevel::GROUPED_FORWARDING,
     };
 }

@@ -198,18 +198,43 @@ fn check_start(start: &BrokerStart) -> Result<(), DetailedRejection> {
     Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
 }
 
-/// Assigns a broker's replicas to its cores round-robin. No data moves, because paths do not
-/// include the core. A retry log gets the core of its source.
+/// Assigns a broker's replicas to its cores evenly. No data moves, because paths do not include the core. A replica prefers
+/// the index that its partition has on a broker with as many cores. A retry log gets the core of its source.
 fn spread_over_cores(image: &Image, broker: BrokerId, cores: u16) -> MetadataRecord {
+    let sources = image
+        .replicas_on(broker)
+        .filter(|hosted| source_of(image, hosted.id).is_none());
+    let mean = sources.count().div_ceil(cores.into());
+    let mut counts = alloc::vec![0; cores.into()];
+    let is_alike = |other| {
+        other != broker
+            && image
+                .broker(other)
+                .is_some_and(|info| info.cores() == cores)
+    };
+    let mut choose = |partition: &Partition| {
+        let aligned = partition
+            .replicas
+            .iter()
+            .find(|replica| is_alike(replica.broker));
+        let has_room = |core: &usize| {
+            counts
+                .get(*core)
+                .is_some_and(|count| *count < mean + mean / 4)
+        };
+        let aligned = aligned
+            .map(|replica| usize::from(replica.core.0))
+            .filter(has_room);
+        let core = aligned
+            .or_else(|| (0..counts.len()).min_by_key(|core| counts[*core]))
+            .unwrap_or(0);
+        counts[core] += 1;
+        CoreIndex(core as u16)
+    };
     let mut assigned = BTreeMap::new();
-    let place = |HostedReplica { id, .. }| {
-        let next = CoreIndex((assigned.len() % usize::from(cores)) as u16);
-        (
-            id,
-            *assigned
-                .entry(source_of(image, id).unwrap_or(id))
-                .or_insert(next),
-        )
+    let place = |HostedReplica { id, partition, .. }| {
+        let entry = assigned.entry(source_of(image, id).unwrap_or(id));
+        (id, *entry.or_insert_with(|| choose(partition)))
     };
     let placements = image.replicas_on(broker).map(place).collect();
     MetadataRecord::CoresChanged {

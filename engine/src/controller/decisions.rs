@@ -116,8 +116,10 @@ impl<'a> Decisions<'a> {
         let source_core = source
             .and_then(|source| view.image.replica(source, broker))
             .map(|replica| replica.core);
-        let core = view.image.partition(id)?.core_on(broker).or(source_core);
+        let partition = view.image.partition(id)?;
         let loads = Self::loads(&mut self.loads, view, id);
+        let required = partition.core_on(broker).or(source_core);
+        let core = required.or_else(|| loads.core_like_leader(broker, partition));
         loads.assign(broker, core, self.random_id).ok()
     }
 

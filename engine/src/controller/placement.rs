@@ -3,6 +3,9 @@
 //! tenant, then those with the fewest replicas overall. The lower id breaks ties, so placement is
 //! deterministic. If the measured load of the cores is uneven, the partitions of a request take turns,
 //! starting with the least loaded core.
+//!
+//! The replicas of a partition get the same core index unless that would load the cores unevenly. Otherwise the replication
+//! links between two brokers would grow with the square of their cores.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -12,8 +15,8 @@ use super::load_balance::is_uneven;
 use super::pools::{Pool, PoolFit};
 use crate::ids::{BrokerId, CoreIndex, LogId, RandomId};
 use crate::load::ClusterLoad;
-use crate::metadata::Image;
 use crate::metadata::record::{PartitionAssignment, ReplicaAssignment};
+use crate::metadata::{Image, Partition};
 use crate::rejection::{DetailedRejection, Rejection};
 
 /// Load is ignored for a core with this many replicas, plus a quarter, more than the emptiest core. A
@@ -180,6 +183,46 @@ impl<'a> BrokerLoads<'a> {
         Some(CoreIndex(core as u16))
     }
 
+    /// Returns `core`, which another replica has on the broker `other`, unless `broker` has another number of cores or too many
+    /// replicas on that one. It may have a quarter more than the least loaded core, plus `slack`.
+    fn aligned_core(
+        &self,
+        broker: BrokerId,
+        other: BrokerId,
+        core: CoreIndex,
+        slack: u32,
+    ) -> Option<CoreIndex> {
+        let (load, tenant) = (self.brokers.get(&broker)?, &self.tenants[self.tenant]);
+        if load.cores.len() != self.brokers.get(&other)?.cores.len() {
+            return None;
+        }
+        let counts = |core: CoreIndex| {
+            let of_tenant = tenant.cores.get(&(broker, core)).copied().unwrap_or(0);
+            Some([of_tenant, *load.cores.get(usize::from(core.0))?])
+        };
+        let mut pairs = counts(core)?
+            .into_iter()
+            .zip(counts(load.least_loaded_core(broker, tenant)?)?);
+        pairs
+            .all(|(count, least)| count <= least + least / 4 + slack)
+            .then_some(core)
+    }
+
+    /// The core on `broker` for an additional replica of a partition, if it can have the index of the leader's.
+    pub(super) fn core_like_leader(
+        &self,
+        broker: BrokerId,
+        partition: &Partition,
+    ) -> Option<CoreIndex> {
+        let (core, leader) = (
+            partition.core_on(partition.leader)?,
+            self.brokers.get(&partition.leader)?,
+        );
+        // An empty broker receives its replicas in any order, and will have about as many as the leader's.
+        let slack = leader.replicas / leader.cores.len() as u32 / 4;
+        self.aligned_core(broker, partition.leader, core, slack)
+    }
+
     /// Selects the tenant of the following placements.
     pub(super) fn select_tenant(&mut self, tenant: &'a str) {
         self.tenant = tenant;
@@ -245,9 +288,11 @@ impl<'a> BrokerLoads<'a> {
                 "a partition requires at least one replica",
             ));
         };
-        let mut replicas = Vec::with_capacity(brokers.len());
+        let mut replicas: Vec<ReplicaAssignment> = Vec::with_capacity(brokers.len());
         let core = self.choose_core(brokers);
         for &broker in brokers {
+            let leader = replicas.first();
+            let core = core.or_else(|| self.aligned_core(broker, leader?.broker, leader?.core, 0));
             replicas.push(self.assign(broker, core, random_id)?);
         }
         if let Some(load) = self.brokers.get_mut(&leader) {

@@ -180,7 +180,7 @@ impl Subsystems {
             }
             Event::PreallocationLimit(bytes) => partitions.set_preallocation_limit(bytes),
             Event::RemoteGroups(groups) => self.coordinators.set_remote_groups(groups),
-            Event::StorageHeadroom(headroom) => self.shares.set_storage_headroom(headroom),
+            Event::StorageHeadroom(headroom) => self.shares.set_storage_headroom(headroom, cx.env),
             Event::Tick => self.on_tick(cx),
             Event::Stop => {
                 self.fetches.stop(
@@ -333,6 +333,8 @@ impl Subsystems {
         let env = cx.env;
         match request {
             Request::Publish(publish) => self.on_publish(id, publish, cx),
+            // The shard splits a group.
+            Request::Publishes(..) => return Err(Rejection::InvalidRequest),
             Request::Fetch(fetch) => {
                 let sources = &mut Sources {
                     partitions,
@@ -546,10 +548,9 @@ impl Subsystems {
     /// Starts the write of a log's appends. Collects progress that needed no disk I/O, such as a lookup served from the index or a
     /// stop with nothing to write.
     fn poll_log(&mut self, id: PartitionId, cx: &mut CoreContext) {
-        if let Some(replica) = self.partitions.get_mut(id) {
+        let mut progress = Vec::new();
+        if let Some(replica) = self.partitions.poll(id, &mut progress, cx) {
             self.producers.track(replica);
-            let mut progress = Vec::new();
-            replica.store.poll(&mut progress, cx);
             self.on_log_progress(id, progress, cx);
         }
     }
@@ -572,14 +573,18 @@ impl Subsystems {
     }
 
     fn advance_replica(&mut self, id: PartitionId, cx: &mut CoreContext) {
-        if self.partitions.get(id).is_none() {
+        let Some(mut replica) = self.partitions.get_mut(id) else {
             return self.partitions.report_lost_log(id, cx);
+        };
+        for stage in Replica::STAGES {
+            stage(replica, cx);
+            if cx.scheduler.has_events() {
+                self.deliver_events(cx);
+                replica = self.partitions.expect_open(id);
+            }
         }
         cx.scheduler.schedule_poll(id);
-        for stage in Replica::STAGES {
-            stage(self.partitions.expect_open(id), cx);
-            self.deliver_events(cx);
-        }
+        self.partitions.open_queued(cx);
     }
 
     fn deliver_events(&mut self, cx: &mut CoreContext) {

@@ -25,7 +25,7 @@ use crate::ids::{PartitionId, TenantId};
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
-use crate::metadata::Isolation;
+use crate::metadata::{Isolation, Topic};
 use crate::partition::gaps::Scanner;
 use crate::partition::{Partitions, Replica, rejection_of};
 use crate::rejection::Rejection;
@@ -198,13 +198,27 @@ impl Fetches {
         sources: &mut Sources,
         cx: &mut CoreContext,
     ) -> Slot {
-        let requested = state.fetch.partitions[index];
-        let (partition, offset) = (requested.partition, requested.offset);
-        let replica = match sources.partitions.resolve(partition, cx.env) {
+        let requested = &mut state.fetch.partitions[index];
+        let replica = match sources.partitions.resolve(requested.partition, cx.env) {
             Ok(replica) => replica,
             Err(rejection) => return Some(Err(rejection.into())),
         };
+        if requested.skips_deleted {
+            requested.offset = requested.offset.max(replica.store.log_start());
+        }
+        let requested = *requested;
+        let (partition, offset) = (requested.partition, requested.offset);
         if let Some(reader) = state.fetch.reader {
+            // Such a fetch replaces a lookup of the earliest offset.
+            if requested.skips_deleted
+                && cx
+                    .env
+                    .image
+                    .topic(partition.topic)
+                    .is_some_and(Topic::keeps_key_order)
+            {
+                replica.readers.on_lookup(reader, None, cx.now);
+            }
             replica.readers.on_fetch(reader, offset);
         }
         match replica.admit_fetch(&requested, state.fetch.client_zone.as_deref(), cx) {

@@ -222,6 +222,7 @@ pub(super) fn fetch(kind: LogKind, replica: &Replica, offset: Offset, cx: &mut C
         bytes_max: SCAN_READ_BYTES,
         leader_epoch: Some(replica.epoch()),
         last_fetched_epoch: None,
+        skips_deleted: false,
     };
     let request = Request::Fetch(Fetch {
         partitions: vec![partition],

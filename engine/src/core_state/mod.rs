@@ -248,27 +248,30 @@ impl CoreState {
 
     /// The health of this core and of the partitions it leads, as of the last step.
     pub fn health(&self) -> BrokerHealth {
-        let degraded = self
-            .replicas()
-            .filter_map(|replica| replica.degradation(&self.env));
+        let (env, partitions) = (&self.env, &self.subsystems.partitions);
+        let degradation = |replica: &Replica| replica.degradation(env);
+        let degraded = if env.has_control_lease() {
+            partitions.active().filter_map(degradation).collect()
+        } else {
+            partitions.iter().filter_map(degradation).collect()
+        };
         BrokerHealth {
             disk_level: self.env.disk_level,
             has_stalled_core: false,
-            degraded: degraded.collect(),
+            degraded,
         }
     }
 
-    /// The offsets that the logs of this core must reach after any crash.
-    pub fn floors(&self) -> LogFloors {
-        self.replicas()
-            .filter_map(|replica| Some((replica.partition(), replica.store.floor()?)))
-            .collect()
+    /// The offsets that the logs of this core must reach after any crash. It may omit those that an earlier call has returned.
+    pub fn take_floors(&mut self) -> LogFloors {
+        self.subsystems.partitions.take_floors()
     }
 
     /// The write load of this core.
     pub fn load(&self) -> BrokerLoad {
-        let active = self.replicas().filter(|replica| replica.write_load() > 0);
-        BrokerLoad::of_core(active.map(|replica| ReplicaLoad {
+        let active = self.subsystems.partitions.active();
+        let loaded = active.filter(|replica| replica.write_load() > 0);
+        BrokerLoad::of_core(loaded.map(|replica| ReplicaLoad {
             partition: replica.partition(),
             load: replica.write_load(),
             role: self.reported_role(replica),
@@ -301,33 +304,10 @@ impl CoreState {
 
     /// The partitions, stored bytes and groups of each tenant that this core leads.
     pub fn tenant_amounts(&self) -> UsageTable {
-        let (mut table, image) = (UsageTable::default(), self.image());
-        for replica in self
-            .replicas()
-            .filter(|replica| replica.check_leader().is_ok())
-        {
-            let topic = image
-                .topic(replica.partition().topic)
-                .filter(|topic| !topic.is_cluster_wide());
-            if let Some(tenant) =
-                topic.and_then(|topic| image.registry().tenant_named(&topic.tenant))
-            {
-                if topic.is_some_and(|topic| !topic.internal) {
-                    table.add_used(tenant.id, Quota::Partitions, 1);
-                }
-                table.add_used(
-                    tenant.id,
-                    Quota::StoredBytes,
-                    replica.log().retained_bytes(),
-                );
-                let remote = image.remote_log(replica.partition());
-                table.add_used(
-                    tenant.id,
-                    Quota::TieredBytes,
-                    remote.map_or(0, |remote| remote.bytes()),
-                );
-            }
-        }
+        let mut table = UsageTable::default();
+        self.subsystems
+            .partitions
+            .add_amounts(&self.env, &mut table);
         for (tenant, bytes) in self.object_usage() {
             table.add_used(tenant, Quota::PayloadBytes, bytes);
         }

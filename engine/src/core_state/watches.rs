@@ -60,15 +60,10 @@ impl Watches {
         offset: Offset,
         fetched: &Fetched,
     ) -> Option<Offset> {
-        let next = match fetched.batches.last() {
-            Some(chunk) => Offset::from_wire(
-                corelog_batch::batches(chunk.clone())
-                    .last()?
-                    .ok()?
-                    .0
-                    .next_offset(),
-            )?,
-            None => offset,
+        let next = if fetched.batches.is_empty() {
+            offset
+        } else {
+            fetched.next_offset()?
         };
         let end = replica.store.readable_end(fetch.isolation);
         let fits = self.limit.fits(tenant, 1)

@@ -379,7 +379,7 @@ impl Slot {
     fn take_result(&mut self) -> PartitionResult {
         let fetched = self.result.as_mut().map_err(|error| *error)?;
         if let Some(offset) = self.watch.filter(|_| !fetched.batches.is_empty()) {
-            self.requested.offset = offset;
+            (self.requested.offset, self.requested.skips_deleted) = (offset, false);
         }
         Ok(Fetched {
             batches: core::mem::take(&mut fetched.batches),
@@ -389,6 +389,7 @@ impl Slot {
     }
 }
 
-pub(crate) fn total_bytes(chunks: &[Bytes]) -> usize {
+/// The size of fetched batches, in bytes.
+pub fn total_bytes(chunks: &[Bytes]) -> usize {
     chunks.iter().map(Bytes::len).sum()
 }

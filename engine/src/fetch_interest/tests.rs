@@ -63,6 +63,7 @@ impl Broker {
             bytes_max: 1 << 20,
             leader_epoch: None,
             last_fetched_epoch: None,
+            skips_deleted: false,
         });
         let fetch = Fetch {
             partitions: partitions.collect(),

@@ -220,6 +220,7 @@ impl Probe {
                     bytes_max: SCAN_BYTES,
                     leader_epoch: None,
                     last_fetched_epoch: None,
+                    skips_deleted: false,
                 };
                 ProbeRequest::FindRecords(search_read(vec![requested], isolation, now))
             }

@@ -279,12 +279,8 @@ pub struct OffsetFetch {
     #[n(1)]
     pub partitions: Option<Vec<PartitionId>>,
     /// Whether the request fails while a transaction may change one of the offsets (KIP-447).
-    #[cbor(n(2), skip_if = "is_false")]
+    #[cbor(n(2), skip_if = "crate::encoding::is_false")]
     pub requires_stable: bool,
-}
-
-fn is_false(value: &bool) -> bool {
-    !value
 }
 
 /// The response to a [`GroupAction`].

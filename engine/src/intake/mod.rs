@@ -22,15 +22,18 @@ use crate::ids::TenantId;
 use crate::invariants::invariant;
 use crate::metadata::Image;
 use crate::rejection::Rejection;
-use crate::request::{Publish, Published, Request, RequestId, RequestResult, Response};
+use crate::request::{Publish, PublishResults, Request, RequestId, RequestResult, Response};
 use crate::time::Monotonic;
 
 /// A publish of this many bytes gains nothing from waiting, and is handled while it is still in the CPU's cache.
 pub const LARGE_PUBLISH_BYTES: usize = 64 << 10;
 
+/// The most publishes that a group may have.
+pub const GROUP_PUBLISHES_MAX: usize = 1 << INDEX_BITS;
+
 /// The size at which waiting publishes are handled at once.
 const STEP_MAX: StepSize = StepSize {
-    publishes: 1 << INDEX_BITS,
+    publishes: GROUP_PUBLISHES_MAX,
     bytes: 1 << 20,
 };
 /// The same while several tenants use the core, whose time slices must stay short.
@@ -51,9 +54,6 @@ struct StepSize {
     publishes: usize,
     bytes: usize,
 }
-
-/// The results of a group, in the order of its publishes.
-pub type PublishResults = Vec<Result<Published, Rejection>>;
 
 /// Whether a sender must add nothing to a group of this many publishes and bytes.
 pub fn is_group_full(image: &Image, publishes: usize, bytes: usize) -> bool {
@@ -142,7 +142,7 @@ impl<R> Intake<R> {
     /// Adds a group.
     ///
     /// # Panics
-    /// If it is empty, or has more than 1,024 publishes.
+    /// If it is empty, or has more than [`GROUP_PUBLISHES_MAX`] publishes.
     pub fn add(&mut self, publishes: Vec<Publish>, recipient: R, arrival: Arrival) -> Decision {
         let Arrival {
             tenant,
@@ -152,7 +152,7 @@ impl<R> Intake<R> {
         let count = publishes.len();
         invariant!(
             3,
-            (1..=STEP_MAX.publishes).contains(&count),
+            (1..=GROUP_PUBLISHES_MAX).contains(&count),
             "a group has {count} publishes"
         );
         self.drop_idle_tenants(at);
@@ -253,7 +253,7 @@ impl<R> Intake<R> {
     ) -> Option<(R, PublishResults)> {
         let (number, index) = (
             (id.0 & !GROUP_FLAG) >> INDEX_BITS,
-            id.0 as usize % STEP_MAX.publishes,
+            id.0 as usize % GROUP_PUBLISHES_MAX,
         );
         let group = self
             .groups

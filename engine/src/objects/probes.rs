@@ -137,6 +137,7 @@ impl Probes {
                 bytes_max: READ_BYTES,
                 leader_epoch: Some(probe.epoch),
                 last_fetched_epoch: None,
+                skips_deleted: false,
             }],
             bytes_min: 0,
             bytes_max: READ_BYTES,

@@ -246,6 +246,7 @@ mod tests {
             bytes_max: 1,
             leader_epoch: None,
             last_fetched_epoch: None,
+            skips_deleted: false,
         };
         Scanner::new(ReadCommitted).next_record(&requested, &fetched)
     }

@@ -453,8 +453,7 @@ impl Role {
     /// publishes.
     pub(super) fn check_control_lease(&self, env: &Environment) -> Result<(), Rejection> {
         self.check_lease(env)?;
-        let elapsed_ms = env.now.monotonic.ms_since(env.controller_responded_at);
-        if self.leads_other_voters() && elapsed_ms > env.settings.replication.control_lease_ms {
+        if !env.has_control_lease() && self.leads_other_voters() {
             Err(Rejection::NotLeader)
         } else {
             Ok(())

@@ -109,6 +109,7 @@ impl Replica {
     pub(super) fn on_log_initialized(&mut self, cx: &mut Context) {
         self.store.refresh_initialized(cx.env);
         if self.is_unreplicated() {
+            cx.scheduler.schedule_poll(self.partition());
             self.on_high_watermark(cx)
         } else {
             self.invalidate_role(cx)

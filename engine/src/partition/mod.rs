@@ -32,6 +32,7 @@ mod election;
 mod epochs;
 mod follower;
 pub mod gaps;
+mod idle;
 mod leader;
 mod lifecycle;
 pub mod mirror;
@@ -136,6 +137,8 @@ pub struct Replica {
     reserved_bytes: usize,
     /// The size of the producer table when the core last accounted for it. `None` after maintenance, which can age the table.
     tracked_producers: Option<usize>,
+    /// Set while the core's reports skip the replica.
+    idle_summary: Option<Box<idle::Summary>>,
 }
 
 /// Derives log settings from a topic's settings and the defaults in `base`.
@@ -233,6 +236,7 @@ impl Replica {
             wake_at: None,
             reserved_bytes: 0,
             tracked_producers: None,
+            idle_summary: None,
         }
     }
 

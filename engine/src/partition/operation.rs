@@ -172,6 +172,10 @@ pub struct FetchPartition {
     /// The epoch of the last record that the caller fetched, for divergence detection (KIP-595).
     #[n(4)]
     pub last_fetched_epoch: Option<LeaderEpoch>,
+    /// Whether an offset below the log start stands for the log start, instead of being an error. A broker below feature
+    /// level 12 ignores it.
+    #[cbor(n(5), skip_if = "crate::encoding::is_false")]
+    pub skips_deleted: bool,
 }
 
 /// One partition of a fetch response.
@@ -223,6 +227,20 @@ impl Fetched {
     /// The last stable offset.
     pub fn stable_end(&self) -> Offset {
         self.last_stable_offset.unwrap_or(self.high_watermark)
+    }
+
+    /// The offset that follows the last batch, if there is one.
+    pub fn next_offset(&self) -> Option<Offset> {
+        let last = corelog_batch::batches(self.batches.last()?.clone()).last()?;
+        Offset::from_wire(last.ok()?.0.next_offset())
+    }
+
+    /// The offset up to which a reader with this isolation may read.
+    pub fn readable_end(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::ReadCommitted => self.stable_end(),
+            Isolation::ReadUncommitted => self.high_watermark,
+        }
     }
 
     /// The filter that hides the markers and the aborted batches of this response.

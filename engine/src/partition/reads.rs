@@ -324,7 +324,7 @@ impl Replica {
             let behind = behind.filter(|follower| !follower.is_in_sync(&env.link_contacts, now));
             lagging.extend(behind.map(|follower| follower.log_id));
         }
-        // The metadata is looked up last, because this runs for every replica twice a second.
+        // The metadata is looked up last, because this runs for every active replica twice a second.
         let is_degraded = !is_available || !lagging.is_empty();
         (is_degraded && self.store.is_assigned_leader(env)).then(|| DegradedPartition {
             partition: self.partition(),

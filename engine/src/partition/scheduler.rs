@@ -4,6 +4,7 @@
 //! 1. No event, poll or protocol step is left over at the end of a step.
 
 use alloc::collections::{BTreeSet, VecDeque};
+use core::cmp::Ordering;
 
 use crate::ids::{Offset, PartitionId};
 use crate::invariants::invariant;
@@ -56,14 +57,32 @@ pub(crate) enum PartitionEvent {
     Closed,
 }
 
+/// A sorted set that is emptied in every step. Most insertions are at its end, where they cost less than in a tree.
+#[derive(Debug, Default)]
+struct WorkSet(VecDeque<PartitionId>);
+
+impl WorkSet {
+    fn insert(&mut self, id: PartitionId) {
+        match self.0.back().map(|last| last.cmp(&id)) {
+            None | Some(Ordering::Less) => self.0.push_back(id),
+            Some(Ordering::Equal) => {}
+            Some(Ordering::Greater) => {
+                if let Err(index) = self.0.binary_search(&id) {
+                    self.0.insert(index, id);
+                }
+            }
+        }
+    }
+}
+
 /// Work queues by partition. An entry can outlive the replica that added it.
 #[derive(Debug, Default)]
 pub(crate) struct Scheduler {
     events: VecDeque<(PartitionId, PartitionEvent)>,
     /// Logs used in this step, which may have completed an operation without disk I/O.
-    logs_to_poll: BTreeSet<PartitionId>,
+    logs_to_poll: WorkSet,
     /// Replicas that may be able to make progress in this step.
-    dirty: BTreeSet<PartitionId>,
+    dirty: WorkSet,
     timers: BTreeSet<(Monotonic, PartitionId)>,
     /// Replicas with pending publishes or deletions, which can time out.
     waiting: BTreeSet<PartitionId>,
@@ -75,6 +94,10 @@ impl Scheduler {
         self.events.push_back((id, event));
     }
 
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
     pub fn next_event(&mut self) -> Option<(PartitionId, PartitionEvent)> {
         self.events.pop_front()
     }
@@ -84,7 +107,7 @@ impl Scheduler {
     }
 
     pub fn next_poll(&mut self) -> Option<PartitionId> {
-        self.logs_to_poll.pop_first()
+        self.logs_to_poll.0.pop_front()
     }
 
     pub fn mark_dirty(&mut self, id: PartitionId) {
@@ -92,7 +115,7 @@ impl Scheduler {
     }
 
     pub fn next_dirty(&mut self) -> Option<PartitionId> {
-        self.dirty.pop_first()
+        self.dirty.0.pop_front()
     }
 
     pub(super) fn arm_timer(&mut self, id: PartitionId, due: Monotonic) {
@@ -152,13 +175,13 @@ impl Scheduler {
         );
         invariant!(
             1,
-            self.logs_to_poll.is_empty(),
+            self.logs_to_poll.0.is_empty(),
             "{:?} are not polled",
             self.logs_to_poll
         );
         invariant!(
             1,
-            self.dirty.is_empty(),
+            self.dirty.0.is_empty(),
             "{:?} have not advanced",
             self.dirty
         );

@@ -21,6 +21,7 @@ use core::ops::{Bound, RangeInclusive};
 
 use super::Replica;
 use super::core_move::CoreMove;
+use super::idle::Activity;
 use super::protocol::{ControlRequest, ReplicaReport};
 use super::reopen::FailedLogs;
 use crate::context::{Context, Environment, PartitionEffect, Resources};
@@ -28,9 +29,10 @@ use crate::disk::{DiskResult, OperationId};
 use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, RequestId, TopicId};
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{CONCURRENT_RECOVERIES_MAX, DELETIONS_WAITING_MAX};
-use crate::log::{LogError, LogPhase, LogProgress, PreallocationBudget};
+use crate::log::{LogError, LogFloors, LogPhase, LogProgress, PreallocationBudget};
 use crate::metadata::Applied;
 use crate::partition_map::PartitionMap;
+use crate::quota::UsageTable;
 use crate::rejection::Rejection;
 use crate::report::Report;
 
@@ -50,6 +52,7 @@ pub(crate) struct Partitions {
     /// The replicas in `removing` whose removal waits until the metadata marks them lost.
     retained: BTreeSet<PartitionId>,
     failed_logs: FailedLogs,
+    activity: Activity,
     moving: Option<CoreMove>,
     preallocation: PreallocationBudget,
     /// The start of the next maintenance pass.
@@ -69,6 +72,7 @@ impl Partitions {
             lost_logs: BTreeMap::new(),
             retained: BTreeSet::new(),
             failed_logs: FailedLogs::default(),
+            activity: Activity::default(),
             moving: None,
             preallocation: PreallocationBudget::new(settings.preallocation),
             maintenance_cursor: Bound::Unbounded,
@@ -118,6 +122,35 @@ impl Partitions {
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Replica> {
         self.replicas.iter().map(|(_, replica)| &**replica)
+    }
+
+    /// The replicas that may have load, or be degraded while the core has its control lease.
+    pub fn active(&self) -> impl Iterator<Item = &Replica> {
+        self.activity.active().map(|id| &*self.replicas[&id])
+    }
+
+    /// Adds the partitions and bytes of each tenant's leaders to `table`.
+    pub fn add_amounts(&self, env: &Environment, table: &mut UsageTable) {
+        self.activity.add_amounts(&self.replicas, env, table);
+    }
+
+    /// The floors that may have changed since the last call.
+    pub fn take_floors(&mut self) -> LogFloors {
+        self.activity.take_floors(&self.replicas).collect()
+    }
+
+    /// Starts the write of a log's appends, and collects the operations that have completed without disk I/O. Every change of a
+    /// replica schedules this.
+    pub fn poll(
+        &mut self,
+        id: PartitionId,
+        progress: &mut Vec<LogProgress>,
+        cx: &mut Context,
+    ) -> Option<&mut Replica> {
+        let replica = self.replicas.get_mut(&id)?;
+        replica.store.poll(progress, cx);
+        self.activity.review(replica, cx.env);
+        Some(replica)
     }
 
     /// The open replica that follows `id`.
@@ -196,6 +229,7 @@ impl Partitions {
             let is_new = self.replicas.insert(id, replica.into()).is_none();
             assert!(is_new, "partition {id} was opened twice");
             self.recovering.insert(id);
+            self.activity.on_opened(id);
         }
     }
 
@@ -232,6 +266,7 @@ impl Partitions {
                     }
                     replica.follow_remote_start(cx);
                     replica.advance_deletions(cx);
+                    cx.scheduler.schedule_poll(*id);
                 }
             }
             Applied::Leaders(changed) => changed.iter().for_each(|id| self.on_elected(*id, cx)),
@@ -374,6 +409,8 @@ impl Partitions {
         // An unreplicated partition may have gained replicas while its log was opening.
         if !replica.is_unreplicated() || replica.is_role_stale {
             cx.scheduler.mark_dirty(id);
+        } else if replica.idle_summary.is_some() {
+            cx.scheduler.schedule_poll(id);
         }
         match progress {
             LogProgress::Recovered(recovered) => {
@@ -481,6 +518,7 @@ impl Partitions {
 
     fn close(&mut self, id: PartitionId, rejection: Rejection, cx: &mut Context) -> Box<Replica> {
         let mut replica = self.replicas.remove(&id).expect("the replica is not open");
+        self.activity.on_closed(&mut replica);
         replica.close(rejection, cx);
         self.moving.take_if(|moving| moving.partition == id);
         self.recovering.remove(&id);
@@ -573,6 +611,7 @@ impl Partitions {
         self.maintenance_cursor =
             self.replicas
                 .update_page(self.maintenance_cursor, MAINTENANCE_LOGS_MAX, maintain);
+        self.activity.maintain(&mut self.replicas, cx.env);
     }
 
     /// Starts a clean shutdown of all logs.
@@ -636,6 +675,7 @@ impl Partitions {
     ) {
         let scheduler = &resources.scheduler;
         self.replicas.check_invariants();
+        self.activity.check_invariants(&self.replicas, env, checker);
         self.preallocation.check_invariants(checker);
         let (mut tail_bytes, mut deletions, mut peer_reads) = (0, 0, 0);
         for replica in checker.walk(self.iter()) {

@@ -177,6 +177,7 @@ impl BrokerBucket {
             let delay_ms = deficit * 1e3 / self.limit.tokens_per_s as f64;
             grant.delay_ms = (delay_ms as u64).saturating_add(1);
         }
+        grant.waiting_cores = self.waiting.len() as u64;
         grant.is_contended = now < self.contended_until;
         grant
     }

@@ -142,7 +142,13 @@ impl CoreBucket {
     }
 
     fn denied_until(&self) -> Monotonic {
-        let delay_ms = self.last_grant.delay_ms.clamp(5, RETRY_MS_MAX);
+        // However many cores wait, they ask the broker about once per millisecond.
+        let TokenGrant {
+            delay_ms,
+            waiting_cores,
+            ..
+        } = self.last_grant;
+        let delay_ms = delay_ms.max(waiting_cores).clamp(5, RETRY_MS_MAX);
         self.granted_at.plus_ms(delay_ms)
     }
 

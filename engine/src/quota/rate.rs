@@ -120,6 +120,8 @@ pub struct TokenGrant {
     pub(super) is_contended: bool,
     /// A lower bound on the time until the next grant, in milliseconds.
     pub(super) delay_ms: u64,
+    /// The cores that wait for tokens.
+    pub(super) waiting_cores: u64,
     /// The tokens that an idle core may keep.
     pub(super) reserve: u64,
 }

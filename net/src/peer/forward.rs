@@ -105,6 +105,11 @@ fn map_deadline(
     };
     match &mut **request {
         Request::Publish(publish) => publish.deadline = convert(publish.deadline),
+        Request::Publishes(_, publishes) => {
+            for publish in publishes {
+                publish.deadline = convert(publish.deadline);
+            }
+        }
         Request::Fetch(fetch) => fetch.wait_until = convert(fetch.wait_until),
         Request::ShareFetch(fetch) => fetch.wait_until = convert(fetch.wait_until),
         _ => {}

@@ -135,11 +135,19 @@ impl<T> Sender<T> {
     /// # Errors
     /// Returns the message if the channel is full or closed.
     pub fn try_send(&self, message: T) -> Result<(), SendError<T>> {
+        self.try_send_with_key(message, None)
+    }
+
+    /// Like [`Self::try_send`], but does not wake a receiver that defers `key`.
+    ///
+    /// # Errors
+    /// Returns the message if the channel is full or closed.
+    pub fn try_send_with_key(&self, message: T, key: Option<u32>) -> Result<(), SendError<T>> {
         self.sender.try_send(message).map_err(|error| match error {
             flume::TrySendError::Full(message) => SendError::Full(message),
             flume::TrySendError::Disconnected(message) => SendError::Closed(message),
         })?;
-        self.wake();
+        self.wake_unless_deferred(key);
         Ok(())
     }
 
@@ -159,14 +167,18 @@ impl<T> Sender<T> {
     pub async fn send_with_key(&self, message: T, key: Option<u32>) -> Result<(), SendError<T>> {
         let sent = self.sender.send_async(message).await;
         sent.map_err(|error| SendError::Closed(error.0))?;
-        // The key is read after the message was queued, which establishes the invariant.
+        self.wake_unless_deferred(key);
+        Ok(())
+    }
+
+    /// The key is read after the message was queued, which establishes the invariant.
+    fn wake_unless_deferred(&self, key: Option<u32>) {
         let is_deferred = self.bell.as_ref().zip(key).is_some_and(|(bell, key)| {
             bell.deferred_key.load(Ordering::SeqCst) == key.into() && self.len() < bell.deferred_max
         });
         if !is_deferred {
             self.wake();
         }
-        Ok(())
     }
 
     /// Lets the messages with this key wait until [`Self::resume`], or until another message wakes the receiver. It replaces

@@ -32,7 +32,9 @@ use super::context::{RequestContext, entry_work, next_request_number, offload_if
 use super::decoder::BatchDecoder;
 use super::{payloads, share};
 use crate::reservation::Reservation;
-use crate::service::{Consumer, Delivery, FetchParameters, NextRecords, ReadPosition};
+use crate::service::{
+    Consumer, Delivery, FetchParameters, NextRecords, ReadPosition, is_retriable,
+};
 
 /// Once this many sources of withheld partitions have messages for a reader, the others are left to its later fetches.
 const SEARCHED_SOURCES_MAX: usize = 16;
@@ -371,11 +373,24 @@ async fn read_visible(
 ) -> ReadResult {
     let now = || context.shard.now().monotonic;
     let deadline = wait_until.max(now().plus_ms(TRANSACTION_WAIT_MS_MIN));
-    let mut previous = None;
+    let (mut previous, mut has_awaited_leaders) = (None, false);
     loop {
         let mut read = read_from(context, request, consumer, planned, starts, wait_until).await;
         if !read.messages.is_empty() {
             return read;
+        }
+        // The partitions may be new or failing over, and a lookup waits for their leaders.
+        let unresolved = (0..).zip(&read.partitions).filter(|(index, part)| {
+            let lacks_leader = part.rejection.as_ref().is_some_and(|(rejection, _)| {
+                is_retriable(*rejection) || *rejection == Rejection::RequestTimedOut
+            });
+            lacks_leader && part.next_offset.is_none() && starts[*index].is_ok()
+        });
+        let queries = Vec::from_iter(unresolved.map(|(index, _)| (index, OffsetQuery::Earliest)));
+        if !queries.is_empty() && !std::mem::replace(&mut has_awaited_leaders, true) {
+            drop(read);
+            look_up_starts(context, request, queries, starts).await;
+            continue;
         }
         if read
             .partitions
@@ -409,14 +424,17 @@ async fn read_from(
     starts: &[Result<(PartitionId, Offset), Rejection>],
     wait_until: Monotonic,
 ) -> ReadResult {
-    let entry = |(partition, offset)| FetchPartition {
+    let entry = |part: &PlannedFetch, (partition, offset)| FetchPartition {
         partition,
         offset,
         bytes_max: request.bytes_max,
         leader_epoch: None,
         last_fetched_epoch: None,
+        skips_deleted: part.start == FetchStart::Earliest,
     };
-    let requested: Vec<_> = starts.iter().map(|start| start.map(entry)).collect();
+    let starts_by_part = planned.iter().zip(starts);
+    let requested =
+        Vec::from_iter(starts_by_part.map(|(part, start)| start.map(|start| entry(part, start))));
     let parameters = FetchParameters {
         consumer,
         bytes_min: 1,
@@ -637,18 +655,20 @@ fn reader_id(request: &FetchRequest) -> Option<ReaderId> {
     Some(ReaderId::of_member(&fence.member_id))
 }
 
-/// Resolves the partition id and start offset of each planned fetch.
+/// Resolves the partition id and start offset of each planned fetch. For [`FetchStart::Earliest`], the offset may be below the log start.
 async fn resolve_starts(
     context: &RequestContext,
     planned: &[PlannedFetch],
     request: &FetchRequest,
 ) -> Vec<Result<(PartitionId, Offset), Rejection>> {
-    let mut starts = Vec::with_capacity(planned.len());
-    let mut lookups = Vec::new();
+    // A group may never commit an offset in an idle partition, and a lookup would visit its core in every fetch.
+    let may_skip_deleted = context.service.fetcher().can_skip_deleted();
+    let (mut starts, mut queries) = (Vec::with_capacity(planned.len()), Vec::new());
     for (index, part) in planned.iter().enumerate() {
         consume_budget().await;
         let (offset, query) = match part.start {
             FetchStart::At(offset) => (offset, None),
+            FetchStart::Earliest if may_skip_deleted => (Offset::ZERO, None),
             FetchStart::Earliest => (Offset::ZERO, Some(OffsetQuery::Earliest)),
             FetchStart::Latest => (Offset::ZERO, Some(OffsetQuery::Latest)),
         };
@@ -657,24 +677,35 @@ async fn resolve_starts(
             .partitions()
             .find(&part.topic, part.partition.get());
         starts.push(partition.map(|partition| (partition, offset)));
-        if let (Ok(partition), Some(query)) = (partition, query) {
-            let lookup = FindOffset {
-                partition,
-                query,
-                leader_epoch: None,
-                isolation: request.isolation,
-                reader: reader_id(request),
-            };
-            lookups.push((index, lookup));
-        }
+        queries.extend(query.map(|query| (index, query)));
     }
+    look_up_starts(context, request, queries, &mut starts).await;
+    starts
+}
+
+/// Replaces the offsets at the given indexes of `starts`. Each lookup waits until its partition has a leader.
+async fn look_up_starts(
+    context: &RequestContext,
+    request: &FetchRequest,
+    queries: Vec<(usize, OffsetQuery)>,
+    starts: &mut [Result<(PartitionId, Offset), Rejection>],
+) {
+    let lookups = Vec::from_iter(queries.into_iter().filter_map(|(index, query)| {
+        let lookup = FindOffset {
+            partition: starts[index].ok()?.0,
+            query,
+            leader_epoch: None,
+            isolation: request.isolation,
+            reader: reader_id(request),
+        };
+        Some((index, lookup))
+    }));
     let operations = lookups.iter().map(|(_, lookup)| Ok(*lookup));
     let results = context.service.partitions().call_each(operations).await;
     for ((index, lookup), found) in lookups.into_iter().zip(results) {
         let offset = found.and_then(|found| found.offset.ok_or(Rejection::OffsetNotAvailable));
         starts[index] = offset.map(|offset| (lookup.partition, offset));
     }
-    starts
 }
 
 /// Decodes the fetched batches and builds each partition's entry in the response.
@@ -688,7 +719,13 @@ async fn decode_partitions(
     let mut partitions = Vec::with_capacity(planned.len());
     for ((part, start), read) in planned.iter().zip(starts).zip(parts) {
         consume_budget().await;
-        let start = start.ok().map(|(_, offset)| offset);
+        let mut start = start.ok().map(|(_, offset)| offset);
+        if part.start == FetchStart::Earliest {
+            start = match &read {
+                Ok(read) => start.max(Some(read.log_start_offset)),
+                Err(_) => start.filter(|offset| *offset > Offset::ZERO),
+            };
+        }
         let mut fetched = FetchedPartition {
             topic: part.topic.clone(),
             partition: part.partition,

@@ -116,6 +116,7 @@ mod tests {
             share_memory_bytes: 0,
             open_transactions: 0,
             oldest_transaction_ms: 0,
+            io_totals: Default::default(),
             tenant_cpu: Vec::new(),
             tenant_disk: Vec::new(),
             disk_operations: crate::disk_queue::QueueDepths {

@@ -122,6 +122,7 @@ fn resolve(call: &Call, entry: &RequestedPartition) -> Result<FetchPartition, Re
         bytes_max: entry.bytes_max,
         leader_epoch: entry.leader_epoch,
         last_fetched_epoch: entry.last_fetched_epoch,
+        skips_deleted: false,
     })
 }
 

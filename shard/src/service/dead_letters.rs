@@ -449,6 +449,7 @@ impl DeadLetters<'_> {
             bytes_max,
             leader_epoch: None,
             last_fetched_epoch: None,
+            skips_deleted: false,
         };
         let parameters = FetchParameters {
             consumer: Consumer::Unknown,

@@ -17,9 +17,7 @@ use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::metadata::{FeatureLevel, Isolation};
 use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{
-    Fetch, FetchPartition, FetchRejection, Fetched, Request, ResponseLimit,
-};
+use corelog_engine::request::{Fetch, FetchPartition, FetchRejection, Fetched, Request};
 use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
 use corelog_runtime::tenants::consume_budget;
@@ -120,6 +118,12 @@ pub struct Fetcher<'a> {
 }
 
 impl Fetcher<'_> {
+    /// Whether all brokers honor [`FetchPartition::skips_deleted`].
+    pub fn can_skip_deleted(self) -> bool {
+        let level = self.service.shard.image(|image| image.feature_level());
+        level >= FeatureLevel::GROUPED_FORWARDING
+    }
+
     /// Reads from partitions, waiting for data if there is none. An entry that is already an error
     /// keeps its position, and any error ends the wait. If the egress quota does not admit the fetch,
     /// every partition fails with [`Rejection::Throttled`].
@@ -288,7 +292,6 @@ impl Fetcher<'_> {
             Consumer::Session(session) => (None, Some(session)),
             Consumer::Unknown => (None, None),
         };
-        let is_watched = watched.is_some();
         let parts = match watched {
             Some(parts) => parts,
             None => {
@@ -297,21 +300,13 @@ impl Fetcher<'_> {
             }
         };
         let mut read_checker = ReadChecker::default();
-        // Every core may return one oversized batch, so the limit is applied again to the total.
-        let mut limit = ResponseLimit::new(whole.bytes_max);
         for (RoutedPartition { index, entry, .. }, mut result) in routed.into_iter().zip(parts) {
             if self.service.is_revocable()
                 && let Err(rejection) = read_checker.check(self.service, entry.partition).await
             {
                 result = Err(FetchRejection::from(rejection));
             }
-            if let Ok(fetched) = &mut result {
-                limit.apply(fetched);
-            }
             results[index] = result;
-        }
-        if is_watched {
-            self.service.shard.count_bytes_out(limit.bytes());
         }
         results
     }
@@ -326,7 +321,7 @@ impl Fetcher<'_> {
     ) -> Vec<PartitionResult> {
         let shard = &self.service.shard;
         let has_sessions = shard.image(|image| image.feature_level() >= FeatureLevel::MANY_CORES);
-        let session = session.filter(|_| has_sessions && shard.now().monotonic < fetch.wait_until);
+        let session = session.filter(|_| has_sessions);
         let merged = session
             .map(|_| self.merge_cores(&mut owners))
             .unwrap_or_default();
@@ -408,7 +403,8 @@ fn count_records(
         let (Ok(entry), Ok(fetched)) = (entry, fetched) else {
             continue;
         };
-        let (mut next, mut visibility) = (entry.offset.get(), fetched.visibility());
+        let start = entry.offset.max(fetched.log_start_offset);
+        let (mut next, mut visibility) = (start.get(), fetched.visibility());
         for (header, batch) in fetched.batches.iter().cloned().flat_map(batches).flatten() {
             let end = u64::try_from(header.next_offset()).unwrap_or(0).max(next);
             if visibility.is_visible(&header, &batch) {
@@ -417,11 +413,7 @@ fn count_records(
             }
             next = end;
         }
-        let readable_end = match isolation {
-            Isolation::ReadCommitted => fetched.stable_end(),
-            Isolation::ReadUncommitted => fetched.high_watermark,
-        };
-        has_more |= next < readable_end.get();
+        has_more |= next < fetched.readable_end(isolation).get();
     }
     (records, has_more)
 }

@@ -12,7 +12,7 @@ impl Service {
     ///
     /// The sender has authorized the request, so a denial means that one of the two brokers has
     /// older metadata. The error is therefore retriable, and the sender decides again.
-    pub async fn serve_forwarded(
+    pub fn serve_forwarded(
         self,
         request: Request,
     ) -> (
@@ -28,10 +28,7 @@ impl Service {
         };
         let allowed = self.authorize_request(&request).map_err(retriable);
         let allowed = allowed.and_then(|()| self.check_fence());
-        let sent = match allowed {
-            Ok(()) => Ok(self.shard.relay(request).await),
-            Err(rejection) => Err(rejection),
-        };
+        let sent = allowed.map(|()| self.shard.relay(request));
         (
             sent.as_ref()
                 .ok()

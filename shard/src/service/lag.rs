@@ -237,6 +237,7 @@ impl Lag<'_> {
                     bytes_max,
                     leader_epoch: None,
                     last_fetched_epoch: None,
+                    skips_deleted: false,
                 });
             }
         }

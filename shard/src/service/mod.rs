@@ -78,6 +78,7 @@ pub use self::partitions::Partitions;
 pub use self::payloads::Payloads;
 pub use self::produce::{PendingPublish, Produce, ProduceTarget, Publisher, WritableTopic};
 pub use self::redrives::Redrives;
+pub(crate) use self::routing::is_retriable;
 pub use self::routing::{IN_FLIGHT_REQUESTS_MAX, Routing};
 pub use self::share::ShareGroups;
 pub use self::share_fetch::{Leases, ShareFetchParameters, ShareFetcher};

@@ -1,5 +1,5 @@
 //! Produce: validates each batch on the receiving core, then sends it to the partition's leader. The batches of a
-//! request that one core of this broker owns travel in one message.
+//! request that one core owns travel in one message.
 //!
 //! Invariants:
 //! 1. A batch is decompressed only after its partition was authorized, and beyond its first slice only
@@ -10,7 +10,8 @@
 //! 3. Each batch is checked against the quota of stored bytes. Once a quota has rejected a batch, the
 //!    later ones of the request are rejected without being decompressed.
 //! 4. A batch that validation has enlarged reserves the additional memory before it waits for a quota or a permit.
-//! 5. Each core receives the batches of a request in the order in which they were submitted.
+//! 5. Each core receives the batches of a request in the order in which they were submitted. Once a group could not be
+//!    sent, no later one is sent to that core.
 
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -22,14 +23,14 @@ use corelog_engine::batch_validation::{
     BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
 };
 use corelog_engine::catalog::{TopicRef, resolve_partition};
-use corelog_engine::ids::{CoreIndex, PartitionId, PartitionIndex, Producer, TopicId};
-use corelog_engine::intake::{LARGE_PUBLISH_BYTES, PublishResults, is_group_full};
+use corelog_engine::ids::{PartitionId, PartitionIndex, Producer, TopicId};
+use corelog_engine::intake::{LARGE_PUBLISH_BYTES, is_group_full};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::log::VerifiedBatch;
-use corelog_engine::metadata::Setting;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
+use corelog_engine::metadata::{FeatureLevel, Image, Setting};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{Publish, Published, Request, Response};
+use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
 use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
 use corelog_engine::time::{Monotonic, Now, Wall};
 use corelog_engine::transaction::TransactionRef;
@@ -38,9 +39,9 @@ use corelog_runtime::{tenants, yield_now};
 use super::Service;
 use super::catalog::topic_error;
 use crate::counters::AdmissionRejection;
-use crate::mesh::ToSupport;
+use crate::mesh::{Owner, ToSupport};
 use crate::reservation::{Pool, Reservation};
-use crate::shard::{PendingResponse, PendingResults};
+use crate::shard::PendingResponse;
 
 /// Bytes that batch validation decompresses before it yields.
 const VALIDATION_SLICE_BYTES: usize = 256 << 10;
@@ -73,11 +74,13 @@ pub struct Produce {
     /// The error of the quota that has rejected a batch (invariant 3).
     quota_rejection: Option<Rejection>,
     unsent: Vec<UnsentGroup>,
+    /// The cores to which a group could not be sent, each with the reason.
+    unreachable: Vec<(Owner, Rejection)>,
 }
 
-/// The submitted batches for one core of this broker.
+/// The submitted batches for one core.
 struct UnsentGroup {
-    core: CoreIndex,
+    owner: Owner,
     publishes: Vec<Publish>,
     bytes: usize,
     response: Rc<GroupResponse>,
@@ -86,8 +89,8 @@ struct UnsentGroup {
 /// The response that the batches of a group share.
 #[derive(Default)]
 struct GroupResponse {
-    pending: Cell<Option<PendingResults>>,
-    results: OnceCell<PublishResults>,
+    pending: Cell<Option<PendingResponse>>,
+    result: OnceCell<RequestResult>,
 }
 
 /// A topic that the principal may write to.
@@ -170,8 +173,7 @@ pub struct PendingPublish(Route);
 
 enum Route {
     /// With this index in a group.
-    Local(Rc<GroupResponse>, usize),
-    Forwarded(PendingResponse),
+    Grouped(Rc<GroupResponse>, usize),
     Completed(Box<Result<Published, PublishRejection>>),
 }
 
@@ -179,23 +181,22 @@ impl PendingPublish {
     /// Waits until the batch meets the topic's durability requirement or fails. It must follow [`Produce::dispatch`], and the
     /// batches of a request must be awaited one after another.
     pub async fn response(self) -> Result<Published, PublishRejection> {
-        match self.0 {
-            Route::Local(group, index) => {
-                if let Some(pending) = group.pending.take()
-                    && let Some(results) = pending.await
-                {
-                    group.results.get_or_init(|| results);
-                }
-                // There are no results if the broker is stopping.
-                Ok(group.results.get().ok_or(Rejection::NotLeader)?[index]?)
-            }
-            Route::Forwarded(pending) => match pending.await? {
-                Response::Published(published) => Ok(published),
-                // A faulty peer sent another kind of response, so the outcome is unknown.
-                _ => Err(Rejection::RequestTimedOut.into()),
-            },
-            Route::Completed(result) => *result,
+        let (group, index) = match self.0 {
+            Route::Grouped(group, index) => (group, index),
+            Route::Completed(result) => return *result,
+        };
+        if let Some(pending) = group.pending.take() {
+            let result = pending.await;
+            group.result.get_or_init(|| result);
         }
+        let result = match group.result.get() {
+            Some(Ok(Response::PublishResults(results))) => results.get(index).copied(),
+            Some(Ok(Response::Published(published))) if index == 0 => Some(Ok(*published)),
+            Some(Err(rejection)) => Some(Err(*rejection)),
+            _ => None,
+        };
+        // If a faulty peer has sent another response, the outcome is unknown.
+        Ok(result.ok_or(Rejection::RequestTimedOut)??)
     }
 }
 
@@ -303,24 +304,14 @@ impl Produce {
         ))))
     }
 
-    /// Adds a publish to the group of its core, or forwards it to another broker.
+    /// Adds a publish to the group of its core.
     async fn enqueue(&mut self, publish: Publish) -> Result<Route, Rejection> {
-        let (partition, shard) = (publish.partition, &self.service.shard);
         self.service.check_fence()?;
-        let owner = self.service.route(partition)?;
-        if owner.broker != shard.settings().broker {
-            let pending = self.service.send(partition, Request::Publish(publish));
-            return pending
-                .rejection()
-                .map_or(Ok(Route::Forwarded(pending)), Err);
-        }
-        let known = self
-            .unsent
-            .iter()
-            .position(|group| group.core == owner.core);
+        let owner = self.service.route(publish.partition)?;
+        let known = self.unsent.iter().position(|group| group.owner == owner);
         let position = known.unwrap_or_else(|| {
             self.unsent.push(UnsentGroup {
-                core: owner.core,
+                owner,
                 publishes: Vec::with_capacity(1),
                 bytes: 0,
                 response: Rc::default(),
@@ -328,12 +319,15 @@ impl Produce {
             self.unsent.len() - 1
         });
         let (group, bytes) = (&mut self.unsent[position], publish.batches.bytes().len());
-        let route = Route::Local(Rc::clone(&group.response), group.publishes.len());
+        let route = Route::Grouped(Rc::clone(&group.response), group.publishes.len());
         group.publishes.push(publish);
         group.bytes += bytes;
-        if bytes >= LARGE_PUBLISH_BYTES
-            || shard.image(|image| is_group_full(image, group.publishes.len(), group.bytes))
-        {
+        let shard = &self.service.shard;
+        let is_full = |image: &Image| {
+            let may_group = owner.broker == shard.settings().broker || forwards_groups(image);
+            !may_group || is_group_full(image, group.publishes.len(), group.bytes)
+        };
+        if bytes >= LARGE_PUBLISH_BYTES || shard.image(is_full) {
             let group = self.unsent.swap_remove(position);
             self.send(group).await;
         }
@@ -347,13 +341,28 @@ impl Produce {
         }
     }
 
-    async fn send(&self, group: UnsentGroup) {
-        let pending = self
-            .service
-            .shard
-            .send_publishes(group.core, group.publishes)
-            .await;
-        group.response.pending.set(pending);
+    async fn send(&mut self, group: UnsentGroup) {
+        let (owner, shard) = (group.owner, &self.service.shard);
+        if let Some((_, rejection)) = self.unreachable.iter().find(|(known, _)| *known == owner) {
+            return group
+                .response
+                .pending
+                .set(Some(PendingResponse::rejected(*rejection)));
+        }
+        let pending = if owner.broker == shard.settings().broker {
+            shard.send_publishes(owner.core, group.publishes).await
+        } else {
+            let mut publishes = group.publishes;
+            let request = if publishes.len() > 1 || shard.image(forwards_groups) {
+                Request::Publishes(owner.core, publishes)
+            } else {
+                Request::Publish(publishes.remove(0))
+            };
+            shard.send_from(self.service.origin(), owner, request)
+        };
+        self.unreachable
+            .extend(pending.rejection().map(|rejection| (owner, rejection)));
+        group.response.pending.set(Some(pending));
     }
 
     /// Validates a publish and applies the topic's compression. If that enlarges the batches, the additional memory is
@@ -469,6 +478,11 @@ impl Produce {
     }
 }
 
+/// Whether all brokers understand [`Request::Publishes`].
+fn forwards_groups(image: &Image) -> bool {
+    image.feature_level() >= FeatureLevel::GROUPED_FORWARDING
+}
+
 /// Publishing.
 #[derive(Clone, Copy)]
 pub struct Publisher<'a> {
@@ -499,6 +513,7 @@ impl Publisher<'_> {
             has_expanded: false,
             quota_rejection: None,
             unsent: Vec::new(),
+            unreachable: Vec::new(),
         })
     }
 

@@ -3,7 +3,7 @@
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::objects::ObjectAction;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{GroupAction, GroupRequest, Request};
+use corelog_engine::request::{GroupAction, GroupRequest, Publish, Request};
 use corelog_engine::share::ShareAction;
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess, TransactionAccess};
 use corelog_engine::transaction::{Marker, Outcome, TransactionAction, TransactionRequest};
@@ -121,11 +121,8 @@ impl Service {
     /// The part of [`Self::authorize_request`] that precedes the [`topic_checks`].
     pub(super) fn authorize_operation(&self, request: &Request) -> Result<(), Rejection> {
         let (access, partition) = match request {
-            Request::Publish(publish) => {
-                if let Some(transaction) = &publish.transaction {
-                    self.require_transaction(TransactionAccess::Write, &transaction.id)?;
-                }
-                (TopicAccess::Write, publish.partition)
+            Request::Publish(_) | Request::Publishes(..) => {
+                return self.authorize_publishes(request.publishes());
             }
             Request::Transaction(_, request) => return self.authorize_transaction_request(request),
             Request::Marker(id, marker) => return self.authorize_marker(*id, marker),
@@ -159,6 +156,26 @@ impl Service {
             }
         };
         self.authorize_topic(access, partition.topic)
+    }
+
+    /// Makes one decision for consecutive publishes with the same topic and transaction.
+    fn authorize_publishes(&self, publishes: &[Publish]) -> Result<(), Rejection> {
+        let mut previous = None;
+        for publish in publishes {
+            let topic = publish.partition.topic;
+            let transaction = publish
+                .transaction
+                .as_ref()
+                .map(|transaction| &transaction.id);
+            if previous.replace((topic, transaction)) == Some((topic, transaction)) {
+                continue;
+            }
+            if let Some(id) = transaction {
+                self.require_transaction(TransactionAccess::Write, id)?;
+            }
+            self.authorize_topic(TopicAccess::Write, topic)?;
+        }
+        Ok(())
     }
 
     fn authorize_object_action(&self, action: &ObjectAction) -> Result<(), Rejection> {

@@ -124,13 +124,17 @@ impl Service {
 
     /// Enqueues an authorized request once.
     pub(super) fn send(&self, partition: PartitionId, request: Request) -> PendingResponse {
-        let origin = match &self.fence {
+        match self.check_fence().and_then(|()| self.route(partition)) {
+            Ok(owner) => self.shard.send_from(self.origin(), owner, request),
+            Err(rejection) => PendingResponse::rejected(rejection),
+        }
+    }
+
+    /// On whose behalf this service forwards requests.
+    pub(super) fn origin(&self) -> Origin<'_> {
+        match &self.fence {
             Some(fence) => Origin::Mirror(&self.principal, fence),
             None => Origin::Client(&self.principal),
-        };
-        match self.check_fence().and_then(|()| self.route(partition)) {
-            Ok(owner) => self.shard.send_from(origin, owner, request),
-            Err(rejection) => PendingResponse::rejected(rejection),
         }
     }
 
@@ -286,7 +290,7 @@ impl Retry {
 
 /// Whether the error resolves once the partition has a leader with current metadata. A publish may
 /// have been stored despite the error.
-pub(super) fn is_retriable(rejection: Rejection) -> bool {
+pub(crate) fn is_retriable(rejection: Rejection) -> bool {
     matches!(
         rejection,
         Rejection::NotLeader
@@ -336,7 +340,10 @@ fn is_read_only(request: &Request) -> bool {
             request.action,
             TransactionAction::Describe | TransactionAction::List(_)
         ),
-        Request::Publish(_) | Request::DeleteRecords(..) | Request::Marker(..) => false,
+        Request::Publish(_)
+        | Request::Publishes(..)
+        | Request::DeleteRecords(..)
+        | Request::Marker(..) => false,
     }
 }
 

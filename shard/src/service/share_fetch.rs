@@ -364,19 +364,23 @@ impl ShareFetcher<'_> {
         errors: &mut BTreeMap<PartitionId, Rejection>,
     ) -> (Vec<CoreLogs>, bool) {
         let (mut owners, mut is_denied) = (Vec::<CoreLogs>::new(), false);
+        let mut positions = BTreeMap::new();
         let mut check = self.service.lease_checker();
         for &log in logs {
             let allowed = check(log);
             is_denied |= allowed.is_err();
             match allowed.and_then(|()| self.service.route(log)) {
                 Ok(_) if errors.contains_key(&log) => {}
-                Ok(owner) => match owners.iter_mut().find(|core| core.owner == owner) {
-                    Some(core) => core.logs.push(log),
-                    None => owners.push(CoreLogs {
-                        owner,
-                        logs: vec![log],
-                    }),
-                },
+                Ok(owner) => {
+                    let position = *positions.entry(owner).or_insert_with(|| {
+                        owners.push(CoreLogs {
+                            owner,
+                            logs: Vec::new(),
+                        });
+                        owners.len() - 1
+                    });
+                    owners[position].logs.push(log);
+                }
                 Err(rejection) => {
                     errors.insert(log, rejection);
                 }

@@ -47,6 +47,8 @@ pub struct ApiSettings {
     pub request_bytes_per_connection: usize,
     /// Bytes that a core keeps in flight on the disk while several tenants use it.
     pub shared_disk_window_bytes: usize,
+    /// The length of a core's inbox from which publishes wait.
+    pub inbox_bulk_messages: usize,
     /// The width of the commit window, in microseconds.
     pub commit_window_us: u64,
     /// Memory, connection and disk limits.

@@ -1,14 +1,14 @@
 //! Reads the partitions of one fetch from the cores that own them.
 //!
 //! With a [`FetchWatcher`], only the partitions that have changed are read, and the fetch waits on this core. Otherwise it is
-//! *parked*: each owner waits for data independently, and the first response makes the others complete early.
+//! *parked*: each owner waits for its share of the data, and the first response makes the others complete early.
 //!
 //! A Kafka connection has its own watcher. An HTTP consumer reads from all brokers, so each keeps a watcher for it in a *session*.
 //!
 //! Invariant: a watcher is used by one fetch at a time, and is dropped once its watches have expired.
 
-use std::cell::RefCell;
-use std::collections::HashMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
@@ -16,8 +16,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use corelog_engine::fairness::Share;
-use corelog_engine::fetch_interest::{FetchInterest, Next, PartitionResult, WATCH_MS};
+use corelog_engine::fetch_interest::{FetchInterest, Next, PartitionResult, WATCH_MS, total_bytes};
 use corelog_engine::ids::TenantId;
+use corelog_engine::metadata::Isolation;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Fetch, FetchedPartition, Request, RequestId, RequestResult, Response, ResponseLimit,
@@ -156,7 +157,6 @@ impl Shard {
             .read_watched(&watcher, fetch, &owners, interrupted.as_mut())
             .await;
         self.sessions.keep(key, watcher);
-        let is_watched = watched.is_some();
         let results = match watched {
             Some(results) => results,
             None => {
@@ -164,21 +164,14 @@ impl Shard {
                 read_parked(fetch, &owners, read_bytes_max, send, interrupted).await
             }
         };
-        // Every core may return one oversized batch.
-        let mut limit = ResponseLimit::new(fetch.bytes_max);
-        let parts = partitions().zip(results).map(|(partition, mut result)| {
-            result.iter_mut().for_each(|fetched| limit.apply(fetched));
-            FetchedPartition {
+        let parts = partitions()
+            .zip(results)
+            .map(|(partition, result)| FetchedPartition {
                 partition,
                 result,
                 watched_from: None,
-            }
-        });
-        let parts = parts.collect();
-        if is_watched {
-            self.count_bytes_out(limit.bytes());
-        }
-        parts
+            });
+        parts.collect()
     }
 
     /// Reads the partitions that have changed, and waits for changes until `interrupted` completes. All `owners` must be cores of
@@ -231,12 +224,40 @@ impl Shard {
                 Next::Park => return None,
             }
         }
-        Some(watcher.interest().finish().collect())
+        let mut results = Vec::from_iter(watcher.interest().finish());
+        // The owners do not count what they read for a watcher, because it may drop the batches.
+        let bytes = apply_limit(&mut results, fetch.bytes_max);
+        self.context.state.borrow_mut().count_bytes_out(bytes);
+        Some(results)
     }
 }
 
-/// Lets each owner wait for data, until one responds or `interrupted` completes. Together they read at most about `read_bytes_max`.
-/// Returns one result per partition.
+/// Limits the total size of a response, to which every core may have added one oversized batch. Returns the size.
+fn apply_limit(results: &mut [PartitionResult], bytes_max: usize) -> usize {
+    let mut limit = ResponseLimit::new(bytes_max);
+    results
+        .iter_mut()
+        .flatten()
+        .for_each(|fetched| limit.apply(fetched));
+    limit.bytes()
+}
+
+/// The partitions of a parked fetch that one core owns.
+struct ParkedPart {
+    owner: Owner,
+    /// Their positions in the fetch.
+    indexes: Vec<usize>,
+    /// The size of the batches in the owner's last response.
+    bytes: usize,
+    /// The size that the owner was asked to wait for.
+    bytes_min: usize,
+}
+
+/// Lets each owner wait for data, until they have the minimum size together or `interrupted` completes. In each round, they read
+/// at most about `read_bytes_max`. Returns one result per partition.
+///
+/// The missing bytes are divided among the owners, so the total cannot reach the minimum before one of them has gained its share.
+/// That owner ends the round, and the next round divides what is still missing.
 pub(crate) async fn read_parked(
     fetch: &Fetch,
     owners: &[Owner],
@@ -244,46 +265,121 @@ pub(crate) async fn read_parked(
     send: impl Fn(Owner, Fetch) -> PendingResponse,
     interrupted: impl Future<Output = ()>,
 ) -> Vec<PartitionResult> {
-    // Each owner, with the positions of its partitions.
-    let mut groups: Vec<(Owner, Vec<usize>)> = Vec::new();
-    for (index, owner) in owners.iter().enumerate() {
-        match groups.iter_mut().find(|(known, _)| known == owner) {
-            Some((_, indexes)) => indexes.push(index),
-            None => groups.push((*owner, vec![index])),
+    let (mut parts, mut positions) = (Vec::new(), BTreeMap::new());
+    for (index, &owner) in owners.iter().enumerate() {
+        let position = *positions.entry(owner).or_insert_with(|| {
+            parts.push(ParkedPart {
+                owner,
+                indexes: Vec::new(),
+                bytes: 0,
+                bytes_min: 0,
+            });
+            parts.len() - 1
+        });
+        parts[position].indexes.push(index);
+    }
+    let has_ended = Cell::new(false);
+    let mut interrupted = pin!(async {
+        interrupted.await;
+        has_ended.set(true);
+    });
+    // Owners apply byte limits independently, so each gets an equal share.
+    let bytes_max = fetch
+        .bytes_max
+        .min(read_bytes_max.div_ceil(parts.len().max(1)));
+    let mut missing_bytes = fetch.bytes_min;
+    loop {
+        divide_missing(&mut parts, missing_bytes);
+        let pending = parts.iter().map(|part| {
+            let request = Fetch {
+                partitions: part
+                    .indexes
+                    .iter()
+                    .map(|index| fetch.partitions[*index])
+                    .collect(),
+                bytes_min: part.bytes_min,
+                bytes_max,
+                client_zone: fetch.client_zone.clone(),
+                ..*fetch
+            };
+            send(part.owner, request)
+        });
+        let responses = collect_responses(pending.collect(), interrupted.as_mut()).await;
+        let mut results = vec![Err(Rejection::NotLeader.into()); owners.len()];
+        for (part, response) in parts.iter_mut().zip(responses) {
+            part.on_response(response, &mut results);
+        }
+        missing_bytes = fetch
+            .bytes_min
+            .saturating_sub(parts.iter().map(|part| part.bytes).sum());
+        // An owner responds without its share only for a reason that ends the fetch.
+        let may_wait = parts.iter().any(ParkedPart::has_share)
+            && !has_ended.get()
+            && clock::monotonic() < fetch.wait_until;
+        let is_limited = parts.iter().any(|part| part.bytes > bytes_max / 2);
+        if missing_bytes == 0
+            || !may_wait
+            || is_limited
+            || results
+                .iter()
+                .any(|result| is_final(result, fetch.isolation))
+        {
+            apply_limit(&mut results, fetch.bytes_max);
+            return results;
         }
     }
-    let pending = groups.iter().map(|(owner, indexes)| {
-        // Owners apply byte limits independently, so each gets an equal share.
-        let part = Fetch {
-            partitions: indexes
-                .iter()
-                .map(|index| fetch.partitions[*index])
-                .collect(),
-            bytes_min: fetch.bytes_min.div_ceil(groups.len()),
-            bytes_max: fetch.bytes_max.min(read_bytes_max.div_ceil(groups.len())),
-            client_zone: fetch.client_zone.clone(),
-            ..*fetch
-        };
-        send(*owner, part)
-    });
-    let responses = collect_responses(pending.collect(), interrupted).await;
-    let mut results = vec![Err(Rejection::NotLeader.into()); owners.len()];
-    for (response, (_, indexes)) in responses.into_iter().zip(groups) {
+}
+
+/// Sets the size that each owner waits for. Those that have just reached theirs get half of the bytes, so that a single busy
+/// partition needs few rounds.
+fn divide_missing(parts: &mut [ParkedPart], missing_bytes: usize) {
+    let busy = parts.iter().filter(|part| part.has_share()).count();
+    let for_busy = if busy > 0 { missing_bytes / 2 } else { 0 };
+    let equal_share = (missing_bytes - for_busy).div_ceil(parts.len().max(1));
+    for part in parts {
+        let extra = if part.has_share() { for_busy / busy } else { 0 };
+        part.bytes_min = part.bytes + equal_share + extra;
+    }
+}
+
+impl ParkedPart {
+    fn has_share(&self) -> bool {
+        self.bytes >= self.bytes_min.max(1)
+    }
+
+    fn on_response(&mut self, response: RequestResult, results: &mut [PartitionResult]) {
+        self.bytes = 0;
         match response {
-            Ok(Response::Fetched(fetched)) if fetched.len() == indexes.len() => {
-                for (part, index) in fetched.into_iter().zip(indexes) {
-                    results[index] = part.result;
+            Ok(Response::Fetched(fetched)) if fetched.len() == self.indexes.len() => {
+                for (partition, index) in fetched.into_iter().zip(&self.indexes) {
+                    self.bytes += partition
+                        .result
+                        .as_ref()
+                        .map_or(0, |fetched| total_bytes(&fetched.batches));
+                    results[*index] = partition.result;
                 }
             }
             other => {
                 let error = other.err().unwrap_or(Rejection::NotLeader).into();
-                for index in indexes {
-                    results[index] = Err(error);
+                for index in &self.indexes {
+                    results[*index] = Err(error);
                 }
             }
         }
     }
-    results
+}
+
+/// Whether waiting cannot improve a result, because the client must act or a limit has cut off its records.
+fn is_final(result: &PartitionResult, isolation: Isolation) -> bool {
+    match result {
+        Ok(fetched) => {
+            let is_cut_off = fetched
+                .next_offset()
+                .is_some_and(|next| next < fetched.readable_end(isolation));
+            is_cut_off || fetched.needs_client_action()
+        }
+        Err(error) => error.ends_wait(),
+    }
 }
 
 /// Waits for all responses. The first response or `interrupt` makes the remaining fetches complete

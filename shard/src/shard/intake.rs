@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use corelog_engine::fairness::Share;
 use corelog_engine::ids::TenantId;
-use corelog_engine::intake::{Arrival, Decision, PublishResults, WindowId};
+use corelog_engine::intake::{Arrival, Decision, GROUP_PUBLISHES_MAX, WindowId};
+use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, RequestId, RequestResult, Response};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::{clock, sleep, spawn_local, tenants};
@@ -24,7 +25,8 @@ use crate::mesh::ToCore;
 
 /// Who receives the results of a group of publishes.
 pub(super) enum Recipient {
-    Group(Responder<PublishResults>),
+    /// Receives a [`Response::PublishResults`].
+    Group(Responder<RequestResult>),
     /// The sender of a [`Request::Publish`](corelog_engine::request::Request::Publish).
     Single(Responder<RequestResult>),
 }
@@ -38,6 +40,11 @@ impl Shard {
         share: Share,
         sent_at: Monotonic,
     ) {
+        // A faulty peer may send a group of any size.
+        if !(1..=GROUP_PUBLISHES_MAX).contains(&publishes.len()) {
+            let (Recipient::Group(responder) | Recipient::Single(responder)) = recipient;
+            return responder.send(Err(Rejection::InvalidRequest));
+        }
         let arrival = Arrival {
             tenant: share.tenant,
             at: sent_at,
@@ -97,7 +104,9 @@ impl Shard {
 
     pub(super) fn respond_to_publish(&self, id: RequestId, response: RequestResult) {
         match self.intake.borrow_mut().on_response(id, response) {
-            Some((Recipient::Group(responder), results)) => responder.send(results),
+            Some((Recipient::Group(responder), results)) => {
+                responder.send(Ok(Response::PublishResults(results)))
+            }
             Some((Recipient::Single(responder), results)) => {
                 responder.send(results[0].map(Response::Published))
             }

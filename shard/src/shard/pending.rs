@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use corelog_engine::ids::{BrokerId, CoreIndex};
-use corelog_engine::intake::PublishResults;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{RequestId, RequestResult};
 use corelog_runtime::channel::{LocalReplyReceiver, ReplyReceiver};
@@ -126,25 +125,5 @@ impl Future for PendingResponse {
 impl Drop for PendingResponse {
     fn drop(&mut self) {
         self.complete_early();
-    }
-}
-
-/// Resolves to the results of a group of publishes, or to `None` if their core has stopped.
-#[derive(Debug)]
-pub enum PendingResults {
-    /// The group is on this core.
-    Local(LocalReplyReceiver<PublishResults>),
-    /// The group is on another core of this broker.
-    Remote(ReplyReceiver<PublishResults>),
-}
-
-impl Future for PendingResults {
-    type Output = Option<PublishResults>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match &mut *self {
-            Self::Local(receiver) => Pin::new(receiver).poll(context).map(Result::ok),
-            Self::Remote(receiver) => Pin::new(receiver).poll(context).map(Result::ok),
-        }
     }
 }

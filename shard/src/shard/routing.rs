@@ -6,7 +6,6 @@ use std::time::Duration;
 use corelog_engine::effect::Event;
 use corelog_engine::fairness::Share;
 use corelog_engine::ids::CoreIndex;
-use corelog_engine::intake::LARGE_PUBLISH_BYTES;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Request, RequestId};
 use corelog_engine::tenant::Principal;
@@ -14,10 +13,10 @@ use corelog_runtime::channel::{SendError, Sender, local_reply, reply};
 use corelog_runtime::{clock, sleep, tenants};
 
 use super::pending::ResponseState;
-use super::{CORE_SHIFT, PendingResponse, PendingResults, Recipient, Responder, Shard};
-use crate::counters::AdmissionRejection;
+use super::{CORE_SHIFT, PendingResponse, Responder, Shard};
+use crate::counters::{AdmissionRejection, Counter};
 use crate::forwarding::Origin;
-use crate::mesh::{INBOX_BULK_MESSAGES_MAX, Owner, ToCore};
+use crate::mesh::{Owner, ToCore};
 
 /// How long a publish waits before it looks at a full inbox again.
 const FULL_INBOX_DELAY: Duration = Duration::from_millis(2);
@@ -30,7 +29,7 @@ impl Shard {
     }
 
     /// The inbox of another core. During shutdown, a core does not read messages that arrive after the one that ends its loop.
-    fn open_inbox(&self, core: CoreIndex) -> Option<&Sender<ToCore>> {
+    pub(super) fn open_inbox(&self, core: CoreIndex) -> Option<&Sender<ToCore>> {
         self.cores
             .get(usize::from(core.get()))
             .filter(|_| !self.is_stopping())
@@ -53,16 +52,22 @@ impl Shard {
         }
     }
 
+    /// Whether publishes and changes of watched partitions may enter an inbox.
+    pub(super) fn has_room(&self, inbox: &Sender<ToCore>) -> bool {
+        inbox.len() < self.settings().inbox_bulk_messages || inbox.is_closed()
+    }
+
     /// The inbox of another core, once it has room for a publish. Publishes wait instead of being rejected, so that a later
     /// one cannot overtake them.
-    async fn inbox_for_publish(&self, core: CoreIndex) -> Option<&Sender<ToCore>> {
-        loop {
-            let inbox = self.open_inbox(core)?;
-            if inbox.len() < INBOX_BULK_MESSAGES_MAX || inbox.is_closed() {
-                return Some(inbox);
-            }
+    pub(super) async fn inbox_for_publish(&self, core: CoreIndex) -> Option<&Sender<ToCore>> {
+        let inbox = self.open_inbox(core)?;
+        if !self.has_room(inbox) {
+            self.counters.increment(Counter::InboxWait);
+        }
+        while !self.has_room(inbox) && !self.is_stopping() {
             sleep(FULL_INBOX_DELAY).await;
         }
+        self.open_inbox(core)
     }
 
     /// Sends a request to a core of this broker, unless its inbox is full.
@@ -103,58 +108,51 @@ impl Shard {
     }
 
     /// Sends a request that another broker has forwarded to the core of its partition.
-    pub(crate) async fn relay(self: &Rc<Self>, request: Request) -> PendingResponse {
+    pub(crate) fn relay(self: &Rc<Self>, request: Request) -> PendingResponse {
         let broker = self.context.settings.broker;
         let owner = self.image(|image| Some(image.replica(request.partition()?, broker)?.core));
-        let has_session = matches!(&request, Request::Fetch(fetch) if fetch.session.is_some());
-        let core = owner.filter(|_| !has_session).unwrap_or(self.core());
-        let Request::Publish(publish) = &request else {
+        let core = match &request {
+            Request::Publishes(core, _) => *core,
+            Request::Fetch(fetch) if fetch.session.is_some() => self.core(),
+            _ => owner.unwrap_or(self.core()),
+        };
+        let Some(first) = request.publishes().first() else {
             return self.send_to_core(core, request);
         };
         // One connection serves all tenants, but each has its own commit window.
-        let share = self.image(|image| image.share_of_topic(publish.partition.topic));
-        let Some(inbox) = self
-            .inbox_for_publish(core)
-            .await
-            .filter(|_| core != self.core())
-        else {
+        let share = self.image(|image| image.share_of_topic(first.partition.topic));
+        if core == self.core() {
             return self.send_as(share, core, request);
-        };
+        }
         let (id, (reply, receiver)) = (self.next_request_id(), reply());
-        match inbox
-            .send(ToCore::Request {
+        let message = match request {
+            Request::Publishes(_, publishes) => ToCore::Publishes {
+                publishes,
+                reply,
+                share,
+                sent_at: clock::monotonic(),
+            },
+            request => ToCore::Request {
                 id,
                 request,
                 reply,
                 share,
-            })
-            .await
-        {
-            Ok(()) => self.pending(core, id, ResponseState::Remote(receiver)),
-            Err(_) => PendingResponse::rejected(Rejection::NotLeader),
-        }
+            },
+        };
+        self.send_in_order(core, message);
+        self.pending(core, id, ResponseState::Remote(receiver))
     }
 
-    /// Sends a group of publishes to a core of this broker. Returns `None` if the broker is stopping.
+    /// Sends a group of publishes to a core of this broker. Waits while its inbox is full.
     pub(crate) async fn send_publishes(
         self: &Rc<Self>,
         core: CoreIndex,
         publishes: Vec<Publish>,
-    ) -> Option<PendingResults> {
-        let (share, sent_at) = (tenants::current(), clock::monotonic());
+    ) -> PendingResponse {
         if core == self.context.core {
-            let (reply_to, receiver) = local_reply();
-            self.collect(
-                publishes,
-                Recipient::Group(Responder::Local(reply_to)),
-                share,
-                sent_at,
-            );
-            return Some(PendingResults::Local(receiver));
+            return self.send_to_core(core, Request::Publishes(core, publishes));
         }
-        let may_wait = publishes
-            .iter()
-            .all(|publish| publish.batches.bytes().len() < LARGE_PUBLISH_BYTES);
+        let (share, sent_at) = (tenants::current(), clock::monotonic());
         let (reply, receiver) = reply();
         let message = ToCore::Publishes {
             publishes,
@@ -162,11 +160,15 @@ impl Shard {
             share,
             sent_at,
         };
-        let sent = self
-            .inbox_for_publish(core)
-            .await?
-            .send_with_key(message, may_wait.then_some(share.tenant.get()));
-        sent.await.ok().map(|()| PendingResults::Remote(receiver))
+        if let Some(inbox) = self.inbox_for_publish(core).await {
+            let key = message.deferral_key();
+            let _ = inbox.send_with_key(message, key).await;
+        }
+        self.pending(
+            core,
+            self.next_request_id(),
+            ResponseState::Remote(receiver),
+        )
     }
 
     /// Sends a request to a core of any broker. Another broker authorizes it again for `principal`.

@@ -13,7 +13,7 @@ use corelog_engine::request::{Change, WatcherId};
 
 use super::Shard;
 use crate::counters::{AdmissionRejection, Counter};
-use crate::mesh::{INBOX_BULK_MESSAGES_MAX, ToCore};
+use crate::mesh::ToCore;
 use crate::randomness::random_id;
 use crate::reservation::{Pool, Reservation};
 
@@ -126,9 +126,7 @@ impl Shard {
         if watcher.core != self.core() {
             // If the inbox is full, the partitions are read once their watches have expired.
             let inbox = &self.cores[usize::from(watcher.core.get())];
-            if inbox.len() >= INBOX_BULK_MESSAGES_MAX
-                || inbox.try_send(ToCore::Changes(watcher, changes)).is_err()
-            {
+            if !self.has_room(inbox) || inbox.try_send(ToCore::Changes(watcher, changes)).is_err() {
                 self.counters
                     .increment(Counter::Rejected(AdmissionRejection::CoreQueueFull));
             }
@@ -138,10 +136,5 @@ impl Shard {
             shared.is_ready.set(true);
             shared.waker.take().into_iter().for_each(Waker::wake);
         }
-    }
-
-    /// Counts the records of a response that a [`FetchWatcher`] has assembled.
-    pub(crate) fn count_bytes_out(&self, bytes: usize) {
-        self.context.state.borrow_mut().count_bytes_out(bytes);
     }
 }

@@ -17,6 +17,7 @@ use corelog_net::http::cluster_health::quorum_problem;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::reply;
 use corelog_runtime::clock;
+use futures_util::future::join_all;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -110,13 +111,15 @@ impl HealthMonitor {
         let limit = Duration::from_millis(CONTACT_TIMEOUT_MS);
         loop {
             let (mut health, mut load) = (BrokerHealth::default(), BrokerLoad::default());
-            for (index, core) in (0..).map(CoreIndex).zip(&cores) {
-                let request = async {
+            let requests = cores.iter().map(|core| {
+                timeout(limit, async {
                     let (sender, response) = reply();
                     core.send(ToCore::Health(sender)).await.ok()?;
                     response.await.ok()
-                };
-                match timeout(limit, request).await {
+                })
+            });
+            for (index, response) in (0..).map(CoreIndex).zip(join_all(requests).await) {
+                match response {
                     Ok(Some((report, usage, core_load))) => {
                         load.append(core_load);
                         self.quotas.state().on_core_usage(index, &usage);

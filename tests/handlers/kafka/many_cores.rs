@@ -13,11 +13,14 @@ use corelog_wire::{
     ErrorCode, FetchPartition, FetchRequest, FetchTopic, PartitionProduceData, ProduceRequest,
     TopicProduceData,
 };
+use serde_json::json;
 
 /// Fetches all partitions without a session, as librdkafka does.
 struct Consumer {
     kafka: Connection,
     offsets: Vec<i64>,
+    /// A partition that each fetch names twice.
+    repeated: Option<i32>,
 }
 
 impl Consumer {
@@ -25,16 +28,17 @@ impl Consumer {
         Self {
             kafka: broker.kafka().unwrap(),
             offsets: vec![0; partitions],
+            repeated: None,
         }
     }
 
     /// Returns the partitions that have records. Each batch must have one record.
     fn fetch(&mut self, min_bytes: i32, max_wait_ms: i32) -> Vec<i32> {
-        let partitions = (0..)
-            .zip(&self.offsets)
-            .map(|(partition, offset)| FetchPartition {
+        let partitions = (0..self.offsets.len() as i32)
+            .chain(self.repeated)
+            .map(|partition| FetchPartition {
                 partition,
-                fetch_offset: *offset,
+                fetch_offset: self.offsets[partition as usize],
                 partition_max_bytes: 1 << 20,
                 ..FetchPartition::default()
             });
@@ -180,9 +184,158 @@ fn waiting_fetch_returns_all_partitions_of_one_step() {
 }
 
 #[test]
+fn min_bytes_applies_to_the_whole_response_of_a_parked_fetch() {
+    let broker = start(4, 4);
+    let (mut producer, batch) = (broker.kafka().unwrap(), record(BatchOptions::default()));
+    let mut consumer = Consumer::new(&broker, 4);
+    // A fetch that names a partition twice cannot be watched.
+    consumer.repeated = Some(3);
+    thread::scope(|scope| {
+        let fetch = scope.spawn(|| consumer.fetch(3_000, 20_000));
+        for partition in [0, 1, 2] {
+            publish(&mut producer, [partition], &batch);
+            wait_for_reads(&broker, 4 * (partition as u64 + 1));
+        }
+        assert_eq!(fetch.join().unwrap(), [0, 1, 2]);
+    });
+}
+
+#[test]
 fn pipelined_requests_keep_their_order_on_every_core() {
+    pipeline_requests(&start(8, 24));
+}
+
+#[test]
+fn full_inbox_keeps_the_order_of_each_producer() {
+    let broker =
+        Broker::start_with(|options| (options.cores, options.inbox_bulk_messages) = (8, 2));
+    message_api::create_topic(&mut broker.http().unwrap(), TOPIC, 24).unwrap();
+    pipeline_requests(&broker);
+    assert!(broker.counter("corelog_inbox_waits_total").unwrap() > 0);
+}
+
+#[test]
+fn full_inbox_keeps_the_order_of_forwarded_publishes() {
+    const MESSAGES: usize = 4_000;
+    let cluster =
+        Cluster::start_zones_with(|options| (options.cores, options.inbox_bulk_messages) = (2, 1));
+    let mut http = cluster.brokers[0].http().unwrap();
+    let topic =
+        json!({ "name": TOPIC, "partitions": 6, "settings": { "max.message.bytes": "2048" } });
+    http.post("/v1/topics", &topic).unwrap();
+    // With a second tenant, a group has at most 64 batches, so the request sends many to each core.
+    http.post("/v1/tenants", &json!({ "name": "second" }))
+        .unwrap();
+    cluster.wait_fully_replicated();
+    let keys = Vec::from_iter((0..MESSAGES).map(|number| format!("key-{}", number % 50)));
+    let payloads = Vec::from_iter((0..MESSAGES).map(|number| format!("{number:01100}")));
+    let messages = keys
+        .iter()
+        .zip(&payloads)
+        .map(|(key, payload)| json!({ "message_key": key, "payload": payload }));
+    let request = json!({ "messages": Vec::from_iter(messages) });
+    let path = format!("/v1/topics/{TOPIC}/messages:publish");
+    let remote_waits = || -> u64 {
+        let remote = cluster.brokers[1..].iter();
+        remote
+            .map(|broker| broker.counter("corelog_inbox_waits_total").unwrap())
+            .sum()
+    };
+    let mut next_offsets = [0; 6];
+    while remote_waits() == 0 {
+        assert!(next_offsets[0] < 100 * MESSAGES, "no inbox was full");
+        for result in http.post(&path, &request).unwrap()["messages"]
+            .as_array()
+            .unwrap()
+        {
+            let next = &mut next_offsets[result["partition"].as_u64().unwrap() as usize];
+            assert_eq!(result["offset"], *next, "{result}");
+            *next += 1;
+        }
+    }
+}
+
+#[test]
+fn lone_forwarded_requests_never_wait() {
+    let cluster = Cluster::start_zones_with(|options| options.io_limits.commit_window_us = 50_000);
+    let mut http = cluster.brokers[0].http().unwrap();
+    message_api::create_topic(&mut http, TOPIC, 24).unwrap();
+    cluster.wait_fully_replicated();
+    let keys = Vec::from_iter((0..100).map(|number| format!("key-{number}")));
+    let messages = Vec::from_iter(keys.iter().map(|key| (key.as_str(), "value")));
+    for _ in 0..100 {
+        message_api::publish(&mut http, TOPIC, &messages).unwrap();
+    }
+    for broker in &cluster.brokers {
+        assert_eq!(broker.counter("corelog_commit_windows_total").unwrap(), 0);
+    }
+}
+
+#[test]
+fn http_fetch_without_offsets_starts_at_the_log_start() {
+    let broker = start(2, 2);
+    let (mut producer, batch) = (broker.kafka().unwrap(), record(BatchOptions::default()));
+    (0..3).for_each(|_| drop(publish(&mut producer, [0, 1], &batch)));
+    let mut http = broker.http().unwrap();
+    let offsets = json!([{ "partition": 0, "offset": 2 }, { "partition": 1, "offset": 3 }]);
+    http.post(
+        &format!("/v1/topics/{TOPIC}/messages:delete"),
+        &json!({ "offsets": offsets }),
+    )
+    .unwrap();
+    for max_wait_ms in [0, 20_000, 20_000] {
+        let request = json!({ "topic": TOPIC, "max_wait_ms": max_wait_ms });
+        let response = http
+            .post("/v1/groups/readers/messages:fetch", &request)
+            .unwrap();
+        let offsets_in = |list: &str| {
+            Vec::from_iter(
+                response[list]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(|entry| entry["offset"].as_u64().unwrap()),
+            )
+        };
+        assert_eq!(
+            (offsets_in("messages"), offsets_in("next_offsets")),
+            (vec![2], vec![3, 3]),
+            "{response}"
+        );
+    }
+}
+
+#[test]
+fn waiting_http_fetch_reads_added_partitions_once_they_have_leaders() {
+    let cluster = Cluster::start_zones_with(|options| options.cores = 2);
+    let broker = &cluster.brokers[0];
+    let mut http = broker.http().unwrap();
+    message_api::create_topic(&mut http, TOPIC, 3).unwrap();
+    cluster.wait_fully_replicated();
+    let reads = || broker.counter("corelog_fetches_total").unwrap();
+    thread::scope(|scope| {
+        let before = reads();
+        let fetch = scope.spawn(|| {
+            message_api::fetch(&mut broker.http().unwrap(), "readers", TOPIC, 10, 20_000)
+        });
+        let growth = json!({ "partitions": 24 }).to_string();
+        // The fetch may have started before or after the growth, and must wait in both cases.
+        let response = http
+            .request("PATCH", &format!("/v1/topics/{TOPIC}"), growth.as_bytes())
+            .unwrap();
+        assert_eq!(response.status, 200);
+        wait::for_state(reads, |reads| *reads > before);
+        cluster.wait_fully_replicated();
+        let message = json!({ "messages": [{ "partition": 23, "payload": "value" }] });
+        http.post(&format!("/v1/topics/{TOPIC}/messages:publish"), &message)
+            .unwrap();
+        assert_eq!(fetch.join().unwrap().unwrap().len(), 1);
+    });
+}
+
+/// Sends requests for all 24 partitions from several producers, without waiting for responses.
+fn pipeline_requests(broker: &Broker) {
     const REQUESTS: i32 = 200;
-    let broker = start(8, 24);
     thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
@@ -241,7 +394,7 @@ fn only_a_new_cluster_uses_coordinator_partitions() {
 #[test]
 fn core_forwards_over_one_connection_per_broker() {
     const CORES: usize = 4;
-    let cluster = Cluster::start_zones_with_cores(CORES);
+    let cluster = Cluster::start_zones_with(|options| options.cores = CORES);
     let broker = &cluster.brokers[0];
     message_api::create_topic(&mut broker.http().unwrap(), TOPIC, 24).unwrap();
     cluster.wait_fully_replicated();
@@ -278,7 +431,7 @@ fn core_forwards_over_one_connection_per_broker() {
 #[test]
 fn http_fetch_of_one_record_visits_one_core_of_the_cluster() {
     const FETCHES: u64 = 30;
-    let cluster = Cluster::start_zones_with_cores(4);
+    let cluster = Cluster::start_zones_with(|options| options.cores = 4);
     let mut http = cluster.brokers[0].http().unwrap();
     message_api::create_topic(&mut http, TOPIC, 24).unwrap();
     cluster.wait_fully_replicated();

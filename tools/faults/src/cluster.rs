@@ -37,12 +37,16 @@ const SETTINGS: [&str; 8] = [
     "--auto-create-topics=false",
 ];
 
+/// The partitions of `__consumer_offsets`, all of which a row moves to its victim.
+pub(crate) const COORDINATOR_PARTITIONS: u32 = 16;
+
 /// The arguments of the brokers of a cluster. Creates its object store in `directory`.
 pub fn serve_arguments(security: &Security, directory: &Path) -> Result<Vec<String>, Error> {
     let store = directory.join("objects");
     fs::create_dir_all(&store).map_err(|error| Error::io(store.display(), &error))?;
     let mut arguments = security.serve_arguments.clone();
     arguments.extend(SETTINGS.map(String::from));
+    arguments.push(format!("--coordinator-partitions={COORDINATOR_PARTITIONS}"));
     arguments.push(format!("--object-store-url=file://{}", store.display()));
     Ok(arguments)
 }

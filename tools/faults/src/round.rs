@@ -29,8 +29,6 @@ pub const PARTITIONS: u32 = 2;
 /// The readers of the background load, as groups of its delivery tracker.
 const GROUP: usize = 0;
 const AUDIT: usize = 1;
-/// The partitions of `__consumer_offsets`.
-const OFFSET_PARTITIONS: u32 = 16;
 /// How long the metrics may take to agree with the clients. Share groups report them asynchronously.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(15);
 /// The controller declines a leader for a minute after it has failed to commit to the partition.
@@ -389,7 +387,10 @@ impl Round<'_> {
         let operator = self.cluster.operator(self.observer);
         let mut moves = Vec::new();
         for (topic, partitions) in [
-            ("__consumer_offsets".to_owned(), OFFSET_PARTITIONS),
+            (
+                "__consumer_offsets".to_owned(),
+                crate::cluster::COORDINATOR_PARTITIONS,
+            ),
             (format!("{}/{}", TENANTS[0], self.jobs.topic), PARTITIONS),
             (format!("{}/{}", TENANTS[0], self.topic), PARTITIONS),
         ] {

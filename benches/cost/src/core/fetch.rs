@@ -84,6 +84,7 @@ impl Core {
                     bytes_max: entry.bytes_max,
                     leader_epoch: entry.leader_epoch,
                     last_fetched_epoch: entry.last_fetched_epoch,
+                    skips_deleted: false,
                 }
             }));
         let cores = Vec::from_iter(partitions.iter().map(|entry| self.owner(entry.partition)));

@@ -10,10 +10,11 @@ use corelog_engine::catalog::Catalog;
 use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId, TenantId};
-use corelog_engine::intake::{Arrival, Decision, Intake, PublishResults, WindowId};
+use corelog_engine::intake::{Arrival, Decision, Intake, WindowId};
 use corelog_engine::invariants::CheckSchedule;
 use corelog_engine::log::IssuedRequest;
 use corelog_engine::metadata::{Image, MetadataRecord, Topic};
+use corelog_engine::request::PublishResults;
 use corelog_engine::request::{
     Change, Fetch, Publish, Request, RequestId, RequestResult, WatcherId,
 };

@@ -160,6 +160,7 @@ impl Log {
     }
 
     /// The current lifecycle phase.
+    #[inline]
     pub fn phase(&self) -> LogPhase {
         self.store.status.phase()
     }
@@ -292,11 +293,13 @@ impl Log {
     }
 
     /// One past the last record, durable or not.
+    #[inline]
     pub fn end(&self) -> Offset {
         self.store.segments.end()
     }
 
     /// The offset below which everything is durable.
+    #[inline]
     pub fn durable_end(&self) -> Offset {
         self.store.segments.durable_end()
     }

@@ -42,6 +42,7 @@ use corelog_base::partition_map::PartitionMap;
 use corelog_base::time::Monotonic;
 use hashbrown::HashSet;
 
+use super::operations::SmallAppend;
 use super::{DiskQueue, IssuedRequest, OperationIds};
 pub use format::Replay;
 use format::{GroupBuilder, Header, Marker, RECORD_HEADER_BYTES};
@@ -71,8 +72,8 @@ const SIMULTANEOUS_WEIGHT: usize = 4;
 pub struct JournalSettings {
     /// The size of both files together, in bytes. Zero disables the journal.
     pub bytes: u64,
-    /// The journal is used once this many logs have a small write in flight, or a quarter as many, and at least two, start
-    /// one of less than 8 KiB in the same step. Fewer are served faster by direct writes.
+    /// The journal is used once this many logs have a small write in flight. Fewer are served faster by direct writes. If a
+    /// quarter as many, and at least two, start a write of less than 8 KiB in the same step, it is used for such writes only.
     pub partitions_min: usize,
     /// A random number that clients cannot learn.
     pub salt: u64,
@@ -165,6 +166,8 @@ pub struct Journal {
     /// Small appends in flight, whether journaled or not.
     appends: HashSet<OperationId, ahash::RandomState>,
     in_use_until: Monotonic,
+    /// Until this time, so many appends are in flight that those which are not tiny get records too.
+    crowded_until: Monotonic,
     /// No group is written before this time.
     paused_until: Monotonic,
     /// When a failed header or paced flush is written again.
@@ -205,6 +208,7 @@ impl Journal {
             completions: VecDeque::new(),
             appends: HashSet::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4)),
             in_use_until: Monotonic::default(),
+            crowded_until: Monotonic::default(),
             paused_until: Monotonic::default(),
             retry_at: None,
             queued: VecDeque::new(),
@@ -288,8 +292,8 @@ impl Journal {
                 background,
             } = issued;
             let small_append = operations.small_append(*operation).filter(|_| is_enabled);
-            if small_append.is_some_and(|from| {
-                self.append(*operation, request, from, (is_shared, now), &mut blocked)
+            if small_append.is_some_and(|append| {
+                self.append(*operation, request, append, (is_shared, now), &mut blocked)
             }) {
                 return true;
             }
@@ -324,7 +328,7 @@ impl Journal {
         &mut self,
         operation: OperationId,
         request: &mut DiskRequest,
-        from: u64,
+        SmallAppend { from, is_tiny }: SmallAppend,
         (is_shared, now): (bool, Monotonic),
         blocked: &mut Vec<PartitionId>,
     ) -> bool {
@@ -342,6 +346,7 @@ impl Journal {
         self.appends.insert(operation);
         if self.appends.len() >= self.settings.partitions_min {
             self.in_use_until = now.plus_ms(HOLD_MS);
+            self.crowded_until = self.in_use_until;
         }
         if now >= self.in_use_until || self.setup != Setup::Done {
             return false;
@@ -352,7 +357,7 @@ impl Journal {
             && !self.can_rotate()
             || self.queued_bytes as u64 >= self.file_bytes()
             || is_shared && self.queued_bytes >= SHARED_QUEUE_BYTES;
-        let is_small = end - from <= RECORD_BYTES_MAX;
+        let is_small = end - from <= RECORD_BYTES_MAX && (is_tiny || now < self.crowded_until);
         self.counters.overflows += u64::from(is_small && is_full);
         let (id, is_recorded) = (file.partition, is_small && !is_full);
         if !is_recorded

@@ -20,6 +20,7 @@ struct Model {
     possible: Vec<u8>,
     pending: Option<DiskRequest>,
     has_failed: bool,
+    is_tiny: bool,
 }
 
 struct Core {
@@ -87,12 +88,15 @@ impl Core {
 
     fn submit(&mut self, log: usize, request: DiskRequest, is_small: bool) {
         let from = self.logs[log].durable.len() as u64;
+        let is_tiny = self.logs[log].is_tiny;
         self.logs[log].pending = Some(request.clone());
         self.step(|_, queue| {
             let queue: &mut dyn DiskQueue = queue;
             queue.push(request.partition(), request, false);
             if is_small {
-                queue.operations().mark_small_append(from, false);
+                queue
+                    .operations()
+                    .mark_small_append(SmallAppend { from, is_tiny });
             }
             0
         });
@@ -280,6 +284,21 @@ fn larger_append_has_no_record_and_is_written_together_with_the_tail() {
     assert!(!core.complete(0));
     let counters = core.journal.counters();
     assert_eq!((counters.appends, counters.flushes), (20, 1));
+    assert!(core.crash());
+}
+
+#[test]
+fn few_logs_with_tiny_appends_do_not_double_the_writes_of_others() {
+    let mut core = Core::new(20, 8, 1);
+    core.append_rounds(2);
+    // The journal stays in use, as it does while two tiny appends share a step.
+    core.journal.crowded_until = Monotonic::default();
+    core.logs[1].is_tiny = true;
+    let before = core.journal.counters().appends;
+    core.append(0, 20 << 10, true);
+    core.append(1, 1 << 10, true);
+    core.settle();
+    assert_eq!(core.journal.counters().appends - before, 1);
     assert!(core.crash());
 }
 

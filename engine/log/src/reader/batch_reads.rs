@@ -145,6 +145,10 @@ impl BatchReads {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
     /// Issues every read whose file position is known.
     pub fn advance(&mut self, store: &mut Store, queue: &mut dyn DiskQueue) {
         for read in &mut self.pending {

@@ -89,6 +89,12 @@ impl Reader {
         store: &mut Store,
         queue: &mut dyn DiskQueue,
     ) {
+        let has_work = !self.reads.is_empty()
+            || !self.lookups.is_empty()
+            || self.index_loader.segment().is_some();
+        if !has_work && closing.or(checkpoint).is_none() {
+            return;
+        }
         let load_index = |reader: &mut Self, store: &mut Store, queue: &mut dyn DiskQueue| {
             let reads = reader.reads.awaited_indexes();
             let lookups = reader.lookups.awaited_indexes();

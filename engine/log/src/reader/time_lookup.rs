@@ -184,6 +184,10 @@ impl TimeLookups {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
     /// Advances each lookup until it completes, needs I/O or exhausts its time slice.
     pub fn advance(&mut self, store: &mut Store, queue: &mut dyn DiskQueue) {
         let mut index = 0;

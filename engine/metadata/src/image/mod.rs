@@ -26,7 +26,6 @@ use corelog_base::ids::{
     ProducerEpoch, ProducerId, TenantId, TopicId,
 };
 use corelog_base::invariants::{Checker, invariant, invariant_eq};
-use corelog_base::limits::OFFSETS_TOPIC_PARTITIONS;
 use minicbor::{Decode, Encode};
 
 use self::recoveries::Recovery;
@@ -324,6 +323,7 @@ impl Topic {
     }
 
     /// The partition with the given index.
+    #[inline]
     pub fn partition(&self, index: PartitionIndex) -> Option<&Partition> {
         self.partitions.get(index.0 as usize)
     }
@@ -485,6 +485,7 @@ impl Image {
     }
 
     /// Looks up a topic by id.
+    #[inline]
     pub fn topic(&self, id: TopicId) -> Option<&Topic> {
         self.topics.get(&id)
     }
@@ -521,6 +522,7 @@ impl Image {
     }
 
     /// Looks up a partition.
+    #[inline]
     pub fn partition(&self, id: PartitionId) -> Option<&Partition> {
         self.topics.get(&id.topic)?.partition(id.partition)
     }
@@ -596,7 +598,7 @@ impl Image {
         let topic = self.offsets_topic()?;
         Some(PartitionId {
             topic: topic.id,
-            partition: group_partition_of(group, topic.partition_count()),
+            partition: group_partition(group, topic.partition_count()),
         })
     }
 
@@ -694,14 +696,9 @@ impl TopicNames {
     }
 }
 
-/// The partition of the offsets topic that stores `group`. Uses Kafka's hash, so that external
-/// tools compute the same partition.
-pub fn group_partition(group: &str) -> PartitionIndex {
-    group_partition_of(group, OFFSETS_TOPIC_PARTITIONS)
-}
-
-/// Java's `String.hashCode` with the sign bit cleared, modulo the partition count.
-fn group_partition_of(group: &str, partitions: u32) -> PartitionIndex {
+/// The partition that stores `group` in an offsets topic with this many partitions. As in Kafka, it is Java's
+/// `String.hashCode` with the sign bit cleared, modulo the count, so that external tools compute the same partition.
+pub fn group_partition(group: &str, partitions: u32) -> PartitionIndex {
     let hash = group.encode_utf16().fold(0_u32, |hash, unit| {
         hash.wrapping_mul(31).wrapping_add(u32::from(unit))
     });

@@ -24,6 +24,31 @@ fn internal_topics_grow_to_three_zones() {
 }
 
 #[test]
+fn coordinators_spread_over_all_brokers() {
+    let mut world = World::new(&["a"]);
+    let defaults = TopicDefaults {
+        coordinator_partitions: 18,
+        ..TopicDefaults::default()
+    };
+    let image = world.image.clone();
+    let records = ensure_offsets_topic(&image, &defaults, &mut || world.next_id());
+    world.append(records.unwrap());
+    for (broker, zone) in (2..=9).zip(["b", "c", "a"].into_iter().cycle()) {
+        world.start_in_zone(BrokerId(broker), zone);
+        world.run(1_000);
+    }
+    world.run(600_000);
+    for (id, broker) in world.image.brokers() {
+        assert_eq!(broker.replica_count(), 6, "broker {id}");
+        assert!(
+            (1..=3).contains(&broker.leader_count()),
+            "broker {id} has {} leaders",
+            broker.leader_count()
+        );
+    }
+}
+
+#[test]
 fn exit_seen_on_standby_starts_an_election_without_a_session_timeout() {
     let (mut world, partition) = three_brokers();
     world.set_active(0, false);

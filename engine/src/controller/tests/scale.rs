@@ -8,7 +8,7 @@ use super::world::World;
 use crate::controller::{ControllerSettings, TopicDefaults, TopicRequest, create_topic};
 use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
-use crate::metadata::{Broker, Image, MetadataRecord};
+use crate::metadata::{Broker, Image, MetadataRecord, Partition};
 use crate::tenant::DEFAULT_TENANT;
 
 const BROKERS: u32 = 30;
@@ -232,4 +232,69 @@ fn leaders_use_all_cores_if_the_replication_factor_divides_their_number() {
             "{min} to {max} leaders on each of {cores} cores"
         );
     }
+}
+
+/// The share of the partitions whose replicas have different core indexes, in percent.
+fn unaligned_percent(world: &World) -> usize {
+    let is_unaligned = |partition: &Partition| {
+        let replicas = &partition.replicas;
+        replicas
+            .iter()
+            .any(|replica| replica.core != replicas[0].core)
+    };
+    let partitions = || world.image.partitions().map(|(_, partition)| partition);
+    100 * partitions()
+        .filter(|partition| is_unaligned(partition))
+        .count()
+        / partitions().count()
+}
+
+#[test]
+fn replicas_keep_their_core_index_so_that_links_do_not_multiply() {
+    let world = &mut cluster(3, 8);
+    // A topic with one replica makes the counts of the brokers differ.
+    world.create_topic("single", &[&[1], &[1], &[1], &[2]]);
+    create(world, 0, 400);
+    assert!(
+        unaligned_percent(world) <= 10,
+        "{}% after the creation",
+        unaligned_percent(world)
+    );
+
+    world.start_in_zone(BrokerId(4), "c");
+    let is_replaced = |world: &World| world.image.broker(BrokerId(3)).unwrap().replica_count() == 0;
+    step(
+        world,
+        "replacement",
+        |world| world.kill(3, true),
+        is_replaced,
+    );
+    assert!(
+        unaligned_percent(world) <= 10,
+        "{}% after a replacement",
+        unaligned_percent(world)
+    );
+
+    world.cores = 12;
+    for broker in [1, 2, 4] {
+        world.kill(broker, true);
+        step(
+            world,
+            "more cores",
+            |world| restart(world, broker),
+            |_| true,
+        );
+        let cores = world
+            .image
+            .broker(BrokerId(broker))
+            .unwrap()
+            .replicas_per_core();
+        let (min, max) = range(cores.iter().copied());
+        assert!(max <= min * 3 / 2, "{min} to {max} replicas per core");
+    }
+    assert!(
+        unaligned_percent(world) <= 10,
+        "{}% with more cores",
+        unaligned_percent(world)
+    );
 }

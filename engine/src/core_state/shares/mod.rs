@@ -272,8 +272,8 @@ impl Shares {
     }
 
     /// Takes effect when a log is next polled.
-    pub fn set_storage_headroom(&mut self, headroom: BTreeMap<TenantId, u64>) {
-        self.storage = StorageAllowance::new(headroom);
+    pub fn set_storage_headroom(&mut self, headroom: BTreeMap<TenantId, u64>, env: &Environment) {
+        self.storage = StorageAllowance::new(headroom, &env.image);
     }
 
     pub fn handle(

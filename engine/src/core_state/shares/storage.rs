@@ -6,6 +6,7 @@
 use alloc::collections::BTreeMap;
 
 use crate::ids::TenantId;
+use crate::metadata::Image;
 
 /// A report allows this fraction of the headroom, because appends are missing from up to three reports.
 const HEADROOM_DIVISOR: u64 = 4;
@@ -15,9 +16,10 @@ const HEADROOM_DIVISOR: u64 = 4;
 pub(super) struct StorageAllowance(BTreeMap<TenantId, u64>);
 
 impl StorageAllowance {
-    pub fn new(mut headroom: BTreeMap<TenantId, u64>) -> Self {
-        for bytes in headroom.values_mut() {
-            *bytes = bytes.div_ceil(HEADROOM_DIVISOR);
+    /// Takes this core's part of each tenant's `headroom`, which all cores that may lead one of its retry logs share.
+    pub fn new(mut headroom: BTreeMap<TenantId, u64>, image: &Image) -> Self {
+        for (tenant, bytes) in &mut headroom {
+            *bytes = bytes.div_ceil(HEADROOM_DIVISOR * writing_cores_max(*tenant, image));
         }
         Self(headroom)
     }
@@ -33,6 +35,23 @@ impl StorageAllowance {
     }
 }
 
+/// An upper bound of the number of cores that lead a retry log of the tenant. It is at least one.
+fn writing_cores_max(tenant: TenantId, image: &Image) -> u64 {
+    let tenant = image.registry().tenant(tenant);
+    let topics = tenant
+        .into_iter()
+        .flat_map(|tenant| image.topics_of(&tenant.name));
+    let logs: u64 = topics
+        .filter(|topic| topic.is_retry_topic())
+        .map(|topic| u64::from(topic.partition_count()))
+        .sum();
+    let cores: u64 = image
+        .brokers()
+        .map(|(_, broker)| u64::from(broker.cores()))
+        .sum();
+    logs.min(cores).max(1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -40,7 +59,7 @@ mod tests {
     #[test]
     fn only_a_tenant_with_a_quota_runs_out() {
         let (limited, unlimited) = (TenantId(1), TenantId(2));
-        let mut allowance = StorageAllowance::new(BTreeMap::from([(limited, 400)]));
+        let mut allowance = StorageAllowance::new(BTreeMap::from([(limited, 400)]), &Image::new());
         allowance.spend(unlimited, usize::MAX);
         allowance.spend(limited, 99);
         assert!(!allowance.is_spent(limited) && !allowance.is_spent(unlimited));

@@ -517,6 +517,7 @@ impl Broker {
                 bytes_max,
                 leader_epoch: None,
                 last_fetched_epoch: None,
+                skips_deleted: false,
             }],
             bytes_min: 0,
             bytes_max,

@@ -28,6 +28,7 @@ fn only_the_first_batch_read_from_disk_exceeds_the_response_limit() {
             bytes_max: 1_000,
             leader_epoch: None,
             last_fetched_epoch: None,
+            skips_deleted: false,
         }
     });
     for (bytes_max, expected) in [(10_000, 1), (250_000, 2), (400_000, 3)] {

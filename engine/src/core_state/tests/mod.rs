@@ -13,6 +13,7 @@ mod groups;
 mod harness;
 mod large_batches;
 mod health;
+mod idle;
 mod invariants;
 mod long_history;
 mod lookups;

@@ -257,6 +257,7 @@ fn wide_fetch_is_not_repeated_after_each_load() {
         bytes_max: 1,
         leader_epoch: None,
         last_fetched_epoch: None,
+        skips_deleted: false,
     };
     let id = broker.send(Request::Fetch(Fetch {
         partitions: std::vec![entry; 1_000],

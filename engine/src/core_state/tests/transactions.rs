@@ -165,7 +165,8 @@ fn committed_fetch(partition: PartitionId, offset: Offset, bytes_max: usize) -> 
             offset,
             bytes_max,
             leader_epoch: None,
-            last_fetched_epoch: None
+            last_fetched_epoch: None,
+            skips_deleted: false,
         }],
         bytes_min: 0,
         bytes_max,
@@ -324,6 +325,25 @@ fn open_transaction_stays_hidden_if_a_tiered_log_start_overtakes_the_read() {
     broker.run();
     let (visible, _) = visible_offsets(broker.take_response(fetch).unwrap().unwrap());
     assert!(!visible.contains(&1), "{visible:?}");
+}
+
+#[test]
+fn waiting_fetch_wakes_when_the_log_start_passes_an_open_transaction() {
+    let (mut broker, log) = (broker(), LOGS[0]);
+    let producer = init(&mut broker, None).unwrap();
+    broker
+        .call(publish_records(log, producer, 0..2, V2))
+        .unwrap();
+    let Request::Fetch(mut fetch) = committed_fetch(log, Offset::ZERO, 1 << 20) else {
+        unreachable!()
+    };
+    fetch.wait_until = Monotonic(u64::MAX);
+    let fetch = broker.send(Request::Fetch(fetch));
+    assert!(broker.take_response(fetch).is_none());
+    broker
+        .call(Request::DeleteRecords(log, Some(Offset(2))))
+        .unwrap();
+    assert!(broker.take_response(fetch).is_some());
 }
 
 #[test]

@@ -48,6 +48,7 @@ fn fetch_all(offset: u64, bytes_min: usize, watcher: Option<Watcher>) -> Request
         bytes_max: 1 << 20,
         leader_epoch: None,
         last_fetched_epoch: None,
+        skips_deleted: false,
     });
     Request::Fetch(Fetch {
         partitions: requested.into(),

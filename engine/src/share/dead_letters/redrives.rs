@@ -335,6 +335,7 @@ impl Redrives {
                 bytes_max: READ_BYTES,
                 leader_epoch: None,
                 last_fetched_epoch: None,
+                skips_deleted: false,
             }],
             bytes_min: 0,
             bytes_max: READ_BYTES,

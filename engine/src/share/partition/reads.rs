@@ -123,6 +123,7 @@ impl Reader {
                 bytes_max,
                 leader_epoch: None,
                 last_fetched_epoch: None,
+                skips_deleted: false,
             }],
             bytes_min: 1,
             bytes_max,

@@ -240,11 +240,14 @@ fn group_partition_matches_java_hash_code() {
     };
     for group in ["", "my-group", "größe", "😀", "console-consumer-12345"] {
         let expected = (hash(group) & i32::MAX) % 16;
-        assert_eq!(group_partition(group), PartitionIndex(expected as u32));
+        assert_eq!(group_partition(group, 16), PartitionIndex(expected as u32));
     }
     // In Java, `"hello".hashCode()` is 99162322.
     assert_eq!(hash("hello"), 99_162_322);
-    assert_eq!(group_partition("hello"), PartitionIndex(99_162_322 % 16));
+    assert_eq!(
+        group_partition("hello", 50),
+        PartitionIndex(99_162_322 % 50)
+    );
 }
 
 #[test]

@@ -382,7 +382,10 @@ fn offsets_topic_is_created_once_and_protected() {
     );
     let coordinator = image.group_coordinator("g").unwrap();
     assert_eq!(coordinator.topic, topic.id);
-    assert_eq!(coordinator.partition, crate::metadata::group_partition("g"));
+    assert_eq!(
+        coordinator.partition,
+        crate::metadata::group_partition("g", 16)
+    );
 }
 
 /// The records that grow a topic to `total` partitions.

@@ -49,6 +49,7 @@ fn requests() -> Vec<Request> {
             bytes_max: 7,
             leader_epoch: None,
             last_fetched_epoch: None,
+            skips_deleted: false,
         }],
         bytes_min: 8,
         bytes_max: 9,

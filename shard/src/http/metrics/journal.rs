@@ -1,4 +1,4 @@
-//! Metrics for the journals.
+//! Metrics for the journals, and for the writes and messages that they and the commit window save.
 
 use std::fmt;
 
@@ -47,6 +47,20 @@ impl Snapshot {
                 self.by_core(move |core| value(&core.counters.journal)),
             )?;
         }
-        Ok(())
+        out.counters(
+            "corelog_disk_writes",
+            "Writes to segments, journals and state files",
+            self.by_core(|core| core.io_totals.disk_writes),
+        )?;
+        out.counters(
+            "corelog_disk_written_bytes",
+            "Bytes of those writes, including padding and zeros",
+            self.by_core(|core| core.io_totals.disk_bytes),
+        )?;
+        out.counters(
+            "corelog_peer_messages",
+            "Replication messages sent",
+            self.by_core(|core| core.io_totals.peer_messages),
+        )
     }
 }

@@ -201,6 +201,11 @@ impl Snapshot {
             self.counter_samples(|counter| (counter == Counter::BudgetWait).then(Vec::new)),
         )?;
         out.counters(
+            "corelog_inbox_waits",
+            "Groups of publishes that waited for room in the inbox of another core",
+            self.counter_samples(|counter| (counter == Counter::InboxWait).then(Vec::new)),
+        )?;
+        out.counters(
             "corelog_commit_windows",
             "Commit windows in which small publishes waited for each other",
             self.counter_samples(|counter| (counter == Counter::CommitWindow).then(Vec::new)),

@@ -60,6 +60,7 @@ fn snapshot() -> Snapshot {
             (Counter::BudgetWait, 3),
             (Counter::FailoverWait, 1),
             (Counter::CommitWindow, 1),
+            (Counter::InboxWait, 1),
             (Counter::LeaseReturned, 1),
             (Counter::PayloadUrl(Direction::Upload, "broker"), 1),
             (Counter::PayloadTransfer(Direction::Download, "success"), 1),
@@ -84,6 +85,7 @@ fn snapshot() -> Snapshot {
         share_memory_bytes: 0,
         open_transactions: 2,
         oldest_transaction_ms: 7_500,
+        io_totals: Default::default(),
         tenant_cpu: Vec::new(),
         tenant_disk: Vec::new(),
         disk_operations: crate::disk_queue::QueueDepths {

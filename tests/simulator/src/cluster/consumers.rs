@@ -175,6 +175,7 @@ impl World {
             bytes_max,
             leader_epoch: epoch,
             last_fetched_epoch: previous.and_then(|batch| LeaderEpoch::from_wire(batch.epoch)),
+            skips_deleted: false,
         };
         let isolation = self.isolation_of(client);
         let target_broker = self.consensus.image.broker(route.broker);

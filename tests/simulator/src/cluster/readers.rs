@@ -109,6 +109,7 @@ impl World {
                 bytes_max: self.rng.pick(&[1, 3_000, 20_000, 300_000]),
                 leader_epoch: None,
                 last_fetched_epoch: None,
+                skips_deleted: false,
             }
         });
         let fetch = Fetch {

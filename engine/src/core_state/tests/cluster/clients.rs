@@ -128,6 +128,7 @@ pub fn fetch(offset: u64, client_zone: Option<String>, wait_until: Monotonic) ->
             bytes_max: 1 << 20,
             leader_epoch: None,
             last_fetched_epoch: None,
+            skips_deleted: false,
         }],
         bytes_min: 0,
         bytes_max: 1 << 20,

@@ -354,6 +354,7 @@ impl World {
                 bytes_max: 1,
                 leader_epoch: None,
                 last_fetched_epoch: None,
+                skips_deleted: false,
             }],
             bytes_min: 0,
             bytes_max: 1,

@@ -1,0 +1,92 @@
+//! Holds the forwarded publishes for cores whose inboxes are full.
+//!
+//! A forwarding connection carries the requests for all cores of this broker, so it must not wait for one of them.
+//!
+//! Invariants:
+//! 1. The publishes for a core enter its inbox in order. None bypasses a backlog.
+//! 2. A core has a backlog exactly while a task is draining it.
+//! 3. A backlog has room for all requests that the other brokers may have pending for its core. Only reconnections
+//!    can exceed that. The backlog then takes nothing until it is empty, so that no publish overtakes a rejected one.
+
+use std::cell::RefCell;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use corelog_engine::ids::CoreIndex;
+use corelog_runtime::spawn_local;
+
+use super::Shard;
+use crate::counters::AdmissionRejection;
+use crate::forwarding::PENDING_PER_CORE_MAX;
+use crate::mesh::ToCore;
+
+/// The messages that wait for room in the inboxes of other cores.
+#[derive(Default)]
+pub(super) struct Backlogs(RefCell<BTreeMap<CoreIndex, Backlog>>);
+
+struct Backlog {
+    messages: VecDeque<ToCore>,
+    /// Zero after an overflow.
+    capacity: usize,
+}
+
+impl Shard {
+    /// Sends a message to another core, now or once its inbox has room. If the message is dropped, its reply channel closes.
+    pub(super) fn send_in_order(self: &Rc<Self>, core: CoreIndex, message: ToCore) {
+        let Some(inbox) = self.open_inbox(core) else {
+            return;
+        };
+        match self.backlogs.0.borrow_mut().entry(core) {
+            Entry::Vacant(_) if self.has_room(inbox) => {
+                let key = message.deferral_key();
+                let _ = inbox.try_send_with_key(message, key);
+            }
+            Entry::Vacant(entry) => {
+                entry.insert(Backlog {
+                    messages: VecDeque::from([message]),
+                    capacity: self.backlog_capacity(),
+                });
+                spawn_local(Rc::clone(self).drain_backlog(core)).detach();
+            }
+            Entry::Occupied(entry) => {
+                let backlog = entry.into_mut();
+                if backlog.messages.len() < backlog.capacity {
+                    backlog.messages.push_back(message);
+                } else {
+                    backlog.capacity = 0;
+                    self.counters
+                        .record_rejection(AdmissionRejection::CoreQueueFull);
+                }
+            }
+        }
+    }
+
+    /// A broker with more cores than this one has several connections to this core.
+    fn backlog_capacity(&self) -> usize {
+        let connections: usize = self.image(|image| {
+            let cores = image
+                .brokers()
+                .map(|(_, broker)| usize::from(broker.cores()));
+            cores.map(|cores| cores.div_ceil(self.cores.len())).sum()
+        });
+        connections * PENDING_PER_CORE_MAX
+    }
+
+    async fn drain_backlog(self: Rc<Self>, core: CoreIndex) {
+        let next = || {
+            self.backlogs
+                .0
+                .borrow_mut()
+                .get_mut(&core)?
+                .messages
+                .pop_front()
+        };
+        while let Some(inbox) = self.inbox_for_publish(core).await
+            && let Some(message) = next()
+        {
+            let _ = inbox.send(message).await;
+        }
+        self.backlogs.0.borrow_mut().remove(&core);
+    }
+}
