@@ -59,6 +59,8 @@ pub enum Counter {
     FailoverWait,
     /// A lease that was returned because its messages could not be sent.
     LeaseReturned,
+    /// A probe, watch or lease request that a share fetch sent to a core.
+    ShareCoreRequest,
     /// An attempt to commit an offset past the end of its log.
     CommitPastEnd(PastEndOutcome),
     /// A request for the URL of a large payload, by the kind of URL or the error.

@@ -59,6 +59,7 @@ mod proposals;
 mod routing;
 
 mod reports;
+mod share_watches;
 mod store_requests;
 mod tenant_inboxes;
 mod watchers;
@@ -109,6 +110,7 @@ pub struct Shard {
     intake: RefCell<Intake<Recipient>>,
     watchers: watchers::Watchers,
     sessions: fetches::Sessions,
+    pub(crate) share_watches: Rc<share_watches::ShareWatches>,
     timer_deadline: Cell<Option<Monotonic>>,
     cores: CoreSenders,
     backlogs: backlogs::Backlogs,
@@ -170,6 +172,7 @@ impl Shard {
             intake: RefCell::new(Intake::new(settings.commit_window_us)),
             watchers: Default::default(),
             sessions: Default::default(),
+            share_watches: Rc::default(),
             timer_deadline: Cell::new(None),
             cores,
             backlogs: Default::default(),

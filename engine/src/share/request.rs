@@ -81,6 +81,16 @@ pub struct ShareFetch {
     /// The client, if it may also hold the messages of other fetches. Requires feature level 10.
     #[n(3)]
     pub worker: Option<WorkerId>,
+    /// Set for a probe that no client awaits, which must not take the place of another fetch. Earlier builds ignore it.
+    #[n(4)]
+    pub watch: Option<bool>,
+}
+
+impl ShareFetch {
+    /// Whether [`Self::watch`] is set.
+    pub fn is_watch(&self) -> bool {
+        self.watch == Some(true)
+    }
 }
 
 /// The limits and the holder of a lease.

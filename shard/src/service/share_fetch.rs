@@ -1,7 +1,8 @@
 //! Leases messages from the retry logs of any cores and brokers.
 //!
 //! If one core leads all logs, a single request waits and leases. Otherwise the fetch first waits on all
-//! cores without leasing, and then divides its limits among those that have messages.
+//! cores without leasing, and then divides its limits among those that have messages. It leaves a watch on the
+//! others, and the next fetches probe those only once the watch or their own wait has ended.
 //!
 //! Invariants:
 //! 1. Every leased message belongs to a [`Leases`] or a [`PendingFetch`], which return it when they are
@@ -14,11 +15,12 @@
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::mem::take;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use corelog_engine::fetch_interest::WATCH_MS;
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::rejection::Rejection;
@@ -28,6 +30,7 @@ use corelog_engine::share::{
     WorkerId,
 };
 use corelog_engine::time::Monotonic;
+use corelog_runtime::channel::LocalReplyReceiver;
 use corelog_runtime::{sleep, spawn_local, timeout, yield_now};
 use futures_lite::future::or;
 
@@ -53,8 +56,11 @@ const UNAVAILABLE_INTERVAL_MS: u64 = 100;
 /// covers the logs of a new subscription.
 const UNAVAILABLE_WAIT_MS_MIN: u64 = 1_000;
 
+/// With fewer cores, watches take as many messages as the probes that they replace.
+const WATCHED_CORES_MIN: usize = 4;
+
 /// How often a waiting fetch checks for new leaders and revoked access.
-const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+const ROUTE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A fetch that has waited for longer does not get an isolated message, in milliseconds. Its client may be closing, which
 /// would count as a failure of the message. The fetch ends empty instead, and the client's next one gets the message.
@@ -160,14 +166,37 @@ impl Drop for Leases {
 
 /// A request to one core.
 struct PendingFetch {
-    logs: Vec<PartitionId>,
-    is_probe: bool,
-    /// `None` once the response is in `result`.
+    owner: Owner,
+    request: ShareFetch,
+    /// The watch that stands in for a probe that has not been sent.
+    watch: Option<LocalReplyReceiver<()>>,
+    /// Whether the fetch ended before the probe was sent.
+    is_skipped: bool,
+    /// `Some` while the request is pending.
     response: Option<PendingResponse>,
     result: Leases,
 }
 
 impl PendingFetch {
+    fn is_probe(&self) -> bool {
+        self.request.lease.is_none()
+    }
+
+    fn send(&mut self) {
+        let fetcher = self.result.service.share_fetcher();
+        self.response = Some(fetcher.send(self.owner, self.request.clone()));
+        self.watch = None;
+    }
+
+    /// Sends a probe that has relied on a watch, if the watch has ended or the fetch `is_due`.
+    fn poll_watch(&mut self, is_due: bool, context: &mut Context<'_>) {
+        if let Some(watch) = &mut self.watch
+            && (is_due || Pin::new(watch).poll(context).is_ready())
+        {
+            self.send();
+        }
+    }
+
     /// Returns whether the response has arrived.
     fn poll(&mut self, context: &mut Context<'_>) -> bool {
         if let Some(pending) = &mut self.response
@@ -179,19 +208,19 @@ impl PendingFetch {
                 other => self.fail(other.err().unwrap_or(Rejection::NotLeader)),
             }
         }
-        self.response.is_none()
+        self.response.is_none() && self.watch.is_none()
     }
 
     fn fail(&mut self, rejection: Rejection) {
         self.result
             .logs
-            .extend(self.logs.iter().map(|log| failure(*log, rejection)));
+            .extend(self.request.logs.iter().map(|log| failure(*log, rejection)));
     }
 }
 
 impl Drop for PendingFetch {
     fn drop(&mut self) {
-        let Some(pending) = self.response.take().filter(|_| !self.is_probe) else {
+        let Some(pending) = self.response.take().filter(|_| !self.is_probe()) else {
             return;
         };
         pending.complete_early();
@@ -444,32 +473,45 @@ impl ShareFetcher<'_> {
         worker: Option<WorkerId>,
         wait_until: Monotonic,
     ) -> Vec<Leases> {
-        let watched = Vec::from_iter(
+        let routes = Vec::from_iter(
             requests
                 .iter()
                 .filter_map(|fetch| Some((fetch.owner, *fetch.logs.first()?))),
         );
-        let mut fetches = Vec::from_iter(requests.into_iter().map(
-            |CoreFetch { owner, logs, lease }| {
-                let request = Request::ShareFetch(ShareFetch {
-                    logs: logs.clone(),
+        let shard = &self.service.shard;
+        let wait = Duration::from_millis(wait_until.ms_since(shard.now().monotonic));
+        // A fetch that does not wait must see every message that was acknowledged before it.
+        let uses_watches = requests.len() >= WATCHED_CORES_MIN && !wait.is_zero();
+        let mut fetches = Vec::with_capacity(requests.len());
+        for CoreFetch { owner, logs, lease } in requests {
+            let watch = uses_watches.then(|| shard.share_watches.changed(owner, &logs));
+            let mut fetch = PendingFetch {
+                owner,
+                request: ShareFetch {
+                    logs,
                     lease,
                     wait_until,
                     worker,
-                });
-                PendingFetch {
-                    logs,
-                    is_probe: lease.is_none(),
-                    response: Some(self.service.shard.send_to_owner(
-                        owner,
-                        request,
-                        &self.service.principal,
-                    )),
-                    result: Leases::new(self.service, Vec::new()),
-                }
-            },
-        ));
+                    watch: None,
+                },
+                watch: watch.flatten(),
+                is_skipped: false,
+                response: None,
+                result: Leases::new(self.service, Vec::new()),
+            };
+            if fetch.watch.is_none() {
+                fetch.send();
+            }
+            fetches.push(fetch);
+        }
+        let mut due = pin!(sleep(wait));
         let first = poll_fn(|context| {
+            if fetches.iter().any(|fetch| fetch.watch.is_some()) {
+                let is_due = due.as_mut().poll(context).is_ready();
+                for fetch in &mut fetches {
+                    fetch.poll_watch(is_due, context);
+                }
+            }
             let is_ready = poll_all(&mut fetches, context).is_ready()
                 || fetches.iter().any(|fetch| !fetch.result.logs.is_empty());
             if is_ready {
@@ -479,20 +521,29 @@ impl ShareFetcher<'_> {
             }
         });
         let interrupt = async {
-            self.watch(&watched, wait_until).await;
+            self.until_outdated(&routes, wait_until).await;
             true
         };
         let is_interrupted = or(first, interrupt).await;
-        fetches
-            .iter()
-            .flat_map(|fetch| &fetch.response)
-            .for_each(PendingResponse::complete_early);
-        let grace = if fetches.iter().all(|fetch| fetch.is_probe) {
+        for fetch in &mut fetches {
+            fetch.is_skipped = fetch.watch.take().is_some();
+            if let Some(response) = &fetch.response {
+                response.complete_early();
+            }
+        }
+        let grace = if fetches.iter().all(|fetch| fetch.is_probe()) {
             PROBE_GRACE
         } else {
             LEASE_GRACE
         };
         timeout(grace, poll_fn(|context| poll_all(&mut fetches, context))).await;
+        if uses_watches && fetches.iter().any(|fetch| fetch.result.has_messages()) {
+            // Renewing a watch without a probe would let a backlog on another core starve its logs.
+            let probed = fetches.iter().filter(|fetch| !fetch.is_skipped);
+            for fetch in probed.filter(|fetch| fetch.result.logs.is_empty()) {
+                self.start_watch(fetch.owner, &fetch.request.logs);
+            }
+        }
         let results = fetches.into_iter().map(|mut fetch| {
             // The caller routes and authorizes these logs again.
             if is_interrupted && fetch.result.logs.is_empty() {
@@ -503,9 +554,30 @@ impl ShareFetcher<'_> {
         results.collect()
     }
 
+    fn send(self, owner: Owner, fetch: ShareFetch) -> PendingResponse {
+        let shard = &self.service.shard;
+        shard.counters.increment(Counter::ShareCoreRequest);
+        shard.send_to_owner(owner, Request::ShareFetch(fetch), &self.service.principal)
+    }
+
+    fn start_watch(self, owner: Owner, logs: &[PartitionId]) {
+        let shard = &self.service.shard;
+        shard.share_watches.start(owner, logs, || {
+            let watch = ShareFetch {
+                logs: logs.to_vec(),
+                lease: None,
+                wait_until: shard.now().monotonic.plus_ms(WATCH_MS),
+                // Without a worker, it reports the messages that any worker could lease.
+                worker: None,
+                watch: Some(true),
+            };
+            self.send(owner, watch)
+        });
+    }
+
     /// Completes when a log has another leader, access is revoked, or the responses are overdue. A
     /// stalled broker reports none of these itself.
-    async fn watch(self, logs: &[(Owner, PartitionId)], wait_until: Monotonic) {
+    async fn until_outdated(self, logs: &[(Owner, PartitionId)], wait_until: Monotonic) {
         if self.service.is_standalone() && !self.service.is_revocable() {
             return pending().await;
         }
@@ -513,7 +585,7 @@ impl ShareFetcher<'_> {
             .max(self.service.shard.now().monotonic)
             .plus_ms(RETRY_TIMEOUT_MS);
         loop {
-            sleep(WATCH_INTERVAL).await;
+            sleep(ROUTE_CHECK_INTERVAL).await;
             let mut check = self.service.lease_checker();
             let has_changed = |(owner, log): &(Owner, PartitionId)| {
                 check(*log).and(self.service.route(*log)) != Ok(*owner)

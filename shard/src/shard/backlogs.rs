@@ -25,10 +25,22 @@ use crate::mesh::ToCore;
 #[derive(Default)]
 pub(super) struct Backlogs(RefCell<BTreeMap<CoreIndex, Backlog>>);
 
-struct Backlog {
-    messages: VecDeque<ToCore>,
+struct Backlog<T = ToCore> {
+    messages: VecDeque<T>,
     /// Zero after an overflow.
     capacity: usize,
+}
+
+impl<T> Backlog<T> {
+    /// Returns false if the message is dropped.
+    fn push(&mut self, message: T) -> bool {
+        if self.messages.len() >= self.capacity {
+            self.capacity = 0;
+            return false;
+        }
+        self.messages.push_back(message);
+        true
+    }
 }
 
 impl Shard {
@@ -50,11 +62,7 @@ impl Shard {
                 spawn_local(Rc::clone(self).drain_backlog(core)).detach();
             }
             Entry::Occupied(entry) => {
-                let backlog = entry.into_mut();
-                if backlog.messages.len() < backlog.capacity {
-                    backlog.messages.push_back(message);
-                } else {
-                    backlog.capacity = 0;
+                if !entry.into_mut().push(message) {
                     self.counters
                         .record_rejection(AdmissionRejection::CoreQueueFull);
                 }
@@ -88,5 +96,25 @@ impl Shard {
             let _ = inbox.send(message).await;
         }
         self.backlogs.0.borrow_mut().remove(&core);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_message_overtakes_a_dropped_one() {
+        let mut backlog = Backlog {
+            messages: VecDeque::new(),
+            capacity: 2,
+        };
+        assert_eq!(
+            [1, 2, 3].map(|message| backlog.push(message)),
+            [true, true, false]
+        );
+        assert_eq!(backlog.messages.pop_front(), Some(1));
+        assert!(!backlog.push(4));
+        assert_eq!(backlog.messages, [2]);
     }
 }

@@ -5,6 +5,7 @@ mod forwarding;
 mod growth;
 mod http;
 mod kafka;
+mod many_cores;
 mod native_client;
 mod subscriptions;
 mod suspects;

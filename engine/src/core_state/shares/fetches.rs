@@ -104,6 +104,15 @@ impl ShareFetches {
         Ok(())
     }
 
+    /// Whether the watch would leave at least half of its tenant's limit to other fetches.
+    pub fn has_room_for_watch(&self, watch: &ShareFetch, cx: &Context) -> bool {
+        watch.logs.first().is_some_and(|first| {
+            let tenant = cx.env.image.share_of_topic(first.topic).tenant;
+            self.limit
+                .fits(tenant, self.limit.used(tenant) + 2 * watch.logs.len())
+        })
+    }
+
     pub fn request(&self, id: RequestId) -> Option<&ShareFetch> {
         self.waiting.get(&id).map(|waiting| &waiting.request)
     }

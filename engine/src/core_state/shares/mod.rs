@@ -311,7 +311,8 @@ impl Shares {
             Some(lease) if lease.messages_max == 0 => return Err(Rejection::InvalidRequest),
             _ => {}
         }
-        let pass = self.logs.collect(id, &fetch, partitions, cx.env);
+        let mut pass = self.logs.collect(id, &fetch, partitions, cx.env);
+        pass.is_final |= fetch.is_watch() && !self.fetches.has_room_for_watch(&fetch, cx);
         // The logs that the pass reached have seen demand, and may start reads.
         self.logs.changed.extend(&fetch.logs[..pass.reached]);
         if !pass.is_final {
@@ -433,7 +434,7 @@ impl Shares {
         }
     }
 
-    /// Wakes at most one fetch per available message, since the others would find nothing to lease.
+    /// Wakes at most one fetch per available message, since the others would find nothing to lease. Watches do not count.
     fn serve_waiting(
         &mut self,
         id: PartitionId,
@@ -444,7 +445,7 @@ impl Shares {
         if log.is_some_and(RetryLog::distinguishes_workers) {
             return self.serve_each_worker(id, partitions, cx);
         }
-        let fetches_max = match self.logs.availability(id, None, partitions, cx.env) {
+        let mut fetches_left = match self.logs.availability(id, None, partitions, cx.env) {
             Ok(Availability::Ready(messages)) => messages,
             Ok(Availability::Suspects(_)) => 1,
             Ok(Availability::Isolated) => return self.serve_each_worker(id, partitions, cx),
@@ -452,9 +453,18 @@ impl Shares {
             Ok(Availability::Empty) => 0,
             Err(_) => u32::MAX,
         };
-        for _ in 0..fetches_max {
-            let oldest = self.fetches.waiting_for(id).next();
-            if !oldest.is_some_and(|fetch| self.retry_fetch(fetch, partitions, cx)) {
+        while fetches_left > 0 {
+            let Some(oldest) = self.fetches.waiting_for(id).next() else {
+                break;
+            };
+            if !self
+                .fetches
+                .request(oldest)
+                .is_some_and(ShareFetch::is_watch)
+            {
+                fetches_left -= 1;
+            }
+            if !self.retry_fetch(oldest, partitions, cx) {
                 break;
             }
         }

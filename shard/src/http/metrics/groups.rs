@@ -154,6 +154,11 @@ impl Snapshot {
             self.by_core(|core| core.counters.pending_nacks),
         )?;
         out.counters(
+            "corelog_share_core_requests",
+            "Requests that share fetches sent to the cores that lead their partitions",
+            self.counter_samples(|counter| (counter == Counter::ShareCoreRequest).then(Vec::new)),
+        )?;
+        out.counters(
             "corelog_share_returned_leases",
             "Leases with messages that could not be sent to the worker",
             self.counter_samples(|counter| (counter == Counter::LeaseReturned).then(Vec::new)),

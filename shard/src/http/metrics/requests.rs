@@ -65,7 +65,7 @@ impl Snapshot {
         )?;
         out.counters(
             "corelog_fetched_bytes",
-            "Bytes of record batches returned to consumers",
+            "Bytes of record batches read for consumers",
             self.by_core(|core| core.counters.bytes_out),
         )?;
         out.counters(

@@ -62,6 +62,7 @@ fn snapshot() -> Snapshot {
             (Counter::CommitWindow, 1),
             (Counter::InboxWait, 1),
             (Counter::LeaseReturned, 1),
+            (Counter::ShareCoreRequest, 1),
             (Counter::PayloadUrl(Direction::Upload, "broker"), 1),
             (Counter::PayloadTransfer(Direction::Download, "success"), 1),
             (Counter::CommitPastEnd(PastEndOutcome::Stored), 2),

@@ -251,7 +251,7 @@ impl World {
         requested: &FetchPartition,
         fetched: &Fetched,
     ) -> CheckResult {
-        let (partition, offset) = (requested.partition, requested.offset.get());
+        let (partition, mut offset) = (requested.partition, requested.offset.get());
         let (start, end) = (fetched.log_start_offset.get(), fetched.high_watermark.get());
         ensure(
             fetched.diverging.is_none(),
@@ -263,6 +263,14 @@ impl World {
         let mut chunks = fetched.batches.clone();
         if self.has_mutant(Mutant::FetchGap) && chunks.len() > 1 {
             chunks.remove(chunks.len() - 2);
+        }
+        if requested.skips_deleted {
+            // The log start may have advanced further during the read.
+            let first = chunks
+                .first()
+                .and_then(|chunk| corelog_batch::batches(chunk.clone()).next()?.ok());
+            let first_offset = first.map_or(start, |(header, _)| header.base_offset as u64);
+            offset = offset.max(start.min(first_offset));
         }
         self.ledger.check_read(partition, offset, end, &chunks)?;
         if self.ledger.is_intact(partition) {

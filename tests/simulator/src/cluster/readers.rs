@@ -109,7 +109,7 @@ impl World {
                 bytes_max: self.rng.pick(&[1, 3_000, 20_000, 300_000]),
                 leader_epoch: None,
                 last_fetched_epoch: None,
-                skips_deleted: false,
+                skips_deleted: self.rng.one_in(4),
             }
         });
         let fetch = Fetch {

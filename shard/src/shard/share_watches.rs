@@ -1,0 +1,82 @@
+//! Remembers the cores whose retry logs have no messages, so that a waiting share fetch need not probe them.
+//!
+//! A *watch* is a probe that outlives the fetch that started it. All fetches of this core that read the same logs share it. Its
+//! response only tells them to probe that core again, so it neither leases nor reveals anything.
+//!
+//! Invariants:
+//! 1. A watch is listed exactly while its request is pending.
+//! 2. The watches name at most [`LOGS_MAX`] logs.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use corelog_engine::ids::PartitionId;
+use corelog_runtime::channel::{LocalReply, LocalReplyReceiver, local_reply};
+use corelog_runtime::spawn_local;
+
+use super::PendingResponse;
+use crate::mesh::Owner;
+
+const LOGS_MAX: usize = 32_768;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct WatchKey {
+    owner: Owner,
+    logs: Vec<PartitionId>,
+}
+
+impl WatchKey {
+    fn new(owner: Owner, logs: &[PartitionId]) -> Self {
+        // Fetches rotate their logs.
+        let mut logs = logs.to_vec();
+        logs.sort_unstable();
+        Self { owner, logs }
+    }
+}
+
+/// The watches that one core has started.
+#[derive(Default)]
+pub(crate) struct ShareWatches {
+    /// The fetches that rely on each watch. Dropping an entry wakes them.
+    waiters: RefCell<BTreeMap<WatchKey, Vec<LocalReply<()>>>>,
+    log_count: Cell<usize>,
+}
+
+impl ShareWatches {
+    /// Returns a future that completes when the logs may have messages, or `None` if they are not watched.
+    pub fn changed(&self, owner: Owner, logs: &[PartitionId]) -> Option<LocalReplyReceiver<()>> {
+        let mut waiters = self.waiters.borrow_mut();
+        let waiters = waiters.get_mut(&WatchKey::new(owner, logs))?;
+        if waiters.len() == waiters.capacity() {
+            waiters.retain(|waiter| !waiter.is_closed());
+        }
+        let (waiter, changed) = local_reply();
+        waiters.push(waiter);
+        Some(changed)
+    }
+
+    /// Watches the logs with the request that `send` starts, unless they are watched or the limit is reached.
+    pub fn start(
+        self: &Rc<Self>,
+        owner: Owner,
+        logs: &[PartitionId],
+        send: impl FnOnce() -> PendingResponse,
+    ) {
+        let key = WatchKey::new(owner, logs);
+        let log_count = self.log_count.get() + logs.len();
+        if log_count > LOGS_MAX || self.waiters.borrow().contains_key(&key) {
+            return;
+        }
+        self.log_count.set(log_count);
+        self.waiters.borrow_mut().insert(key.clone(), Vec::new());
+        let (watches, response) = (Rc::clone(self), send());
+        spawn_local(async move {
+            let _ = response.await;
+            let waiters = watches.waiters.borrow_mut().remove(&key);
+            debug_assert!(waiters.is_some(), "invariant 1: a watch was not listed");
+            watches.log_count.update(|count| count - key.logs.len());
+        })
+        .detach();
+    }
+}

@@ -1,0 +1,77 @@
+//! A waiting share fetch asks only the cores that may have messages.
+
+use std::time::Instant;
+
+use corelog_fixture::Cluster;
+use corelog_steps::delivery::{LONG_LEASE_MS, payloads};
+use serde_json::{Value, json};
+
+use super::Fixture;
+
+const CORES: usize = 8;
+const PARTITIONS: usize = 3 * CORES;
+
+/// A worker with one connection, so that the same core serves all its fetches.
+struct Worker(corelog_harness::http::Connection);
+
+impl Worker {
+    fn lease_one(&mut self) -> Vec<Value> {
+        let request = json!({ "topic": "jobs", "lease_ms": LONG_LEASE_MS, "max_messages": 1, "max_wait_ms": 20_000 });
+        let response = self.0.post("/v1/groups/workers/messages:fetch", &request);
+        response.unwrap()["messages"].as_array().unwrap().clone()
+    }
+}
+
+fn publish(fixture: &Fixture, partition: usize, payload: &str) {
+    fixture.publish_json(
+        "jobs",
+        json!([{ "partition": partition, "payload": payload }]),
+    );
+}
+
+/// Returns once every retry log has served a message.
+fn start() -> (Fixture, Worker) {
+    let cluster = Cluster::start_zones_with(|options| options.cores = CORES);
+    let fixture = Fixture { cluster };
+    fixture.create_topic("jobs", PARTITIONS, json!({}));
+    (0..PARTITIONS).for_each(|partition| publish(&fixture, partition, "first"));
+    fixture.ack("workers", &fixture.lease("workers", "jobs", PARTITIONS));
+    let worker = Worker(fixture.broker().http().unwrap());
+    (fixture, worker)
+}
+
+#[test]
+fn share_fetch_of_one_message_asks_few_cores() {
+    const FETCHES: usize = 2 * PARTITIONS;
+    let (fixture, mut worker) = start();
+    let requests = || {
+        fixture
+            .broker()
+            .counter("corelog_share_core_requests_total")
+            .unwrap() as usize
+    };
+    let (before, started_at) = (requests(), Instant::now());
+    for number in 0..FETCHES {
+        publish(&fixture, number % PARTITIONS, "next");
+        assert_eq!(payloads(&worker.lease_one()), ["next"]);
+    }
+    // The previous core gets a probe and a watch, and the current one a probe and a lease request.
+    // All cores get a probe and a watch at first, and then every five seconds.
+    let renewals = 2 + started_at.elapsed().as_secs() as usize / 5;
+    let sent = requests() - before;
+    assert!(
+        sent <= 4 * FETCHES + renewals * 2 * PARTITIONS,
+        "{sent} requests"
+    );
+}
+
+#[test]
+fn backlog_on_one_core_does_not_starve_a_watched_core() {
+    const BACKLOG: usize = 900;
+    let (fixture, mut worker) = start();
+    let message = json!({ "partition": 0, "payload": "backlog" });
+    fixture.publish_json("jobs", json!(vec![message; BACKLOG]));
+    assert_eq!(payloads(&worker.lease_one()), ["backlog"]);
+    publish(&fixture, PARTITIONS / 2 + 1, "late");
+    assert!((1..BACKLOG).any(|_| payloads(&worker.lease_one()) == ["late"]));
+}
