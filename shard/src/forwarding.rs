@@ -9,7 +9,8 @@
 //!    connection closes. A publish that was sent without a response is reported as having an
 //!    unknown outcome.
 //! 2. The send queue and the number of pending requests are bounded, and one tenant cannot
-//!    exhaust either for the others. Each remote core has its own limit of pending requests, so a stalled one affects no other.
+//!    exhaust either for the others. Each remote core has its own limit of pending requests, so a stalled one
+//!    delays only the requests that it serves or relays.
 //! 3. A client's request carries its principal, and the receiver's service layer authorizes it again.
 
 use std::cell::{RefCell, RefMut};

@@ -659,7 +659,10 @@ impl PendingFetch {
             || self.response_bytes() >= self.fetch.bytes_min.max(1)
             || self.slots.is_empty()
             || self.slots.iter().flatten().any(|result| match result {
-                Ok(fetched) => fetched.needs_client_action(),
+                Ok(fetched) => {
+                    fetched.needs_client_action()
+                        || (!self.is_loading && fetched.is_cut_off(self.fetch.isolation))
+                }
                 Err(error) => error.ends_wait(),
             })
     }

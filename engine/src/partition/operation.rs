@@ -235,6 +235,12 @@ impl Fetched {
         Offset::from_wire(last.ok()?.0.next_offset())
     }
 
+    /// Whether the batches end before the readable records do.
+    pub fn is_cut_off(&self, isolation: Isolation) -> bool {
+        self.next_offset()
+            .is_some_and(|next| next < self.readable_end(isolation))
+    }
+
     /// The offset up to which a reader with this isolation may read.
     pub fn readable_end(&self, isolation: Isolation) -> Offset {
         match isolation {

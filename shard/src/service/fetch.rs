@@ -340,7 +340,7 @@ impl Fetcher<'_> {
                 &self.service.principal,
             )
         };
-        read_parked(fetch, &owners, read_bytes_max, send, interrupted).await
+        read_parked(shard, fetch, &owners, read_bytes_max, send, interrupted).await
     }
 
     /// Replaces the owners on each broker with one core, if a session is useful there. Returns those cores.

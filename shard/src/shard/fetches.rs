@@ -31,6 +31,12 @@ use futures_lite::future::or;
 use super::{FetchWatcher, PendingResponse, Responder, Shard};
 use crate::mesh::Owner;
 
+/// How often a parked fetch checks that the other brokers may still respond.
+const LOSS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long another broker may take to respond after the end of the wait, in milliseconds. This includes loads from the remote tier.
+const RESPONSE_GRACE_MS: u64 = 30_000;
+
 /// The watchers that no fetch is using, each with the end of its last fetch. Consumers that are not members of their group share a key.
 type IdleSessions = RefCell<HashMap<(TenantId, u64), Vec<(FetchWatcher, Monotonic)>>>;
 
@@ -161,7 +167,7 @@ impl Shard {
             Some(results) => results,
             None => {
                 let send = |owner: Owner, part| self.send_to_core(owner.core, Request::Fetch(part));
-                read_parked(fetch, &owners, read_bytes_max, send, interrupted).await
+                read_parked(self, fetch, &owners, read_bytes_max, send, interrupted).await
             }
         };
         let parts = partitions()
@@ -259,6 +265,7 @@ struct ParkedPart {
 /// The missing bytes are divided among the owners, so the total cannot reach the minimum before one of them has gained its share.
 /// That owner ends the round, and the next round divides what is still missing.
 pub(crate) async fn read_parked(
+    shard: &Shard,
     fetch: &Fetch,
     owners: &[Owner],
     read_bytes_max: usize,
@@ -288,6 +295,10 @@ pub(crate) async fn read_parked(
         .bytes_max
         .min(read_bytes_max.div_ceil(parts.len().max(1)));
     let mut missing_bytes = fetch.bytes_min;
+    let deadline = fetch
+        .wait_until
+        .max(clock::monotonic())
+        .plus_ms(RESPONSE_GRACE_MS);
     loop {
         divide_missing(&mut parts, missing_bytes);
         let pending = parts.iter().map(|part| {
@@ -304,7 +315,8 @@ pub(crate) async fn read_parked(
             };
             send(part.owner, request)
         });
-        let responses = collect_responses(pending.collect(), interrupted.as_mut()).await;
+        let is_lost = |position: usize| parts[position].is_lost(shard, fetch, deadline);
+        let responses = collect_responses(pending.collect(), is_lost, interrupted.as_mut()).await;
         let mut results = vec![Err(Rejection::NotLeader.into()); owners.len()];
         for (part, response) in parts.iter_mut().zip(responses) {
             part.on_response(response, &mut results);
@@ -347,6 +359,21 @@ impl ParkedPart {
         self.bytes >= self.bytes_min.max(1)
     }
 
+    /// Whether the owner is another broker that has missed the deadline or leads none of the partitions. A stalled broker
+    /// keeps its connections open, and never reports that it has lost leadership.
+    fn is_lost(&self, shard: &Shard, fetch: &Fetch, deadline: Monotonic) -> bool {
+        let broker = self.owner.broker;
+        let is_leader = |index: &usize| {
+            shard.image(|image| {
+                let partition = image.partition(fetch.partitions[*index].partition);
+                let leader = partition.and_then(|partition| image.active_leader(partition));
+                leader.is_some_and(|leader| leader.broker == broker)
+            })
+        };
+        broker != shard.settings().broker
+            && (clock::monotonic() >= deadline || !self.indexes.iter().any(is_leader))
+    }
+
     fn on_response(&mut self, response: RequestResult, results: &mut [PartitionResult]) {
         self.bytes = 0;
         match response {
@@ -372,31 +399,37 @@ impl ParkedPart {
 /// Whether waiting cannot improve a result, because the client must act or a limit has cut off its records.
 fn is_final(result: &PartitionResult, isolation: Isolation) -> bool {
     match result {
-        Ok(fetched) => {
-            let is_cut_off = fetched
-                .next_offset()
-                .is_some_and(|next| next < fetched.readable_end(isolation));
-            is_cut_off || fetched.needs_client_action()
-        }
+        Ok(fetched) => fetched.is_cut_off(isolation) || fetched.needs_client_action(),
         Err(error) => error.ends_wait(),
     }
 }
 
 /// Waits for all responses. The first response or `interrupt` makes the remaining fetches complete
-/// early.
+/// early. A fetch whose position `is_lost` fails with [`Rejection::NotLeader`].
 async fn collect_responses(
     mut pending: Vec<PendingResponse>,
+    is_lost: impl Fn(usize) -> bool,
     interrupt: impl Future<Output = ()>,
 ) -> Vec<RequestResult> {
     let mut interrupt = pin!(interrupt);
     let mut responses: Vec<Option<RequestResult>> = pending.iter().map(|_| None).collect();
     let mut waits_canceled = false;
+    let mut next_check = pin!(sleep(LOSS_CHECK_INTERVAL));
     poll_fn(|context| {
         for (pending, response) in pending.iter_mut().zip(&mut responses) {
             if response.is_none()
                 && let Poll::Ready(result) = Pin::new(pending).poll(context)
             {
                 *response = Some(result);
+            }
+        }
+        while responses.iter().any(Option::is_none) && next_check.as_mut().poll(context).is_ready()
+        {
+            next_check.set(sleep(LOSS_CHECK_INTERVAL));
+            for (position, response) in responses.iter_mut().enumerate() {
+                if response.is_none() && is_lost(position) {
+                    *response = Some(Err(Rejection::NotLeader));
+                }
             }
         }
         if !waits_canceled

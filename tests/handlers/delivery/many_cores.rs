@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::Fixture;
 
-const CORES: usize = 8;
+const CORES: usize = 4;
 const PARTITIONS: usize = 3 * CORES;
 
 /// A worker with one connection, so that the same core serves all its fetches.

@@ -92,6 +92,33 @@ fn metadata_waits_for_the_election_after_the_controller_is_killed() {
 }
 
 #[test]
+fn http_fetch_stops_waiting_for_a_frozen_leader() {
+    let zones = start_cluster();
+    zones.spread_leaders(TOPIC, PARTITIONS).unwrap();
+    let mut http = zones.brokers[0].http().unwrap();
+    let messages =
+        (0..PARTITIONS).map(|partition| json!({ "partition": partition, "payload": "value" }));
+    let publish = json!({ "messages": Vec::from_iter(messages) });
+    // This also opens the forwarding connections, whose handshakes would time out.
+    http.post(&format!("/v1/topics/{TOPIC}/messages:publish"), &publish)
+        .unwrap();
+    // Whichever broker coordinates the group, it is running for one of these fetches.
+    for frozen in &zones.brokers[1..] {
+        frozen.signal(libc::SIGSTOP).unwrap();
+        let request = json!({ "topic": TOPIC, "max_wait_ms": 100 }).to_string();
+        let response = http.request(
+            "POST",
+            "/v1/groups/readers/messages:fetch",
+            request.as_bytes(),
+        );
+        frozen.signal(libc::SIGCONT).unwrap();
+        // The failover of a frozen coordinator may outlast the retries.
+        assert!(matches!(response.unwrap().status, 200 | 503));
+        zones.wait_fully_replicated().unwrap();
+    }
+}
+
+#[test]
 fn killing_any_broker_under_load_loses_no_records() {
     let mut zones = start_cluster();
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);

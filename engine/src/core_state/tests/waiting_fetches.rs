@@ -88,6 +88,19 @@ fn watch(broker: &mut Broker, bytes_min: usize) {
 }
 
 #[test]
+fn fetch_that_a_limit_cuts_off_does_not_wait_for_min_bytes() {
+    let mut broker = busy_broker();
+    let Request::Fetch(mut fetch) = fetch_all(0, 100_000, None) else {
+        unreachable!()
+    };
+    fetch.partitions[0].bytes_max = 1;
+    let id = broker.send(Request::Fetch(fetch));
+    broker.run();
+    let first = parts(&mut broker, id).remove(0).result.unwrap();
+    assert_eq!(first.next_offset(), Some(Offset(1)));
+}
+
+#[test]
 fn publishes_of_a_step_share_one_append_per_log_and_one_write() {
     let mut broker = busy_broker();
     let before = broker.core.counters().journal;
