@@ -128,6 +128,7 @@ impl Output {
             (Some(_), Unit::Bytes) => {
                 "{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta} {msg}"
             }
+            (_, Unit::Fraction) => "{wide_bar} {percent}% {msg}",
             (Some(_), Unit::Steps) => "{wide_bar} {pos}/{len} {eta} {msg}",
             (None, Unit::Bytes) => "{spinner} {bytes} {bytes_per_sec} {msg}",
             (None, Unit::Steps) => "{spinner} {human_pos} {per_sec} {msg}",
@@ -145,4 +146,6 @@ impl Output {
 pub enum Unit {
     Bytes,
     Steps,
+    /// The message has the amounts and the time left.
+    Fraction,
 }

@@ -7,6 +7,7 @@
 mod authentication;
 mod auto;
 mod listeners;
+mod next_start;
 mod object_store;
 pub mod reference;
 
@@ -20,8 +21,8 @@ use clap::Args;
 use clap::builder::ValueParser;
 use corelog_shard::{
     AuthenticationMode, Capacity, ClientAuth, ClusterOptions, CompactionSettings, IoBackend,
-    IoLimits, METADATA_BYTES_MAX, PeerTlsMode, ProducerLimits, ResourceOptions, Secret,
-    StoreSettings, TOPIC_PARTITIONS_MAX, TlsMode, TlsOptions, TopicLimits,
+    IoLimits, METADATA_BYTES_MAX, PEER_ROUND_TRIP_MS_MAX, PeerTlsMode, ProducerLimits,
+    ResourceOptions, Secret, StoreSettings, TOPIC_PARTITIONS_MAX, TlsMode, TlsOptions, TopicLimits,
 };
 use corelog_tuning::calibration::ServeSettings;
 use corelog_tuning::calibration_file;
@@ -154,7 +155,13 @@ settings! {
     cluster_secret_file: PathBuf = PathBuf::new(), "CORELOG_CLUSTER_SECRET_FILE", "start";
     /// How long a leader accepts publishes without contact with the control plane, in milliseconds.
     /// Has no effect on a standalone broker.
-    control_lease_ms: u64 = 600_000, "CORELOG_CONTROL_LEASE_MS", "start";
+    control_lease_ms: u64 = 600_000, "CORELOG_CONTROL_LEASE_MS", "live";
+    /// The longest round trip between two brokers, in milliseconds, up to 250. Set it on all brokers if the zones are in
+    /// different regions. It lengthens the timeouts of replication and of the control plane.
+    peer_round_trip_ms: u64 = 0, "CORELOG_PEER_ROUND_TRIP_MS", "start";
+    /// How long a stopping broker may take to move its leaders and clients to other brokers, in milliseconds. With 0, they fail over
+    /// after it has exited.
+    shutdown_handover_ms: u64 = 30_000, "CORELOG_SHUTDOWN_HANDOVER_MS", "start";
     /// TLS on all client listeners: `off`, `optional` (TLS and plaintext on the same ports) or `required`.
     tls: TlsMode = TlsMode::Off, "CORELOG_TLS", "start";
     /// PEM file with the certificate of this broker, followed by any intermediates. All TLS files are reloaded when they change.
@@ -230,39 +237,38 @@ settings! {
     connections_per_core_max: AutoOr<usize> = AutoOr::Auto, "CORELOG_CONNECTIONS_PER_CORE_MAX", "start";
     /// Log files that each core keeps open. `auto`: 4,096. Always lowered to fit the open-file limit.
     open_files_per_core_max: AutoOr<usize> = AutoOr::Auto, "CORELOG_OPEN_FILES_PER_CORE_MAX", "start";
-    /// Maximum number of topics in the cluster. Use the same value on every broker.
-    topics_max: u32 = 100_000, "CORELOG_TOPICS_MAX", "start";
-    /// Maximum partitions of one topic, up to the format limit of 10,000. Use the same value on every broker.
-    partitions_per_topic_max: u32 = 10_000, "CORELOG_PARTITIONS_PER_TOPIC_MAX", "start";
-    /// Maximum partition replicas on one broker, including those for group offsets. Use the same value on every broker.
-    partitions_per_broker_max: u32 = 100_000, "CORELOG_PARTITIONS_PER_BROKER_MAX", "start";
+    /// Maximum number of topics in the cluster.
+    topics_max: u32 = 100_000, "CORELOG_TOPICS_MAX", "live";
+    /// Maximum partitions of one topic, up to the format limit of 10,000.
+    partitions_per_topic_max: u32 = 10_000, "CORELOG_PARTITIONS_PER_TOPIC_MAX", "live";
+    /// Maximum partition replicas on one broker, including those for group offsets.
+    partitions_per_broker_max: u32 = 100_000, "CORELOG_PARTITIONS_PER_BROKER_MAX", "live";
     /// Size of the cluster's metadata above which no topics, partitions or subscriptions are added, in bytes, from 64 KiB to 256 MiB.
-    /// Use the same value on every broker.
-    metadata_bytes_max: usize = METADATA_BYTES_MAX, "CORELOG_METADATA_BYTES_MAX", "start";
+    metadata_bytes_max: usize = METADATA_BYTES_MAX, "CORELOG_METADATA_BYTES_MAX", "live";
     /// Maximum consumer groups that one core coordinates.
-    groups_per_core_max: usize = 100_000, "CORELOG_GROUPS_PER_CORE_MAX", "start";
+    groups_per_core_max: usize = 100_000, "CORELOG_GROUPS_PER_CORE_MAX", "live";
     /// Maximum members of one consumer group.
-    members_per_group_max: usize = 10_000, "CORELOG_MEMBERS_PER_GROUP_MAX", "start";
+    members_per_group_max: usize = 10_000, "CORELOG_MEMBERS_PER_GROUP_MAX", "live";
     /// How long a KIP-848 consumer or share consumer stays in its group without a heartbeat, in milliseconds.
-    group_session_timeout_ms: u32 = 45_000, "CORELOG_GROUP_SESSION_TIMEOUT_MS", "start";
+    group_session_timeout_ms: u32 = 45_000, "CORELOG_GROUP_SESSION_TIMEOUT_MS", "live";
     /// Maximum partitions for which one group stores committed offsets.
-    offsets_per_group_max: usize = 100_000, "CORELOG_OFFSETS_PER_GROUP_MAX", "start";
+    offsets_per_group_max: usize = 100_000, "CORELOG_OFFSETS_PER_GROUP_MAX", "live";
     /// Maximum fetches that wait for data on one core. Several tenants together get a quarter more.
     fetches_waiting_per_core_max: usize = 100_000, "CORELOG_FETCHES_WAITING_PER_CORE_MAX", "start";
     /// Maximum incremental fetch sessions of one Kafka connection; 0 disables them.
     fetch_sessions_per_connection_max: usize = 4, "CORELOG_FETCH_SESSIONS_PER_CONNECTION_MAX", "start";
     /// Whether a topic is created automatically when a client first refers to it.
-    auto_create_topics: bool = true, "CORELOG_AUTO_CREATE_TOPICS", "start";
-    /// Keep the retry logs of share groups on the leader and core of their source partitions. Use the same value on all brokers.
-    colocate_retry_logs: bool = true, "CORELOG_COLOCATE_RETRY_LOGS", "start";
-    /// Move followers to less loaded cores, and to less loaded brokers of their zone. Use the same value on all brokers.
-    balance_replicas: bool = true, "CORELOG_BALANCE_REPLICAS", "start";
+    auto_create_topics: bool = true, "CORELOG_AUTO_CREATE_TOPICS", "live";
+    /// Keep the retry logs of share groups on the leader and core of their source partitions.
+    colocate_retry_logs: bool = true, "CORELOG_COLOCATE_RETRY_LOGS", "live";
+    /// Move replicas automatically to even out the cores of a broker and the brokers of a zone.
+    balance_replicas: bool = true, "CORELOG_BALANCE_REPLICAS", "live";
     /// Default number of partitions of a new topic.
-    default_partitions: u32 = 1, "CORELOG_DEFAULT_PARTITIONS", "start";
-    /// Partitions of the internal topics for groups and for transactions, from 1 to 1,024. Each is coordinated by one core. Only a new cluster uses it. Use the same value on all brokers.
+    default_partitions: u32 = 1, "CORELOG_DEFAULT_PARTITIONS", "live";
+    /// Partitions of the internal topics for groups and for transactions, from 1 to 1,024. Each is coordinated by one core. Only the broker that creates the cluster uses it.
     coordinator_partitions: u32 = 16, "CORELOG_COORDINATOR_PARTITIONS", "start";
     /// Retries of an idempotent producer are deduplicated for at least this long after its last append, in milliseconds.
-    producer_horizon_ms: u64 = ProducerLimits::default().horizon_ms, "CORELOG_PRODUCER_HORIZON_MS", "start";
+    producer_horizon_ms: u64 = ProducerLimits::default().horizon_ms, "CORELOG_PRODUCER_HORIZON_MS", "live";
     /// Memory for the state of idempotent producers on each core, in bytes, in addition to `memory_bytes_per_core`. `auto`: an
     /// eighth of that, and at least 8 MiB. New producers are throttled when active ones fill it.
     producer_state_bytes_per_core: AutoOr<usize> = AutoOr::Auto, "CORELOG_PRODUCER_STATE_BYTES_PER_CORE", "start";
@@ -284,26 +290,25 @@ settings! {
     object_store_presigned_urls: bool = true, "CORELOG_OBJECT_STORE_PRESIGNED_URLS", "start";
     /// Time limit of a request to the store including its retries, in milliseconds. One attempt may take a third of it.
     object_store_timeout_ms: u64 = 60_000, "CORELOG_OBJECT_STORE_TIMEOUT_MS", "start";
-    /// Lifetime of upload sessions and of upload and download URLs, in milliseconds. Use the same value on every broker.
-    object_url_ttl_ms: u64 = StoreSettings::default().url_ttl_ms, "CORELOG_OBJECT_URL_TTL_MS", "start";
-    /// How long a large payload is kept after its last reference, in milliseconds. Must exceed `object_url_ttl_ms`. Use the
-    /// same value on every broker.
-    object_grace_ms: u64 = StoreSettings::default().grace_ms, "CORELOG_OBJECT_GRACE_MS", "start";
+    /// Lifetime of upload sessions and of upload and download URLs, in milliseconds.
+    object_url_ttl_ms: u64 = StoreSettings::default().url_ttl_ms, "CORELOG_OBJECT_URL_TTL_MS", "live";
+    /// How long a large payload is kept after its last reference, in milliseconds. Must exceed `object_url_ttl_ms`.
+    object_grace_ms: u64 = StoreSettings::default().grace_ms, "CORELOG_OBJECT_GRACE_MS", "live";
     /// Interval between the listings of the store that find and delete orphaned objects, in milliseconds.
-    object_sweep_interval_ms: u64 = StoreSettings::default().sweep_interval_ms, "CORELOG_OBJECT_SWEEP_INTERVAL_MS", "start";
+    object_sweep_interval_ms: u64 = StoreSettings::default().sweep_interval_ms, "CORELOG_OBJECT_SWEEP_INTERVAL_MS", "live";
     /// Cache of each core for reads of tiered segments, in bytes. At most a quarter of `memory_bytes_per_core` is used.
     remote_cache_bytes_per_core: usize = StoreSettings::default().cache_bytes, "CORELOG_REMOTE_CACHE_BYTES_PER_CORE", "start";
     /// Rate at which each core uploads segments, in bytes per second; 0 for no limit.
-    remote_upload_bytes_per_s_per_core: u64 = StoreSettings::default().upload_bytes_per_s, "CORELOG_REMOTE_UPLOAD_BYTES_PER_S_PER_CORE", "start";
+    remote_upload_bytes_per_s_per_core: u64 = StoreSettings::default().upload_bytes_per_s, "CORELOG_REMOTE_UPLOAD_BYTES_PER_S_PER_CORE", "live";
     /// Maximum size of each core's key map for compaction, in bytes, in addition to `memory_bytes_per_core`. It is allocated
     /// on demand, at about 24 bytes per key. A log with more new keys takes several passes.
     compaction_map_bytes_per_core: usize = CompactionSettings::default().map_bytes, "CORELOG_COMPACTION_MAP_BYTES_PER_CORE", "start";
     /// Rate at which each core reads, examines and writes batches for compaction, in bytes per second; 0 for no limit.
-    compaction_bytes_per_s_per_core: u64 = CompactionSettings::default().bytes_per_s, "CORELOG_COMPACTION_BYTES_PER_S_PER_CORE", "start";
+    compaction_bytes_per_s_per_core: u64 = CompactionSettings::default().bytes_per_s, "CORELOG_COMPACTION_BYTES_PER_S_PER_CORE", "live";
     /// Rate at which each core reads closed segments to find and repair corruption, in bytes per second; 0 disables it.
-    scrub_bytes_per_s_per_core: u64 = StoreSettings::default().scrub_bytes_per_s, "CORELOG_SCRUB_BYTES_PER_S_PER_CORE", "start";
+    scrub_bytes_per_s_per_core: u64 = StoreSettings::default().scrub_bytes_per_s, "CORELOG_SCRUB_BYTES_PER_S_PER_CORE", "live";
     /// Minimum time between the starts of two passes over the closed segments, in milliseconds.
-    scrub_interval_ms: u64 = StoreSettings::default().scrub_interval_ms, "CORELOG_SCRUB_INTERVAL_MS", "start";
+    scrub_interval_ms: u64 = StoreSettings::default().scrub_interval_ms, "CORELOG_SCRUB_INTERVAL_MS", "live";
     /// Kernel interface for I/O: `io_uring`, `epoll` (with a thread pool for files), or `auto`, which prefers io_uring and falls
     /// back to epoll with a warning. Durability is the same.
     io_backend: IoBackend = IoBackend::Auto, "CORELOG_IO_BACKEND", "start";
@@ -463,6 +468,7 @@ impl Settings {
             advertised_host: listener.advertised.host,
             seed_brokers: self.seeds_to_join()?,
             secret: Secret::new(&secret),
+            round_trip_ms: self.peer_round_trip_ms,
             control_lease_ms: self.control_lease_ms,
         }))
     }
@@ -483,6 +489,11 @@ impl Settings {
     fn check_ranges(&self) -> Result<(), Failure> {
         let io_limits = self.io_limits();
         let bounds = [
+            (
+                "peer_round_trip_ms",
+                self.peer_round_trip_ms as usize,
+                0..=PEER_ROUND_TRIP_MS_MAX as usize,
+            ),
             (
                 "group_session_timeout_ms",
                 self.group_session_timeout_ms as usize,

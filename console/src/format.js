@@ -46,6 +46,12 @@ export const clip = (text, length) => visible(text.length > length ? `${text.sli
 
 export const sum = (items, value) => items.reduce((total, item) => total + Number(value(item) ?? 0), 0);
 
+/** Like `sum`, but null if a value is missing. */
+export const total = (items, value) => (items.some((item) => value(item) == null) ? null : sum(items, value));
+
+/** Wraps `format` for a figure that is missing only if it could not be refreshed. */
+export const orUnknown = (format) => (value) => (value == null ? "unknown" : format(value));
+
 /** The exact difference of two offsets, as a number. */
 export const distance = (from, to) => Number(BigInt(to) - BigInt(from));
 

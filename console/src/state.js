@@ -11,7 +11,7 @@ export const isDenied = (error) => error?.status === 401 || error?.status === 40
 /**
  * Calls `load(signal)` whenever `keys` change, and then repeatedly while the tab is visible, unless `intervalMs` is null.
  * `intervalMs` may be a function of the number of calls so far.
- * Returns `{ data, loadedAt, error, reload }`. After a transient error, `data` is the last successful result.
+ * Returns `{ data, loadedAt, error, failedAt, reload }`. After a transient error, `data` is the last successful result.
  */
 export function usePoll(load, keys, intervalMs = INTERVAL_MS) {
   const id = JSON.stringify(keys);
@@ -38,7 +38,7 @@ export function usePoll(load, keys, intervalMs = INTERVAL_MS) {
       } catch (error) {
         if (controller.signal.aborted) return;
         const isObsolete = isDenied(error) || error.status === 404;
-        setState((old) => (old.id === id && !isObsolete ? { ...old, error } : { id, error }));
+        setState((old) => (old.id === id && !isObsolete ? { ...old, error, failedAt: Date.now() } : { id, error }));
         if (!isDenied(error)) schedule(interval());
       }
     }

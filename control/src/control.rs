@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use corelog_base::ids::{BrokerId, IncarnationId, TopicId};
 use corelog_base::rejection::DetailedRejection;
-use corelog_metadata::{Broker, Image, MetadataRecord};
+use corelog_metadata::{Image, MetadataRecord};
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -23,7 +23,7 @@ use crate::join::{self, JoiningMember};
 use crate::leader::watch_leader;
 use crate::log_storage::LogStorage;
 use crate::member_state::MemberState;
-use crate::members::{Candidate, Members};
+use crate::members::Members;
 use crate::network::Network;
 use crate::options::ControlOptions;
 use crate::proposer::{Change, PendingProposal, Proposer};
@@ -34,7 +34,7 @@ use crate::state_machine::{AppliedIndex, Shared, Subscription};
 use crate::store::Store;
 use crate::types::TypeConfig;
 use crate::validation::Receiver;
-use crate::{discovery, log_size, quorum};
+use crate::{discovery, log_size, quorum, transfer};
 
 /// A standalone broker elects itself immediately, so reaching this timeout indicates a failure.
 const STANDALONE_ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -111,8 +111,7 @@ impl Control {
         let raft = Raft::new(node, config, network.clone(), log, state_machine)
             .await
             .map_err(stopped)?;
-        let voters_max = options.peers.as_ref().map_or(1, |peers| peers.voters_max);
-        let members = Members::new(raft.clone(), voters_max, network.acknowledged.clone());
+        let members = Members::new(raft.clone(), shared.clone(), network.clone());
         let mut tasks = Vec::new();
         let (peers, admission) = match (&options.peers, identity) {
             (Some(peers), Some(identity)) => {
@@ -127,6 +126,7 @@ impl Control {
                     member,
                 ));
                 let server = Server {
+                    timeouts: options.timeouts(),
                     shared: shared.clone(),
                     raft: raft.clone(),
                     members: members.clone(),
@@ -259,6 +259,25 @@ impl Control {
         self.leader.clone()
     }
 
+    /// Whether this broker is the Raft leader, and another voter could take over once it has caught up.
+    pub fn can_transfer_leadership(&self) -> bool {
+        !self.successors(u64::MAX).is_empty()
+    }
+
+    /// Makes one attempt to pass the Raft leadership to a live voter that may lead. Does nothing if there is none, or if this
+    /// broker is not the leader.
+    pub fn transfer_leadership(&self) -> BoxFuture<'_, ()> {
+        Box::pin(transfer::request_campaigns(
+            &self.network,
+            self.successors(transfer::LAG_ENTRIES_MAX),
+        ))
+    }
+
+    fn successors(&self, lag_max: u64) -> Vec<(u64, BasicNode)> {
+        let metrics = self.raft.metrics().borrow().clone();
+        self.read(|image| transfer::successors(&metrics, image, lag_max))
+    }
+
     /// Completes with the cause when the local Raft instance stops after a failure.
     pub fn failed(&self) -> impl Future<Output = ControlError> + use<> {
         let mut leader = self.leader();
@@ -284,18 +303,29 @@ impl Control {
     async fn rebalance_voters_inner(&self, exited: &HashMap<BrokerId, IncarnationId>) {
         let leader = *self.leader.borrow();
         let is_leader = self.peers.as_ref().map(|(own, _)| own.broker) == leader;
-        if is_leader && leader.is_some() {
-            let candidates: Vec<Candidate> = self.read(|image| {
-                let candidate = |(id, broker): (BrokerId, &Broker)| Candidate {
-                    broker: u64::from(id.get()),
-                    zone: broker.zone.clone(),
-                    is_live: !broker.fenced,
-                    has_left: broker.is_decommissioned()
-                        && broker.incarnation == exited.get(&id).copied(),
-                };
-                image.brokers().map(candidate).collect()
-            });
-            self.members.rebalance_voters(&candidates).await;
+        let Some(own) = leader.filter(|_| is_leader) else {
+            return;
+        };
+        self.members.rebalance_voters(own, exited).await;
+        if self.members.is_transfer_due(own).await {
+            self.transfer_leadership().await;
+        }
+    }
+
+    /// Whether a change of the members is incomplete. An election may then still need the previous voters.
+    pub fn is_changing_members(&self) -> bool {
+        self.members.is_changing()
+    }
+
+    /// Opens and closes a new authenticated connection to `broker`, if it is a member.
+    ///
+    /// # Errors
+    /// The failure of the name lookup, the connection or the handshake.
+    pub async fn check_connection(&self, broker: BrokerId) -> std::io::Result<()> {
+        let id = u64::from(broker.get());
+        match self.members.nodes().remove(&id) {
+            Some(node) => self.network.check_connection(id, node).await,
+            None => Ok(()),
         }
     }
 
@@ -514,9 +544,12 @@ fn config(options: &ControlOptions) -> Result<Config, ControlError> {
     let (heartbeat, election, retained_entries) = if is_standalone {
         (1_000, (3_000, 6_000), 0)
     } else {
-        // Failover takes the maximum election timeout plus a random one from this range: 0.75 to 1
-        // s.
-        (100, (250, 500), options.retained_entries)
+        let timeouts = options.timeouts();
+        (
+            timeouts.heartbeat_ms(),
+            timeouts.election_ms(),
+            options.retained_entries,
+        )
     };
     let config = Config {
         cluster_name: "corelog".to_string(),

@@ -1,4 +1,5 @@
-//! Starts a Raft election as soon as the leader's process is known to have exited, instead of after the election timeout.
+//! Starts a Raft election as soon as the leader's process is known to have exited, or when the leader asks for one, instead of
+//! after the election timeout.
 //!
 //! Raft is safe whenever an election starts, so this affects availability only. If it elects no leader, the timeout still does.
 
@@ -6,11 +7,12 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use corelog_base::ids::BrokerId;
-use openraft::Raft;
+use openraft::{BasicNode, Raft, RaftMetrics};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::handshake::ConnectionKind;
 use crate::rpc_client::{Identity, connect};
+use crate::timeouts::RaftTimeouts;
 use crate::types::TypeConfig;
 
 /// Timeout for the connection attempt that confirms the exit.
@@ -21,33 +23,61 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 /// openraft rejects vote requests during the old leader's lease, but a candidate has given up that lease, and within a term it
 /// yields to a higher id. The last voter therefore wins the first round unless its log is behind. The second round leaves each
 /// voter time to win on its own.
-const ROUNDS_MS: [(u64, u64); 2] = [(0, 15), (130, 100)];
+fn rounds_ms(timeouts: RaftTimeouts) -> [(u64, u64); 2] {
+    // The votes take one round trip, and the winner's first heartbeat must arrive too.
+    let transit_ms = 2 * timeouts.round_trip_ms;
+    [(0, 15), (130 + transit_ms, 100 + transit_ms)]
+}
 
 /// Campaigns if `disconnected` is the current leader and no longer accepts connections.
 pub(crate) async fn replace_exited_leader(
     raft: &Raft<TypeConfig>,
     identity: &Identity,
+    timeouts: RaftTimeouts,
     disconnected: BrokerId,
 ) {
     let leader = u64::from(disconnected.get());
     let before = raft.metrics().borrow().clone();
     let membership = before.membership_config.membership();
-    let rank = membership
-        .voter_ids()
-        .filter(|id| *id != leader)
-        .position(|id| id == before.id);
-    let (Some(rank), Some(node)) = (rank, membership.get_node(&leader)) else {
+    let is_voter = membership.voter_ids().any(|id| id == before.id);
+    let Some(node) = membership.get_node(&leader).filter(|_| is_voter) else {
         return;
     };
-    if before.current_leader != Some(leader) || !has_exited(&node.addr, identity).await {
+    if before.current_leader != Some(leader) || !has_exited(&node.addr, identity, timeouts).await {
         return;
     }
     tracing::info!(
         broker = leader,
         "controller has exited; starting an election"
     );
+    campaign(raft, &before, timeouts).await;
+}
+
+/// Campaigns if `sender` is the current leader, which steps down when it sees the new term.
+pub(crate) async fn replace_resigning_leader(
+    raft: &Raft<TypeConfig>,
+    timeouts: RaftTimeouts,
+    sender: u64,
+) {
+    let before = raft.metrics().borrow().clone();
+    if before.current_leader == Some(sender) {
+        campaign(raft, &before, timeouts).await;
+    }
+}
+
+/// Campaigns until the leader in `before` has a successor, or the rounds are over.
+async fn campaign(
+    raft: &Raft<TypeConfig>,
+    before: &RaftMetrics<u64, BasicNode>,
+    timeouts: RaftTimeouts,
+) {
+    let voters = before.membership_config.voter_ids();
+    let mut followers = voters.filter(|id| Some(*id) != before.current_leader);
+    let Some(rank) = followers.position(|id| id == before.id) else {
+        return;
+    };
     let start = Instant::now();
-    for (round_ms, stagger_ms) in ROUNDS_MS {
+    for (round_ms, stagger_ms) in rounds_ms(timeouts) {
         sleep_until(start + Duration::from_millis(round_ms + stagger_ms * rank as u64)).await;
         let vote = raft.metrics().borrow().vote;
         let has_successor = vote.is_committed() && vote != before.vote;
@@ -58,9 +88,9 @@ pub(crate) async fn replace_exited_leader(
 }
 
 /// One broken connection is not enough evidence: a needless campaign would depose a healthy leader.
-async fn has_exited(address: &str, identity: &Identity) -> bool {
+async fn has_exited(address: &str, identity: &Identity, timeouts: RaftTimeouts) -> bool {
     let probe = timeout(
-        PROBE_TIMEOUT,
+        PROBE_TIMEOUT + Duration::from_millis(timeouts.round_trip_ms),
         connect(address, identity, ConnectionKind::Consensus),
     )
     .await;

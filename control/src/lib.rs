@@ -49,6 +49,8 @@ mod log_size;
 mod store;
 mod stored_state;
 mod stream;
+mod timeouts;
+mod transfer;
 pub mod transport;
 mod types;
 mod validation;

@@ -1,22 +1,27 @@
 //! Raft membership changes.
 //!
-//! Every broker replicates the metadata log, and one, three or five of them vote. An even number of
-//! voters tolerates no more failures than the odd number below it, so the first brokers to join
-//! become voters and learners are promoted in pairs. A broker that was decommissioned and stopped
-//! is removed; it rejoins if it starts again.
+//! Every broker replicates the metadata log, and [`choose_voters`] decides which of them vote. The first brokers to join
+//! become voters before their zones are known. A broker that was decommissioned and stopped is removed; it rejoins if it
+//! starts again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_base::ids::{BrokerId, IncarnationId};
+use corelog_metadata::Image;
+use corelog_metadata::quorum::{Candidate, choose_voters, voter_count, voters_max};
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Raft};
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 
-use crate::rpc::Response;
+use crate::handshake::ConnectionKind;
+use crate::network::Network;
+use crate::rpc::{Request, Response};
+use crate::state_machine::Shared;
 use crate::types::TypeConfig;
-use crate::validation::Acknowledged;
 
 /// A joining broker may be promoted immediately if it catches up within this time. Otherwise it is
 /// promoted later.
@@ -25,28 +30,32 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum lag, in entries, at which a learner counts as caught up.
 const LAG_ENTRIES_MAX: u64 = 1_000;
 
+/// How long the future voters have to respond before a change is postponed.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Time for the voters to elect a successor before they are asked again.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Performs membership changes one at a time.
 #[derive(Clone)]
 pub(crate) struct Members {
     raft: Raft<TypeConfig>,
-    voters_max: usize,
+    shared: Shared,
     change_lock: Arc<Mutex<()>>,
-    acknowledged: Acknowledged,
+    next_transfer_at: Arc<Mutex<Instant>>,
+    network: Network,
 }
 
 type ChangeError = RaftError<u64, ClientWriteError<u64, BasicNode>>;
 
 impl Members {
-    pub(crate) fn new(
-        raft: Raft<TypeConfig>,
-        voters_max: usize,
-        acknowledged: Acknowledged,
-    ) -> Self {
+    pub(crate) fn new(raft: Raft<TypeConfig>, shared: Shared, network: Network) -> Self {
         Self {
             raft,
-            voters_max,
+            shared,
             change_lock: Arc::default(),
-            acknowledged,
+            next_transfer_at: Arc::new(Mutex::new(Instant::now())),
+            network,
         }
     }
 
@@ -84,9 +93,9 @@ impl Members {
         let joined = async {
             self.add_or_update(broker, BasicNode::new(address)).await?;
             if self.voters_missing() > 0 {
-                let _ = timeout(CATCH_UP_TIMEOUT, self.wait_for_learners()).await;
+                let _ = timeout(CATCH_UP_TIMEOUT, self.wait_for_learners(broker)).await;
             }
-            self.add_voters().await
+            self.add_voters(broker).await
         };
         match joined.await {
             Ok(()) => Response::Joined,
@@ -103,7 +112,7 @@ impl Members {
             // Do not wait for replication under the lock: a learner that crashed would block all
             // other changes.
             None => {
-                self.acknowledged.reset(broker);
+                self.network.acknowledged.reset(broker);
                 self.raft.add_learner(broker, node, false).await?;
             }
             Some(known) if *known != node => {
@@ -116,13 +125,21 @@ impl Members {
     }
 
     fn voters_missing(&self) -> usize {
-        let target = target_voter_count(self.nodes().len(), self.voters_max);
+        let target = self.shared.read(|image| {
+            let is_leaving = |id| {
+                image
+                    .broker(broker_id(id))
+                    .is_some_and(|known| known.draining)
+            };
+            let staying = self.nodes().into_keys().filter(|id| !is_leaving(*id));
+            voter_count(staying.count(), voters_max(image))
+        });
         target.saturating_sub(self.voters().len())
     }
 
-    async fn add_voters(&self) -> Result<(), ChangeError> {
+    async fn add_voters(&self, joining: u64) -> Result<(), ChangeError> {
         let _guard = self.change_lock.lock().await;
-        let (missing, learners) = (self.voters_missing(), self.caught_up_learners());
+        let (missing, learners) = (self.voters_missing(), self.promotable(joining));
         if missing > 0 && learners.len() >= missing {
             let next = learners.into_iter().take(missing).collect();
             let change = ChangeMembers::AddVoterIds(next);
@@ -132,13 +149,28 @@ impl Members {
     }
 
     /// Waits until enough learners have caught up to replace the missing voters.
-    async fn wait_for_learners(&self) {
+    async fn wait_for_learners(&self, joining: u64) {
         let mut metrics = self.raft.metrics();
-        while self.caught_up_learners().len() < self.voters_missing() {
+        while self.promotable(joining).len() < self.voters_missing() {
             if metrics.changed().await.is_err() {
                 return;
             }
         }
+    }
+
+    /// The learners that may gain a vote while broker `joining` starts. One that has stopped can still appear caught up.
+    fn promotable(&self, joining: u64) -> BTreeSet<u64> {
+        let mut learners = self.caught_up_learners();
+        self.shared.read(|image| {
+            learners.retain(|&id| {
+                let known = image.broker(broker_id(id));
+                known.is_none_or(|known| {
+                    !known.draining
+                        && (id == joining || (!known.fenced && known.leader_exclusion().is_none()))
+                })
+            });
+        });
+        learners
     }
 
     /// The learners within [`LAG_ENTRIES_MAX`] entries of the log end. Empty unless this member is
@@ -156,49 +188,94 @@ impl Members {
         caught_up.filter(|id| !voters.contains(id)).collect()
     }
 
-    /// Applies the result of [`choose_voters`] and removes decommissioned brokers. Succeeds only on
-    /// the leader.
-    pub(crate) async fn rebalance_voters(&self, brokers: &[Candidate]) {
+    /// `None` until all voters have registered, because the choice depends on their zones.
+    fn target_voters(&self, image: &Image, leader: BrokerId) -> Option<BTreeSet<u64>> {
+        let (voters, learners) = (self.voters(), self.caught_up_learners());
+        let mut candidates = Vec::new();
+        for node in self.nodes().into_keys() {
+            let (id, is_voter) = (broker_id(node), voters.contains(&node));
+            match image.broker(id) {
+                Some(broker) => candidates.push(Candidate {
+                    id,
+                    zone: &broker.zone,
+                    is_voter,
+                    is_live: !broker.fenced,
+                    is_ready: learners.contains(&node) && broker.leader_exclusion().is_none(),
+                    is_leaving: broker.draining,
+                    has_replicas: broker.replica_count() > 0,
+                }),
+                None if is_voter => return None,
+                None => {}
+            }
+        }
+        let chosen = choose_voters(&candidates, leader, voters_max(image));
+        Some(chosen.iter().map(|id| u64::from(id.get())).collect())
+    }
+
+    /// Whether a majority of `target` responds now, including every new voter. The image lags behind failures, and a change
+    /// to voters without a majority could be neither completed nor undone.
+    async fn can_commit(&self, target: &BTreeSet<u64>, leader: BrokerId) -> bool {
+        let (mut responding, mut probes) = (BTreeSet::new(), JoinSet::new());
+        for (id, node) in self
+            .nodes()
+            .into_iter()
+            .filter(|(id, _)| target.contains(id))
+        {
+            if broker_id(id) == leader {
+                responding.insert(id);
+            } else if let Some(client) =
+                self.network
+                    .member_client(id, &node, ConnectionKind::Consensus)
+            {
+                probes.spawn(async move {
+                    let response = client.call(&Request::DescribeQuorum, PROBE_TIMEOUT).await;
+                    matches!(response, Ok(Response::Quorum(_))).then_some(id)
+                });
+            }
+        }
+        while let Some(probe) = probes.join_next().await {
+            responding.extend(probe.ok().flatten());
+        }
+        let voters = self.voters();
+        2 * responding.len() > target.len()
+            && target.difference(&voters).all(|id| responding.contains(id))
+    }
+
+    /// Applies the result of [`choose_voters`] and removes the decommissioned brokers that have `exited`. Succeeds only on
+    /// the `leader`.
+    pub(crate) async fn rebalance_voters(
+        &self,
+        leader: BrokerId,
+        exited: &HashMap<BrokerId, IncarnationId>,
+    ) {
         let Ok(_guard) = self.change_lock.try_lock() else {
             return;
         };
-        let (nodes, voters) = (self.nodes(), self.voters());
-        let known = brokers
-            .iter()
-            .filter(|candidate| nodes.contains_key(&candidate.broker));
-        let known: Vec<&Candidate> = known.collect();
-        // The choice depends on the zones of all voters, and a voter has none until it has
-        // registered.
-        if !voters
-            .iter()
-            .all(|id| known.iter().any(|candidate| candidate.broker == *id))
-        {
+        let voters = self.voters();
+        let Some(target) = self.shared.read(|image| self.target_voters(image, leader)) else {
             return;
-        }
-        let (decommissioned, staying): (Vec<&Candidate>, Vec<&Candidate>) =
-            known.into_iter().partition(|candidate| candidate.has_left);
-        let target = choose_voters(&staying, &voters, self.voters_max);
-        if target.is_empty() {
-            return;
-        }
-        let learners = self.caught_up_learners();
-        let is_ready = |id: &u64| voters.contains(id) || learners.contains(id);
-        if !target.iter().all(is_ready) {
-            return;
-        }
+        };
         // The previous leader may have failed during joint consensus.
         if target != voters || self.is_joint_consensus() {
+            if !self.can_commit(&target, leader).await {
+                return;
+            }
             tracing::info!(?voters, ?target, "changing the voters of the control plane");
-            let changed = self.raft.change_membership(target, true).await;
+            let changed = self.raft.change_membership(target.clone(), true).await;
             if let Err(error) = changed {
                 tracing::debug!(%error, "failed to change the voters");
                 return;
             }
         }
-        let decommissioned: BTreeSet<u64> = decommissioned
-            .iter()
-            .map(|candidate| candidate.broker)
-            .collect();
+        let decommissioned: BTreeSet<u64> = self.shared.read(|image| {
+            let has_left = |id| {
+                image.broker(id).is_some_and(|broker| {
+                    broker.is_decommissioned() && broker.incarnation == exited.get(&id).copied()
+                })
+            };
+            let learners = self.nodes().into_keys().filter(|id| !target.contains(id));
+            learners.filter(|id| has_left(broker_id(*id))).collect()
+        });
         if !decommissioned.is_empty() {
             let change = ChangeMembers::RemoveNodes(decommissioned.clone());
             match self.raft.change_membership(change, true).await {
@@ -207,6 +284,27 @@ impl Members {
                 }
                 Err(error) => tracing::debug!(%error, "failed to remove decommissioned brokers"),
             }
+        }
+    }
+
+    /// Whether `leader` has lost its vote and should now ask for a successor. openraft would let it continue.
+    pub(crate) async fn is_transfer_due(&self, leader: BrokerId) -> bool {
+        let mut next = self.next_transfer_at.lock().await;
+        let is_due = !self.voters().contains(&u64::from(leader.get()))
+            && !self.is_changing()
+            && *next <= Instant::now();
+        if is_due {
+            *next = Instant::now() + TRANSFER_INTERVAL;
+        }
+        is_due
+    }
+
+    /// Whether the membership is joint, or not known to be committed.
+    pub(crate) fn is_changing(&self) -> bool {
+        self.is_joint_consensus() || {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow();
+            *metrics.membership_config.log_id() > metrics.last_applied
         }
     }
 
@@ -232,101 +330,6 @@ impl Members {
     }
 }
 
-/// A broker that may be chosen as a voter.
-#[derive(Clone, Debug)]
-pub struct Candidate {
-    /// The broker id.
-    pub broker: u64,
-    /// The broker's zone.
-    pub zone: String,
-    /// Whether the broker is unfenced.
-    pub is_live: bool,
-    /// Whether the broker is decommissioned, hosts no replicas and has stopped.
-    pub has_left: bool,
-}
-
-/// Chooses the voters. Prefers live brokers, then the zones with the fewest voters, so that a zone
-/// failure affects as few as possible, and then current voters.
-fn choose_voters(
-    candidates: &[&Candidate],
-    voters: &BTreeSet<u64>,
-    voters_max: usize,
-) -> BTreeSet<u64> {
-    let count = target_voter_count(candidates.len(), voters_max);
-    let mut chosen: Vec<&Candidate> = Vec::new();
-    while chosen.len() < count {
-        let remaining = candidates
-            .iter()
-            .filter(|candidate| !chosen.iter().any(|voter| voter.broker == candidate.broker));
-        let next = remaining.min_by_key(|candidate| {
-            let in_zone = chosen
-                .iter()
-                .filter(|voter| voter.zone == candidate.zone)
-                .count();
-            (
-                !candidate.is_live,
-                in_zone,
-                !voters.contains(&candidate.broker),
-                candidate.broker,
-            )
-        });
-        match next {
-            Some(next) => chosen.push(next),
-            None => break,
-        }
-    }
-    chosen.iter().map(|voter| voter.broker).collect()
-}
-
-/// The largest odd number that exceeds neither `brokers` nor `voters_max`, or zero if there is
-/// none.
-fn target_voter_count(brokers: usize, voters_max: usize) -> usize {
-    let limit = brokers.min(voters_max);
-    limit - usize::from(limit.is_multiple_of(2) && limit > 0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn brokers(zones: &str, dead: &[u64]) -> Vec<Candidate> {
-        let broker = |(broker, zone): (u64, char)| Candidate {
-            broker,
-            zone: zone.to_string(),
-            is_live: !dead.contains(&broker),
-            has_left: false,
-        };
-        (1..).zip(zones.chars()).map(broker).collect()
-    }
-
-    fn chosen(candidates: &[Candidate], voters: &[u64]) -> Vec<u64> {
-        let candidates: Vec<&Candidate> = candidates.iter().collect();
-        let voters = voters.iter().copied().collect();
-        choose_voters(&candidates, &voters, 3).into_iter().collect()
-    }
-
-    #[test]
-    fn voters_are_spread_over_zones() {
-        // The initial voters cover only two zones.
-        assert_eq!(chosen(&brokers("aabbcc", &[]), &[1, 2, 3]), [1, 3, 5]);
-        // Voters that cannot be improved are kept.
-        assert_eq!(chosen(&brokers("aabbcc", &[]), &[2, 4, 6]), [2, 4, 6]);
-        assert_eq!(chosen(&brokers("abc", &[2]), &[1, 2, 3]), [1, 2, 3]);
-    }
-
-    #[test]
-    fn dead_voter_is_replaced_from_the_same_zone() {
-        assert_eq!(chosen(&brokers("aabbcc", &[4]), &[2, 4, 6]), [2, 3, 6]);
-        // If a whole zone is down, another zone gets two voters.
-        assert_eq!(chosen(&brokers("abcabc", &[2, 5]), &[1, 2, 3]), [1, 3, 4]);
-    }
-
-    #[test]
-    fn voter_count_is_odd() {
-        let target: Vec<usize> = (0..8)
-            .map(|brokers| target_voter_count(brokers, 5))
-            .collect();
-        assert_eq!(target, [0, 1, 1, 3, 3, 5, 5, 5]);
-        assert_eq!(target_voter_count(9, 3), 3);
-    }
+fn broker_id(node: u64) -> BrokerId {
+    BrokerId(u32::try_from(node).unwrap_or(u32::MAX))
 }

@@ -11,17 +11,21 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-use openraft::{BasicNode, RaftNetworkFactory};
+use openraft::{BasicNode, LogId, RaftNetworkFactory};
+use tokio::task::JoinHandle;
 
 use crate::counters::FaultCounters;
 use crate::handshake::ConnectionKind;
 use crate::rpc::{Request, Response};
-use crate::rpc_client::{Identity, RpcClient, Target};
+use crate::rpc_client::{Identity, RpcClient, Target, connect_to_target};
 use crate::types::{Position, TypeConfig};
 use crate::validation::{Acknowledged, Invalid, check_append_response, response_vote};
 
 /// Delay before retrying an unreachable member.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A request with entries is sent again after this many heartbeat intervals without a response.
+const APPEND_TIMEOUT_HEARTBEATS: u32 = 20;
 
 /// RPC clients by target and connection kind. A standalone broker has no identity and creates no
 /// clients.
@@ -74,6 +78,20 @@ impl Network {
         self.get_or_create_client(&node.addr, Some(id), kind)
     }
 
+    /// Connects to a member as a client would after losing its connection.
+    pub(crate) async fn check_connection(&self, id: u64, node: BasicNode) -> std::io::Result<()> {
+        let Some(identity) = &self.identity else {
+            return Ok(());
+        };
+        let target = Target {
+            address: node.addr,
+            node: Some(id),
+        };
+        connect_to_target(&target, identity, ConnectionKind::Consensus)
+            .await
+            .map(drop)
+    }
+
     fn get_or_create_client(
         &self,
         address: &str,
@@ -100,6 +118,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         RaftClient {
             target,
             network: self.clone(),
+            pending: None,
             client: self.member_client(target, node, ConnectionKind::Consensus),
         }
     }
@@ -110,6 +129,32 @@ pub(crate) struct RaftClient {
     target: u64,
     network: Network,
     client: Option<RpcClient>,
+    pending: Option<PendingAppend>,
+}
+
+/// A request with entries that has no response yet.
+///
+/// openraft cancels a request after one heartbeat interval and repeats it. Entries whose transfer and sync take longer would
+/// never be acknowledged, so the repetition waits for the original response instead.
+struct PendingAppend {
+    extent: AppendExtent,
+    response: JoinHandle<io::Result<Response>>,
+}
+
+/// What the response to an append refers to.
+#[derive(Clone, Copy)]
+struct AppendExtent {
+    previous: Position,
+    last: Option<LogId<u64>>,
+    /// What the member had acknowledged before the request was sent.
+    acknowledged: Position,
+}
+
+impl AppendExtent {
+    fn is_prefix_of(&self, other: &Self) -> bool {
+        (self.previous.vote, self.previous.log) == (other.previous.vote, other.previous.log)
+            && self.last <= other.last
+    }
 }
 
 type RpcError<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
@@ -120,6 +165,32 @@ impl RaftClient {
             Some(client) => client.call(&request, option.hard_ttl()).await,
             None => Err(io::Error::other("this broker is standalone")),
         }
+    }
+
+    /// Returns the response to `request`, or to a canceled request with its first entries. Cancellation safe.
+    async fn append(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        extent: AppendExtent,
+        option: &RPCOption,
+    ) -> (AppendExtent, io::Result<Response>) {
+        // A heartbeat confirms the leadership, so it needs a response of its own.
+        let Some(client) = self.client.clone().filter(|_| !request.entries.is_empty()) else {
+            return (extent, self.call(Request::Append(request), option).await);
+        };
+        self.pending
+            .take_if(|pending| !pending.extent.is_prefix_of(&extent));
+        let timeout = option.hard_ttl() * APPEND_TIMEOUT_HEARTBEATS;
+        let pending = self.pending.get_or_insert_with(|| PendingAppend {
+            extent,
+            response: tokio::spawn(
+                async move { client.call(&Request::Append(request), timeout).await },
+            ),
+        });
+        let response = (&mut pending.response).await;
+        let answered = pending.extent;
+        self.pending = None;
+        (answered, response.unwrap_or_else(|error| Err(error.into())))
     }
 
     /// Extracts the response and checks it. Raft treats a member that sends invalid responses as unreachable.
@@ -165,19 +236,30 @@ impl RaftNetwork<TypeConfig> for RaftClient {
             .last()
             .map(|entry| entry.log_id)
             .or(previous.log);
-        let acknowledged = self.network.acknowledged.get(self.target);
+        let extent = AppendExtent {
+            previous,
+            last: log,
+            acknowledged: self.network.acknowledged.get(self.target),
+        };
+        let (answered, reply_result) = self.append(request, extent, &option).await;
         let check = |response: &mut AppendEntriesResponse<u64>| {
-            check_append_response(response, previous, acknowledged)?;
+            check_append_response(response, previous, answered.acknowledged)?;
             if let AppendEntriesResponse::HigherVote(vote) = response {
                 *vote = response_vote(*vote, sent, self.target)?;
             } else if response.is_success() {
-                self.network
-                    .acknowledged
-                    .record(self.target, Position { log, ..previous });
+                self.network.acknowledged.record(
+                    self.target,
+                    Position {
+                        log: answered.last,
+                        ..previous
+                    },
+                );
+                if answered.last < log {
+                    *response = AppendEntriesResponse::PartialSuccess(answered.last);
+                }
             }
             Ok(())
         };
-        let reply_result = self.call(Request::Append(request), &option).await;
         let extract = |reply| match reply {
             Response::Append(result) => Some(result),
             _ => None,
@@ -190,6 +272,7 @@ impl RaftNetwork<TypeConfig> for RaftClient {
         request: InstallSnapshotRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RpcError<InstallSnapshotError>> {
+        self.pending = None;
         let (sent, is_last) = (request.vote, request.done);
         let installed = Position {
             vote: sent.leader_id,

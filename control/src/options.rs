@@ -14,6 +14,7 @@ use crate::handshake::Secret;
 use crate::inbound::Inbound;
 use crate::rpc_client::Identity;
 use crate::stream::ControlTls;
+use crate::timeouts::RaftTimeouts;
 
 /// Name of the redb file within the directory.
 pub const METADATA_FILE_NAME: &str = "metadata.redb";
@@ -46,11 +47,19 @@ pub struct ControlOptions {
     pub pending_records_max: usize,
     /// Cluster options, or `None` for a standalone broker.
     pub peers: Option<PeerOptions>,
+    /// The longest round trip between two members, in milliseconds. Zero within a region.
+    pub round_trip_ms: u64,
     /// The feature levels that this broker announces when it joins.
     pub feature_levels: FeatureRange,
 }
 
 impl ControlOptions {
+    pub(crate) fn timeouts(&self) -> RaftTimeouts {
+        RaftTimeouts {
+            round_trip_ms: self.round_trip_ms,
+        }
+    }
+
     /// Returns the default options for a standalone broker.
     pub fn new(directory: impl Into<PathBuf>, broker: BrokerId) -> Self {
         Self {
@@ -64,6 +73,7 @@ impl ControlOptions {
             pending_proposals_max: 16_384,
             pending_records_max: 16_384,
             peers: None,
+            round_trip_ms: 0,
             feature_levels: FeatureRange::SUPPORTED,
         }
     }
@@ -87,8 +97,6 @@ pub struct PeerOptions {
     /// Addresses of the brokers to join through; empty for the first broker of a cluster. Also used
     /// to find members whose addresses changed.
     pub seeds: Vec<String>,
-    /// Maximum number of voters: one, three or five.
-    pub voters_max: usize,
     /// Generates handshake nonces.
     pub random_id: fn() -> [u8; 16],
     /// Receives messages and disconnect events from other brokers.

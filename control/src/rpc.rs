@@ -60,6 +60,8 @@ pub(crate) enum Request {
     Announce(String),
     /// The sender's state, for detecting rollbacks and duplicates.
     Status(Box<Status>),
+    /// The leader asks a voter to replace it. Requires feature level 13.
+    Campaign,
 }
 
 /// The response to a [`Request`].
@@ -89,6 +91,8 @@ pub(crate) enum Response {
     Quorum(Option<QuorumDescription>),
     Announced,
     Status(Box<Status>),
+    /// The voter has ended its campaign, whatever the outcome.
+    Campaigned,
 }
 
 /// The state of the metadata quorum. Offsets count log entries and are exclusive.

@@ -128,7 +128,7 @@ async fn run_client(
 }
 
 /// Tries the recorded address, then the discovered one, and verifies the peer's broker id.
-async fn connect_to_target(
+pub(crate) async fn connect_to_target(
     target: &Target,
     identity: &Identity,
     kind: ConnectionKind,

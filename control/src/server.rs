@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::admission::Admission;
 use crate::counters::FaultCounters;
-use crate::early_election::replace_exited_leader;
+use crate::early_election::{replace_exited_leader, replace_resigning_leader};
 use crate::handshake::{Caller, ConnectionKind};
 use crate::inbound::Inbound;
 use crate::incarnations::Incarnations;
@@ -30,6 +30,7 @@ use crate::rpc_client::Identity;
 use crate::sockets;
 use crate::state_machine::Shared;
 use crate::stream::Stream;
+use crate::timeouts::RaftTimeouts;
 use crate::transport::{Outcome, Transport, report_peer_handshake};
 use crate::types::{Proposal, TypeConfig};
 use crate::validation::{Invalid, Receiver, check_proposal, check_vote_request};
@@ -47,10 +48,6 @@ const CONNECTIONS_MAX: usize = 4_096;
 /// can neither exhaust the file descriptors nor lock out other brokers.
 const HANDSHAKES_MAX: usize = 64;
 
-/// How long leadership counts as confirmed after a quorum acknowledgment, in milliseconds.
-/// Followers wait as long before they start an election.
-const LEADER_LEASE_MS: u64 = 500;
-
 /// Minimum interval between log messages about rejected connections.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -60,6 +57,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Handles requests from other brokers.
 #[derive(Clone)]
 pub(crate) struct Server {
+    pub(crate) timeouts: RaftTimeouts,
     pub(crate) raft: Raft<TypeConfig>,
     pub(crate) members: Members,
     pub(crate) shared: Shared,
@@ -196,7 +194,8 @@ impl Server {
             self.incarnations.remove(caller.broker, caller.incarnation);
             let _ = self.inbound.send(Inbound::Disconnected(caller)).await;
             if self.is_admitted.load(Ordering::Acquire) && self.admission.may_campaign() {
-                replace_exited_leader(&self.raft, &self.identity, caller.broker).await;
+                replace_exited_leader(&self.raft, &self.identity, self.timeouts, caller.broker)
+                    .await;
             }
         }
         while requests.join_next().await.is_some() {}
@@ -207,7 +206,7 @@ impl Server {
     async fn handle(&self, from: Caller, rpc_request: Request) -> Option<Response> {
         let is_consensus = matches!(
             rpc_request,
-            Request::Append(_) | Request::Vote(_) | Request::Snapshot(_)
+            Request::Append(_) | Request::Vote(_) | Request::Snapshot(_) | Request::Campaign
         );
         // Brokers may have swapped addresses since they were recorded, so a request may reach its
         // own sender.
@@ -245,6 +244,12 @@ impl Server {
             },
             Request::Snapshot(request) => {
                 self.receiver.lock().await.snapshot(sender, request).await
+            }
+            Request::Campaign => {
+                if self.admission.may_campaign() {
+                    replace_resigning_leader(&self.raft, self.timeouts, sender).await;
+                }
+                Ok(Response::Campaigned)
             }
             Request::Announce(address) => {
                 if !is_duplicate {
@@ -329,7 +334,7 @@ impl Server {
         let metrics = metrics.borrow();
         let since_ack_ms = metrics.millis_since_quorum_ack;
         metrics.state == ServerState::Leader
-            && since_ack_ms.is_some_and(|since_ack_ms| since_ack_ms < LEADER_LEASE_MS)
+            && since_ack_ms.is_some_and(|since_ack_ms| since_ack_ms < self.timeouts.lease_ms())
     }
 
     async fn propose(&self, records: Vec<u8>) -> Response {

@@ -70,7 +70,6 @@ fn options(node: &Node, join: Option<&Node>) -> (ControlOptions, mpsc::Receiver<
         cluster: CLUSTER,
         incarnation: IncarnationId(random_id()),
         seeds: join.iter().map(|first| first.address.to_string()).collect(),
-        voters_max: 3,
         random_id,
         inbound,
     });
@@ -282,6 +281,27 @@ async fn decommission(controls: &[Control], broker: BrokerId) -> HashMap<BrokerI
 }
 
 #[tokio::test]
+async fn stopped_brokers_gain_no_vote_before_they_are_fenced() {
+    let nodes = nodes(5);
+    let mut controls = open_all(&nodes).await;
+    for learner in controls.split_off(3) {
+        learner.shutdown().await.unwrap();
+    }
+    let decommissioned = |id| MetadataRecord::BrokerCordoned {
+        broker: BrokerId(id),
+        cordoned: true,
+        draining: true,
+    };
+    commit(&controls, vec![decommissioned(2), decommissioned(3)]).await;
+    for control in &controls {
+        timeout(TIMEOUT, control.rebalance_voters(&HashMap::new()))
+            .await
+            .unwrap();
+    }
+    register_broker(&controls[0], BrokerId(1)).await;
+}
+
+#[tokio::test]
 async fn member_that_is_removed_while_running_stops() {
     let nodes = nodes(4);
     let controls = open_all(&nodes).await;
@@ -433,4 +453,58 @@ async fn wrong_secret_is_rejected_with_a_reason() {
     let rejected = timeout(TIMEOUT, discover(b"guessed")).await.unwrap();
     assert!(rejected.unwrap_err().to_string().contains("secrets differ"));
     control.shutdown().await.unwrap();
+}
+
+/// Forwards connections to `target`, and delays its responses while `delay_ms` is not zero.
+async fn delay_responses(
+    listener: tokio::net::TcpListener,
+    target: SocketAddr,
+    delay_ms: &'static AtomicU32,
+) {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    while let Ok((client, _)) = listener.accept().await {
+        let Ok(server) = tokio::net::TcpStream::connect(target).await else {
+            continue;
+        };
+        let (mut requests, mut to_client) = client.into_split();
+        let (mut responses, mut to_server) = server.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut requests, &mut to_server).await });
+        tokio::spawn(async move {
+            let mut buffer = vec![0; 1 << 16];
+            while let Ok(length @ 1..) = responses.read(&mut buffer).await {
+                sleep(Duration::from_millis(
+                    delay_ms.load(Ordering::Relaxed).into(),
+                ))
+                .await;
+                let _ = to_client.write_all(&buffer[..length]).await;
+            }
+        });
+    }
+}
+
+#[tokio::test]
+async fn entries_commit_although_responses_take_longer_than_a_heartbeat() {
+    static DELAY_MS: AtomicU32 = AtomicU32::new(0);
+    let (nodes, mut controls) = (nodes(3), Vec::new());
+    for node in &nodes {
+        let proxy = tokio::net::TcpListener::bind((node.address.ip(), 0))
+            .await
+            .unwrap();
+        let (mut options, _) = options(node, (node.broker != BrokerId(1)).then_some(&nodes[0]));
+        options.peers.as_mut().unwrap().advertised = proxy.local_addr().unwrap().to_string();
+        tokio::spawn(delay_responses(proxy, node.address, &DELAY_MS));
+        let control = Control::open(options).await.unwrap();
+        register_broker(&control, node.broker).await;
+        controls.push(control);
+    }
+    wait_for_voters(&controls).await;
+    DELAY_MS.store(110, Ordering::Relaxed);
+    // The second entry arrives while the first is in flight.
+    tokio::join!(register_broker(&controls[0], BrokerId(1)), async {
+        sleep(Duration::from_millis(50)).await;
+        register_broker(&controls[1], BrokerId(2)).await;
+    });
+    for control in controls {
+        control.shutdown().await.unwrap();
+    }
 }

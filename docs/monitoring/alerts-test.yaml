@@ -92,6 +92,17 @@ tests:
           - {labels: '{alertname="CorelogCertificateExpiring", instance="a"}', value: 1}
           - {labels: '{alertname="CorelogTlsFilesInvalid", instance="a"}', value: 1}
 
+  - name: a configuration file is briefly invalid, and then stays invalid
+    interval: 1m
+    input_series:
+      - {series: 'corelog_cluster_restart_hazards{job="corelog", instance="a"}', values: "0 1 0x7 1x20"}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[9m])', eval_time: 9m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="CorelogRestartWouldFail"}', value: 1}
+
   - name: a brief loss of the quorum, then an isolated broker, then a lasting loss
     interval: 1m
     input_series:
@@ -304,6 +315,16 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 25m
         exp_samples: [{labels: '{alertname="CorelogBrokerMissing"}', value: 1}]
+
+  - name: one broker stays demoted, and another recovers at once
+    interval: 1m
+    input_series:
+      - {series: 'corelog_broker_sick{instance="a", cause="slow_disk"}', values: "1x5"}
+      - {series: 'corelog_broker_sick{instance="b", cause="stalled_core"}', values: "1 1 stale"}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertname="CorelogBrokerSick", alertstate="firing"})'
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="CorelogBrokerSick", instance="a"}', value: 1}]
 
   - name: a mirror falls behind with errors, and then stops
     interval: 1m

@@ -85,6 +85,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: lost or corrupt data on disk required repair from other replicas"
 
+      - alert: CorelogBrokerSick
+        expr: corelog_broker_sick == 1
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} is unfit to lead partitions: {{ $labels.cause }}"
+
       - alert: CorelogDiskFull
         expr: corelog_disk_level{level="full"} == 1
         labels: {severity: page}
@@ -117,6 +124,13 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: the TLS files cannot be loaded, and a restart would fail"
+
+      - alert: CorelogRestartWouldFail
+        expr: max by (job) (corelog_cluster_restart_hazards) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The next restart or reconnection of a broker would fail"
 
       - alert: CorelogPublishesSlow
         expr: >

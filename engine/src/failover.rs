@@ -1,11 +1,12 @@
 //! Predicts which partitions are about to get a new leader, so that leader lookups can wait for the result.
 //!
 //! A Kafka client requests metadata as soon as its connection to a leader breaks. If the response names the dead leader or no
-//! leader, the client backs off for much longer than the election takes.
+//! leader, the client backs off for much longer than the election takes. The same holds for a rejected publish or fetch, unless
+//! the response names a leader of a newer epoch (KIP-951).
 //!
 //! Invariants:
 //! 1. A prediction only delays responses. It never changes their content or an election.
-//! 2. A disconnect affects predictions for at most [`WINDOW_MS`].
+//! 2. A disconnect or the start of an election affects predictions for at most [`WINDOW_MS`].
 
 use alloc::collections::BTreeMap;
 
@@ -17,11 +18,13 @@ use crate::time::Monotonic;
 /// election by timeout followed by the partition elections.
 pub const WINDOW_MS: u64 = 1_500;
 
-/// The most recent disconnect of each broker.
+/// The most recent disconnect of each broker, and the most recent election.
 #[derive(Debug, Default)]
 pub struct FailoverTracker {
     /// The incarnation that disconnected, and the end of its window.
     disconnects: BTreeMap<BrokerId, (IncarnationId, Monotonic)>,
+    /// The end of the window of the last election.
+    elections_until: Monotonic,
 }
 
 impl FailoverTracker {
@@ -37,13 +40,18 @@ impl FailoverTracker {
             .insert(broker, (incarnation, now.plus_ms(WINDOW_MS)));
     }
 
+    /// Records that the controller has started elections.
+    pub fn record_elections(&mut self, now: Monotonic) {
+        self.elections_until = now.plus_ms(WINDOW_MS);
+    }
+
     /// The time after which no failover is pending; `None` if it has passed.
     pub fn deadline(&self, now: Monotonic) -> Option<Monotonic> {
         let ends = self.disconnects.values().map(|(_, until)| *until);
-        ends.max().filter(|until| now < *until)
+        Some(ends.fold(self.elections_until, Monotonic::max)).filter(|until| now < *until)
     }
 
-    /// Whether a partition has no working leader after a recent disconnect, and enough live replicas to elect one.
+    /// Whether a partition has no working leader after a recent disconnect or election, and enough live replicas to elect one.
     pub fn is_pending(&self, image: &Image, id: PartitionId, now: Monotonic) -> bool {
         let Some(partition) = image.partition(id) else {
             return false;
@@ -67,7 +75,7 @@ impl FailoverTracker {
         let has_leader = image.active_leader(partition).is_some_and(is_live)
             && partition.established_epoch == partition.leader_epoch;
         !has_leader
-            && partition.replicas.iter().any(is_disconnected)
+            && (now < self.elections_until || partition.replicas.iter().any(is_disconnected))
             && partition.has_fence_quorum(is_live)
     }
 }

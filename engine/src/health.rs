@@ -5,23 +5,37 @@
 //! combines the responses into a [`ClusterView`], which is read together with the image.
 //!
 //! Invariants:
-//! 1. A view is used for reporting only. No commit, election or routing decision depends on it.
+//! 1. A view is used for reporting, and to turn clients away from a broker with a hung disk. No commit, election or routing decision depends on it.
 //! 2. A leader's report applies only to the leader epoch in which it was made.
 //! 3. The tracker holds one entry per current member of the cluster.
+//! 4. A list of degraded partitions is sent and indexed only when it changes. While a zone is down, these lists name every
+//!    partition of the cluster.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
 
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
-use crate::metadata::{Image, Partition, Replica, VoterSet, commit_quorum};
+use crate::metadata::{DemotionCause, Image, Partition, Replica, VoterSet, commit_quorum};
 use crate::time::Monotonic;
+use crate::vitals::Vitals;
+
+/// A disk is reported as hung after this many milliseconds, even if its broker cannot be demoted.
+const HUNG_DISK_REPORT_MS: u32 = 10_000;
 
 /// A broker or controller that has not responded for this long is unreachable, in milliseconds. It exceeds the
 /// duration of a controller election, so a failover does not make the remaining brokers unready.
 pub const CONTACT_TIMEOUT_MS: u64 = 3_000;
+
+/// Maximum hazards of one broker.
+pub const HAZARDS_MAX: usize = 8;
+
+/// Maximum length of a hazard, in characters.
+const HAZARD_CHARS_MAX: usize = 500;
 
 /// A leader's report on a partition that is unavailable or has lagging followers.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -52,6 +66,46 @@ pub struct BrokerHealth {
     /// At most one entry per partition that the broker leads. Healthy partitions are omitted.
     #[n(2)]
     pub degraded: Vec<DegradedPartition>,
+    /// The broker's measurements of itself.
+    #[n(3)]
+    pub vitals: Option<Vitals>,
+    /// The demotions in the broker's image, if there are any.
+    #[n(4)]
+    pub demoted: Option<BTreeMap<BrokerId, DemotionCause>>,
+    /// The conditions under which the broker's next restart or reconnection would fail. Each continues "broker N".
+    #[cbor(n(5), skip_if = "Vec::is_empty")]
+    pub hazards: Vec<String>,
+    /// Identifies a list of degraded partitions that is not empty. If it is set and `degraded` is empty, the list was omitted.
+    #[n(6)]
+    pub degraded_version: Option<u64>,
+}
+
+impl BrokerHealth {
+    /// Keeps the version of `previous` if the degraded partitions are the same, and otherwise uses the random `fresh`.
+    pub fn assign_version(&mut self, previous: &Self, fresh: u64) {
+        self.degraded
+            .sort_unstable_by_key(|report| report.partition);
+        let kept = previous
+            .degraded_version
+            .filter(|_| previous.degraded == self.degraded);
+        self.degraded_version = (!self.degraded.is_empty()).then(|| kept.unwrap_or(fresh));
+    }
+
+    /// The response to a broker that has version `known` of the degraded partitions (invariant 4).
+    pub fn since(&self, known: Option<u64>) -> Self {
+        let is_known = known.is_some() && known == self.degraded_version;
+        Self {
+            degraded: if is_known {
+                Vec::new()
+            } else {
+                self.degraded.clone()
+            },
+            vitals: self.vitals.clone(),
+            demoted: self.demoted.clone(),
+            hazards: self.hazards.clone(),
+            ..*self
+        }
+    }
 }
 
 /// A response received from a broker.
@@ -70,7 +124,40 @@ pub enum Observation {
 struct Member {
     is_voter: bool,
     last_contact: Monotonic,
+    /// Without the degraded partitions.
     health: BrokerHealth,
+    degraded: DegradedIndex,
+}
+
+/// The reports of one leader, which all views share.
+type DegradedIndex = Arc<BTreeMap<PartitionId, DegradedPartition>>;
+
+impl Member {
+    /// Returns whether the health has changed.
+    fn update(&mut self, mut health: BrokerHealth) -> bool {
+        let reports = core::mem::take(&mut health.degraded);
+        let (known, mut has_changed) = (self.health.degraded_version, false);
+        if health.degraded_version.is_some()
+            && (reports.is_empty() || health.degraded_version == known)
+        {
+            // Responses can be reordered, so the omitted list may not be the stored one.
+            health.degraded_version = known;
+        } else {
+            let index: BTreeMap<_, _> = reports
+                .into_iter()
+                .map(|report| (report.partition, report))
+                .collect();
+            has_changed = index != *self.degraded;
+            if has_changed {
+                self.degraded = Arc::new(index);
+            }
+        }
+        let hazards = health.hazards.iter().take(HAZARDS_MAX);
+        health.hazards = hazards
+            .map(|text| text.chars().take(HAZARD_CHARS_MAX).collect())
+            .collect();
+        core::mem::replace(&mut self.health, health) != self.health || has_changed
+    }
 }
 
 /// The latest response of a broker that called itself the controller.
@@ -106,19 +193,19 @@ impl HealthTracker {
     ) {
         let mut previous = core::mem::take(&mut self.members);
         for (id, is_voter) in members {
-            let (last_contact, health) = match previous.remove(&id) {
-                Some(member) => (member.last_contact, member.health),
-                None => (now, BrokerHealth::default()),
-            };
-            self.members.insert(
-                id,
-                Member {
-                    is_voter,
-                    last_contact,
-                    health,
-                },
-            );
+            let member = previous.remove(&id).unwrap_or_else(|| Member {
+                is_voter,
+                last_contact: now,
+                health: BrokerHealth::default(),
+                degraded: DegradedIndex::default(),
+            });
+            self.members.insert(id, Member { is_voter, ..member });
         }
+    }
+
+    /// The argument of [`BrokerHealth::since`] for the next poll of `broker`.
+    pub fn known_version(&self, broker: BrokerId) -> Option<u64> {
+        self.members.get(&broker)?.health.degraded_version
     }
 
     /// Records a response. Returns whether it differs from the previous state, so that a new view is due.
@@ -142,7 +229,9 @@ impl HealthTracker {
                 previous.is_none_or(|contact| contact.broker != from || !is_recent(contact.at, now))
             }
             Observation::Health(health) => {
-                core::mem::replace(&mut member.health, health) != member.health
+                // Vitals change with most responses, and can wait for the next periodic view.
+                member.health.vitals.clone_from(&health.vitals);
+                member.update(health)
             }
         };
         has_returned || has_changed
@@ -153,31 +242,45 @@ impl HealthTracker {
         let mut view = ClusterView::default();
         for (&id, member) in &self.members {
             let is_reachable = id == self.local || is_recent(member.last_contact, now);
-            view.voters += usize::from(member.is_voter);
+            view.voters.extend(member.is_voter.then_some(id));
             view.reachable_voters += usize::from(member.is_voter && is_reachable);
             if !is_reachable {
                 view.unreachable.insert(id);
             }
         }
         // An isolated controller keeps responding to its own heartbeats until it steps down.
-        let has_majority = view.reachable_voters >= commit_quorum(view.voters);
+        let has_majority = view.reachable_voters >= commit_quorum(view.voters.len());
         view.controller = self
             .controller
             .filter(|contact| {
                 is_recent(contact.at, now) && (contact.broker != self.local || has_majority)
             })
             .map(|contact| contact.broker);
-        for (&id, Member { health, .. }) in &self.members {
+        for (
+            &id,
+            Member {
+                health, degraded, ..
+            },
+        ) in &self.members
+        {
             // With a controller, the image is more recent than the last report of an unreachable broker.
             if view.controller.is_some() && view.unreachable.contains(&id) {
                 continue;
             }
+            if view.controller == Some(id) {
+                view.demoted = health.demoted.clone().unwrap_or_default();
+            }
+            if id == self.local {
+                view.vitals.clone_from(&health.vitals);
+            }
+            let pending_ms = health.vitals.as_ref().map(|vitals| vitals.disk_pending_ms);
+            view.hung_disks
+                .extend((pending_ms >= Some(HUNG_DISK_REPORT_MS)).then_some(id));
             view.disk_levels.insert(id, health.disk_level);
             view.stalled.extend(health.has_stalled_core.then_some(id));
-            for report in &health.degraded {
-                view.degraded
-                    .insert((report.partition, report.epoch), report.clone());
-            }
+            view.degraded.insert(id, Arc::clone(degraded));
+            view.hazards
+                .extend(health.hazards.iter().map(|hazard| (id, hazard.clone())));
         }
         view
     }
@@ -192,20 +295,54 @@ fn is_recent(contact: Monotonic, now: Monotonic) -> bool {
 pub struct ClusterView {
     /// The active controller. `None` if the quorum is lost or this broker cannot reach it.
     pub controller: Option<BrokerId>,
-    /// The number of voters in the controller quorum.
-    pub voters: usize,
+    /// The voters of the controller quorum. Empty if they are unknown.
+    pub voters: BTreeSet<BrokerId>,
+    /// Whether a change of the voters or learners is incomplete.
+    pub is_changing_members: bool,
+    /// The [`BrokerHealth::hazards`] of all brokers.
+    pub hazards: Vec<(BrokerId, String)>,
     /// The number of voters that respond, including this broker if it is one.
     pub reachable_voters: usize,
     /// The brokers that do not respond to this broker.
     pub unreachable: BTreeSet<BrokerId>,
     /// The brokers with a core that does not respond.
     pub stalled: BTreeSet<BrokerId>,
+    /// The demotions according to the controller. A broker with a hung disk cannot learn of its own from its image.
+    pub demoted: BTreeMap<BrokerId, DemotionCause>,
+    /// The brokers whose disk has not completed a write for ten seconds.
+    pub hung_disks: BTreeSet<BrokerId>,
+    /// The measurements of this broker.
+    pub vitals: Option<Vitals>,
     /// The disk level that each broker reported.
     pub disk_levels: BTreeMap<BrokerId, DiskLevel>,
-    degraded: BTreeMap<(PartitionId, LeaderEpoch), DegradedPartition>,
+    degraded: BTreeMap<BrokerId, DegradedIndex>,
 }
 
 impl ClusterView {
+    /// Names a broker that is demoted or has a hung disk, and the cause.
+    pub fn sickness(&self, broker: BrokerId) -> Option<String> {
+        let problem = match self.demoted.get(&broker) {
+            Some(cause) => cause.problem(),
+            None if self.hung_disks.contains(&broker) => "has a disk that does not complete writes",
+            None => return None,
+        };
+        Some(alloc::format!("broker {broker} {problem}"))
+    }
+
+    /// The report of the partition's leader in its current epoch (invariant 2).
+    fn report(&self, id: PartitionId, partition: &Partition) -> Option<&DegradedPartition> {
+        let replicas = partition.replicas.iter();
+        let mut reports =
+            replicas.filter_map(|replica| self.degraded.get(&replica.broker)?.get(&id));
+        reports.find(|report| report.epoch == partition.leader_epoch)
+    }
+
+    /// Whether every broker that is not known to be down responds, so that the sums of their reports are current.
+    pub fn reaches_all_brokers(&self, image: &Image) -> bool {
+        let is_down = |id: &BrokerId| image.broker(*id).is_none_or(|broker| broker.fenced);
+        !self.voters.is_empty() && self.unreachable.iter().all(is_down)
+    }
+
     /// Whether a broker is running. The controller decides this; without one, the broker must also be reachable.
     pub fn is_online(&self, image: &Image, broker: BrokerId) -> bool {
         image.broker(broker).is_some_and(|known| !known.fenced)
@@ -220,7 +357,7 @@ impl ClusterView {
         partition: &Partition,
         replica: &Replica,
     ) -> bool {
-        let report = self.degraded.get(&(id, partition.leader_epoch));
+        let report = self.report(id, partition);
         replica.votes.established
             && !replica.marked_lost
             && self.is_online(image, replica.broker)
@@ -239,7 +376,7 @@ impl ClusterView {
         let quorum = commit_quorum(voters.clone().count());
         let online =
             voters.filter(|voter| !voter.marked_lost && self.is_online(image, voter.broker));
-        let report = self.degraded.get(&(id, partition.leader_epoch));
+        let report = self.report(id, partition);
         let is_active = self.is_online(image, leader)
             && online.count() >= quorum
             && report.is_none_or(|report| report.is_available);

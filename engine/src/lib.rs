@@ -24,6 +24,7 @@ pub use corelog_metadata::{self as metadata, tenant};
 pub mod producer;
 pub mod batch_validation;
 pub mod load;
+pub mod vitals;
 pub mod health;
 pub mod failover;
 pub mod lag;

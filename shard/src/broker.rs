@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use corelog_control::handshake::Secret;
-use corelog_engine::controller::{BrokerStart, ControllerSettings, TopicDefaults};
+use corelog_engine::controller::{BrokerStart, ControllerSettings, StartupConfig, TopicDefaults};
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
-use corelog_engine::metadata::Address;
+use corelog_engine::metadata::{Address, ClusterSetting};
 use corelog_engine::partition::compaction::CompactionSettings;
 use corelog_engine::partition::protocol::ReplicationSettings;
 use corelog_engine::producer::ProducerLimits;
@@ -43,8 +44,11 @@ use crate::settings::{
     ApiSettings, AuthenticationMode, AuthenticationOptions, AuthenticationSettings,
 };
 use crate::support::certificates::CertificateReloader;
+use crate::support::preflight::{Preflight, SettingsLoader, StartSettings};
 use crate::support::startup::StartupServer;
-use crate::support::{self, InitialOperator, PeerSettings, SupportOptions, SupportThread};
+use crate::support::{
+    self, InitialOperator, LogFilter, PeerSettings, SupportOptions, SupportThread,
+};
 use crate::tls::TlsOptions;
 use crate::tls::peer::PeerIdentity;
 use crate::{links, object_store};
@@ -107,8 +111,14 @@ pub struct BrokerOptions {
     pub store_settings: StoreSettings,
     /// The memory and rate of compaction on each core.
     pub compaction: CompactionSettings,
+    /// The filter of the broker's log.
+    pub log_filter: LogFilter,
+    /// The time limit of [`Broker::hand_over`], in milliseconds.
+    pub shutdown_handover_ms: u64,
     /// Cluster membership settings, or `None` for a standalone broker.
     pub cluster: Option<ClusterOptions>,
+    /// Reads the configuration again, so that health can report one that would fail the next start.
+    pub settings_loader: Option<SettingsLoader>,
 }
 
 /// A Kafka listener that presents the broker as several nodes, each backed by one or more cores.
@@ -133,11 +143,19 @@ pub struct ClusterOptions {
     pub seed_brokers: Vec<String>,
     /// The shared secret that authenticates brokers to each other.
     pub secret: Secret,
+    /// The longest round trip between two brokers, in milliseconds. Zero within a region.
+    pub round_trip_ms: u64,
     /// How long a leader accepts publishes after the controller's last response, in milliseconds.
     pub control_lease_ms: u64,
 }
 
 impl BrokerOptions {
+    fn round_trip_ms(&self) -> u64 {
+        self.cluster
+            .as_ref()
+            .map_or(0, |cluster| cluster.round_trip_ms)
+    }
+
     /// Returns the default options, with loopback listeners and data in `data_dir`.
     pub fn new(data_dir: impl Into<PathBuf>) -> Self {
         Self {
@@ -168,8 +186,59 @@ impl BrokerOptions {
             object_store: StoreOptions::default(),
             store_settings: StoreSettings::default(),
             compaction: CompactionSettings::default(),
+            log_filter: LogFilter::default(),
+            shutdown_handover_ms: 30_000,
             cluster: None,
+            settings_loader: None,
         }
+    }
+
+    fn startup_config(&self) -> StartupConfig {
+        let (capacity, topics, store) = (self.capacity, self.capacity.topics, self.store_settings);
+        let mut config = StartupConfig::default();
+        config.set(ClusterSetting::AutoCreateTopics, self.auto_create_topics);
+        config.set(ClusterSetting::DefaultPartitions, self.default_partitions);
+        config.set(ClusterSetting::TopicsMax, topics.topics_max);
+        config.set(
+            ClusterSetting::PartitionsPerTopicMax,
+            topics.partitions_per_topic_max,
+        );
+        config.set(
+            ClusterSetting::PartitionsPerBrokerMax,
+            topics.partitions_per_broker_max,
+        );
+        config.set(ClusterSetting::MetadataBytesMax, topics.metadata_bytes_max);
+        config.set(ClusterSetting::GroupsPerCoreMax, capacity.groups_per_core);
+        config.set(
+            ClusterSetting::MembersPerGroupMax,
+            capacity.members_per_group,
+        );
+        config.set(
+            ClusterSetting::OffsetsPerGroupMax,
+            capacity.offsets_per_group,
+        );
+        config.set(
+            ClusterSetting::GroupSessionTimeoutMs,
+            capacity.group_session_timeout_ms,
+        );
+        config.set(ClusterSetting::ColocateRetryLogs, self.colocate_retry_logs);
+        config.set(ClusterSetting::BalanceReplicas, self.balance_replicas);
+        config.set(ClusterSetting::ProducerHorizonMs, self.producer_horizon_ms);
+        config.set(ClusterSetting::ObjectUrlTtlMs, store.url_ttl_ms);
+        config.set(ClusterSetting::ObjectGraceMs, store.grace_ms);
+        config.set(
+            ClusterSetting::ObjectSweepIntervalMs,
+            store.sweep_interval_ms,
+        );
+        config.set(ClusterSetting::RemoteUploadRate, store.upload_bytes_per_s);
+        config.set(ClusterSetting::CompactionRate, self.compaction.bytes_per_s);
+        config.set(ClusterSetting::ScrubRate, store.scrub_bytes_per_s);
+        config.set(ClusterSetting::ScrubIntervalMs, store.scrub_interval_ms);
+        config.set(ClusterSetting::LogLevel, &self.log_filter.startup);
+        if let Some(cluster) = &self.cluster {
+            config.set(ClusterSetting::ControlLeaseMs, cluster.control_lease_ms);
+        }
+        config
     }
 
     /// Derives the memory, disk and connection limits that are not set explicitly.
@@ -212,6 +281,7 @@ pub struct Broker {
     senders: CoreSenders,
     support: SupportThread,
     to_support: Sender<ToSupport>,
+    handover_timeout: Duration,
     _audit_writers: AuditWriters,
     directory: DataDirectory,
     _certificates: CertificateReloader,
@@ -310,6 +380,7 @@ impl Broker {
             &senders,
         )
         .map_err(|message| BrokerError { message })?;
+        support_options.preflight.token_keys = authentication.reload_keys.clone();
         let (audit, audit_writers) = AuditLog::start(&options.data_dir.join("audit"), broker)
             .map_err(|error| BrokerError::new("failed to start the audit log", error))?;
         support_options.initial_operator =
@@ -357,7 +428,9 @@ impl Broker {
         .map_err(|error| BrokerError::new("failed to open the object store", error))?;
         api_settings.controller_id = controller_id;
         api_settings.control_faults = control_faults;
-        let mut replication = ReplicationSettings::default();
+        notices.extend(crate::socket_buffers::check(options.round_trip_ms()));
+        let mut replication =
+            ReplicationSettings::default().with_round_trip(options.round_trip_ms());
         if let Some(cluster) = &options.cluster {
             replication.control_lease_ms = cluster.control_lease_ms;
         }
@@ -427,6 +500,7 @@ impl Broker {
             senders,
             support,
             to_support,
+            handover_timeout: Duration::from_millis(options.shutdown_handover_ms),
             _audit_writers: audit_writers,
             directory,
             _certificates: certificates,
@@ -480,6 +554,27 @@ impl Broker {
         let message = "a broker thread exited unexpectedly; see the log above. Acknowledged records are safe; restart the broker";
         BrokerError {
             message: message.into(),
+        }
+    }
+
+    /// Moves the broker's leaders, coordinators and controller to other brokers, and waits until clients have followed, for at most
+    /// `shutdown_handover_ms`. The broker keeps serving, and gets no leaders until it restarts. [`Broker::stop`] should follow.
+    pub fn hand_over(&self) {
+        let (done, receiver) = reply();
+        let message = ToSupport::HandOver(self.handover_timeout, done);
+        let mut handover = std::pin::pin!(async {
+            if self.to_support.send(message).await.is_ok() {
+                let _ = receiver.await;
+            }
+        });
+        // A support thread that has failed or is blocked never replies.
+        let started_at = std::time::Instant::now();
+        while futures_lite::future::block_on(futures_lite::future::poll_once(&mut handover))
+            .is_none()
+            && !self.has_failed()
+            && started_at.elapsed() < self.handover_timeout + Duration::from_secs(1)
+        {
+            std::thread::sleep(Duration::from_millis(2));
         }
     }
 
@@ -678,6 +773,26 @@ fn open_directory(
     })
 }
 
+fn preflight(options: &BrokerOptions) -> Preflight {
+    let cluster = options.cluster.as_ref();
+    Preflight {
+        running: StartSettings {
+            broker: options.broker,
+            secret: cluster.map(|cluster| cluster.secret.clone()),
+            peer_host: cluster.map(|cluster| cluster.advertised_host.clone()),
+            tls: options.tls.clone(),
+            password_file: options
+                .authentication
+                .initial_operator_password_file
+                .clone(),
+            oauth: options.authentication.oauth.clone(),
+            store: options.object_store.clone(),
+        },
+        loader: options.settings_loader.clone(),
+        token_keys: None,
+    }
+}
+
 fn support_options(
     options: &BrokerOptions,
     certificates: &CertificateReloader,
@@ -730,8 +845,10 @@ fn support_options(
         seed_brokers: cluster.seed_brokers.clone(),
     });
     SupportOptions {
+        preflight: preflight(options),
         initial_operator: None,
         has_object_store: false,
+        log_filter: options.log_filter.clone(),
         controller_id: Arc::default(),
         control_faults: Arc::default(),
         peers,
@@ -751,7 +868,7 @@ fn support_options(
             partitions_per_broker_max: defaults.limits.partitions_per_broker_max,
             colocate_retry_logs: options.colocate_retry_logs,
             balance_replicas: options.balance_replicas,
-            ..ControllerSettings::default()
+            ..ControllerSettings::default().with_round_trip(options.round_trip_ms())
         },
         resources,
     }
@@ -774,6 +891,7 @@ fn build_api_settings(
             .map(|listener| listener.bind.port()),
         data_dir: std::path::absolute(&options.data_dir).unwrap_or(options.data_dir.clone()),
         auto_create_topics: options.auto_create_topics,
+        startup_config: options.startup_config(),
         requires_authentication: options.authentication.mode == AuthenticationMode::Required,
         authentication: AuthenticationSettings::default(),
 

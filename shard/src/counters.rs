@@ -55,7 +55,7 @@ pub enum Counter {
     InboxWait,
     /// Publishes that waited together for the commit window.
     CommitWindow,
-    /// A Metadata or FindCoordinator response that waited for a leader election.
+    /// A response that waited for a leader election.
     FailoverWait,
     /// A lease that was returned because its messages could not be sent.
     LeaseReturned,

@@ -90,6 +90,26 @@ impl DataDirectory {
         metadata.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
+    /// Checks the files that a running broker has open or no longer reads, and that its next start needs.
+    ///
+    /// # Errors
+    /// If the identity file is corrupt or not that of `running`, or the metadata store is missing or read-only.
+    pub fn check_reopen(path: &Path, running: DataDirectoryIdentity) -> io::Result<()> {
+        let owner = read_identity(path)?.map(|stored| (stored.cluster, stored.broker));
+        if owner != Some((running.cluster, running.broker)) {
+            let name = path.join(IDENTITY_NAME);
+            return Err(io::Error::other(format!(
+                "{} was removed or replaced",
+                name.display()
+            )));
+        }
+        let store = metadata_store::path(path);
+        match OpenOptions::new().read(true).write(true).open(&store) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(io::Error::other(format!("{}: {error}", store.display()))),
+        }
+    }
+
     /// Opens or creates the directory of `broker`. A new directory belongs to `joined_cluster`, or
     /// to a new cluster if that is `None`. Replays the journals that a crash has left.
     ///

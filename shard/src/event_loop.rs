@@ -88,6 +88,9 @@ pub(crate) async fn run(setup: CoreSetup) {
     .detach();
     spawn_local(log_recovery_progress(Rc::clone(&shard))).detach();
     spawn_local(report_floors(Rc::clone(&shard))).detach();
+    if shard.settings().peers.is_some() {
+        spawn_local(Rc::clone(&shard).report_vitals()).detach();
+    }
     let tenant_inboxes = TenantInboxes::default();
     while let Ok(message) = setup.inbox.recv().await {
         match message {

@@ -31,6 +31,7 @@ mod quotas;
 mod links;
 pub mod forwarding;
 pub mod shard;
+mod socket_buffers;
 mod acceptor;
 mod service;
 pub mod authentication;
@@ -43,7 +44,10 @@ pub mod broker;
 pub use broker::{Broker, BrokerError, BrokerOptions, ClusterOptions, VirtualNodeOptions};
 pub use corelog_control::handshake::Secret;
 pub use corelog_engine::controller::TopicLimits;
-pub use corelog_engine::limits::{METADATA_BYTES_MAX, TOPIC_PARTITIONS_MAX};
+pub use corelog_engine::limits::{
+    METADATA_BYTES_MAX, PEER_ROUND_TRIP_MS_MAX, TOPIC_PARTITIONS_MAX,
+};
+pub use corelog_engine::metadata::ClusterSetting;
 pub use corelog_engine::partition::compaction::CompactionSettings;
 pub use corelog_engine::producer::ProducerLimits;
 pub use corelog_engine::store::StoreSettings;
@@ -54,5 +58,7 @@ pub use corelog_store::{StoreOptions, directory_url};
 pub use io_limits::IoLimits;
 pub use resources::{Capacity, ProcessLimits, ResourceOptions};
 pub use settings::{AuthenticationMode, AuthenticationOptions};
+pub use support::LogFilter;
+pub use support::preflight::{SettingsLoader, StartSettings, is_read_once};
 pub use support::token_keys::OauthOptions;
 pub use tls::{ClientAuth, PeerTlsMode, TlsMode, TlsOptions};

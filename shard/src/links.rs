@@ -23,9 +23,12 @@ use corelog_engine::fairness::{FairQueue, Share, SharedLimit};
 use corelog_engine::ids::BrokerId;
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::partition::protocol::{PeerBody, PeerMessage};
+use corelog_engine::vitals::Segments;
 use corelog_net::peer::replication::{self, Frames, LENGTH_BYTES};
 use corelog_runtime::dns::resolve;
-use corelog_runtime::{Connector, SocketOptions, Stream, sleep, spawn_local, timeout};
+use corelog_runtime::{
+    Connector, SegmentCounters, SocketOptions, Stream, sleep, spawn_local, timeout,
+};
 
 use crate::core_context::CoreContext;
 use crate::counters::AdmissionRejection;
@@ -70,6 +73,25 @@ pub struct Links(RefCell<SendQueues>);
 type SendQueues = BTreeMap<Owner, Rc<RefCell<SendQueue>>>;
 
 impl Links {
+    /// The segments that the open connections have sent to each broker since the previous call.
+    pub fn take_segments(&self) -> BTreeMap<BrokerId, Segments> {
+        let mut totals = BTreeMap::<_, Segments>::new();
+        for (to, queue) in self.0.borrow().iter() {
+            if let Some((stream, previous)) = &mut queue.borrow_mut().connection
+                && let Ok(current) = stream.segment_counters()
+            {
+                let retransmitted = current.retransmitted.wrapping_sub(previous.retransmitted);
+                let duplicated = current.duplicated.wrapping_sub(previous.duplicated);
+                *totals.entry(to.broker).or_default() += Segments {
+                    sent: current.sent.wrapping_sub(previous.sent).into(),
+                    lost: retransmitted.saturating_sub(duplicated).into(),
+                };
+                *previous = current;
+            }
+        }
+        totals
+    }
+
     /// Queues a message for a core of another broker. Delivery is not guaranteed.
     pub fn send(
         &self,
@@ -117,6 +139,8 @@ struct SendQueue {
     count: SharedLimit,
     bytes: SharedLimit,
     sender: Option<Waker>,
+    /// The open connection, and its counters when they were last read.
+    connection: Option<(Stream, SegmentCounters)>,
 }
 
 impl SendQueue {
@@ -126,6 +150,7 @@ impl SendQueue {
             count: SharedLimit::new(QUEUED_MESSAGES_MAX),
             bytes: SharedLimit::new(QUEUED_BYTES_MAX),
             sender: None,
+            connection: None,
         }
     }
 
@@ -219,6 +244,7 @@ async fn run_link(
 
 /// Sends messages until the connection fails.
 async fn send_messages(stream: &Stream, queue: &RefCell<SendQueue>) -> io::Error {
+    queue.borrow_mut().connection = Some((stream.clone(), SegmentCounters::default()));
     let is_closed = Rc::new(Cell::new(false));
     let (reader, closed_flag) = (stream.clone(), Rc::clone(&is_closed));
     let close_watcher = spawn_local(async move {
@@ -248,6 +274,7 @@ async fn send_messages(stream: &Stream, queue: &RefCell<SendQueue>) -> io::Error
             break error;
         }
     };
+    queue.borrow_mut().connection = None;
     close_watcher.cancel().await;
     error
 }

@@ -7,18 +7,20 @@ use std::sync::Arc;
 
 use corelog_control::QuorumDescription;
 use corelog_engine::controller::{
-    AdminCommand, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
+    AdminCommand, RebalancePlan, RebalanceProgress, TopicChange, TopicDefaults, TopicPlan,
+    TopicRequest,
 };
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::fairness::{QueueUsage, Share};
 use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::ids::{
-    BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, Producer, TenantId,
+    TopicId,
 };
 use corelog_engine::intake::{LARGE_PUBLISH_BYTES, WindowId};
 use corelog_engine::lag::LagSeries;
-use corelog_engine::load::{BrokerLoad, Traffic};
+use corelog_engine::load::{BrokerLoad, LogSizes, Traffic};
 use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::{Image, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
@@ -117,6 +119,10 @@ pub enum ToCore {
     TokenKeys(Option<Arc<TokenValidator>>),
     /// A broker process closed its last connection to this broker.
     PeerDisconnected(BrokerId, IncarnationId),
+    /// Queries whether a partition's leader is handing over this epoch.
+    IsHandingOver(PartitionId, LeaderEpoch, Reply<bool>),
+    /// Queries when the core last redirected a Kafka client or received an HTTP publish.
+    LastNeeded(Reply<Monotonic>),
     /// Queries whether the core has no files or in-flight operations left for a deleted topic.
     IsTopicReleased(TopicId, Reply<bool>),
     /// A request for the core's status.
@@ -133,6 +139,8 @@ pub enum ToCore {
     Stop(Reply<()>),
     /// Closes the logs and exits.
     Finish,
+    /// Requests the sizes of the core's logs.
+    LogSizes(Reply<LogSizes>),
 }
 
 impl ToCore {
@@ -282,6 +290,10 @@ impl fmt::Debug for Proposal {
 /// A message to the support thread.
 #[derive(Debug)]
 pub enum ToSupport {
+    /// Starts a controlled shutdown. Replied to once the broker may exit, at the latest after this time.
+    HandOver(std::time::Duration, Reply<()>),
+    /// The latest measurements of a core.
+    Vitals(CoreIndex, corelog_engine::vitals::Sample),
     /// Stops a standalone broker that has lost acknowledged data, with this message.
     DataLost(String),
     /// The current floors of one core's logs.
@@ -330,6 +342,10 @@ pub enum ToSupport {
     Quota(CoreIndex, QuotaRequest),
     /// Shuts down the thread.
     Stop,
+    /// Asks the controller for the progress of the rebalance.
+    DescribeRebalance(Reply<Result<RebalanceProgress, DetailedRejection>>),
+    /// Asks the controller for a dry run of a rebalance.
+    PlanRebalance(Reply<Result<RebalancePlan, DetailedRejection>>),
 }
 
 /// Senders for the inboxes of all cores, by core index.

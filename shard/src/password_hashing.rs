@@ -81,16 +81,27 @@ pub async fn hash_password(password: String) -> Result<Vec<ScramCredential>, Det
 
 /// Derives the credentials of the password in a file, on the calling thread.
 pub(crate) fn hash_password_file(path: &Path) -> Result<Vec<ScramCredential>, String> {
-    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    derive(text.trim_end_matches(['\r', '\n']))
+    derive(&read_password_file(path)?)
 }
 
-fn derive(password: &str) -> Result<Vec<ScramCredential>, String> {
+/// Reads the password in a file and checks its length.
+pub(crate) fn read_password_file(path: &Path) -> Result<String, String> {
+    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let password = text.trim_end_matches(['\r', '\n']);
+    check_length(password).map(|()| password.to_owned())
+}
+
+fn check_length(password: &str) -> Result<(), String> {
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Err(format!(
             "a password must have 1 to {PASSWORD_BYTES_MAX} bytes"
         ));
     }
+    Ok(())
+}
+
+fn derive(password: &str) -> Result<Vec<ScramCredential>, String> {
+    check_length(password)?;
     let derive = |hash| password::derive(hash, password.as_bytes(), &random_id(), ITERATIONS);
     Ok(HASHES.map(derive).to_vec())
 }

@@ -25,7 +25,7 @@ use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::intake::Intake;
 use corelog_engine::lag::LagHistory;
 use corelog_engine::log::IssuedRequest;
-use corelog_engine::metadata::{FeatureLevel, Image};
+use corelog_engine::metadata::{DemotionCause, FeatureLevel, Image, MetadataRecord};
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::protocol::PeerMessage;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
@@ -62,6 +62,7 @@ mod reports;
 mod share_watches;
 mod store_requests;
 mod tenant_inboxes;
+mod vitals;
 mod watchers;
 
 pub(crate) use fetches::read_parked;
@@ -136,6 +137,8 @@ pub struct Shard {
     lag_history: RefCell<LagHistory>,
     pub(crate) audit: AuditLog,
     pub(crate) failovers: RefCell<FailoverTracker>,
+    /// See [`ToCore::LastNeeded`].
+    pub(crate) last_needed_at: Cell<Monotonic>,
     /// The counters of the Kafka and HTTP APIs.
     pub counters: Rc<ShardCounters>,
 }
@@ -194,6 +197,7 @@ impl Shard {
             pools,
             audit,
             failovers: RefCell::default(),
+            last_needed_at: Cell::default(),
             counters: Rc::clone(&context.counters),
             context,
         });
@@ -248,6 +252,12 @@ impl Shard {
         } else {
             Arc::default()
         }
+    }
+
+    /// Whether the controller has found this broker's disk hung. The image then stays at an earlier state.
+    pub(crate) fn has_hung_disk(&self) -> bool {
+        let (view, _) = &*self.cluster_view.borrow();
+        view.demoted.get(&self.settings().broker) == Some(&DemotionCause::HungDisk)
     }
 
     /// The level of free space on the broker's disk.
@@ -502,6 +512,10 @@ impl Shard {
             ToCore::CompleteEarly(id, _) => self.complete_early(self.core(), id),
             ToCore::Metadata(records) => {
                 for record in records.iter() {
+                    if matches!(record, MetadataRecord::ElectionsStarted(_)) {
+                        let mut failovers = self.failovers.borrow_mut();
+                        failovers.record_elections(clock::monotonic());
+                    }
                     self.step(Event::Metadata(record.clone()));
                 }
             }
@@ -523,6 +537,12 @@ impl Shard {
             }
             ToCore::PreallocationLimit(bytes) => self.step(Event::PreallocationLimit(bytes)),
             ToCore::Ping(reply) => drop(reply.send(())),
+            ToCore::IsHandingOver(partition, epoch, reply) => {
+                let (state, now) = (self.context.state.borrow(), clock::monotonic());
+                let replica = state.replica(partition);
+                let _ = reply.send(replica.is_some_and(|led| led.is_leaving_epoch(epoch, now)));
+            }
+            ToCore::LastNeeded(reply) => drop(reply.send(self.last_needed_at.get())),
             ToCore::IsTopicReleased(topic, reply) => {
                 let is_released = self.context.state.borrow().is_topic_removed(topic);
                 let _ = reply.send(is_released);
@@ -541,6 +561,7 @@ impl Shard {
                 let state = self.context.state.borrow();
                 let _ = reply.send((state.health(), usage, state.load()));
             }
+            ToCore::LogSizes(reply) => drop(reply.send(self.context.state.borrow().log_sizes())),
             ToCore::Quota(update) => self.quotas.update(update, |event| self.step(event)),
             ToCore::Tls(state) => self.context.tls.update(state),
             ToCore::ClusterView(view) => {
@@ -709,6 +730,12 @@ impl Shard {
         while is_draining() && self.now().monotonic < deadline {
             sleep(Duration::from_millis(1)).await;
         }
+    }
+
+    /// Whether the broker is stopping, or is handing over its leaders before it stops.
+    pub fn is_leaving(&self) -> bool {
+        let id = self.settings().broker;
+        self.is_stopping() || self.image(|image| image.broker(id).is_some_and(|own| own.stopping))
     }
 
     /// Whether every broker supports transactions. Clients learn this before they authenticate.

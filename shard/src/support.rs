@@ -10,11 +10,15 @@ mod health_monitor;
 mod initial_operator;
 mod losses;
 mod metadata_events;
+pub(crate) mod preflight;
 mod quotas;
+mod rebalance;
 mod registry;
+mod shutdown;
 pub(crate) mod startup;
 mod timer;
 pub(crate) mod token_keys;
+mod vitals;
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -56,6 +60,7 @@ use self::health_monitor::HealthMonitor;
 pub use self::initial_operator::InitialOperator;
 pub(crate) use self::losses::FLOORS_INTERVAL;
 use self::losses::FloorWriter;
+pub use self::metadata_events::LogFilter;
 use self::quotas::QuotaDriver;
 use crate::data_directory::{DeletionScan, Losses};
 use crate::mesh::{CoreSenders, Proposal, ToCore, ToSupport};
@@ -65,9 +70,6 @@ use crate::tls::peer::PeerIdentity;
 
 /// Capacity of the queue of messages from other brokers.
 const INBOUND_MAX: usize = 4_096;
-
-/// Maximum voters in the metadata quorum.
-const CONTROL_VOTERS_MAX: usize = 3;
 
 /// How long a client's metadata change is retried after conflicts or while the controller is
 /// unreachable.
@@ -95,6 +97,8 @@ pub struct SupportOptions {
     pub defaults: TopicDefaults,
     /// The settings of this broker's controller.
     pub controller: ControllerSettings,
+    /// The filter of the broker's log.
+    pub log_filter: LogFilter,
     /// Whether the broker has an object store.
     pub has_object_store: bool,
     /// Disk thresholds and the preallocation budget.
@@ -102,6 +106,8 @@ pub struct SupportOptions {
     /// The controller's broker ID plus one, or zero if there is no controller. Only the support
     /// thread writes it.
     pub controller_id: Arc<AtomicU32>,
+    /// The check of the next start.
+    pub(crate) preflight: preflight::Preflight,
     /// Faults that the control plane has detected.
     pub control_faults: Arc<FaultCounters>,
     /// Cluster membership settings, or `None` for a standalone broker.
@@ -184,7 +190,12 @@ pub fn start(
                         };
                         let broker = options.start.broker;
                         let health = HealthMonitor::spawn(control.clone(), broker, cores.clone());
-                        tokio::spawn(metadata_events::log_events(control.subscribe()));
+                        preflight::spawn(&options, &control, &health);
+                        tokio::spawn(metadata_events::log_events(
+                            control.subscribe(),
+                            broker,
+                            options.log_filter.clone(),
+                        ));
                         if options.peers.is_some() {
                             tokio::spawn(run_controller(
                                 options.controller.clone(),
@@ -238,6 +249,7 @@ async fn open(options: &SupportOptions) -> Result<Opened, ControlError> {
     let (inbound, inbound_receiver) = mpsc::channel(INBOUND_MAX);
     let mut control_options = ControlOptions::new(directory, options.start.broker);
     control_options.metadata_bytes_max = options.defaults.limits.metadata_bytes_max;
+    control_options.round_trip_ms = options.controller.round_trip_ms;
     control_options.counters = Arc::clone(&options.control_faults);
     control_options.peers = options.peers.as_ref().map(|peers| PeerOptions {
         listen: peers.listen,
@@ -247,7 +259,6 @@ async fn open(options: &SupportOptions) -> Result<Opened, ControlError> {
         cluster: peers.identity.cluster,
         incarnation: peers.identity.incarnation,
         seeds: peers.seed_brokers.clone(),
-        voters_max: CONTROL_VOTERS_MAX,
         random_id,
         inbound,
     });
@@ -397,6 +408,7 @@ async fn run(
     let tracking = tokio::spawn(tracking);
     let (flushes, flush_requests) = mpsc::channel(1);
     let (level_sender, level) = watch::channel(DiskLevel::Normal);
+    tokio::spawn(health.vitals.clone().run(options.clone(), level.clone()));
     tokio::spawn(watch_space(
         options.clone(),
         cores.clone(),
@@ -561,6 +573,16 @@ impl Support {
                 proposals.join_all().await;
                 let _ = reply.send(());
             }
+            ToSupport::HandOver(limit, reply) => {
+                self.hand_over(limit).await;
+                let _ = reply.send(());
+            }
+            ToSupport::DescribeRebalance(reply) => {
+                let _ = reply.send(rebalance::fetch_progress(self.control.clone()).await);
+            }
+            ToSupport::PlanRebalance(reply) => {
+                let _ = reply.send(rebalance::fetch_plan(self.control.clone()).await);
+            }
             ToSupport::DescribeQuorum(reply) => {
                 let _ = reply.send(self.control.describe_quorum().await.map_err(to_rejection));
             }
@@ -585,6 +607,7 @@ impl Support {
                         .map_err(to_rejection),
                 );
             }
+            ToSupport::Vitals(core, sample) => self.health.vitals.record_core(core, sample),
             ToSupport::Quota(core, request) => self.quotas.serve(core, request, &self.cores).await,
             ToSupport::Stop | ToSupport::DataLost(_) | ToSupport::Floors(_) => {}
         }
@@ -633,7 +656,8 @@ impl Support {
     async fn propose(&self, Proposal(plan): Proposal) -> Result<(), DetailedRejection> {
         self.catch_up().await?;
         let (defaults, level) = (self.options.defaults.clone(), *self.level.borrow());
-        let decision = move |image: &Image| Ok((plan(image, &defaults, level)?, ()));
+        let decision =
+            move |image: &Image| Ok((plan(image, &defaults.with_config(image), level)?, ()));
         decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), decision)
             .await
             .map_err(to_rejection)?;
@@ -659,7 +683,7 @@ impl Support {
         };
         let (level, has_store) = (*self.level.borrow(), self.options.has_object_store);
         let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
-            let mut plan = plan(image, &defaults, level)?;
+            let mut plan = plan(image, &defaults.with_config(image), level)?;
             if !has_store {
                 reject_tiering(image, &plan)?;
             }

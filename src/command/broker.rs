@@ -222,7 +222,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
     if let Some(format) = arguments.print_settings {
         return print_settings(format, output);
     }
-    let settings = Settings::load(arguments.flags, arguments.config.as_deref())?;
+    let settings = Settings::load(arguments.flags.clone(), arguments.config.as_deref())?;
     if settings.authentication != AuthenticationMode::Required {
         reject_secured(&settings.data_dir, "pass --authentication required")?;
     }
@@ -261,7 +261,9 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             busy_poll_us: settings.busy_poll_us,
             io_limits: settings.io_limits(),
             producer_horizon_ms: settings.producer_horizon_ms,
+            shutdown_handover_ms: settings.shutdown_handover_ms,
             cluster: settings.cluster()?,
+            settings_loader: settings.loader(arguments.flags, arguments.config),
             object_store: settings.store_options(),
             store_settings: settings.store_settings(),
             compaction: CompactionSettings {
@@ -315,7 +317,11 @@ fn run(
     has_demo: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    let _log_reporter = crate::logging::init()?;
+    let (_log_reporter, log_filter) = crate::logging::init()?;
+    let options = BrokerOptions {
+        log_filter,
+        ..options
+    };
     // Install the handlers first, so that a signal during startup is not lost.
     let stop = stop_on_signal()?;
     let (broker_id, cores) = (options.broker, options.cores);
@@ -399,6 +405,7 @@ fn run(
     }
     notify::report(notify::State::Stopping);
     output.note("stopping: closing all logs; send a second signal to exit immediately");
+    broker.hand_over();
     broker.stop().map_err(|error| {
         Failure::new(format!(
             "failed to shut down cleanly: {error}. Acknowledged records are safe and will be \

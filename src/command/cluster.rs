@@ -1,11 +1,12 @@
 //! The `cluster` commands: status, replica placement and recovery.
 
+mod decommission;
+mod drain;
+mod config;
 mod health;
+mod rebalance;
 mod recovery;
 mod wait;
-
-use std::thread;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use corelog_api::cluster::{self, BrokerState, Cluster, ClusterChange};
@@ -14,19 +15,16 @@ use serde_json::json;
 
 use super::http_client::ConnectionArguments;
 use crate::failure::Failure;
-use crate::output::{Output, Unit};
+use crate::output::Output;
 use crate::table::{Severity, Table, cell, optional_cell};
 use crate::units::counted;
-
-/// Interval between status requests while a broker is decommissioned.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const NO_CONTROLLER: &str = "no controller: quorum lost";
 
 /// Subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show the brokers and their leader and replica counts. Exits with 1 if there is no
+    /// Show the voters, and the brokers with their leader and replica counts. Exits with 1 if there is no
     /// controller.
     #[command(visible_alias = "info")]
     Status(ConnectionArguments),
@@ -34,6 +32,23 @@ pub enum ClusterCommand {
     Health(ConnectionArguments),
     /// Wait until all replicas are in sync, so that the next broker can be stopped.
     Wait(ConnectionArguments),
+    /// Show and change the settings that apply without a restart.
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
+    /// Enable the features of the version that all brokers run. The upgrade can then no longer be rolled back.
+    FinalizeUpgrade(ConnectionArguments),
+    /// Move replicas until the brokers of each zone and pool are even. The rebalance continues if the command is interrupted.
+    Rebalance(rebalance::RebalanceArguments),
+    /// Add replicas to all partitions of a topic.
+    RaiseReplication {
+        /// Topic name.
+        topic: String,
+        /// The new replication factor, at most the number of zones.
+        #[arg(long, value_name = "REPLICAS")]
+        to: u8,
+        #[command(flatten)]
+        connection: ConnectionArguments,
+    },
     /// Transfer leadership of a partition to another replica.
     MoveLeader(MoveLeaderArguments),
     /// Move a replica to a broker that does not host the partition yet.
@@ -48,6 +63,10 @@ pub enum ClusterCommand {
     Cordon(BrokerArguments),
     /// Make a cordoned broker eligible for replicas and leaders again.
     Uncordon(BrokerArguments),
+    /// Move all leaders and the controller off a broker for maintenance, and wait until they have moved. Its replicas stay.
+    Drain(BrokerArguments),
+    /// Return the leaders to a drained broker.
+    Undrain(BrokerArguments),
     /// Dedicate a broker to the tenants of a pool. Replicas then move to match.
     SetPool {
         #[command(flatten)]
@@ -57,7 +76,7 @@ pub enum ClusterCommand {
     },
     /// Remove a broker from its pool, so that the tenants without a pool share it.
     UnsetPool(BrokerArguments),
-    /// Move all replicas off a broker so that it can be removed permanently.
+    /// Move all replicas and the controller vote off a broker so that it can be removed permanently.
     Decommission(DecommissionArguments),
     /// Recover a partition from its surviving replicas after a majority is lost. Records may be
     /// lost.
@@ -132,7 +151,7 @@ pub struct BrokerArguments {
 pub struct DecommissionArguments {
     /// Broker id.
     broker: u32,
-    /// Wait until the broker hosts no replicas.
+    /// Wait until the broker can be shut down, and print what remains to be done.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -163,7 +182,9 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
     match command {
         ClusterCommand::Status(connection) => {
             let status = status(&connection.discover()?)?;
-            let printed = output.result(&status, format_status);
+            let printed = output.result(&status, |status| {
+                format_status(status) + &config::upgrade_notice(status).unwrap_or_default()
+            });
             match status.controller_id {
                 Some(_) => printed,
                 None => Err(Failure::new(format!(
@@ -171,8 +192,22 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
                 ))),
             }
         }
+        ClusterCommand::Config(command) => config::run(command, output),
+        ClusterCommand::FinalizeUpgrade(connection) => config::finalize_upgrade(connection, output),
         ClusterCommand::Health(connection) => health::check(connection, output),
         ClusterCommand::Wait(connection) => wait::wait(connection, output),
+        ClusterCommand::Rebalance(arguments) => rebalance::run(arguments, output),
+        ClusterCommand::RaiseReplication {
+            topic,
+            to,
+            connection,
+        } => {
+            let change = ClusterChange::RaiseReplication {
+                topic: topic.clone(),
+                replication_factor: *to,
+            };
+            submit_change(connection, change, output)
+        }
         ClusterCommand::MoveLeader(arguments) => {
             let change = ClusterChange::MoveLeader {
                 topic: arguments.topic.clone(),
@@ -225,6 +260,13 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
             };
             submit_change(&arguments.connection, change, output)
         }
+        ClusterCommand::Drain(arguments) => drain::drain(arguments, output),
+        ClusterCommand::Undrain(arguments) => {
+            let change = ClusterChange::Undrain {
+                broker: arguments.broker,
+            };
+            submit_change(&arguments.connection, change, output)
+        }
         ClusterCommand::SetPool { target, pool } => {
             let change = ClusterChange::SetPool {
                 broker: target.broker,
@@ -245,7 +287,7 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
             };
             submit_change(&arguments.connection, change, output)?;
             if arguments.wait {
-                wait_until_empty(arguments, output)
+                decommission::wait(&arguments.connection.discover()?, arguments.broker, output)
             } else {
                 Ok(())
             }
@@ -280,28 +322,23 @@ fn submit_change(
     })
 }
 
-fn wait_until_empty(arguments: &DecommissionArguments, output: &Output) -> Result<(), Failure> {
-    let brokers = arguments.connection.discover()?;
-    let replicas = || -> Result<u32, Failure> {
-        let status = status(&brokers)?;
-        let target = status
-            .brokers
-            .iter()
-            .find(|broker| broker.id == arguments.broker);
-        Ok(target.map_or(0, |broker| broker.replicas))
+/// The voters, and the state of each decommission whose broker is still running or needed.
+fn format_membership(status: &Cluster) -> String {
+    let voters: Vec<String> = status.voters.iter().map(u32::to_string).collect();
+    let voters = if voters.is_empty() {
+        String::from("unknown")
+    } else {
+        voters.join(", ")
     };
-    let initial = replicas()?;
-    let progress = output.progress(Some(u64::from(initial)), Unit::Steps);
-    loop {
-        let remaining = replicas()?;
-        progress.set_position(u64::from(initial.saturating_sub(remaining)));
-        if remaining == 0 {
-            progress.finish_and_clear();
-            output.note("the broker hosts no replicas and can be shut down");
-            return Ok(());
+    let mut lines = vec![format!("controller voters: {voters}")];
+    for broker in &status.brokers {
+        if let Some(waits) = &broker.decommission_waits_for
+            && (broker.state != BrokerState::Removed || status.voters.contains(&broker.id))
+        {
+            lines.push(decommission::describe(broker.id, waits));
         }
-        thread::sleep(POLL_INTERVAL);
     }
+    lines.join("\n")
 }
 
 fn format_status(status: &Cluster) -> String {
@@ -319,7 +356,11 @@ fn format_status(status: &Cluster) -> String {
             cell(broker.id),
             cell(&broker.zone),
             cell(&broker.state).with_severity(severity),
-            cell(broker.leader_count),
+            if broker.state == BrokerState::Unreachable {
+                cell("unknown")
+            } else {
+                cell(broker.leader_count)
+            },
             cell(broker.replicas),
             cell(broker.cores),
             optional_cell(broker.kafka.as_ref()),
@@ -337,13 +378,14 @@ fn format_status(status: &Cluster) -> String {
     let brokers = audit.fold(brokers.to_string(), |text, record| {
         format!("{text}\n\n{record}")
     });
+    let membership = format_membership(status);
     let counts = status.partitions;
     let misplaced = match counts.misplaced_replicas {
         0 => String::new(),
         count => format!("\nreplicas outside their tenant's pool: {count}"),
     };
     format!(
-        "cluster {} (feature level {}): {controller}\n\n{brokers}\n\n{} (including internal topics), {} leaderless, {} under-replicated{misplaced}",
+        "cluster {} (feature level {}): {controller}\n{membership}\n\n{brokers}\n\n{} (including internal topics), {} leaderless, {} under-replicated{misplaced}",
         status.cluster,
         status.feature_level,
         counted(counts.partitions, "partition"),

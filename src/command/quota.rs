@@ -185,11 +185,16 @@ pub fn usage_table(described: &TenantDescription) -> Table {
             Some(90..) => Severity::Warning,
             _ => Severity::Plain,
         };
-        (limit.is_some() || usage.is_some()).then(|| {
+        let is_unknown = usage.is_none() && name != "burst_ms";
+        (limit.is_some() || usage.is_some() || is_unknown).then(|| {
             [
                 cell(&name),
                 optional_cell(limit.map(|limit| with_unit(&name, limit))),
-                optional_cell(used.map(|used| with_unit(&name, used))),
+                if is_unknown {
+                    cell("unknown")
+                } else {
+                    optional_cell(used.map(|used| with_unit(&name, used)))
+                },
                 optional_cell(percent).with_severity(severity),
                 optional_cell(usage.map(|usage| usage.throttled_ms)),
                 optional_cell(usage.map(|usage| usage.rejections)),

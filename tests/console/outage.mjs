@@ -26,6 +26,7 @@ await run(async ({ page, context, open, see, card }) => {
   process.kill(input.pids[1], "SIGKILL");
   await see("Cluster unavailable");
   await replicas(1, /No leader: [1-9]/);
+  await see("unknown", card("Throughput"));
 
   process.kill(input.pids[0], "SIGKILL");
   await see("This broker has not responded");

@@ -32,7 +32,11 @@ fn message_is_delivered_again_after_its_lease_expires() {
 }
 
 fn delayed_message_is_delivered_when_it_is_due(fixture: &Fixture) {
-    fixture.create_topic("jobs", 1, json!({}));
+    fixture.create_topic(
+        "jobs",
+        1,
+        json!({ "retention.ms": (7 * DAY).as_millis().to_string() }),
+    );
     let message = json!({ "payload": "later", "delay_ms": 2 * DAY.as_millis() });
     fixture.publish_json("jobs", json!([message]));
     assert!(fixture.poll("workers", "jobs", 1).is_empty());

@@ -8,6 +8,7 @@
 mod runtimes;
 
 mod clock;
+mod cluster_config;
 mod delivery;
 mod group_growth;
 mod http;

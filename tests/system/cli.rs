@@ -633,3 +633,46 @@ fn local_cluster_recovers_from_interrupted_first_start() {
     let output = interrupt(cluster);
     assert!(output.status.success(), "{output:?}");
 }
+
+#[test]
+fn cluster_config_changes_defaults_and_the_log_level() {
+    let mut shell = Shell::start();
+    let logs_creation = |shell: &Shell, topic: &str| {
+        shell.run(&format!("topic create {topic}"), "");
+        // Changes are logged in order, so the topic's line precedes this one.
+        let filter = format!("log_level=info,{topic}=off");
+        shell.run(&format!("cluster config set {filter} --broker 1"), "");
+        let log = || std::fs::read_to_string(shell.broker.log_path()).unwrap();
+        wait::until("the change is logged", || log().contains(&filter));
+        log().contains(&format!("topic {topic} created"))
+    };
+    shell.run("cluster config set log.retention.ms=3d log_level=warn", "");
+    assert!(!logs_creation(&shell, "quiet"));
+    assert!(logs_creation(&shell, "loud"));
+    let listed = shell.run("cluster config list --changed", "");
+    assert!(
+        listed.contains("broker 1: info,loud=off") && !listed.contains("topics_max"),
+        "{listed}"
+    );
+
+    shell.run("cluster config reset log_level --broker 1", "");
+    shell.run("cluster config reset default_retention_ms --dry-run", "");
+    shell.broker.kill9().unwrap();
+    shell.broker.restart().unwrap();
+    assert!(!logs_creation(&shell, "restarted"));
+    assert_eq!(shell.setting("restarted", "retention.ms"), "259200000");
+    assert_eq!(
+        shell.run_json("cluster config get log_level")[0]["source"],
+        "cluster"
+    );
+    assert!(
+        shell
+            .run_failing("cluster config set cores=2")
+            .contains("configuration file")
+    );
+    assert!(
+        shell
+            .run("cluster finalize-upgrade", "")
+            .contains("nothing to finalize")
+    );
+}

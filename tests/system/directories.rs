@@ -16,7 +16,8 @@
 //! and group offsets. From number 6, each has a share group with settings, an acknowledged message and
 //! a paused key with its dead letter. From number 7, each has a tiered topic and a large payload, in the default
 //! object store inside the directory. From number 8, each has a committed, an aborted and an open transaction, and a
-//! compacted topic. From number 9, each has a journal with records that are not in their segment.
+//! compacted topic. From number 9, each has a journal with records that are not in their segment. From number 14, each has
+//! settings of the cluster and of its broker.
 //!
 //! `tests/data/unsupported.tar.gz` has format version 1, which must be rejected.
 
@@ -58,6 +59,8 @@ struct Manifest {
     has_objects: bool,
     /// Whether the directory has the state of [`populate_transactions`] and [`populate_compacted_topic`].
     has_transactions: bool,
+    /// Whether the directory has the state of [`populate_config`].
+    has_config: bool,
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -97,6 +100,7 @@ impl Manifest {
             "has_share_group": self.has_share_group,
             "has_objects": self.has_objects,
             "has_transactions": self.has_transactions,
+            "has_config": self.has_config,
         })
     }
 
@@ -112,6 +116,7 @@ impl Manifest {
             has_share_group: document["has_share_group"] == true,
             has_objects: document["has_objects"] == true,
             has_transactions: document["has_transactions"] == true,
+            has_config: document["has_config"] == true,
             ..Self::default()
         };
         for entry in entries("batches") {
@@ -299,6 +304,8 @@ fn populate_directory(data: &Path) -> Manifest {
     populate_share_group(&broker);
     populate_object_store(&broker);
     (manifest.has_share_group, manifest.has_objects) = (true, true);
+    populate_config(&broker);
+    manifest.has_config = true;
     let journaled = || broker.counter("corelog_journal_appends_total").unwrap();
     wait::until("a batch is in the journal", || {
         let (before, small) = (journaled(), batch(Codec::None, None, -1, &values(0, 1)));
@@ -307,6 +314,31 @@ fn populate_directory(data: &Path) -> Manifest {
     });
     broker.kill9().unwrap();
     manifest
+}
+
+fn populate_config(broker: &Broker) {
+    for change in [
+        json!({ "settings": { "default_retention_ms": "-1" } }),
+        json!({ "settings": { "scrub_interval_ms": "3600000" }, "broker": 1 }),
+    ] {
+        let mut http = broker.http().unwrap();
+        let response = http.request("PATCH", "/v1/cluster/config", change.to_string().as_bytes());
+        assert_eq!(response.unwrap().status, 200);
+    }
+}
+
+/// Asserts that restarts have kept the stored settings and the feature level, and then finalizes the upgrade.
+fn assert_config_and_finalize(broker: &Broker, manifest: &Manifest) {
+    let metric = |name| broker.counter(name).unwrap();
+    assert_eq!(
+        metric("corelog_stored_settings"),
+        if manifest.has_config { 2 } else { 0 }
+    );
+    assert!(manifest.has_config || metric("corelog_cluster_upgrade_pending") == 1);
+    let mut http = broker.http().unwrap();
+    let response = http.request("POST", "/v1/cluster/upgrade:finalize", b"");
+    assert_eq!(response.unwrap().status, 200);
+    assert_eq!(metric("corelog_cluster_upgrade_pending"), 0);
 }
 
 /// Leases the next message of the topic `jobs`, which must have this payload, and settles it.
@@ -695,6 +727,7 @@ fn assert_accepts_writes(broker: &Broker, manifest: &Manifest) {
     message_api::create_topic(&mut http, "gone", 1).unwrap();
     assert_eq!(kafka.fetch("gone", 0, 0).unwrap().high_watermark, 0);
     message_api::publish(&mut http, "empty", &[("key", "not any more")]).unwrap();
+    assert_config_and_finalize(broker, manifest);
     // This requires the current feature level.
     http.post("/v1/tenants", &json!({ "name": "new" })).unwrap();
 }

@@ -47,7 +47,7 @@ fn rows_pass_and_are_reported() {
         0,
     );
     let rows = report["rows"].as_array().unwrap();
-    assert_eq!(rows.len(), if is_long() { 16 } else { 3 });
+    assert_eq!(rows.len(), if is_long() { 19 } else { 3 });
     let redeliveries = "| redrive | job delivered again | 4 | 4 | corelog_share_events_total";
     assert!(markdown.contains(redeliveries), "{markdown}");
     assert!(markdown.contains("| crash-before-response | batch sent again |"));
@@ -74,7 +74,7 @@ fn short_soak_uses_the_features_and_does_not_judge_resources() {
 fn listed_rows_are_documented_and_others_are_rejected() {
     let directory = Scratch::new("fault-matrix").unwrap();
     let listed = String::from_utf8(bench_faults("--list --json", &directory).stdout).unwrap();
-    assert_eq!(listed.lines().count(), 16);
+    assert_eq!(listed.lines().count(), 19);
     for line in listed.lines() {
         let row: Value = line.parse().unwrap();
         let name = format!("`{}`", row["name"].as_str().unwrap());

@@ -115,6 +115,19 @@ fn check_topic_and_config_commands(zones: &TestCluster, tools: &KafkaTools) {
     let described = configs();
     assert!(!described.contains("retention.ms"), "{described}");
 
+    for (entity, name, value) in [
+        ("--entity-default", "log.retention.ms", "90000000"),
+        ("--entity-name 2", "log_level", "warn"),
+    ] {
+        let run =
+            |action: &str| tools.run(CONFIGS, &format!("--entity-type brokers {entity} {action}"));
+        let setting = format!("{name}={value}");
+        run(&format!("--alter --add-config {setting}"));
+        let described = run("--describe");
+        assert!(described.contains(&setting), "{described}");
+        run(&format!("--alter --delete-config {name}"));
+    }
+
     tools.run(TOPICS, "--delete --topic made");
     let listed = tools.run(TOPICS, "--list --exclude-internal");
     assert_eq!(listed.trim(), "measured\nverified");

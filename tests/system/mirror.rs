@@ -897,7 +897,7 @@ fn switchover_copies_groups_completely_or_fails() {
         east.call("PATCH", &format!("/v1/groups/{group}/settings"), &settings);
     }
     for topic in ["jobs", "orders"] {
-        east.create_topic(topic, 1, json!({}));
+        east.create_topic(topic, 1, json!({ "retention.ms": "604800000" }));
     }
     east.publish("orders", &[("a", "1"), ("a", "2")]);
     let jobs = json!([

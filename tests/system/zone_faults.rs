@@ -72,6 +72,20 @@ impl Fixture {
         (0..3).max_by_key(leader_count).unwrap()
     }
 
+    /// Delays all traffic between brokers by `delay` in each direction.
+    fn delay_links(&mut self, delay: Duration) -> SlowLinks {
+        let ports = self.zones.control_ports.iter();
+        let ports: Vec<Vec<u16>> = ports.map(|port| vec![*port, port + 1]).collect();
+        let links = SlowLinks::new(&self.network, &ports, delay).unwrap();
+        // The delay applies only to new connections, so restart the brokers.
+        for broker in &mut self.zones.brokers {
+            broker.kill9().unwrap();
+        }
+        spawn_all(&mut self.zones);
+        self.zones.wait_converged(TOPIC).unwrap();
+        links
+    }
+
     /// The zero-based index of the controller.
     fn controller(&self) -> usize {
         let status = self.zones.status().unwrap_or_default();
@@ -468,16 +482,8 @@ fn publishes_stop_at_lease_expiry_until_quorum_returns() {
 #[ignore = "requires root"]
 fn leadership_is_stable_with_20_ms_inter_zone_latency() {
     let mut fixture = Fixture::start(&[]);
-    let ports = fixture.zones.control_ports.iter();
-    let ports: Vec<Vec<u16>> = ports.map(|port| vec![*port, port + 1]).collect();
     let delay = Duration::from_millis(20);
-    let _slow = SlowLinks::new(&fixture.network, &ports, delay).unwrap();
-    // The delay applies only to new connections, so restart the brokers.
-    for broker in &mut fixture.zones.brokers {
-        broker.kill9().unwrap();
-    }
-    spawn_all(&mut fixture.zones);
-    fixture.zones.wait_converged(TOPIC).unwrap();
+    let _slow = fixture.delay_links(delay);
     let load = Load::start(&fixture.zones.addresses(), TOPIC, PARTITIONS);
     let before = epochs(&fixture.zones, 0);
     let started_at = Instant::now();
@@ -496,6 +502,49 @@ fn leadership_is_stable_with_20_ms_inter_zone_latency() {
     }
     let longest = longest_gap(&published, started_at, end);
     println!("20 ms between zones: longest acknowledgment gap {longest:?}");
+}
+
+#[test]
+#[ignore = "requires root"]
+fn regions_80_ms_apart_keep_their_leaders_and_survive_the_loss_of_one() {
+    let mut fixture = Fixture::start(&["--peer-round-trip-ms", "80"]);
+    let _slow = fixture.delay_links(Duration::from_millis(40));
+    let zones = &mut fixture.zones;
+    // The region that fails has the controller and all leaders.
+    let (topic, home) = ("payments", zones.controller_index().unwrap());
+    let zone = ["a", "b", "c"][home];
+    let settings = json!({ "corelog.leader.zone": zone });
+    let body = json!({ "name": topic, "partitions": PARTITIONS, "settings": settings });
+    let mut connection = zones.brokers[home].http().unwrap();
+    connection.post("/v1/topics", &body).unwrap();
+    zones.wait_converged(topic).unwrap();
+
+    let load = Load::start(&zones.addresses(), topic, PARTITIONS);
+    load.wait_for_progress();
+    let started_at = Instant::now();
+    sleep_secs(5.0 * rounds() as f64);
+    for state in partition_states(&zones.brokers[home], topic).unwrap() {
+        assert_eq!(leader_of(&state), Some(home as u64 + 1), "{state}");
+        assert_eq!(state["leader_epoch"], 0, "{state}");
+    }
+    assert_eq!(zones.controller_index().unwrap(), home);
+
+    // A region fails silently, so the others must rely on their timeouts.
+    let failed_at = Instant::now();
+    zones.brokers[home].signal(libc::SIGSTOP).unwrap();
+    corelog_harness::wait::until("the other regions lead", || {
+        let states = partition_states(&zones.brokers[(home + 1) % 3], topic);
+        let has_moved = |state: &Value| leader_of(state).is_some_and(|id| id != home as u64 + 1);
+        states.is_some_and(|states| states.iter().all(has_moved))
+    });
+    let failover = failed_at.elapsed();
+    zones.brokers[home].kill9().unwrap();
+    load.wait_for_progress();
+    let count = load.check()[0].count_between(started_at, failed_at) as u32;
+    let mean = (failed_at - started_at) / count.max(1);
+    println!(
+        "80 ms between zones: one acknowledgment per {mean:?}, new leaders after {failover:?}"
+    );
 }
 
 /// Moves a replica between two brokers of one zone while a zone fails. Each zone fails in turn,

@@ -15,7 +15,7 @@ const STATES = {
   lagging: "Out of sync",
   leaderless: "No leader",
 };
-const BROKER_TONES = { up: "good", down: "bad", unreachable: "bad", cordoned: "warning", draining: "warning" };
+const BROKER_TONES = { up: "good", down: "bad", unreachable: "bad", cordoned: "warning", demoted: "warning", draining: "warning", drained: "warning", stopping: "warning" };
 
 function replicaState(topic, partition, replica) {
   if (partition.leader === null) return "leaderless";
@@ -106,6 +106,7 @@ function Zones({ cluster, topics, isSelected }) {
         <strong>Broker ${broker.id}</strong>
         <${Badge} tone=${BROKER_TONES[broker.state]}>${broker.state}<//>
         ${broker.id === cluster.controller_id && html`<${Badge}>controller<//>`}
+        ${cluster.voters?.includes(broker.id) && html`<${Badge}>voter<//>`}
         ${broker.pool && html`<${Badge}>pool ${broker.pool}<//>`}
       </div>
       <p class="muted">

@@ -19,7 +19,7 @@ import {
 import * as format from "../format.js";
 import { link, usePoll } from "../state.js";
 import { DeadLetters } from "./dead_letters.js";
-import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, shareTotal } from "./groups.js";
+import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, lagTotal, shareTotal } from "./groups.js";
 import { Reset } from "./reset.js";
 
 const SHARE_COLUMNS = [
@@ -33,9 +33,10 @@ function Lag({ group, time }) {
   const isShare = group.type === "share";
   const expired = format.sum(group.partitions, (partition) => partition.expired_records);
   const unknown = group.partitions.filter((partition) => partition.lag_records == null).length;
+  const lag = lagTotal(group, "lag_records");
   const stats = [
-    ["Lag", format.count(group.lag_records)],
-    ["Estimated size", format.bytes(group.lag_bytes)],
+    ["Lag", format.orUnknown(format.count)(lag)],
+    ["Estimated size", format.orUnknown(format.bytes)(lagTotal(group, "lag_bytes"))],
     ["Oldest message", format.duration(group.lag_ms)],
     ["Catch-up time", catchUp(group), catchUp(group) === FALLING_BEHIND && "warning"],
     isShare ? ["Paused keys", format.count(shareTotal(group, "paused_keys"))] : ["State", group.state],
@@ -58,7 +59,7 @@ function Lag({ group, time }) {
     ${unknown > 0 && html`<${Notice} tone="warning">The lag of ${format.plural(unknown, "partition")} is unknown.<//>`}
     <${Stats} items=${stats} />
     <${Card} title="Lag over time" note=${!isShare && group.state === "Empty" && EMPTY_NOTE}>
-      <${Chart} id="group/${group.group}" title="Messages" labels=${["lag"]} time=${time} values=${[group.lag_records]}
+      <${Chart} id="group/${group.group}" title="Messages" labels=${["lag"]} time=${time} values=${[lag]}
         format=${format.count} />
     <//>
     <${Card} title="Partitions" note="The largest lag first">

@@ -16,6 +16,9 @@ export const EMPTY_NOTE = "A group is Empty if it has no members. HTTP clients c
 export const shareTotal = (group, field) => format.sum(group.partitions, (partition) => partition.share?.[field]);
 export const topicsOf = (group) => [...new Set(group.partitions.map((partition) => partition.topic))];
 const hasUnknownLag = (group) => group.partitions.some((partition) => partition.lag_records == null);
+/** A total of the group, or null if the lag of every partition is unknown. */
+export const lagTotal = (group, field) =>
+  hasUnknownLag(group) && group.partitions.every((partition) => partition.lag_records == null) ? null : group[field];
 
 export const describeGroup = (name, signal) => get(path`v1/groups/${name}`, { signal });
 
@@ -81,7 +84,7 @@ export function Groups({ identity }) {
   const columns = [
     ["State", (group) => group.state],
     ["Members", (group) => format.count(group.members.length), "number"],
-    ["Lag", (group) => format.count(group.lag_records), "number"],
+    ["Lag", (group) => format.orUnknown(format.count)(lagTotal(group, "lag_records")), "number"],
     ["Oldest message", (group) => format.duration(group.lag_ms), "number"],
     ["Catch-up time", catchUp, "number"],
   ];

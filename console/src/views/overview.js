@@ -13,16 +13,17 @@ const SUMMED_TENANTS_MAX = 20;
 const HEALTH_TONES = { healthy: "good", degraded: "warning", unavailable: "bad" };
 
 /** Charts of the total rates of `tenants`, which are responses of `GET /v1/tenants/{tenant}`. */
-export function ThroughputCharts({ id, tenants, time }) {
-  const total = (quota) => format.sum(tenants, (tenant) => tenant.usage[quota]?.used);
+export function ThroughputCharts({ id, tenants, poll }) {
+  const total = (quota) => (poll.error ? null : format.total(tenants, (tenant) => tenant.usage[quota]?.used));
+  const time = poll.failedAt ?? poll.loadedAt;
   const messages = [total("ingress_messages_per_s")];
   const bytes = [total("ingress_bytes_per_s"), total("egress_bytes_per_s")];
   return html`
     <div class="charts">
       <${Chart} id="messages/${id}" title="Messages" labels=${["in"]} time=${time} values=${messages}
-        format=${format.rate} />
+        format=${format.orUnknown(format.rate)} />
       <${Chart} id="bytes/${id}" title="Bytes" labels=${["in", "out"]} time=${time} values=${bytes}
-        format=${format.byteRate} isBinary />
+        format=${format.orUnknown(format.byteRate)} isBinary />
     </div>
   `;
 }
@@ -38,7 +39,7 @@ function Throughput({ identity }) {
   return html`
     <${Card} title="Throughput" note=${poll.data && `${poll.data.scope}, on all brokers`}>
       <${Loaded} poll=${poll}>
-        ${({ tenants, scope }) => html`<${ThroughputCharts} id=${scope} tenants=${tenants} time=${poll.loadedAt} />`}
+        ${({ tenants, scope }) => html`<${ThroughputCharts} id=${scope} tenants=${tenants} poll=${poll} />`}
       <//>
     <//>
   `;
@@ -82,8 +83,8 @@ function Latency({ broker }) {
   // A scrape also computes the lag of all groups, so only the first ones are frequent. A line takes three.
   const poll = usePoll(load, [], (calls) => (calls < 5 ? 1_000 : 5_000));
   const chart = ({ title, values }) => html`
-    <${Chart} id="latency/${title}" title=${title} labels=${["p50", "p99"]} time=${poll.loadedAt} values=${values}
-      format=${format.duration} floor=${0.1} />
+    <${Chart} id="latency/${title}" title=${title} labels=${["p50", "p99"]} time=${poll.failedAt ?? poll.loadedAt}
+      values=${poll.error ? [null, null] : values} format=${format.duration} floor=${0.1} />
   `;
   return html`
     <${Card} title="Latency" note=${broker != null && `Partitions that broker ${broker} leads`}>

@@ -17,9 +17,11 @@ function formatter(quota) {
   return quota.endsWith("per_s") ? format.rate : format.count;
 }
 
-/** The usage of each quota, with the limited ones first. `fraction` is null without a limit. */
+/** The usage of each quota, with the limited ones first. `fraction` is null without a limit, and NaN if unknown. */
 function quotaRows({ usage, quotas }) {
-  const rows = Object.entries(usage).map(([quota, values]) => {
+  const names = Object.keys({ ...usage, ...quotas }).filter((quota) => quota !== "burst_ms");
+  const rows = names.map((quota) => {
+    const values = usage[quota] ?? {};
     const limit = quotas[quota];
     const fraction = limit == null ? null : Number(limit) === 0 ? 1 : Number(values.used) / Number(limit);
     return { quota, limit, fraction, ...values };
@@ -29,6 +31,7 @@ function quotaRows({ usage, quotas }) {
 
 function Meter({ quota, fraction }) {
   if (fraction == null) return html`<span class="muted">no limit</span>`;
+  if (Number.isNaN(fraction)) return html`<span class="muted">unknown</span>`;
   const tone = fraction >= 1 ? "bad" : fraction >= 0.8 ? "warning" : "";
   return html`
     <span class="meter ${tone}">
@@ -38,7 +41,8 @@ function Meter({ quota, fraction }) {
 }
 
 function fullestQuota(tenant) {
-  const [fullest] = quotaRows(tenant).sort((a, b) => (b.fraction ?? -1) - (a.fraction ?? -1));
+  const rows = quotaRows(tenant).sort((a, b) => (b.fraction ?? -1) - (a.fraction ?? -1));
+  const fullest = rows.find((row) => Number.isNaN(row.fraction)) ?? rows[0];
   return html`<${Meter} ...${fullest} /> ${fullest.fraction !== null && html`<code class="muted">${fullest.quota}</code>`}`;
 }
 
@@ -49,7 +53,7 @@ function TenantTable({ tenants }) {
   const used =
     (quota) =>
     ({ name }) =>
-      detail(name, ({ usage }) => formatter(quota)(usage[quota]?.used));
+      detail(name, ({ usage }) => format.orUnknown(formatter(quota))(usage[quota]?.used));
   const columns = [
     ["Tenant", ({ name }) => html`<a href=${link("tenant", { tenant: name })}><${Name} value=${name} /></a>`],
     ["Ingress", used("ingress_bytes_per_s"), "number"],
@@ -77,7 +81,7 @@ export function Tenants() {
 
 const QUOTA_COLUMNS = [
   ["Quota", (row) => row.quota, "code"],
-  ["Used", (row) => formatter(row.quota)(row.used), "number"],
+  ["Used", (row) => format.orUnknown(formatter(row.quota))(row.used), "number"],
   ["Limit", (row) => (row.limit == null ? "–" : formatter(row.quota)(row.limit)), "number"],
   ["Usage", (row) => html`<${Meter} ...${row} />`],
   ["Time throttled", (row) => format.duration(row.throttled_ms), "number"],
@@ -93,7 +97,7 @@ export function Tenant({ parameters }) {
       ["Priority", tenant.priority],
       ["Broker pool", tenant.pool ?? "shared"],
     ]} />
-    <${Card} title="Throughput"><${ThroughputCharts} id="Tenant ${name}" tenants=${[tenant]} time=${poll.loadedAt} /><//>
+    <${Card} title="Throughput"><${ThroughputCharts} id="Tenant ${name}" tenants=${[tenant]} poll=${poll} /><//>
     <${Card} title="Quotas" note="An operator changes them with corelog quota set">
       <${Table} columns=${QUOTA_COLUMNS} rows=${quotaRows(tenant)} />
     <//>

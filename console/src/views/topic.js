@@ -70,8 +70,8 @@ function Partitions({ topic, time }) {
   const stats = [
     ["Partitions", format.count(topic.partitions)],
     ["Unavailable", format.count(unavailable), unavailable > 0 && "bad"],
-    ["Retained offsets", format.count(format.sum(states, retained))],
-    ["Size on the leaders", format.bytes(format.sum(states, (state) => state.log_bytes))],
+    ["Retained offsets", format.orUnknown(format.count)(format.total(states, retained))],
+    ["Size on the leaders", format.orUnknown(format.bytes)(format.total(states, (state) => state.log_bytes))],
     ["Durability", topic.durability],
   ];
   const messages = ({ partition }) => link("topic", { topic: topic.name, tab: "messages", partition });

@@ -169,7 +169,6 @@ impl Member {
             secret: Secret::new(b"faults"),
             incarnation: IncarnationId(unique_id()),
             random_id: unique_id,
-            voters_max: 3,
             inbound,
         };
         let options = ControlOptions {

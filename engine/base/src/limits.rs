@@ -184,6 +184,13 @@ pub const CATCH_UP_READ_BYTES: usize = 1 << 20;
 /// Maximum number of bytes in flight to a lagging follower, per partition.
 pub const CATCH_UP_WINDOW_BYTES: usize = 4 * CATCH_UP_READ_BYTES;
 
+/// Maximum number of bytes by which a core extends the windows of all its distant followers together.
+pub const WINDOW_EXTENSION_BYTES_MAX: usize = 48 << 20;
+
+/// The longest supported round trip between two brokers, in milliseconds. A connection with TLS takes several, and must be
+/// established within two seconds.
+pub const PEER_ROUND_TRIP_MS_MAX: u64 = 250;
+
 /// Maximum number of concurrent reads for lagging followers per core, so that live traffic is not
 /// starved.
 pub const CONCURRENT_CATCH_UP_READS_MAX: usize = 4;
@@ -194,7 +201,8 @@ pub const APPENDS_WAITING_MAX: usize = 256;
 
 /// Maximum total size of the appends that a follower queues per partition, in bytes. It exceeds the
 /// leader's window, so only duplicate appends can reach it.
-pub const APPENDS_WAITING_BYTES_MAX: usize = 2 * REPLICATION_WINDOW_BYTES + BATCH_BYTES_MAX;
+pub const APPENDS_WAITING_BYTES_MAX: usize =
+    CATCH_UP_WINDOW_BYTES + WINDOW_EXTENSION_BYTES_MAX + BATCH_BYTES_MAX;
 
 /// Maximum number of entries in an epoch history, on disk and in a message.
 pub const HISTORY_ENTRIES_MAX: usize = 1_000;

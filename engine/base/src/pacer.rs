@@ -24,6 +24,11 @@ impl Pacer {
         self.ready_at <= now
     }
 
+    /// Ends the current wait, which may stem from a much lower rate.
+    pub fn resume(&mut self, now: Monotonic) {
+        self.ready_at = self.ready_at.min(now);
+    }
+
     /// Accounts for a read. A rate of zero is unlimited.
     #[inline]
     pub fn charge(&mut self, bytes: usize, bytes_per_s: u64, now: Monotonic) {

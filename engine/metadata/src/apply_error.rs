@@ -101,6 +101,8 @@ pub enum ApplyError {
     Tenant(DetailedRejection),
     /// A precondition on a subscription, a redrive, a cutover or a group's settings failed.
     Delivery(DetailedRejection),
+    /// A cluster setting is invalid.
+    Config(DetailedRejection),
 }
 
 impl fmt::Display for ApplyError {
@@ -195,7 +197,7 @@ impl fmt::Display for ApplyError {
             Self::FeatureLevelTooLow { required, current } => write!(
                 f,
                 "the change requires feature level {required}, but the cluster is at level \
-                 {current}; upgrade all brokers first"
+                 {current}; upgrade all brokers first, and run `corelog cluster finalize-upgrade`"
             ),
             Self::IncompatibleBroker {
                 broker,
@@ -213,7 +215,7 @@ impl fmt::Display for ApplyError {
                  use a newer corelog",
                 FeatureRange::SUPPORTED.max
             ),
-            Self::Tenant(error) | Self::Delivery(error) => error.fmt(f),
+            Self::Tenant(error) | Self::Delivery(error) | Self::Config(error) => error.fmt(f),
             Self::EpochsExhausted(partition) => {
                 write!(f, "partition {partition} has exhausted its leader epochs")
             }

@@ -5,6 +5,7 @@
 //! 1. The level never decreases.
 //! 2. A broker registers or starts only if it supports the level, and the level rises only if all
 //!    registered brokers support the new one. Decommissioned brokers do not count.
+//!    A new cluster starts at the highest level of its first broker. After that, only an operator raises it.
 //! 3. A record above the level is rejected by every build, whether or not it can decode the record.
 
 use core::fmt;
@@ -51,6 +52,9 @@ impl FeatureLevel {
 
     /// Forwarded publishes that share a request, and fetches that skip deleted records.
     pub const GROUPED_FORWARDING: Self = Self(12);
+
+    /// Cluster settings, drained and demoted brokers, rebalancing, and preferred leader zones.
+    pub const OPERATIONS: Self = Self(13);
 }
 
 impl Default for FeatureLevel {
@@ -80,6 +84,6 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::GROUPED_FORWARDING,
+        max: FeatureLevel::OPERATIONS,
     };
 }

@@ -27,12 +27,14 @@ extern crate std;
 
 pub mod apply;
 mod apply_error;
+mod demotion;
 mod features;
 mod frame;
 pub mod identity_file;
 pub mod image;
 pub mod placement;
 mod producers;
+pub mod quorum;
 pub mod record;
 pub mod recovery;
 pub mod share;
@@ -50,12 +52,13 @@ mod weights;
 
 pub use apply::Applied;
 pub use apply_error::ApplyError;
+pub use demotion::DemotionCause;
 pub use features::{FeatureLevel, FeatureRange};
 pub use frame::DecodeError;
 pub use frame::Format;
 pub use image::{
-    Broker, HostedReplica, Image, Partition, Replica, Topic, TopicTag, group_partition,
-    qualified_name,
+    Broker, HostedReplica, Image, LeaderExclusion, Partition, RebalanceState, Replica, Topic,
+    TopicTag, group_partition, qualified_name,
 };
 pub use record::{
     Address, BrokerRegistered, ElectionStarted, GroupConfigChange, LeaderAssigned, LossAccepted,
@@ -64,8 +67,9 @@ pub use record::{
 };
 pub use remote_log::{ManifestSummary, RemoteChange, RemoteLog};
 pub use settings::{
-    Durability, GroupConfig, GroupSetting, GroupType, Isolation, KeyOrder, ListEdit, OffsetQuery,
-    Partitioner, Setting, SettingDescription, SettingKind, TimestampType, TopicSettings,
+    ClusterConfig, ClusterConfigChange, ClusterSetting, ConfigSource, Durability, GroupConfig,
+    GroupSetting, GroupType, Isolation, KeyOrder, ListEdit, OffsetQuery, Partitioner, Setting,
+    SettingDescription, SettingKind, TimestampType, TopicSettings,
 };
 pub use size_limit::SizeLimit;
 

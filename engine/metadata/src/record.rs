@@ -18,11 +18,12 @@ use corelog_batch::SlotTable;
 use minicbor::{Decode, Encode};
 
 use super::frame::{DecodeError, Format};
-use super::settings::{GroupSetting, Partitioner, TopicSettings};
+use super::settings::{ClusterConfigChange, GroupSetting, Partitioner, TopicSettings};
 use super::{
     BROKER_ADDRESSES_MAX, CORES_MAX, FeatureLevel, FeatureRange, PARTITIONS_MAX, REPLICAS_MAX,
     STRING_BYTES_MAX, TopicTag,
 };
+use crate::image::RebalanceState;
 use crate::share::{Redrive, RedriveId, RedriveState, Subscription, TOPIC_SUBSCRIPTIONS_MAX};
 use crate::slot_map::SlotMap;
 use crate::tenant::{Author, RegistryChange, Role, UserPatch};
@@ -320,6 +321,73 @@ pub enum MetadataRecord {
     /// Gives a mirror the slot map of its source.
     #[n(93)]
     SlotsMirrored(#[n(0)] Box<SlotsMirrored>),
+    /// Changes the settings of the cluster or of one broker.
+    #[n(120)]
+    ClusterConfigChanged(#[n(0)] ClusterConfigChange),
+    /// A broker has begun a controlled shutdown. Its next start ends that state.
+    #[n(100)]
+    BrokerStopping {
+        /// The broker.
+        #[n(0)]
+        broker: BrokerId,
+        /// The incarnation. The record has no effect if the broker has restarted since.
+        #[n(1)]
+        incarnation: IncarnationId,
+    },
+    /// Demotes a sick broker, or ends its demotion, as its next start also does. A demotion has no effect while a broker
+    /// of another zone is demoted.
+    #[n(105)]
+    BrokerDemoted {
+        /// The broker.
+        #[n(0)]
+        broker: BrokerId,
+        /// The incarnation. The record has no effect if the broker has restarted since.
+        #[n(1)]
+        incarnation: IncarnationId,
+        /// The cause, or `None` if the broker has recovered.
+        #[n(2)]
+        cause: Option<crate::DemotionCause>,
+    },
+    /// Keeps leaders off a broker, across its restarts, or lets them return.
+    #[n(101)]
+    BrokerDrained {
+        /// The broker.
+        #[n(0)]
+        broker: BrokerId,
+        /// Whether the broker is drained.
+        #[n(1)]
+        drained: bool,
+    },
+    /// Starts, ends or cancels a rebalance.
+    #[n(115)]
+    RebalanceChanged {
+        /// The record has no effect in any other state.
+        #[n(0)]
+        from: RebalanceState,
+        /// The new state.
+        #[n(1)]
+        to: RebalanceState,
+    },
+    /// Asks the controller to raise the replication factor of a topic.
+    #[n(116)]
+    ReplicationRequested {
+        /// The topic.
+        #[n(0)]
+        topic: TopicId,
+        /// The target.
+        #[n(1)]
+        factor: u8,
+    },
+    /// Ends the increase of a replication factor.
+    #[n(117)]
+    ReplicationReached {
+        /// The topic.
+        #[n(0)]
+        topic: TopicId,
+        /// The record has no effect if the topic has another target.
+        #[n(1)]
+        factor: u8,
+    },
 }
 
 /// Adds partitions to a topic and moves slots to them. Otherwise like [`MetadataRecord::TopicChanged`].
@@ -636,6 +704,13 @@ impl MetadataRecord {
                 keeps_last_voter: Some(_),
                 ..
             } => FeatureLevel::KEY_ORDER,
+            Self::BrokerStopping { .. }
+            | Self::BrokerDemoted { .. }
+            | Self::BrokerDrained { .. } => FeatureLevel::OPERATIONS,
+            Self::ClusterConfigChanged(_) => FeatureLevel::OPERATIONS,
+            Self::RebalanceChanged { .. }
+            | Self::ReplicationRequested { .. }
+            | Self::ReplicationReached { .. } => FeatureLevel::OPERATIONS,
             Self::CoreMoved(_) => FeatureLevel::CORE_MOVES,
             Self::SlotsMirrored(_) => FeatureLevel::MIRRORS,
             Self::CutoverRecorded { .. } => FeatureLevel::SCALE,

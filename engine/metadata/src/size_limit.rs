@@ -14,7 +14,7 @@ use corelog_base::ids::TopicId;
 use corelog_base::rejection::{DetailedRejection, Rejection};
 
 use super::record::RedriveChange;
-use super::{GroupConfig, Image, MetadataRecord};
+use super::{ClusterSetting, GroupConfig, Image, MetadataRecord};
 
 /// Exceeds the encoded size of a new partition with the most replicas, in bytes.
 const PARTITION_BYTES: usize = 512;
@@ -32,7 +32,7 @@ pub struct SizeLimit {
 }
 
 impl SizeLimit {
-    /// Creates a limit of `bytes_max` bytes.
+    /// Creates a limit of `bytes_max` bytes, which the cluster setting `metadata_bytes_max` overrides.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
@@ -59,7 +59,9 @@ impl SizeLimit {
         let partitions = records.iter().map(|record| added_partitions(image, record));
         let growth = record_bytes + PARTITION_BYTES * partitions.sum::<usize>();
         if records.iter().any(|record| is_limited(image, record)) {
-            let (bytes, bytes_max) = (self.bytes_before(image, growth), self.bytes_max);
+            let stored = image.config().get(ClusterSetting::MetadataBytesMax);
+            let bytes_max = stored.unwrap_or(self.bytes_max);
+            let bytes = self.bytes_before(image, growth, bytes_max);
             if bytes + growth > bytes_max {
                 let detail = format!(
                     "the cluster's metadata has {bytes} bytes and this change could add {growth}, which exceeds \
@@ -73,10 +75,10 @@ impl SizeLimit {
     }
 
     /// The size of the image, which is exact unless it certainly has room for `growth` (invariant 2).
-    fn bytes_before(&mut self, image: &Image, growth: usize) -> usize {
+    fn bytes_before(&mut self, image: &Image, growth: usize, bytes_max: usize) -> usize {
         if let Some(measured_bytes) = self.measured_bytes {
             let estimate = measured_bytes + self.added_bytes;
-            if self.added_bytes == 0 || estimate + growth <= self.bytes_max {
+            if self.added_bytes == 0 || estimate + growth <= bytes_max {
                 return estimate;
             }
         }

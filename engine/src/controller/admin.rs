@@ -14,10 +14,13 @@ use super::decisions::Decisions;
 use super::replica_sets::{can_host_successor, is_obsolete, place_successor};
 use super::view::{LeaderCounts, View};
 use super::work_queue::WorkQueue;
-use super::{AdminCommand, ControllerEffect, ControllerSettings, reassignment};
+use super::{
+    AdminCommand, ControllerEffect, ControllerSettings, reassignment, rebalance, replication_factor,
+};
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{
-    FeatureLevel, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, Replica,
+    FeatureLevel, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, RebalanceState,
+    Replica,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::check_name;
@@ -203,10 +206,19 @@ impl PendingCommand {
                 let current = view.image.broker(*broker);
                 current.is_some_and(|current| current.cordoned == *cordoned)
             }
+            AdminCommand::Drain { broker, drained } => {
+                let current = view.image.broker(*broker);
+                current.is_some_and(|current| current.drained == *drained)
+            }
             AdminCommand::SetPool { broker, pool } => view
                 .image
                 .broker(*broker)
                 .is_some_and(|registered| registered.pool == *pool),
+            AdminCommand::Rebalance => view.image.rebalance() == RebalanceState::Running,
+            AdminCommand::CancelRebalance => view.image.rebalance() == RebalanceState::Cancelled,
+            AdminCommand::RaiseReplication { topic, factor } => {
+                replication_factor::is_requested(view.image, *topic, *factor)
+            }
             AdminCommand::Decommission(broker) => view.is_draining(*broker),
             AdminCommand::UnsafeRecover { partition, .. } => {
                 let current = view.image.partition(*partition);
@@ -256,7 +268,13 @@ impl AdminCommand {
                 Ok(cancel_shrink.into_iter().chain(removals).collect())
             }
             Self::Cordon { broker, cordoned } => cordon(*broker, *cordoned, view),
+            Self::Drain { broker, drained } => drain(*broker, *drained, view),
             Self::SetPool { broker, pool } => set_pool(*broker, pool.clone(), view),
+            Self::Rebalance => rebalance::change_state(view.image, RebalanceState::Running),
+            Self::CancelRebalance => rebalance::change_state(view.image, RebalanceState::Cancelled),
+            Self::RaiseReplication { topic, factor } => {
+                replication_factor::request(view.image, *topic, *factor)
+            }
             Self::Decommission(broker) => decommission(*broker, view),
             Self::UnsafeRecover {
                 partition: id,
@@ -270,8 +288,9 @@ impl AdminCommand {
                     partition,
                     survivors,
                     accept_loss_from: *accept_loss_from,
-                    reported_lost: state
-                        .map_or_else(BTreeSet::new, |state| state.reported_lost_logs().collect()),
+                    reported_lost: state.map_or_else(BTreeSet::new, |state| {
+                        state.reported_lost_logs(partition, view)
+                    }),
                 };
                 recovery.plan(view, out)
             }
@@ -295,13 +314,18 @@ fn move_leader(
     if !view.accepts_replicas(to) {
         return reject(format!("broker {to} is cordoned or unreachable"));
     }
+    if view.exclusion(to).is_some() {
+        return reject(format!(
+            "broker {to} is drained, demoted or stopping; see `corelog cluster status`"
+        ));
+    }
     let state = queue.enqueue(id, partition, view.now);
     if state.is_stuck(successor.log_id) {
         return reject(format!(
             "broker {to} recently failed to commit writes to {id}; retry in a minute"
         ));
     }
-    state.handover_target = Some(successor.log_id);
+    state.request_urgent_handover(successor.log_id);
     Ok(Vec::new())
 }
 
@@ -418,6 +442,17 @@ fn cordon(
         cordoned,
         draining: false,
     }])
+}
+
+fn drain(
+    broker: BrokerId,
+    drained: bool,
+    view: &View<'_>,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    check_registered(broker, view)?;
+    let supported = view.image.require_feature_level(FeatureLevel::OPERATIONS);
+    supported.or_else(|error| reject(error.to_string()))?;
+    Ok(vec![MetadataRecord::BrokerDrained { broker, drained }])
 }
 
 fn set_pool(

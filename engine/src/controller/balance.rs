@@ -7,8 +7,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
+use super::leader_zones::{LeaderFit, is_outside_leader_zone};
 use super::load_balance::{LoadBalancer, Transfer};
-use super::pools::{Pool, tenant_of};
+use super::pools::tenant_of;
 use super::replica_sets::movable_to_pool;
 use super::view::{LeaderCounts, View};
 use super::work_queue::WorkQueue;
@@ -27,6 +28,9 @@ const SCAN_INTERVAL_MS: u64 = 1_000;
 /// A broker that leads `n` partitions may lead up to `1 + n / IMBALANCE_DIVISOR` more than another
 /// before leaders move.
 const IMBALANCE_DIVISOR: i64 = 20;
+
+/// This many times more leaders may move to their topic's zone at once. Until then, each publish crosses the regions twice.
+const ZONE_MOVES_FACTOR: usize = 8;
 
 /// The position and schedule of the scan.
 #[derive(Debug)]
@@ -87,7 +91,7 @@ impl PartitionScan {
                 }
             } else if view.image.subscription(id.topic).is_some() {
                 retry_logs.push(id);
-            } else if balancer.transfers.len() < moves_max
+            } else if balancer.transfers.len() < moves_max * urgency(id, partition, view)
                 && !queue.contains(id)
                 && let Some(to) = balancer.plan_move(id, partition, load, view)
             {
@@ -101,6 +105,18 @@ impl PartitionScan {
             self.next_scan.max(view.now.plus_ms(STEP_INTERVAL_MS))
         };
         is_new_scan
+    }
+}
+
+/// The factor by which a move of the partition's leader may exceed the limit of concurrent moves.
+fn urgency(id: PartitionId, partition: &Partition, view: &View<'_>) -> usize {
+    let is_outside = |broker| is_outside_leader_zone(view.image, id, broker);
+    let can_lead =
+        |replica: &Replica| !is_outside(replica.broker) && view.accepts_leaders(replica.broker);
+    if is_outside(partition.leader) && partition.replicas.iter().any(can_lead) {
+        ZONE_MOVES_FACTOR
+    } else {
+        1
     }
 }
 
@@ -130,7 +146,7 @@ enum Scope<'a> {
 
 /// Plans the leader moves of one step of the scan.
 ///
-/// The goals are, in order: leaders in their tenant's pool, an even spread for each tenant, and an
+/// The goals are, in order: leaders in their tenant's pool and their topic's zone, an even spread for each tenant, and an
 /// even spread overall. A move improves one goal and worsens no earlier one, so the moves terminate.
 /// Within a pool, [`LoadBalancer`] can veto a move.
 #[derive(Debug, Default)]
@@ -160,15 +176,21 @@ impl<'a> LeaderBalancer<'a> {
         let targets: Vec<_> = candidates
             .filter(|replica| self.is_improvement(id, [partition.leader, replica.broker], view))
             .collect();
+        let fit = |broker| LeaderFit::of(view.image, id, broker);
         let is_permitted = |to: BrokerId| {
-            let pool = Pool::of_tenant(view.image, tenant_of(view.image, id));
-            pool.fit(to) < pool.fit(partition.leader)
+            fit(to) < fit(partition.leader)
                 || load.permits((id, partition), to, &self.transfers, view)
         };
         let target = targets
             .iter()
             .filter(|replica| is_permitted(replica.broker))
-            .min_by_key(|replica| (self.totals.get(replica.broker, view.image), replica.broker))?;
+            .min_by_key(|replica| {
+                (
+                    fit(replica.broker),
+                    self.totals.get(replica.broker, view.image),
+                    replica.broker,
+                )
+            })?;
         self.add_move(id, partition.leader, target.broker, view);
         Some(target.log_id)
     }
@@ -190,8 +212,7 @@ impl<'a> LeaderBalancer<'a> {
     /// Whether leadership should move from the first broker to the second.
     fn is_improvement(&mut self, id: PartitionId, brokers: [BrokerId; 2], view: &View<'a>) -> bool {
         let tenant = tenant_of(view.image, id);
-        let pool = Pool::of_tenant(view.image, tenant);
-        let [from, to] = brokers.map(|broker| pool.fit(broker));
+        let [from, to] = brokers.map(|broker| LeaderFit::of(view.image, id, broker));
         if from != to {
             return to < from;
         }

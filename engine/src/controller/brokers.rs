@@ -5,7 +5,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::TopicDefaults;
 use super::retry_logs::source_of;
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, Producer,
@@ -13,7 +12,6 @@ use crate::ids::{
 };
 use crate::metadata::record::{Address, BrokerRegistered, LossAccepted, MetadataRecord};
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, PRODUCER_ID_GAP};
-use crate::metadata::settings::{Setting, SettingDescription, SettingKind, TopicSettings};
 use crate::metadata::{
     BROKER_ADDRESSES_MAX, CORES_MAX, FeatureLevel, FeatureRange, HostedReplica, Image, Partition,
     STRING_BYTES_MAX, Topic,
@@ -85,9 +83,9 @@ pub(super) fn start_broker_with_levels(
         broker: start.broker,
         incarnation: start.incarnation,
     });
-    // A single broker has all of its features from its first request, without waiting for a controller.
+    // A new cluster has no version to roll back to. Every other one waits for `finalize_upgrade`.
     let level = feature_levels.max;
-    if level > image.feature_level() && image.brokers().all(|(id, _)| id == start.broker) {
+    if level > image.feature_level() && image.brokers().next().is_none() {
         records.push(MetadataRecord::FeatureLevel { level });
     }
     Ok(records)
@@ -357,128 +355,4 @@ pub fn initialize_log(
             creator,
         }]),
     }
-}
-
-/// The broker configuration that is visible to clients.
-#[derive(Clone, Debug)]
-pub struct BrokerSettings {
-    /// The broker id.
-    pub broker: BrokerId,
-    /// The broker's zone.
-    pub zone: String,
-    /// The defaults for new topics.
-    pub defaults: TopicDefaults,
-    /// Whether topics are created automatically on first use.
-    pub auto_create_topics: bool,
-}
-
-/// The broker's settings for DescribeConfigs, sorted by their Kafka names. All are read-only.
-pub fn describe_broker(settings: &BrokerSettings) -> Vec<SettingDescription> {
-    let built_in = TopicDefaults::default();
-    let coordinators = settings.defaults.coordinator_partitions;
-    let TopicDefaults {
-        partitions,
-        replication_factor,
-        topic,
-        ..
-    } = &settings.defaults;
-    let format_limit =
-        |value: Option<u64>| value.map_or("-1".to_string(), |value| value.to_string());
-    let topic_default = |read: &dyn Fn(&TopicSettings) -> String| {
-        (read(topic), read(topic) == read(&built_in.topic))
-    };
-    let describe = |name, kind, (value, is_default), documentation| SettingDescription {
-        name,
-        value,
-        is_default,
-        read_only: true,
-        kind,
-        documentation,
-    };
-    alloc::vec![
-        describe(
-            "auto.create.topics.enable",
-            SettingKind::Boolean,
-            (settings.auto_create_topics.to_string(), false),
-            "Whether topics are created automatically on first use.",
-        ),
-        describe(
-            "broker.id",
-            SettingKind::Int,
-            (settings.broker.to_string(), false),
-            "The broker's id within the cluster.",
-        ),
-        describe(
-            "broker.rack",
-            SettingKind::String,
-            (settings.zone.clone(), false),
-            "The broker's zone.",
-        ),
-        describe(
-            "default.replication.factor",
-            SettingKind::Int,
-            (
-                replication_factor.map_or("-1".to_string(), |n| n.to_string()),
-                *replication_factor == built_in.replication_factor,
-            ),
-            "Default replication factor of a topic.",
-        ),
-        describe(
-            "log.message.timestamp.type",
-            SettingKind::String,
-            topic_default(&|topic| topic.timestamp_type.name().to_string()),
-            "Default message.timestamp.type of a topic.",
-        ),
-        describe(
-            "log.retention.bytes",
-            SettingKind::Long,
-            topic_default(&|topic| format_limit(topic.retention_bytes)),
-            "Default retention.bytes of a topic.",
-        ),
-        describe(
-            "log.retention.ms",
-            SettingKind::Long,
-            topic_default(&|topic| format_limit(topic.retention_ms)),
-            "Default retention.ms of a topic.",
-        ),
-        describe(
-            "log.roll.ms",
-            SettingKind::Long,
-            topic_default(&|topic| topic.segment_ms.to_string()),
-            "Default segment.ms of a topic.",
-        ),
-        describe(
-            "log.segment.bytes",
-            SettingKind::Int,
-            topic_default(&|topic| topic.segment_bytes.to_string()),
-            "Default segment.bytes of a topic.",
-        ),
-        describe(
-            "message.max.bytes",
-            SettingKind::Int,
-            topic_default(&|topic| topic.max_message_bytes.to_string()),
-            "Default max.message.bytes of a topic.",
-        ),
-        describe(
-            "min.insync.replicas",
-            SettingKind::Int,
-            topic_default(&|topic| topic.integer(Setting::MinInsyncReplicas).to_string()),
-            "Default min.insync.replicas of a topic.",
-        ),
-        describe(
-            "num.partitions",
-            SettingKind::Int,
-            (partitions.to_string(), *partitions == built_in.partitions),
-            "Default partition count of a topic.",
-        ),
-        describe(
-            "offsets.topic.num.partitions",
-            SettingKind::Int,
-            (
-                coordinators.to_string(),
-                coordinators == built_in.coordinator_partitions
-            ),
-            "Partition count of the internal offsets topic.",
-        ),
-    ]
 }

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::decisions::Decisions;
+use super::leader_zones::is_outside_leader_zone;
 use super::reconcile::PartitionReconciler;
 use super::view::View;
 use super::work_queue::Requeue;
@@ -115,7 +116,7 @@ impl PartitionReconciler {
         let can_promise =
             |voter: &Replica| self.is_available(responder_for(partition, voter), view);
         let can_complete = partition.has_fence_quorum(can_promise);
-        let leader = self.choose_preferred(partition, &election.voters, view, out);
+        let leader = self.choose_preferred(id, partition, &election.voters, view, out);
         let (true, Some(leader)) = (can_complete && view.image.may_elect(&election), leader) else {
             return Requeue::OnEvent;
         };
@@ -143,7 +144,7 @@ impl PartitionReconciler {
             .iter()
             .filter(|replica| replica.votes.elected);
         let elected: Vec<LogId> = elected.map(|voter| voter.log_id).collect();
-        let leader = self.choose_preferred(partition, &elected, view, out);
+        let leader = self.choose_preferred(id, partition, &elected, view, out);
         let leader = leader.and_then(|leader| leader_assignment(id, leader, self.epoch, view));
         let Some(leader) = leader else {
             return Requeue::OnEvent;
@@ -157,6 +158,7 @@ impl PartitionReconciler {
     /// leader, then the broker with the fewest leaders.
     pub(super) fn choose_preferred<'a>(
         &self,
+        id: PartitionId,
         partition: &'a Partition,
         voters: &[LogId],
         view: &View<'_>,
@@ -176,22 +178,28 @@ impl PartitionReconciler {
                 log == handover_target,
                 log == current,
                 is_existing_voter(candidate),
-                self.tie_breaker(candidate, view, out),
+                Reverse(view.exclusion(candidate.broker)),
+                self.tie_breaker(id, candidate, view, out),
             )
         })
     }
 
-    /// Prefers uncordoned brokers, then brokers with fewer leaders.
+    /// Prefers uncordoned brokers, then the topic's leader zone, then brokers with fewer leaders.
     fn tie_breaker(
         &self,
+        id: PartitionId,
         candidate: &Replica,
         view: &View<'_>,
         out: &Decisions<'_>,
-    ) -> (bool, Reverse<(i64, u32)>) {
+    ) -> (bool, Reverse<(bool, i64, u32)>) {
         let broker = view.image.broker(candidate.broker);
         let leader_count = out.leader_counts.get(candidate.broker, view.image);
         let is_uncordoned = broker.is_some_and(|broker| !broker.cordoned);
-        (is_uncordoned, Reverse((leader_count, candidate.broker.0)))
+        let is_outside = is_outside_leader_zone(view.image, id, candidate.broker);
+        (
+            is_uncordoned,
+            Reverse((is_outside, leader_count, candidate.broker.0)),
+        )
     }
 
     /// Chooses a leader that satisfies invariant 1, preferring the newest log.
@@ -230,8 +238,9 @@ impl PartitionReconciler {
             (
                 !self.is_stuck(candidate.log_id),
                 rank(candidate),
+                Reverse(view.exclusion(candidate.broker)),
                 Some(candidate.log_id) == self.preferred,
-                self.tie_breaker(candidate, view, out),
+                self.tie_breaker(id, candidate, view, out),
             )
         })?;
         leader_assignment(id, best, self.epoch, view)

@@ -16,7 +16,8 @@ use super::pools::Pool;
 use super::view::View;
 use super::{missing_replicas, reassignment};
 use crate::ids::{BrokerId, PartitionId};
-use crate::metadata::{Partition, Topic};
+use crate::load::ClusterLoad;
+use crate::metadata::{Partition, RebalanceState, Topic};
 use crate::time::Monotonic;
 
 /// Interval between two checks while replicas are missing.
@@ -39,7 +40,12 @@ impl InternalTopics {
     }
 
     /// Proposes one more replica for each partition that lacks some, or else a move.
-    pub(super) fn process_due<'a>(&mut self, view: &View<'a>, out: &mut Decisions<'a>) {
+    pub(super) fn process_due<'a>(
+        &mut self,
+        reports: &ClusterLoad,
+        view: &View<'a>,
+        out: &mut Decisions<'a>,
+    ) {
         if self.next_check.take_if(|due| *due <= view.now).is_none() {
             return;
         }
@@ -52,7 +58,8 @@ impl InternalTopics {
         }
         if self.next_check.is_none()
             && view.settings.balance_replicas
-            && let Some((id, brokers)) = next_move(view)
+            && view.image.rebalance() == RebalanceState::Idle
+            && let Some((id, brokers)) = next_move(reports, view)
             && let Ok(records) = reassignment::plan(id, &brokers, view, out)
         {
             self.next_check = Some(view.now.plus_ms(CHECK_INTERVAL_MS));
@@ -62,7 +69,7 @@ impl InternalTopics {
 }
 
 /// A partition and its new replica list, if a broker has at least two replicas of an internal topic more than another in its zone.
-fn next_move(view: &View<'_>) -> Option<(PartitionId, Vec<BrokerId>)> {
+fn next_move(reports: &ClusterLoad, view: &View<'_>) -> Option<(PartitionId, Vec<BrokerId>)> {
     let topics = || view.image.topics().filter(|topic| topic.is_cluster_wide());
     let is_stable = |partition: &Partition| {
         let mut replicas = partition.replicas.iter();
@@ -72,7 +79,7 @@ fn next_move(view: &View<'_>) -> Option<(PartitionId, Vec<BrokerId>)> {
         return None;
     }
     topics().find_map(|topic| {
-        let (from, to) = most_uneven_brokers(topic, view)?;
+        let (from, to) = most_uneven_brokers(topic, reports, view)?;
         // The move of a follower interrupts no group.
         let hosted = topic
             .iter()
@@ -89,7 +96,11 @@ fn next_move(view: &View<'_>) -> Option<(PartitionId, Vec<BrokerId>)> {
 }
 
 /// The brokers of one zone and pool with the most and the fewest replicas of a topic, if a move would bring them closer.
-fn most_uneven_brokers(topic: &Topic, view: &View<'_>) -> Option<(BrokerId, BrokerId)> {
+fn most_uneven_brokers(
+    topic: &Topic,
+    reports: &ClusterLoad,
+    view: &View<'_>,
+) -> Option<(BrokerId, BrokerId)> {
     let mut counts: BTreeMap<BrokerId, usize> = BTreeMap::new();
     for replica in topic
         .partitions
@@ -109,6 +120,9 @@ fn most_uneven_brokers(topic: &Topic, view: &View<'_>) -> Option<(BrokerId, Brok
         let targets = view.image.brokers().filter(|&(to, broker)| {
             place(to) == place(from)
                 && view.accepts_leaders(to)
+                && reports
+                    .get(&to)
+                    .is_some_and(|report| report.spare_bytes > 0)
                 && broker.replica_count() < view.settings.partitions_per_broker_max
         });
         let (fewest, to) = targets

@@ -16,7 +16,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::pools::{Pool, tenant_of};
+use super::leader_zones::LeaderFit;
 use super::view::View;
 use super::work_queue::WorkQueue;
 use crate::ids::{BrokerId, LogId, PartitionId};
@@ -183,10 +183,10 @@ impl LoadBalancer {
                         && view.is_settled(partition)
                         && !self.is_pinned(id, partition, view)
                 })?;
-                let pool = Pool::of_tenant(view.image, tenant_of(view.image, id));
+                let fit = |broker| LeaderFit::of(view.image, id, broker);
                 let targets = partition.replicas.iter().filter(|replica| {
                     view.accepts_leaders(replica.broker)
-                        && pool.fit(replica.broker) == pool.fit(from)
+                        && fit(replica.broker) == fit(from)
                         && self
                             .expected
                             .get(&replica.broker)

@@ -15,7 +15,8 @@
 //! - The committed record arrives as the next event.
 //!
 //! `balance` periodically scans all partitions for work that no event triggers, and `load_balance`
-//! moves leaders by measured load. `admin` handles admin commands.
+//! moves leaders by measured load. `evacuation` moves them off brokers that should not lead.
+//! `rebalance` moves replicas between brokers. `admin` handles admin commands.
 //!
 //! `brokers`, `topics` and `topic_changes` are pure functions that validate a request against the
 //! image and convert it into records. They need no controller state, so any broker can run them.
@@ -24,26 +25,32 @@
 //! 1. Only the active controller makes decisions, and a decision takes effect only once it is in
 //!    the image.
 //! 2. The cost of a step is proportional to the number of affected partitions. All partitions are
-//!    visited at once only when a broker fails, starts or becomes the controller. Other scans are
-//!    incremental.
+//!    visited at once only when a broker fails, starts or becomes the controller, or leads although it
+//!    should not, and when the sizes of the logs arrive. Other scans are incremental.
 
 mod work_queue;
 mod balance;
+mod leader_zones;
 mod load_balance;
 mod brokers;
 mod pools;
 mod placement;
 mod topic_changes;
 mod topics;
+mod config;
 mod tenants;
 mod subscriptions;
 mod retry_logs;
 mod restores;
 mod decisions;
+mod demotion;
 mod elections;
+mod evacuation;
 mod internal_topics;
 mod reconcile;
 mod reassignment;
+mod rebalance;
+mod replication_factor;
 mod replica_balance;
 mod replica_sets;
 mod sessions;
@@ -64,12 +71,18 @@ use crate::ids::RandomId;
 use crate::invariants::{CheckSchedule, Checker};
 
 pub use brokers::{
-    AcceptedLoss, BrokerSettings, BrokerStart, accept_loss, bump_producer_epoch, describe_broker,
-    grant_producer_ids, initialize_log, last_replicas, mark_replicas_lost, may_be_last_replica,
-    missing_replicas, start_broker,
+    AcceptedLoss, BrokerStart, accept_loss, bump_producer_epoch, grant_producer_ids,
+    initialize_log, last_replicas, mark_replicas_lost, may_be_last_replica, missing_replicas,
+    start_broker,
 };
+pub use config::{ConfigDescription, StartupConfig, change_config, finalize_upgrade};
+pub use evacuation::evacuation_targets;
+pub use leader_zones::leaders_outside_zone;
 pub use pools::misplaced_replicas;
 pub use reassignment::validate_reassignment;
+pub use rebalance::{
+    RebalancePlan, RebalancePlanner, RebalanceProgress, ReplicaMove, Usage, UsageChange,
+};
 pub use restores::{RestoreOutcome, RestoreRequest, restore_topic, restored_id_prefix};
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
@@ -87,18 +100,23 @@ pub use topics::{
 use self::admin::{PendingCommands, not_controller};
 use self::balance::PartitionScan;
 use self::decisions::Decisions;
+use self::demotion::{Demotions, has_hung_disk};
+use self::evacuation::Evacuation;
 use self::internal_topics::InternalTopics;
 use self::load_balance::LoadBalancer;
+use self::rebalance::Rebalancer;
 use self::replica_balance::ReplicaBalancer;
+use self::replication_factor::ReplicationRaiser;
 use self::sessions::Sessions;
 use self::view::{LeaderCounts, View};
 use self::work_queue::{Requeue, WorkQueue};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, TopicId};
-use crate::load::ClusterLoad;
+use crate::load::{ClusterLoad, ClusterSizes};
 use crate::metadata::{Applied, Image, MetadataRecord};
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::rejection::DetailedRejection;
 use crate::time::{Monotonic, Now};
+use crate::vitals::ClusterVitals;
 
 /// An input to [`Controller::step`].
 #[derive(Debug)]
@@ -139,6 +157,10 @@ pub enum ControllerEvent {
     },
     /// The current load reports. They replace all earlier ones.
     Load(ClusterLoad),
+    /// The sizes of all logs, at the interval from [`Controller::log_sizes_interval_ms`].
+    LogSizes(ClusterSizes),
+    /// The current vitals of the brokers, about twice a second. A standby needs them too.
+    Vitals(ClusterVitals),
     /// The deadline from [`Controller::next_wake`] has passed.
     Tick,
 }
@@ -232,6 +254,32 @@ pub enum AdminCommand {
         #[n(1)]
         pool: Option<String>,
     },
+    /// Moves all leaders off a broker and keeps them away, or lets them return.
+    #[n(20)]
+    Drain {
+        /// The broker.
+        #[n(0)]
+        broker: BrokerId,
+        /// `true` to drain, `false` to undrain.
+        #[n(1)]
+        drained: bool,
+    },
+    /// Moves replicas until the brokers of each zone and pool are even.
+    #[n(35)]
+    Rebalance,
+    /// Withdraws the unfinished moves of a rebalance, and suspends automatic ones until [`Self::Rebalance`].
+    #[n(36)]
+    CancelRebalance,
+    /// Adds replicas to all partitions of a topic.
+    #[n(37)]
+    RaiseReplication {
+        /// The topic.
+        #[n(0)]
+        topic: TopicId,
+        /// The new replication factor.
+        #[n(1)]
+        factor: u8,
+    },
 }
 
 /// Leaves the range check to the controller, which can report the error to the operator.
@@ -269,6 +317,8 @@ pub enum ControllerEffect {
 /// The controller state machine. Each broker of the consensus group runs one.
 #[derive(Debug)]
 pub struct Controller {
+    startup_settings: ControllerSettings,
+    /// The startup settings, overridden by the cluster settings.
     settings: ControllerSettings,
     image: Image,
     /// When this controller first saw each fenced broker as fenced in the image.
@@ -279,6 +329,8 @@ pub struct Controller {
     /// Incarnations that have exited. Also tracked on standby, so that a new controller does not
     /// wait for their sessions to expire.
     exited: BTreeMap<BrokerId, IncarnationId>,
+    demotions: Demotions,
+    evacuation: Evacuation,
     /// `Some` while this controller is active.
     term: Option<Term>,
     checks: CheckSchedule,
@@ -298,6 +350,8 @@ struct Term {
     scan: PartitionScan,
     load: LoadBalancer,
     replicas: ReplicaBalancer,
+    rebalancer: Rebalancer,
+    raiser: ReplicationRaiser,
     commands: PendingCommands,
     internal_topics: InternalTopics,
 }
@@ -307,11 +361,14 @@ impl Controller {
     pub fn new(settings: ControllerSettings, image: Image, now: Now) -> Self {
         let fenced = image.brokers().filter(|(_, broker)| broker.fenced);
         Self {
-            settings,
+            settings: settings.with_config(image.config()),
+            startup_settings: settings,
             fenced_since: fenced.map(|(id, _)| (id, now.monotonic)).collect(),
             image,
             last_heartbeats: BTreeMap::new(),
             exited: BTreeMap::new(),
+            demotions: Demotions::default(),
+            evacuation: Evacuation::default(),
             term: None,
             checks: CheckSchedule::default(),
         }
@@ -352,6 +409,13 @@ impl Controller {
                     term.load.set_reports(reports);
                 }
             }
+            ControllerEvent::Vitals(reports) => self.on_vitals(&reports, now, effects),
+            ControllerEvent::LogSizes(sizes) => {
+                if let Some(term) = &mut self.term {
+                    let view = View::new(&self.image, &term.sessions, &self.settings, now);
+                    term.rebalancer.on_sizes(&sizes, &view);
+                }
+            }
             ControllerEvent::Tick => {}
         }
         self.run_due_work(now, random_id, effects);
@@ -367,9 +431,11 @@ impl Controller {
 
     fn check_invariants(&self, checker: &mut Checker) {
         self.image.check_invariants(checker);
+        self.evacuation.check_invariants();
         if let Some(term) = &self.term {
             term.sessions.check_invariants(&self.image, checker);
             term.queue.check_invariants(&self.image, checker);
+            term.rebalancer.check_invariants(checker);
         }
     }
 
@@ -380,7 +446,9 @@ impl Controller {
             term.queue.next_wake(),
             term.sessions.next_expiry(),
             term.commands.next_wake(),
+            self.evacuation.next_wake(),
             term.internal_topics.next_wake(),
+            term.rebalancer.next_wake(),
         ];
         let wakes = wakes.into_iter().flatten();
         Some(wakes.fold(term.scan.next_step(), Monotonic::min))
@@ -394,6 +462,11 @@ impl Controller {
     /// Whether this is the active controller.
     pub fn is_active(&self) -> bool {
         self.term.is_some()
+    }
+
+    /// Whether leaders are being evacuated or returned. A change of the controller would interrupt their transfers.
+    pub fn is_moving_leaders(&self) -> bool {
+        self.is_active() && self.evacuation.next_wake().is_some()
     }
 
     /// The exited incarnation of each broker that has not sent a heartbeat since.
@@ -459,12 +532,15 @@ impl Controller {
                 for (broker, incarnation) in self.exited() {
                     sessions.end(broker, incarnation, now, self.settings.session_ms);
                 }
+                self.evacuation.restart(now);
                 self.term = Some(Term {
                     sessions,
                     queue: WorkQueue::default(),
                     scan: PartitionScan::new(now),
                     load: LoadBalancer::default(),
                     replicas: ReplicaBalancer::default(),
+                    rebalancer: Rebalancer::new(&self.image),
+                    raiser: ReplicationRaiser::default(),
                     commands: PendingCommands::default(),
                     internal_topics: InternalTopics::default(),
                 });
@@ -513,10 +589,13 @@ impl Controller {
         }
         let session_ms = self.settings.session_ms;
         let Some(term) = &mut self.term else { return };
-        if term
-            .sessions
-            .heartbeat(broker, incarnation, now, session_ms)
-        {
+        let sessions = &mut term.sessions;
+        let has_changed = if has_hung_disk(&self.image, broker) {
+            sessions.end(broker, incarnation, now, 0)
+        } else {
+            sessions.heartbeat(broker, incarnation, now, session_ms)
+        };
+        if has_changed {
             self.enqueue_unsettled(now);
         }
     }
@@ -551,6 +630,9 @@ impl Controller {
         now: Monotonic,
         effects: &mut Vec<ControllerEffect>,
     ) {
+        if let AdminCommand::MoveLeader { partition, .. } = &command {
+            self.evacuation.forget(*partition);
+        }
         let result = match &mut self.term {
             Some(term) => term
                 .commands
@@ -563,8 +645,19 @@ impl Controller {
     }
 
     fn on_metadata(&mut self, record: &MetadataRecord, now: Monotonic) {
+        let rebalance = self.image.rebalance();
         let applied = self.image.apply(record);
+        if matches!(applied, Ok(Applied::ClusterConfig)) {
+            self.settings = self.startup_settings.with_config(self.image.config());
+        }
+        if let Ok(Applied::TopicCreated(_) | Applied::PartitionsAdded(_)) = &applied {
+            self.evacuation.on_leaders_assigned(&[], &self.image, now);
+        }
+        if let Ok(Applied::Leaders(ids)) = &applied {
+            self.evacuation.on_leaders_assigned(ids, &self.image, now);
+        }
         if let Ok(Applied::Broker(id) | Applied::BrokerStarted(id)) = &applied {
+            self.evacuation.on_broker_changed(*id, &self.image, now);
             if self.image.broker(*id).is_some_and(|broker| broker.fenced) {
                 self.fenced_since.entry(*id).or_insert(now);
             } else {
@@ -572,6 +665,10 @@ impl Controller {
             }
         }
         let Some(term) = &mut self.term else { return };
+        if self.image.rebalance() != rebalance {
+            term.rebalancer
+                .on_state_changed(self.image.rebalance(), now);
+        }
         term.commands.on_metadata_changed(now);
         term.queue.complete_proposals(record, now);
         // A rejected record changed nothing. Its partitions were rescheduled above.
@@ -595,6 +692,7 @@ impl Controller {
                 term.internal_topics.schedule(now);
                 self.enqueue_unsettled(now);
             }
+            Applied::ClusterConfig => self.enqueue_unsettled(now),
             Applied::TopicCreated(topic) => self.enqueue_topic(topic, now),
             Applied::PartitionsAdded(first) => self.enqueue_topic(first.topic, now),
             Applied::TopicDeleted(topic) => {
@@ -659,12 +757,11 @@ impl Controller {
         if scan_started {
             balance::update_fencing(&view, &mut out);
             term.internal_topics.schedule(now);
-            if let Some(level) = self.image.next_feature_level() {
-                out.propose(alloc::vec![MetadataRecord::FeatureLevel { level }]);
-            }
         }
-        term.internal_topics.process_due(&view, &mut out);
+        term.internal_topics
+            .process_due(term.load.reports(), &view, &mut out);
         term.commands.process_due(&view, &mut term.queue, &mut out);
+        self.evacuation.step(&view, &mut term.queue, &mut out);
         retry_logs::follow_sources(&settled_retry_logs, &view, &mut term.queue, &mut out);
         term.replicas
             .step(term.load.reports(), &view, &term.queue, &mut out);
@@ -675,6 +772,9 @@ impl Controller {
             };
             term.queue.requeue(id, next, now);
         }
+        // These come last, so that repairs get learners first.
+        term.raiser.step(&view, &mut out);
+        term.rebalancer.step(&view, &mut out);
         out.flush(effects);
     }
 }

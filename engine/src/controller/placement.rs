@@ -87,6 +87,9 @@ struct BrokerLoad<'a> {
     cordoned: bool,
     draining: bool,
     fenced: bool,
+    is_excluded: bool,
+    /// Whether the partitions being placed prefer a leader in another zone.
+    is_outside_leader_zone: bool,
     cores: Vec<u32>,
     replicas: u32,
     leaders: u32,
@@ -101,7 +104,7 @@ struct BrokerLoad<'a> {
 impl BrokerLoad<'_> {
     /// Whether new replicas and leaders should prefer other brokers.
     fn is_avoided(&self) -> bool {
-        self.cordoned || self.fenced
+        self.cordoned || self.fenced || self.is_excluded
     }
 
     /// The core for the tenant's next replica on this broker, which has the given id.
@@ -119,6 +122,8 @@ impl<'a> BrokerLoads<'a> {
             cordoned: broker.cordoned,
             draining: broker.draining,
             fenced: broker.fenced,
+            is_outside_leader_zone: false,
+            is_excluded: broker.leader_exclusion().is_some(),
             cores: broker.replicas_per_core().to_vec(),
             replicas: broker.replica_count(),
             leaders: broker.leader_count(),
@@ -148,6 +153,14 @@ impl<'a> BrokerLoads<'a> {
             {
                 broker.core_loads.clone_from(&report.cores);
             }
+        }
+        self
+    }
+
+    /// Makes [`Self::choose_brokers`] put a replica and the leader in `zone`.
+    pub(super) fn with_leader_zone(mut self, zone: Option<&str>) -> Self {
+        for broker in self.brokers.values_mut() {
+            broker.is_outside_leader_zone = zone.is_some_and(|zone| zone != broker.zone);
         }
         self
     }
@@ -255,6 +268,7 @@ impl<'a> BrokerLoads<'a> {
                 fit,
                 load.is_avoided(),
                 is_full,
+                load.is_outside_leader_zone,
                 tenant.replicas.get(id),
                 load.replicas,
             )
@@ -271,7 +285,13 @@ impl<'a> BrokerLoads<'a> {
                 tenant.leaders.get(id),
                 load.leaders,
             );
-            (load.is_avoided(), fit, leaders, id)
+            (
+                load.is_avoided(),
+                fit,
+                load.is_outside_leader_zone,
+                leaders,
+                id,
+            )
         });
         chosen.into_iter().map(|(_, id, _)| *id).collect()
     }

@@ -21,7 +21,9 @@ use super::decisions::Decisions;
 use super::view::View;
 use super::work_queue::Requeue;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
-use crate::metadata::{Leadership, MetadataRecord, Partition, Replica, VoterSet, commit_quorum};
+use crate::metadata::{
+    LeaderExclusion, Leadership, MetadataRecord, Partition, Replica, VoterSet, commit_quorum,
+};
 use crate::mutations::{Rule, holds};
 use crate::partition::protocol::{ControlRequest, Promised, ReplicaReport};
 use crate::time::Monotonic;
@@ -44,6 +46,10 @@ const RECHECK_INTERVAL_MS: u64 = 10_000;
 
 /// Retry interval while a partition waits for the number of learners to drop below the limit.
 const LEARNER_LIMIT_RETRY_MS: u64 = 1_000;
+
+/// When an urgent handover request is repeated, in milliseconds after the first. A leader ignores it while its log is opening. The
+/// last repeat precedes the end of the pause that the first request may have started, so it cannot start a second one.
+const HANDOVER_REPEATS_MS: [u64; 4] = [200, 500, 1_000, 1_600];
 
 /// A promise more than this far above the epoch in the metadata is ignored. Honoring it could
 /// exhaust the partition's epochs.
@@ -75,6 +81,8 @@ pub(super) struct PartitionReconciler {
     pub(super) has_learner: bool,
     /// Logs that lost durable state and are not yet marked lost in the metadata.
     reported_lost: BTreeSet<LogId>,
+    /// The only voter, if this incarnation of its broker has not found its files.
+    reported_missing: Option<(LogId, IncarnationId)>,
     /// Leaders that could not commit, with the time of their last report.
     stuck: BTreeMap<LogId, Monotonic>,
     /// Whether all voters were stuck at the same time and stuck reports have continued since.
@@ -83,10 +91,14 @@ pub(super) struct PartitionReconciler {
     is_epoch_committed: bool,
     /// Whether the current leader can no longer lead its epoch.
     has_resigned: bool,
-    /// Learners that have caught up with the current leader.
-    pub(super) caught_up: BTreeSet<LogId>,
+    /// Followers that have caught up with the current leader, with the time of the last report.
+    pub(super) caught_up: BTreeMap<LogId, Monotonic>,
     /// The requested target of a leadership transfer.
     pub(super) handover_target: Option<LogId>,
+    /// Whether an operator or an evacuation waits for the transfer.
+    is_handover_urgent: bool,
+    /// The target of the last transfer that timed out.
+    pub(super) failed_target: Option<LogId>,
     pub(super) handover: Option<Handover>,
     /// The earliest time for another leadership transfer.
     pub(super) next_handover_at: Monotonic,
@@ -108,7 +120,9 @@ pub(super) struct Handover {
     pub(super) from_broker: BrokerId,
     pub(super) to_broker: BrokerId,
     pub(super) is_ready: bool,
-    deadline: Monotonic,
+    pub(super) started_at: Monotonic,
+    /// How often the request was repeated.
+    repeats: usize,
 }
 
 impl PartitionReconciler {
@@ -126,12 +140,15 @@ impl PartitionReconciler {
             rejected_proposals: 0,
             has_learner: false,
             reported_lost: BTreeSet::new(),
+            reported_missing: None,
             stuck: BTreeMap::new(),
             all_voters_stuck: false,
             is_epoch_committed: false,
             has_resigned: false,
-            caught_up: BTreeSet::new(),
+            caught_up: BTreeMap::new(),
             handover_target: None,
+            is_handover_urgent: false,
+            failed_target: None,
             handover: None,
             next_handover_at: Monotonic::default(),
         }
@@ -155,14 +172,20 @@ impl PartitionReconciler {
             }
             ReplicaReport::Resigned { .. } => self.has_resigned = true,
             ReplicaReport::CaughtUp { learner, .. } => {
-                self.caught_up.insert(learner);
+                self.caught_up.insert(learner, now);
             }
             ReplicaReport::LogLost { log_id } => {
                 self.reported_lost.insert(log_id);
             }
+            ReplicaReport::LogMissing { incarnation } => {
+                self.reported_missing = Some((log_id, incarnation));
+            }
             ReplicaReport::HandoverReady { to, .. } => {
-                if let Some(handover) = self.handover.as_mut().filter(|pending| pending.to == to) {
-                    handover.is_ready = true;
+                // The leader may have paused for the previous target before it learned of the next.
+                if let Some(handover) = &mut self.handover
+                    && (handover.to == to || self.failed_target == Some(to))
+                {
+                    (handover.to, handover.is_ready) = (to, true);
                 }
             }
         }
@@ -205,6 +228,7 @@ impl PartitionReconciler {
             self.caught_up.clear();
             self.handover = None;
             self.handover_target = None;
+            self.is_handover_urgent = false;
         }
         if partition.leadership != Leadership::Vacant {
             self.failed_elections = 0;
@@ -379,6 +403,11 @@ impl PartitionReconciler {
             && (can_commit(VoterSet::Established) || can_commit(VoterSet::Assigned))
     }
 
+    /// Transfers the leadership without the backoff that balancing observes.
+    pub(super) fn request_urgent_handover(&mut self, to: LogId) {
+        (self.handover_target, self.is_handover_urgent) = (Some(to), true);
+    }
+
     /// Requests, completes or times out a leadership transfer. Returns `None` if there is no
     /// transfer.
     fn advance_handover<'a>(
@@ -393,9 +422,33 @@ impl PartitionReconciler {
             if handover.is_ready {
                 return Some(self.start_election(id, partition, view, out));
             }
-            if view.now < handover.deadline {
-                return Some(Requeue::At(handover.deadline));
+            let repeat_ms = HANDOVER_REPEATS_MS.get(handover.repeats);
+            let repeat_ms = repeat_ms.filter(|_| self.is_handover_urgent);
+            // A sick leader may be unable to take part in a handover.
+            if handover.repeats == HANDOVER_REPEATS_MS.len()
+                && view.exclusion(leader.broker) == Some(LeaderExclusion::Demoted)
+            {
+                self.stuck.insert(leader.log_id, view.now);
+                if self.can_replace_stuck_leader(partition, leader, view) {
+                    return Some(self.start_election(id, partition, view, out));
+                }
             }
+            let wait_ms = repeat_ms.copied().unwrap_or(view.settings.handover_ms);
+            let due = handover.started_at.plus_ms(wait_ms);
+            if view.now < due {
+                return Some(Requeue::At(due));
+            }
+            if repeat_ms.is_some() {
+                let (epoch, to, repeats) = (self.epoch, handover.to, handover.repeats + 1);
+                self.handover = Some(Handover {
+                    repeats,
+                    ..handover
+                });
+                out.send_request(leader, id, ControlRequest::Handover { epoch, to });
+                return Some(Requeue::At(view.now));
+            }
+            self.failed_target = Some(handover.to);
+            self.is_handover_urgent = false;
             self.handover = None;
             self.handover_target = None;
             self.next_handover_at = view.now.plus_ms(view.settings.handover_ms);
@@ -407,23 +460,23 @@ impl PartitionReconciler {
             self.handover_target = None;
             return None;
         }
-        if view.now < self.next_handover_at {
+        if view.now < self.next_handover_at && !self.is_handover_urgent {
             return Some(Requeue::At(self.next_handover_at));
         }
-        let deadline = view.now.plus_ms(view.settings.handover_ms);
         self.handover = Some(Handover {
             to: to.log_id,
             from_broker: leader.broker,
             to_broker: to.broker,
             is_ready: false,
-            deadline,
+            started_at: view.now,
+            repeats: 0,
         });
         let request = ControlRequest::Handover {
             epoch: self.epoch,
             to: to.log_id,
         };
         out.send_request(leader, id, request);
-        Some(Requeue::At(deadline))
+        Some(Requeue::At(view.now.plus_ms(HANDOVER_REPEATS_MS[0])))
     }
 
     /// Schedules a partition that needs no action now. It stays queued until its temporary state
@@ -444,6 +497,9 @@ impl PartitionReconciler {
                 LEARNER_LIMIT_RETRY_MS
             };
             return Requeue::At(view.now.plus_ms(wait_ms));
+        }
+        if self.missing_log(partition, view).is_some() {
+            return Requeue::At(view.now.plus_ms(RECHECK_INTERVAL_MS));
         }
         if !self.reported_lost.is_empty() {
             return Requeue::OnEvent;
@@ -490,13 +546,31 @@ impl PartitionReconciler {
         self.is_intact(replica) && view.is_live(replica.broker)
     }
 
+    /// Lets a replica lead again whose disk is no longer full.
+    pub(super) fn clear_stuck(&mut self, log: LogId) {
+        self.stuck.remove(&log);
+    }
+
     pub(super) fn is_stuck(&self, log: LogId) -> bool {
         self.stuck.contains_key(&log)
     }
 
     /// Logs that lost durable state and are not yet marked lost.
-    pub(super) fn reported_lost_logs(&self) -> impl Iterator<Item = LogId> {
-        self.reported_lost.iter().copied()
+    pub(super) fn reported_lost_logs(
+        &self,
+        partition: &Partition,
+        view: &View<'_>,
+    ) -> BTreeSet<LogId> {
+        let lost = self.reported_lost.iter().copied();
+        lost.chain(self.missing_log(partition, view)).collect()
+    }
+
+    /// The log that was reported missing, unless its broker has restarted since and may have its disk back.
+    fn missing_log(&self, partition: &Partition, view: &View<'_>) -> Option<LogId> {
+        let (log_id, incarnation) = self.reported_missing?;
+        let replica = partition.replica_of(log_id)?;
+        (!replica.marked_lost && view.live_incarnation(replica.broker) == Some(incarnation))
+            .then_some(log_id)
     }
 }
 
@@ -532,11 +606,17 @@ pub(super) fn is_relevant(
         ReplicaReport::CaughtUp { epoch, learner } => {
             let learner = partition.replica_of(*learner);
             is_leader_of(*epoch)
-                && learner.is_some_and(|learner| !learner.marked_lost && !learner.votes.any())
+                && learner.is_some_and(|learner| {
+                    !learner.marked_lost
+                        && (!learner.votes.any() || partition.stays_after_shrinking(learner))
+                })
         }
         ReplicaReport::LogLost { log_id } => {
             let lost = partition.replica_of(*log_id);
             lost.is_some_and(|replica| !replica.marked_lost)
+        }
+        ReplicaReport::LogMissing { incarnation } => {
+            !reporter.marked_lost && incarnation_of(reporter.broker) == Some(*incarnation)
         }
         ReplicaReport::HandoverReady { epoch, .. } => is_leader_of(*epoch),
     }

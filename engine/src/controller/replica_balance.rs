@@ -1,4 +1,5 @@
 //! Moves followers away from cores and brokers whose measured write load stays above that of others (`docs/load.md`).
+//! From [`FeatureLevel::OPERATIONS`], `rebalance` makes the moves between brokers instead.
 //!
 //! Invariants:
 //! 1. A move lowers the higher of the two loads by a margin, so the reverse move does not qualify.
@@ -85,6 +86,9 @@ impl ReplicaBalancer {
                     }
                     None => _ = self.uneven_cores.insert(broker, since),
                 }
+            }
+            if view.image.feature_level() >= FeatureLevel::OPERATIONS {
+                continue;
             }
             let followers = followers
                 .iter()

@@ -13,7 +13,7 @@
 //! 1. A set changes by one voter, and only while no other change is pending.
 //! 2. A successor is placed in the zone of the replica it replaces, or in a zone without a replica
 //!    of the partition.
-//! 3. A retiring voter is removed last, and only while every remaining voter is available.
+//! 3. A retiring voter is removed last, and only while every remaining voter is available and in sync.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -25,9 +25,12 @@ use super::view::View;
 use super::work_queue::Requeue;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
-    ElectionStarted, MetadataRecord, Partition, Replica, VoterSet, commit_quorum,
+    ElectionStarted, FeatureLevel, MetadataRecord, Partition, Replica, VoterSet, commit_quorum,
 };
 use crate::mutations::{Rule, holds};
+
+/// How long a report that a voter is in sync stays valid. The leader repeats it twice a second.
+const IN_SYNC_REPORT_TTL_MS: u64 = 1_000;
 
 impl PartitionReconciler {
     /// The voters of the next epoch.
@@ -95,7 +98,7 @@ impl PartitionReconciler {
         let is_replacing_lost =
             replicas.any(|replica| replaces_lost(replica) && self.is_available(replica, view));
         let learners = partition.replicas.iter().filter(|replica| {
-            self.caught_up.contains(&replica.log_id)
+            self.caught_up.contains_key(&replica.log_id)
                 && !replica.retiring
                 && !replica.votes.any()
                 && self.is_available(replica, view)
@@ -154,10 +157,19 @@ impl PartitionReconciler {
             .settings
             .durability
             .min_replicas();
-        let is_safe = view.leader(partition).is_some()
-            && remaining.clone().count() >= required
-            && remaining
-                .all(|replica| replica.votes.established && self.is_available(replica, view));
+        let leader = view.leader(partition)?;
+        // Leaders at earlier feature levels do not report on voters.
+        let has_reports = view.image.feature_level() >= FeatureLevel::OPERATIONS;
+        let is_in_sync = |replica: &Replica| {
+            let reported_at = self.caught_up.get(&replica.log_id);
+            !has_reports
+                || replica.log_id == leader.log_id
+                || reported_at.is_some_and(|at| view.now.ms_since(*at) < IN_SYNC_REPORT_TTL_MS)
+        };
+        let is_safe = remaining.clone().count() >= required
+            && remaining.all(|replica| {
+                replica.votes.established && self.is_available(replica, view) && is_in_sync(replica)
+            });
         let others = voters
             .map(|replica| replica.log_id)
             .filter(|log| *log != retiring.log_id);
@@ -179,7 +191,7 @@ impl PartitionReconciler {
             return Some(self.start_election_with_backoff(id, partition, view, out));
         }
         if self.handover.is_none() {
-            let successor = self.choose_preferred(partition, &voters, view, out)?;
+            let successor = self.choose_preferred(id, partition, &voters, view, out)?;
             self.handover_target = Some(successor.log_id);
         }
         None

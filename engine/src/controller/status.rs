@@ -75,8 +75,11 @@ impl Controller {
             }
         }
         let queued = term.queue.iter();
-        let lost_logs =
-            queued.flat_map(|(id, queued)| queued.reported_lost_logs().map(move |log| (id, log)));
+        let lost_logs = queued.flat_map(|(id, queued)| {
+            let partition = self.image.partition(id);
+            let logs = partition.map(|partition| queued.reported_lost_logs(partition, &view));
+            logs.into_iter().flatten().map(move |log| (id, log))
+        });
         status.lost_logs = lost_logs.take(LISTED_PARTITIONS_MAX).collect();
         Some(status)
     }

@@ -241,6 +241,7 @@ fn changed_settings(
         }
     }
     let (mut settings, partitioner) = settings.with_configs(&values)?;
+    super::leader_zones::check_leader_zone(image, &topic.settings, &settings)?;
     if partitioner.is_some_and(|requested| requested != topic.partitioner) {
         return Err(routed_is_fixed());
     }
@@ -470,7 +471,8 @@ fn place_new_partitions(
         &topic.tenant,
         defaults.limits.partitions_per_broker_max,
     )
-    .with_measured(&defaults.load);
+    .with_measured(&defaults.load)
+    .with_leader_zone(topic.settings.leader_zone());
     let placed = placement.place(&mut loads, random_id)?;
     // Each subscription gets retry logs on the same brokers, which must have capacity for them.
     for _ in image.retry_topics_on(topic.id) {

@@ -14,7 +14,7 @@ use crate::limits::{
     TOPIC_PARTITIONS_MAX, TOPICS_MAX,
 };
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
-use crate::metadata::settings::{Partitioner, Setting, TopicSettings};
+use crate::metadata::settings::{ClusterSetting, Partitioner, Setting, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
 use crate::metadata::{
     Durability, FeatureLevel, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag,
@@ -177,6 +177,7 @@ pub fn create_topic(
         settings.start_key_checks();
     }
     super::topic_changes::require_placement(image, &settings)?;
+    super::leader_zones::check_leader_zone(image, &defaults.topic, &settings)?;
     check_disk(disk)?;
     defaults.limits.check_new_topic(image)?;
     let mut loads = BrokerLoads::new(
@@ -184,10 +185,18 @@ pub fn create_topic(
         &request.tenant,
         defaults.limits.partitions_per_broker_max,
     )
-    .with_measured(&defaults.load);
+    .with_measured(&defaults.load)
+    .with_leader_zone(settings.leader_zone());
     let placement = if request.assignments.is_empty() {
         let partitions = partition_count(request.partitions, defaults)?;
-        let replicas = replication_factor(request.replication_factor, defaults, &loads)?;
+        // This default is not among `defaults`, because it must not apply to internal topics.
+        let requested = match request.replication_factor {
+            -1 => image
+                .config()
+                .integer(ClusterSetting::DefaultReplicationFactor) as i16,
+            requested => requested,
+        };
+        let replicas = replication_factor(requested, defaults, &loads)?;
         Placement::Counts {
             partitions,
             replicas,

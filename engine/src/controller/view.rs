@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 use super::sessions::Sessions;
 use super::settings::ControllerSettings;
 use crate::ids::{BrokerId, IncarnationId};
-use crate::metadata::{Broker, Image, Partition, Replica, Votes};
+use crate::metadata::{Broker, Image, LeaderExclusion, Partition, Replica, Votes};
 use crate::time::Monotonic;
 
 /// A read-only view of the image, sessions and settings at one point in time.
@@ -60,6 +60,12 @@ impl<'a> View<'a> {
         let since = self.sessions.live_since(broker);
         since.is_some_and(|since| self.now.ms_since(since) >= self.settings.balance_after_ms)
             && self.accepts_replicas(broker)
+            && self.exclusion(broker).is_none()
+    }
+
+    /// Why the broker should not lead, if there is a reason.
+    pub(super) fn exclusion(&self, broker: BrokerId) -> Option<LeaderExclusion> {
+        self.image.broker(broker)?.leader_exclusion()
     }
 
     pub(super) fn is_draining(&self, broker: BrokerId) -> bool {

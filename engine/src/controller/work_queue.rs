@@ -149,6 +149,12 @@ impl WorkQueue {
         }
     }
 
+    pub(super) fn iter_mut(
+        &mut self,
+    ) -> impl Iterator<Item = (PartitionId, &mut PartitionReconciler)> {
+        self.partitions.iter_mut().map(|(&id, state)| (id, state))
+    }
+
     pub(super) fn contains(&self, id: PartitionId) -> bool {
         self.partitions.contains_key(&id)
     }

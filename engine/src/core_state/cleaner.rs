@@ -65,6 +65,11 @@ impl Default for Cleaner {
 }
 
 impl Cleaner {
+    /// Ends a wait for the rate limit, which may have changed.
+    pub fn resume(&mut self, now: Monotonic) {
+        self.pacer.resume(now);
+    }
+
     pub fn next_deadline(&self) -> Option<Monotonic> {
         self.is_throttled.then(|| self.pacer.ready_at())
     }

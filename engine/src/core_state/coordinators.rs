@@ -74,6 +74,13 @@ impl Coordinators {
         }
     }
 
+    pub fn reconfigure(&mut self, settings: &group::Settings) {
+        self.settings = settings.clone();
+        for state in self.states.values_mut() {
+            state.coordinator.reconfigure(settings.clone());
+        }
+    }
+
     pub fn handle(
         &mut self,
         id: RequestId,

@@ -98,6 +98,16 @@ impl Subsystems {
         }
     }
 
+    /// Applies a change of the cluster settings to the state that was derived from them.
+    pub fn reconfigure(&mut self, settings: &CoreSettings, now: Monotonic) {
+        self.coordinators.reconfigure(&settings.group);
+        self.scrubber
+            .reconfigure(settings.store.scrub_interval_ms, now);
+        self.producers.set_horizon(settings.producers.horizon_ms);
+        self.cleaner.resume(now);
+        self.tier.resume(now);
+    }
+
     /// Handles an event. `applied` is the change that it has made to the metadata image.
     pub fn step(&mut self, event: Event, applied: Option<Applied>, cx: &mut CoreContext) {
         let mut first_log_effect = cx.disk_without_poll().effects.len();

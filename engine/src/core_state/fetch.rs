@@ -254,6 +254,13 @@ impl Fetches {
                         state.is_loading = true;
                         Ok(replica.fetched(BatchChunks::new()))
                     }
+                    // The store has responded during the wait, so it is only busy. The next fetch continues the loads.
+                    Err(Miss::Loading)
+                        if remote.responded_at().plus_ms(REMOTE_WAIT_MS)
+                            > state.remote_deadline =>
+                    {
+                        Ok(replica.fetched(BatchChunks::new()))
+                    }
                     Err(Miss::Loading) => {
                         Err(replica.fetch_error(Rejection::ObjectStoreUnavailable))
                     }

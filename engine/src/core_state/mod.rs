@@ -61,7 +61,7 @@ use crate::disk::DiskLevel;
 use crate::effect::{Effects, Event};
 use crate::health::BrokerHealth;
 use crate::ids::{PartitionId, TenantId, TopicId};
-use crate::load::{BrokerLoad, ReplicaLoad, ReportedRole, Traffic};
+use crate::load::{BrokerLoad, LogSize, LogSizes, ReplicaLoad, ReportedRole, Traffic};
 use crate::log::LogFloors;
 use crate::metadata::{Applied, Image};
 use crate::objects::Catalog;
@@ -84,6 +84,8 @@ pub use settings::CoreSettings;
 /// The state machine of one core: its replicas, group coordinators and pending requests.
 #[derive(Debug)]
 pub struct CoreState {
+    /// The settings without the overrides in the metadata.
+    startup_settings: CoreSettings,
     env: Environment,
     resources: Resources,
     calls: Calls,
@@ -105,6 +107,8 @@ impl CoreState {
             registration.is_some_and(|broker| broker.incarnation == Some(settings.incarnation)),
             "the metadata image does not contain this broker incarnation"
         );
+        let startup_settings = settings;
+        let settings = startup_settings.with_config(&image);
         let env = Environment {
             settings: settings.shared(),
             image,
@@ -116,12 +120,13 @@ impl CoreState {
             link_contacts: Default::default(),
             is_stopping: false,
         };
-        let mut resources = Resources::new(&env.settings);
+        let mut resources = Resources::new(&env.settings, &env.image);
         let mut subsystems = Subsystems::new(&settings, &env);
         subsystems
             .partitions
             .open_queued(&mut resources.context(&env, &mut effects.ordered));
         Self {
+            startup_settings,
             env,
             resources,
             calls: Calls::default(),
@@ -133,6 +138,14 @@ impl CoreState {
     /// Processes one event and appends its effects. `now.monotonic` must never decrease.
     pub fn step(&mut self, event: Event, now: Now, effects: &mut Effects) {
         let applied = self.update_environment(&event, now);
+        if matches!(applied, Some(Applied::ClusterConfig)) {
+            let settings = self.startup_settings.with_config(&self.env.image);
+            self.env.settings = settings.shared();
+            self.subsystems.reconfigure(&settings, now.monotonic);
+        }
+        if let Some(applied) = &applied {
+            self.resources.copies.on_metadata(applied, &self.env.image);
+        }
         let has_image_changed = applied.is_some();
         let cx = &mut CoreContext::new(&self.env, &mut self.resources, &mut self.calls, effects);
         self.subsystems.step(event, applied, cx);
@@ -236,6 +249,11 @@ impl CoreState {
         self.image().topic(topic).is_none() && !self.subsystems.partitions.contains_topic(topic)
     }
 
+    /// The open replica of a partition.
+    pub fn replica(&self, id: PartitionId) -> Option<&Replica> {
+        self.subsystems.partitions.get(id)
+    }
+
     /// The number of logs that are open and have recovered.
     pub fn open_log_count(&self) -> usize {
         self.subsystems.partitions.open_count()
@@ -257,8 +275,8 @@ impl CoreState {
         };
         BrokerHealth {
             disk_level: self.env.disk_level,
-            has_stalled_core: false,
             degraded,
+            ..BrokerHealth::default()
         }
     }
 
@@ -276,6 +294,34 @@ impl CoreState {
             load: replica.write_load(),
             role: self.reported_role(replica),
         }))
+    }
+
+    /// The sizes of this core's leaders and learners. Takes time proportional to the number of replicas.
+    pub fn log_sizes(&self) -> LogSizes {
+        let (mut sizes, broker) = (LogSizes::default(), self.env.settings.broker);
+        for replica in self.replicas() {
+            let size = LogSize {
+                partition: replica.partition(),
+                bytes: replica.log().bytes(),
+                load: replica.write_load(),
+            };
+            let Some(partition) = self
+                .image()
+                .partition(size.partition)
+                .filter(|_| size.bytes > 0)
+            else {
+                continue;
+            };
+            if partition.leader == broker {
+                sizes.leaders.push(size);
+            } else if partition
+                .replica_on(broker)
+                .is_some_and(|local| !local.votes.any())
+            {
+                sizes.learners.push(size);
+            }
+        }
+        sizes
     }
 
     fn reported_role(&self, replica: &Replica) -> ReportedRole {

@@ -31,6 +31,10 @@ impl ProducerAdmission {
         }
     }
 
+    pub fn set_horizon(&mut self, horizon_ms: u64) {
+        self.budget.set_horizon(horizon_ms);
+    }
+
     /// Admits and appends a publish, or rejects it. The replica responds once the records are committed.
     pub fn publish(
         &mut self,
@@ -56,13 +60,20 @@ impl ProducerAdmission {
             Ok(()) => {}
             Err(gap @ Rejection::OutOfOrderSequence(_)) => {
                 let replica = partitions.expect_open(partition);
-                replica.report_sequence_gap(id, gap, deadline, cx);
+                replica.reject_once_confirmed(id, gap, deadline, cx);
             }
             Err(rejection) => {
                 if let Some(start) = start {
                     self.on_rejected(partition, start, rejection, cx.now);
                 }
-                cx.acknowledge(id, Err(rejection));
+                match rejection {
+                    Rejection::TopicReadOnly
+                    | Rejection::WrongPartition
+                    | Rejection::PartitionerConflict(_) => partitions
+                        .expect_open(partition)
+                        .reject_once_confirmed(id, rejection, deadline, cx),
+                    _ => cx.acknowledge(id, Err(rejection)),
+                }
             }
         }
     }

@@ -53,6 +53,12 @@ struct Reading {
 }
 
 impl Scrubber {
+    /// Shortens the waits that stem from the previous rate and interval.
+    pub fn reconfigure(&mut self, interval_ms: u64, now: Monotonic) {
+        self.pacer.resume(now);
+        self.next_pass = self.next_pass.map(|due| due.min(now.plus_ms(interval_ms)));
+    }
+
     pub fn next_deadline(&self) -> Option<Monotonic> {
         (self.cursor.is_some() && self.reading.is_none()).then(|| self.pacer.ready_at())
     }

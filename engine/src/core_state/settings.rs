@@ -5,6 +5,7 @@ use crate::group;
 use crate::ids::{BrokerId, CoreIndex, IncarnationId};
 use crate::limits::FETCHES_WAITING_PER_CORE_MAX;
 use crate::log::{JournalSettings, LogFloors, LogSettings, PreallocationSettings};
+use crate::metadata::{ClusterSetting, Image};
 use crate::partition::protocol::ReplicationSettings;
 use crate::producer::ProducerLimits;
 use crate::share::ShareSettings;
@@ -70,6 +71,54 @@ impl CoreSettings {
             producers: ProducerLimits::default(),
             replication: ReplicationSettings::default(),
         }
+    }
+
+    /// These settings, overridden by those in the metadata.
+    pub(super) fn with_config(&self, image: &Image) -> Self {
+        let (mut settings, config) = (self.clone(), image.config_of(self.broker));
+        let Self {
+            group,
+            store,
+            compaction,
+            producers,
+            replication,
+            ..
+        } = &mut settings;
+        config.apply(ClusterSetting::GroupsPerCoreMax, &mut group.groups_max);
+        config.apply(ClusterSetting::MembersPerGroupMax, &mut group.members_max);
+        config.apply(ClusterSetting::OffsetsPerGroupMax, &mut group.offsets_max);
+        config.apply(
+            ClusterSetting::GroupSessionTimeoutMs,
+            &mut group.member_session_timeout_ms,
+        );
+        config.apply(
+            ClusterSetting::ControlLeaseMs,
+            &mut replication.control_lease_ms,
+        );
+        config.apply(ClusterSetting::ProducerHorizonMs, &mut producers.horizon_ms);
+        config.apply(ClusterSetting::CompactionRate, &mut compaction.bytes_per_s);
+        config.apply(
+            ClusterSetting::RemoteUploadRate,
+            &mut store.upload_bytes_per_s,
+        );
+        config.apply(ClusterSetting::ScrubRate, &mut store.scrub_bytes_per_s);
+        config.apply(
+            ClusterSetting::ScrubIntervalMs,
+            &mut store.scrub_interval_ms,
+        );
+        config.apply(
+            ClusterSetting::ObjectSweepIntervalMs,
+            &mut store.sweep_interval_ms,
+        );
+        config.apply(ClusterSetting::ObjectUrlTtlMs, &mut store.url_ttl_ms);
+        config.apply(ClusterSetting::ObjectGraceMs, &mut store.grace_ms);
+        // A stored value was not checked against the startup value of the other one, and a payload must outlive its URLs.
+        if (store.url_ttl_ms, store.grace_ms) != (self.store.url_ttl_ms, self.store.grace_ms)
+            && store.grace_ms <= store.url_ttl_ms
+        {
+            store.grace_ms += store.url_ttl_ms;
+        }
+        settings
     }
 
     pub(super) fn shared(&self) -> SharedSettings {

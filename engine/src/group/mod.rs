@@ -153,6 +153,11 @@ impl Coordinator {
         }
     }
 
+    /// Replaces the settings. A lower limit removes no groups, members or offsets.
+    pub fn reconfigure(&mut self, settings: Settings) {
+        self.settings = settings;
+    }
+
     /// Applies the next record of the partition's log. Records must be passed in order and without
     /// gaps, beginning at the log start offset.
     ///

@@ -9,6 +9,7 @@
 //! 2. An idle replica holds no memory, and a [`BrokerLoad`] lists at most [`LEADERS_REPORTED_MAX`] leaders and as many followers.
 
 mod hot_keys;
+mod log_sizes;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ use minicbor::{Decode, Encode};
 
 pub use self::hot_keys::HotKey;
 use self::hot_keys::KeySketch;
+pub use self::log_sizes::{ClusterSizes, DiskSpace, LogSize, LogSizes};
 use crate::batch_validation::VerifiedBatches;
 use crate::ids::{BrokerId, PartitionId};
 use crate::pacer::Pacer;
@@ -140,6 +142,11 @@ impl LoadMeter {
     /// The load per second in the last complete window.
     pub fn load(&self) -> u64 {
         self.0.as_ref().map_or(0, |meter| meter.rate.load())
+    }
+
+    /// The bytes per second in the last complete window.
+    pub fn bytes_per_s(&self) -> u64 {
+        self.0.as_ref().map_or(0, |meter| meter.rate.bytes)
     }
 
     /// The hot keys of the last complete window, the hottest first.

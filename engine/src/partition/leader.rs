@@ -32,11 +32,22 @@ use crate::time::Monotonic;
 /// A leader that was deferred has this multiple of `commit_timeout_ms` for its first commit.
 const STARTUP_TIMEOUT_FACTOR: u64 = 3;
 
+/// How long a handover waits for the responses to accepted publishes, whose outcome the election would leave unknown.
+const HANDOVER_SETTLE_MS: u64 = 500;
+
+/// A leadership transfer that waits for its target to catch up. Publishes continue.
+#[derive(Clone, Copy, Debug)]
+struct HandoverRequest {
+    to: LogId,
+    received_at: Monotonic,
+}
+
 /// A planned leadership transfer. The leader rejects publishes while it is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Handover {
     /// The next leader.
     to: LogId,
+    started_at: Monotonic,
     /// The time at which the handover is canceled and publishes resume.
     deadline: Monotonic,
 }
@@ -74,6 +85,7 @@ pub struct LeaderState {
     committed_at: Monotonic,
     /// Whether no records were uncommitted after the last step. A quiesced leader has no steps until that changes.
     was_all_committed: bool,
+    handover_request: Option<HandoverRequest>,
     /// The handover in progress, if any.
     handover: Option<Handover>,
     pub(super) startup: Startup,
@@ -269,17 +281,37 @@ impl LeaderState {
         has_advanced
     }
 
-    /// Starts a leadership handover to `to`, rejecting publishes for at most `handover_ms`. Does
-    /// nothing unless that replica is within one append of the log end.
-    pub(super) fn start_handover(&mut self, store: &Store, to: LogId, env: &Environment) {
+    /// Starts a leadership handover to `to` if that replica catches up within `handover_ms`.
+    pub(super) fn request_handover(&mut self, to: LogId, received_at: Monotonic) {
+        if self.handover.is_none() {
+            self.handover_request = Some(HandoverRequest { to, received_at });
+        }
+    }
+
+    /// Starts the requested handover once its target responds and is within one append of the log end. Publishes are then
+    /// rejected for at most `handover_ms`.
+    pub(super) fn poll_handover(&mut self, store: &Store, env: &Environment) {
+        let Some(HandoverRequest { to, received_at }) = self.handover_request else {
+            return;
+        };
         let (now, settings) = (env.now.monotonic, &env.settings.replication);
-        let log = store.leader_offsets();
-        let next = self.follower_mut(to);
-        if next.is_some_and(|follower| follower.is_nearly_caught_up(&log, settings))
-            && self.handover.is_none()
-        {
-            let deadline = now.plus_ms(settings.handover_ms);
-            self.handover = Some(Handover { to, deadline });
+        // The progress of a follower that has restarted looks current until it responds.
+        let recently = Monotonic(received_at.0.saturating_sub(2_000 * settings.heartbeat_ms));
+        let is_ready = |follower: &FollowerProgress| {
+            follower.log_id == to
+                && follower.has_contact_since(recently, &env.link_contacts)
+                && follower.is_in_sync(&env.link_contacts, now)
+                && follower.is_nearly_caught_up(&store.leader_offsets(), settings, now)
+        };
+        if now.ms_since(received_at) >= settings.handover_ms {
+            self.handover_request = None;
+        } else if self.followers.iter().any(is_ready) {
+            self.handover_request = None;
+            self.handover = Some(Handover {
+                to,
+                started_at: now,
+                deadline: now.plus_ms(settings.handover_ms),
+            });
         }
     }
 
@@ -302,7 +334,12 @@ impl LeaderState {
     }
 
     /// The reports that the leader's current state calls for.
-    pub(super) fn current_reports(&self, store: &Store, env: &Environment) -> Vec<ReplicaReport> {
+    pub(super) fn current_reports(
+        &self,
+        store: &Store,
+        has_pending_publishes: bool,
+        env: &Environment,
+    ) -> Vec<ReplicaReport> {
         let (now, settings) = (env.now.monotonic, &env.settings.replication);
         let partition = store.metadata(env);
         let (epoch, mut reports) = (self.epoch, Vec::new());
@@ -316,16 +353,32 @@ impl LeaderState {
         if is_full || (self.waits_for_commit(store) && is_overdue) {
             reports.push(ReplicaReport::Stuck { epoch });
         }
+        // Reporting all voters or none keeps a blocked reassignment silent.
+        let may_shrink = partition.is_shrinking()
+            && self.followers.iter().all(|follower| {
+                partition
+                    .replica_of(follower.log_id)
+                    .is_none_or(|replica| replica.retiring)
+                    || follower.keeps_up(&target, &env.link_contacts, now)
+            });
         for follower in &self.followers {
             let learner = follower.log_id;
-            let votes = partition.replica_of(learner).map(|replica| replica.votes);
+            let is_ready = partition.replica_of(learner).is_some_and(|replica| {
+                if replica.votes.any() {
+                    may_shrink && partition.stays_after_shrinking(replica)
+                } else {
+                    self.may_promote(follower, &target, now)
+                }
+            });
             if follower.is_lost() {
                 reports.push(ReplicaReport::LogLost { log_id: learner });
-            } else if votes.is_some_and(|votes| !votes.any()) && follower.is_caught_up(&target) {
+            } else if is_ready {
                 reports.push(ReplicaReport::CaughtUp { epoch, learner });
             }
         }
-        if let Some(Handover { to, .. }) = self.handover.filter(|handover| now < handover.deadline)
+        if let Some(Handover { to, started_at, .. }) = self.handover
+            && self.is_handing_over(now)
+            && (!has_pending_publishes || now.ms_since(started_at) >= HANDOVER_SETTLE_MS)
         {
             let mut followers = self.followers.iter();
             let successor = followers.find(|follower| follower.log_id == to);
@@ -334,6 +387,16 @@ impl LeaderState {
             }
         }
         reports
+    }
+
+    fn may_promote(
+        &self,
+        learner: &FollowerProgress,
+        target: &LeaderOffsets,
+        now: Monotonic,
+    ) -> bool {
+        learner.is_caught_up(target)
+            || (self.is_established && learner.keeps_up_at_distance(target, now))
     }
 
     /// The offsets that a learner must reach to become a voter: all committed records.
@@ -380,6 +443,11 @@ impl LeaderState {
         followers
             .filter_map(|follower| follower.next_deadline(&log, settings))
             .chain(waits.then_some(stuck))
+            .chain(
+                self.followers
+                    .iter()
+                    .filter_map(|follower| follower.copy.resume_at()),
+            )
             .chain(self.handover.map(|handover| handover.deadline))
             .min()
     }

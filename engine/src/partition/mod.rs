@@ -5,7 +5,7 @@
 //!
 //! - `Store`: the log, producer table, tail cache and high watermark.
 //! - `LeaderState` and `FollowerState`: replication in one epoch, as decided by [`protocol`].
-//! - `Publishes`, `SequenceGaps` and `Deletions`: requests that wait for other replicas.
+//! - `Publishes`, `FinalRejections` and `Deletions`: requests that wait for other replicas.
 //! - `Reporter`, `Repair` and `PeerReads`: outstanding reports, repair requests and disk reads.
 //! - `Compaction` and `SegmentRepair`: the progress of all replicas' compaction, and the repair of a compacted log.
 //!
@@ -25,6 +25,7 @@
 
 pub mod compaction;
 pub(crate) mod context;
+mod copy_throttle;
 mod core_move;
 mod deferred;
 mod delete_records;
@@ -51,7 +52,7 @@ mod reports;
 mod requests;
 mod scheduler;
 mod sender;
-mod sequence_gaps;
+mod final_rejections;
 mod store;
 mod table;
 mod tail_cache;
@@ -64,13 +65,13 @@ use bytes::Bytes;
 use compaction::{Compaction, SegmentRepair};
 use delete_records::Deletions;
 use election::{LeadershipEpochs, TargetRole};
+use final_rejections::FinalRejections;
 use follower::FollowerState;
 use leader::LeaderState;
 use peer_reads::PeerReads;
 use produce::Publishes;
 use repair::Repair;
 use reports::Reporter;
-use sequence_gaps::SequenceGaps;
 use store::Store;
 
 use crate::context::{Context, Environment};
@@ -84,6 +85,7 @@ use crate::producer::{ProducerTable, SnapshotFormat};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
+pub(crate) use copy_throttle::CopyThrottle;
 pub(crate) use deferred::DeferredLeaders;
 pub(crate) use peer_reads::PeerReadThrottle;
 pub(crate) use produce::Waiter;
@@ -114,7 +116,7 @@ pub struct Replica {
     pub(crate) gaps: gaps::Gaps,
     role: Role,
     publishes: Publishes,
-    sequence_gaps: SequenceGaps,
+    final_rejections: FinalRejections,
     deletions: Deletions,
     peer_reads: PeerReads,
     reporter: Reporter,
@@ -220,7 +222,7 @@ impl Replica {
             election_epoch: None,
             leadership_epochs,
             publishes: Publishes::new(&topic.settings),
-            sequence_gaps: SequenceGaps::default(),
+            final_rejections: FinalRejections::default(),
             deletions: Deletions::default(),
             peer_reads: PeerReads::default(),
             reporter: Reporter::default(),
@@ -373,7 +375,7 @@ impl Replica {
         self.check_agreement();
         self.store.check_invariants(checker);
         self.publishes.check_invariants(&self.role, checker);
-        self.sequence_gaps.check_invariants(&self.role, checker);
+        self.final_rejections.check_invariants(&self.role, checker);
         match &self.role {
             Role::Unreplicated => {}
             Role::Leader(leader) => leader.check_invariants(&self.store, checker),

@@ -4,16 +4,19 @@
 //! 1. A core has at most [`CONCURRENT_CATCH_UP_READS_MAX`] of these reads in flight.
 //! 2. Each is charged to the memory budget, even above its limit, because the budget may be held by
 //!    publishes that wait for the follower. Invariant 1 bounds the excess.
+//! 3. The windows of a core's followers are extended by at most [`WINDOW_EXTENSION_BYTES_MAX`] together. There are no more
+//!    extensions than appends fit in that limit.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::PartitionEvent;
 use super::protocol::ReplicationSettings;
+use super::protocol::progress::FollowerProgress;
 use super::store::Store;
 use crate::context::{Context, Environment};
 use crate::ids::{LeaderEpoch, LogId, PartitionId};
 use crate::invariants::{invariant, invariant_eq};
-use crate::limits::CONCURRENT_CATCH_UP_READS_MAX;
+use crate::limits::{CONCURRENT_CATCH_UP_READS_MAX, WINDOW_EXTENSION_BYTES_MAX};
 use crate::log::ReadId;
 use crate::time::Monotonic;
 
@@ -28,6 +31,13 @@ pub(super) enum PeerRead {
     Copy { to: LogId },
 }
 
+/// The bytes that a distant follower may have in flight beyond its window.
+#[derive(Clone, Copy, Debug)]
+struct WindowExtension {
+    bytes: usize,
+    expires_at: Monotonic,
+}
+
 /// Limits the peer reads of one core.
 #[derive(Debug, Default)]
 pub(crate) struct PeerReadThrottle {
@@ -35,6 +45,7 @@ pub(crate) struct PeerReadThrottle {
     /// Followers that are paused until a read completes.
     waiting: BTreeSet<(PartitionId, LogId)>,
     last_publish_at: Monotonic,
+    extensions: BTreeMap<LogId, WindowExtension>,
 }
 
 impl PeerReadThrottle {
@@ -54,6 +65,42 @@ impl PeerReadThrottle {
         } else {
             settings.catch_up_window_bytes
         }
+    }
+
+    /// The bytes to add to the full window of a follower: those that are in transit, and therefore delay no publish.
+    pub(super) fn extend_window(
+        &mut self,
+        follower: &FollowerProgress,
+        env: &Environment,
+    ) -> usize {
+        let (now, unit) = (
+            env.now.monotonic,
+            env.settings.replication.append_bytes.max(1),
+        );
+        self.extensions
+            .retain(|log_id, extension| *log_id != follower.log_id && now < extension.expires_at);
+        // If the link stalls, these bytes wait in its queue.
+        let limit = WINDOW_EXTENSION_BYTES_MAX.min(env.settings.memory_bytes / 4);
+        let spare = limit.saturating_sub(self.extended_bytes());
+        let share = unit.max(limit / (self.extensions.len() + 1));
+        // A path that holds less than a quarter of an append costs little of the rate.
+        let wanted = follower.path().capacity_bytes(now) + unit * 3 / 4;
+        let bytes = wanted.min(share).min(spare) / unit * unit;
+        // Even an empty extension lowers the share of the others, which frees bytes for the next call.
+        if wanted >= unit && self.extensions.len() < limit / unit {
+            let expires_at = follower.path().expires_at();
+            self.extensions
+                .insert(follower.log_id, WindowExtension { bytes, expires_at });
+            return bytes;
+        }
+        0
+    }
+
+    fn extended_bytes(&self) -> usize {
+        self.extensions
+            .values()
+            .map(|extension| extension.bytes)
+            .sum()
     }
 
     pub(super) fn admits(&self, env: &Environment) -> bool {
@@ -77,6 +124,12 @@ impl PeerReadThrottle {
     /// `reads` is the number of reads that the replicas have in flight.
     pub(super) fn check_invariants(&self, reads: usize) {
         invariant_eq!(1, self.in_flight, reads);
+        invariant!(
+            3,
+            self.extended_bytes() <= WINDOW_EXTENSION_BYTES_MAX,
+            "the extensions are {:?}",
+            self.extensions
+        );
         invariant!(
             1,
             reads <= CONCURRENT_CATCH_UP_READS_MAX,

@@ -69,6 +69,7 @@ impl PendingPublish {
                         cx.counters
                             .publish_latencies
                             .record(self.accepted_at, cx.now);
+                        cx.copies.on_committed(self.accepted_at, cx.now);
                         Ok(Acknowledgment::Published(self.published))
                     }
                     // Other replicas may still commit the batch.

@@ -26,6 +26,12 @@ use crate::time::Monotonic;
 /// A partition counts as having consumers for this long after a read, in milliseconds.
 const READER_IDLE_TIMEOUT_MS: u64 = 60_000;
 
+/// Whether the followers on a broker serve the consumers of `zone`. A stopping broker sends them back to the leaders.
+fn serves_zone(broker: BrokerId, zone: &str, env: &Environment) -> bool {
+    let broker = env.image.broker(broker);
+    broker.is_some_and(|broker| broker.zone == zone && !broker.stopping)
+}
+
 impl Store {
     /// Checks the client's leader epoch against the replica's (KIP-320).
     ///
@@ -204,7 +210,8 @@ impl Replica {
     ) -> Result<Option<Fetched>, Rejection> {
         let env = cx.env;
         if let Some(follower) = self.role.follower() {
-            let is_local = client_zone.is_some() && client_zone == env.zone_of(env.settings.broker);
+            let is_local =
+                client_zone.is_some_and(|zone| serves_zone(env.settings.broker, zone, env));
             let has_contact =
                 follower.has_leader_contact_since(env.lease_window_start(), &env.link_contacts);
             // Only the leader reads the remote tier.
@@ -251,11 +258,11 @@ impl Replica {
         let caught_up = self.role.followers().iter().filter(|follower| {
             follower.match_offset() >= Some(offset)
                 && follower.has_contact_since(env.lease_window_start(), &env.link_contacts)
-                && follower.is_nearly_caught_up(&log, &env.settings.replication)
+                && follower.is_nearly_caught_up(&log, &env.settings.replication, env.now.monotonic)
         });
         let mut brokers =
             caught_up.filter_map(|follower| self.store.live_broker_of(follower.log_id, env));
-        brokers.find(|broker| env.zone_of(*broker) == Some(zone))
+        brokers.find(|broker| serves_zone(*broker, zone, env))
     }
 
     /// Whether a consumer has fetched from this replica recently.

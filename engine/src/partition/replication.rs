@@ -19,6 +19,7 @@ use crate::ids::{LeaderEpoch, LogId};
 use crate::log::LogPhase;
 use crate::metadata::Leadership;
 use crate::mutations::{Rule, holds};
+use crate::time::Monotonic;
 
 /// Replica timers are rounded up to a multiple of this many milliseconds. This batches the messages
 /// to each peer core and their responses, and bounds the wakeup rate of a core with thousands of
@@ -123,11 +124,12 @@ impl Replica {
             Role::Follower(_) => return self.advance_follower(cx),
             Role::Leader(leader) => leader,
         };
+        leader.poll_handover(&self.store, cx.env);
         let was_current = leader.is_entry_committed();
         let awaits_min_insync = self.publishes.has_committed_waiting(&self.store);
         let has_advanced = leader.advance_high_watermark(&mut self.store, cx.now);
         // The response to a gap must precede that to the batch which closes it.
-        self.sequence_gaps.report_confirmed(leader, cx);
+        self.final_rejections.report_confirmed(leader, cx);
         if has_advanced {
             self.on_high_watermark(cx);
             if !was_current {
@@ -240,9 +242,15 @@ impl Replica {
     pub(super) fn start_handover(&mut self, epoch: LeaderEpoch, to: LogId, cx: &mut Context) {
         self.start_if_deferred(cx);
         if let Some(leader) = self.role.leader_of(epoch) {
-            leader.start_handover(&self.store, to, cx.env);
+            leader.request_handover(to, cx.now);
         }
         cx.scheduler.mark_dirty(self.store.partition);
+    }
+
+    /// Whether the replica has paused publishes to hand over `epoch`, or knows of a later epoch.
+    pub fn is_leaving_epoch(&self, epoch: LeaderEpoch, now: Monotonic) -> bool {
+        let leader = self.role.leader();
+        self.store.epoch > epoch || leader.is_some_and(|leader| leader.is_handing_over(now))
     }
 
     /// Arms the replica's timer for its next heartbeat, retry or deadline.
@@ -278,7 +286,7 @@ impl Replica {
         let epoch = self.store.metadata(cx.env).leader_epoch;
         let has_led = self.leadership_epochs.last_led >= Some(epoch);
         let mut reports = match self.role.leader() {
-            Some(leader) => leader.current_reports(&self.store, cx.env),
+            Some(leader) => leader.current_reports(&self.store, !self.publishes.is_empty(), cx.env),
             None if !self.store.is_assigned_leader(cx.env) => Vec::new(),
             None if self.store.has_failed() => Vec::from([ReplicaReport::Stuck { epoch }]),
             None if has_led => Vec::from([ReplicaReport::Resigned { epoch }]),

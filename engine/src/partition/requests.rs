@@ -1,4 +1,4 @@
-//! Admits the requests that modify a partition, and passes them to `Publishes`, `SequenceGaps` and `Deletions`.
+//! Admits the requests that modify a partition, and passes them to `Publishes`, `FinalRejections` and `Deletions`.
 
 use super::produce::Waiter;
 use super::{PartitionEvent, Replica};
@@ -107,8 +107,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Responds to a publish that is out of order, once a quorum has confirmed that this replica still leads.
-    pub(crate) fn report_sequence_gap(
+    /// Tells a producer that its batch is not stored, once a quorum has confirmed that this replica still leads.
+    pub(crate) fn reject_once_confirmed(
         &mut self,
         id: RequestId,
         rejection: Rejection,
@@ -119,7 +119,8 @@ impl Replica {
         let Some(leader) = leader.filter(|leader| leader.has_other_voters()) else {
             return cx.acknowledge(id, Err(rejection));
         };
-        self.sequence_gaps.push(id, rejection, deadline, leader, cx);
+        self.final_rejections
+            .push(id, rejection, deadline, leader, cx);
         self.start_if_deferred(cx);
         cx.scheduler.mark_dirty(self.store.partition);
         cx.scheduler.set_waiting(self.store.partition, true);
@@ -139,7 +140,7 @@ impl Replica {
     /// Fails all pending publishes and deletions, because the replica can no longer commit them.
     pub(super) fn reject_pending(&mut self, rejection: Rejection, cx: &mut Context) {
         self.deletions.reject_all(rejection, cx);
-        self.sequence_gaps.reject_all(rejection, cx);
+        self.final_rejections.reject_all(rejection, cx);
         self.publishes.reject(&self.store, |_| true, rejection, cx);
         self.clear_waiting_if_idle(cx);
     }
@@ -147,13 +148,16 @@ impl Replica {
     /// Times out the pending requests. A deletion may also have become complete because a broker was fenced.
     pub(super) fn expire_requests(&mut self, cx: &mut Context) {
         self.publishes.expire(&self.store, cx);
-        self.sequence_gaps.expire(&self.role, cx);
+        self.final_rejections.expire(&self.role, cx);
         self.advance_deletions(cx);
         self.clear_waiting_if_idle(cx);
     }
 
     fn clear_waiting_if_idle(&self, cx: &mut Context) {
-        if self.publishes.is_empty() && self.sequence_gaps.is_empty() && self.deletions.is_empty() {
+        if self.publishes.is_empty()
+            && self.final_rejections.is_empty()
+            && self.deletions.is_empty()
+        {
             cx.scheduler.set_waiting(self.store.partition, false);
         }
     }

@@ -4,6 +4,7 @@
 //! sender takes the epoch from the last batch that it sent, or else reads the record's batch.
 
 use super::peer_reads::{PeerRead, PeerReads};
+use super::protocol::copy_pacer::CopyPacer;
 use super::protocol::progress::{FollowerProgress, NextMessage};
 use super::protocol::{Append, PeerBody, Quiesce, Reset};
 use super::store::Store;
@@ -55,6 +56,9 @@ impl<'a> Sender<'a> {
     pub fn send_next(&mut self, reads: &mut PeerReads, cx: &mut Context) -> bool {
         let (now, settings) = (cx.now, &cx.env.settings.replication);
         let log = self.store.leader_offsets();
+        if self.follower.copy.poll_resume(now) {
+            self.follower.set_paused(false);
+        }
         self.follower.reset_if_below(log.start);
         if self.follower.needs_reset_base(log.start) && log.start == log.end {
             self.follower.set_reset_base(log.start, log.start);
@@ -70,11 +74,7 @@ impl<'a> Sender<'a> {
                 return self.read(reads, Offset(next.get() - 1), cx);
             }
         }
-        let window = if self.store.tail().covers(next) {
-            settings.window_bytes
-        } else {
-            cx.peer_reads.catch_up_window_bytes(now, settings)
-        };
+        let window = self.window_bytes(cx);
         let body = match self.follower.next_message(&log, now, window, settings) {
             NextMessage::Nothing => return false,
             NextMessage::Heartbeat => {
@@ -89,6 +89,21 @@ impl<'a> Sender<'a> {
         true
     }
 
+    /// The limit of unacknowledged bytes.
+    fn window_bytes(&self, cx: &mut Context) -> usize {
+        let settings = &cx.env.settings.replication;
+        let catch_up = cx.peer_reads.catch_up_window_bytes(cx.now, settings);
+        let fixed = if self.store.tail().covers(self.follower.next_offset()) {
+            settings.window_bytes
+        } else {
+            catch_up
+        };
+        if !self.follower.fills(fixed) {
+            return fixed;
+        }
+        fixed.max(catch_up.min(fixed) + cx.peer_reads.extend_window(self.follower, cx.env))
+    }
+
     fn preceding(&self, offset: Offset) -> Preceding {
         let last_read = self.follower.preceding(offset);
         last_read.unwrap_or_else(|| self.store.preceding(offset))
@@ -100,12 +115,29 @@ impl<'a> Sender<'a> {
         next > self.store.log.start() && self.preceding(next).epoch.is_none()
     }
 
+    /// The size of the next read, or `None` while a learner waits for its rate limit.
+    fn admit_read(&mut self, cx: &Context) -> Option<usize> {
+        let bytes_max = cx.env.settings.replication.append_bytes;
+        if self.follower.is_voter {
+            return Some(bytes_max);
+        }
+        let (partition, to) = (self.store.partition, self.follower.log_id);
+        let Some(rate) = cx.copies.rate(partition, to, &cx.env.image, cx.now) else {
+            self.follower.copy = CopyPacer::default();
+            return Some(bytes_max);
+        };
+        // The limit applies to the backlog. A copy that is slower than the producers would never end.
+        let rate = rate.saturating_add(self.store.meter.bytes_per_s());
+        Some(self.follower.copy.admit(rate, cx.now)?.min(bytes_max))
+    }
+
     /// Reads batches for a follower. Returns whether there may be more to send immediately.
     fn read(&mut self, reads: &mut PeerReads, from: Offset, cx: &mut Context) -> bool {
-        let (to, bytes) = (
-            self.follower.log_id,
-            cx.env.settings.replication.append_bytes,
-        );
+        let to = self.follower.log_id;
+        let Some(bytes) = self.admit_read(cx) else {
+            self.follower.set_paused(true);
+            return true;
+        };
         let (end, epoch) = (self.store.log.end(), self.store.epoch);
         if let Some(chunks) = self.store.tail().read(from, bytes, end) {
             return self.send_batches(chunks, cx);
@@ -157,6 +189,10 @@ impl<'a> Sender<'a> {
         }
         let mut append = self.build_append(first, chunks, cx.now);
         self.follower.record_sent(span.last, span.bytes);
+        if !self.follower.is_voter {
+            self.follower.copy.charge(span.bytes);
+            cx.counters.replica_copy_bytes += span.bytes as u64;
+        }
         // With the time of the log's last append, a follower that catches up would treat all past producers as active.
         if let Some(bound_ms) = self.store.producers().append_time_bound_ms(end) {
             append.append_time_ms = append.append_time_ms.min(bound_ms);

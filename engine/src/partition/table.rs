@@ -3,14 +3,15 @@
 //! A log that lost a promise or acknowledged records is no longer the same replica. It is first
 //! discarded durably, then reported to the controller until the metadata marks it lost. The broker
 //! creates a replacement once the old directory is removed. The only replica of a partition is
-//! never discarded. A log that fails recovery and still has segments is reported first, and discarded
+//! never discarded; if its files are missing, it reports that, so that an operator can restart it empty.
+//! A log that fails recovery and still has segments is reported first, and discarded
 //! once it is marked lost, because the other replicas may have lost the same file.
 //!
 //! Invariants:
 //! 1. A partition has at most one replica on a core, which is either open or being removed.
 //! 2. Replicas are opened only by [`Partitions::open_queued`], after all events have been
 //!    delivered. An event therefore never reaches the successor of the replica that emitted it.
-//! 3. Only open replicas are recovering, moving or waiting, and only those that are being removed are retained.
+//! 3. Only open replicas are recovering, moving, missing or waiting, and only those that are being removed are retained.
 //! 4. The core's counts of cached bytes and pending deletions are the sums over the open replicas.
 
 use alloc::boxed::Box;
@@ -30,7 +31,7 @@ use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, Reques
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{CONCURRENT_RECOVERIES_MAX, DELETIONS_WAITING_MAX};
 use crate::log::{LogError, LogFloors, LogPhase, LogProgress, PreallocationBudget};
-use crate::metadata::Applied;
+use crate::metadata::{Applied, FeatureLevel};
 use crate::partition_map::PartitionMap;
 use crate::quota::UsageTable;
 use crate::rejection::Rejection;
@@ -51,6 +52,8 @@ pub(crate) struct Partitions {
     lost_logs: BTreeMap<PartitionId, LogId>,
     /// The replicas in `removing` whose removal waits until the metadata marks them lost.
     retained: BTreeSet<PartitionId>,
+    /// The open replicas that are the only voter of their partition, and have no segments left.
+    missing: BTreeSet<PartitionId>,
     failed_logs: FailedLogs,
     activity: Activity,
     moving: Option<CoreMove>,
@@ -71,6 +74,7 @@ impl Partitions {
             removing: BTreeMap::new(),
             lost_logs: BTreeMap::new(),
             retained: BTreeSet::new(),
+            missing: BTreeSet::new(),
             failed_logs: FailedLogs::default(),
             activity: Activity::default(),
             moving: None,
@@ -280,6 +284,7 @@ impl Partitions {
             Applied::Nothing
             | Applied::FeatureLevel(_)
             | Applied::Tenant(_)
+            | Applied::ClusterConfig
             | Applied::GroupConfig
             | Applied::Redrives(_)
             | Applied::Broker(_)
@@ -481,6 +486,9 @@ impl Partitions {
             return self.discard_lost(id, cx);
         }
         replica.on_log_failed(error, cx);
+        if is_last_copy && !has_remains {
+            self.missing.insert(id);
+        }
         self.failed_logs
             .schedule(&self.replicas[&id], error, was_recovering, cx.now);
     }
@@ -522,6 +530,7 @@ impl Partitions {
         replica.close(rejection, cx);
         self.moving.take_if(|moving| moving.partition == id);
         self.recovering.remove(&id);
+        self.missing.remove(&id);
         self.preallocation.remove(id);
         self.resume_catch_ups(cx);
         replica
@@ -541,6 +550,19 @@ impl Partitions {
             cx.emit(PartitionEffect::ReportToController(id, log_id, report));
             let retry_ms = cx.env.settings.replication.report_retry_ms;
             cx.scheduler.arm_timer(id, cx.now.plus_ms(retry_ms));
+        }
+    }
+
+    /// The reports are repeated because the controller keeps them only in memory.
+    fn report_missing_logs(&self, cx: &mut Context) {
+        if cx.env.image.feature_level() < FeatureLevel::OPERATIONS {
+            return;
+        }
+        let incarnation = cx.env.settings.incarnation;
+        for id in &self.missing {
+            let log_id = self.replicas[id].log().log_id();
+            let report = ReplicaReport::LogMissing { incarnation };
+            cx.emit(PartitionEffect::ReportToController(*id, log_id, report));
         }
     }
 
@@ -586,6 +608,7 @@ impl Partitions {
     /// Retries failed removals, reclaims preallocated space, and queues the failed logs whose
     /// backoff has elapsed for reopening.
     pub fn maintain_storage(&mut self, cx: &mut Context) {
+        self.report_missing_logs(cx);
         self.advance_move(cx);
         for (id, replica) in &mut self.removing {
             replica.store.log.tick(cx.env.now, cx.disk(*id));
@@ -701,6 +724,7 @@ impl Partitions {
             .iter()
             .chain(scheduler.waiting())
             .chain(moving)
+            .chain(&self.missing)
         {
             invariant!(3, self.get(*id).is_some(), "partition {id} is not open");
         }

@@ -97,6 +97,11 @@ impl ProducerBudget {
         }
     }
 
+    /// Changes [`ProducerLimits::horizon_ms`].
+    pub fn set_horizon(&mut self, horizon_ms: u64) {
+        self.horizon_ms = horizon_ms;
+    }
+
     /// The memory in use and its limit.
     pub fn memory(&self) -> ProducerMemory {
         ProducerMemory {

@@ -145,6 +145,8 @@ pub(crate) struct Cache {
     loaded: BTreeSet<PartitionId>,
     /// No operation is repeated before this time.
     wake_at: Monotonic,
+    /// When the store last returned data.
+    responded_at: Monotonic,
 }
 
 impl Cache {
@@ -162,6 +164,7 @@ impl Cache {
             blocked: BTreeSet::new(),
             loaded: BTreeSet::new(),
             wake_at: Monotonic(0),
+            responded_at: Monotonic(0),
         }
     }
 
@@ -307,6 +310,7 @@ impl Cache {
         self.loading.remove(&load.key);
         let loaded = match result {
             Ok(StoreResponse::Data(bytes)) => {
+                self.responded_at = cx.now;
                 parse(&load, &bytes).map(|content| (content, bytes.len()))
             }
             Err(StoreError::NotFound) => None,
@@ -329,6 +333,11 @@ impl Cache {
         });
         self.insert(load.key, content, bytes, cx.now);
         self.loaded.insert(partition);
+    }
+
+    /// When the store last returned data for a load.
+    pub fn responded_at(&self) -> Monotonic {
+        self.responded_at
     }
 
     /// When [`Self::take_woken`] is due.

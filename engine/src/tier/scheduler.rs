@@ -99,6 +99,11 @@ impl Tier {
         }
     }
 
+    /// Ends a wait for the rate limit, which may have changed.
+    pub fn resume(&mut self, now: Monotonic) {
+        self.pacer.resume(now);
+    }
+
     /// Notes that the core may lead another tiered partition.
     pub fn invalidate(&mut self) {
         self.is_incomplete = true;

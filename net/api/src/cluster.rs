@@ -52,6 +52,10 @@ pub struct Cluster {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub feature_level: u32,
+    /// The brokers that vote in the controller quorum. Empty if they are unknown.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub voters: Vec<u32>,
     pub brokers: Vec<Broker>,
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
@@ -75,6 +79,9 @@ pub struct PartitionCounts {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub misplaced_replicas: u64,
+    /// Partitions that are led outside their topic's `corelog.leader.zone`.
+    #[serde(default)]
+    pub misplaced_leaders: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -98,6 +105,9 @@ pub struct Broker {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub feature_level_max: u32,
+    /// What must happen before the broker can be switched off. Null unless it was decommissioned, and empty once that is complete.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub decommission_waits_for: Option<Vec<String>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +120,9 @@ pub enum BrokerState {
     Cordoned,
     Draining,
     Removed,
+    Drained,
+    Stopping,
+    Demoted,
 }
 
 /// The audit record of a cluster recovery.
@@ -194,6 +207,16 @@ pub enum ClusterChange {
         /// The broker.
         broker: u32,
     },
+    /// Moves all leaders off a broker and keeps them away, also across restarts. Its replicas stay.
+    Drain {
+        /// The broker.
+        broker: u32,
+    },
+    /// Returns the leaders to a drained broker.
+    Undrain {
+        /// The broker.
+        broker: u32,
+    },
     /// Dedicates a broker to the tenants of a pool. Replicas then move to match.
     SetPool {
         /// The broker.
@@ -219,6 +242,18 @@ pub enum ClusterChange {
         survivors: Vec<u32>,
         /// The first offset whose loss is accepted.
         accept_loss_from: u64,
+    },
+    /// Moves replicas until the brokers of each zone and pool are even.
+    Rebalance {},
+    /// Discards the unfinished moves of a rebalance, and suspends automatic rebalancing until the next `rebalance`.
+    CancelRebalance {},
+    /// Adds replicas to all partitions of a topic.
+    RaiseReplication {
+        /// The topic.
+        #[cfg_attr(feature = "openapi", schema(value_type = schema::QualifiedTopicName))]
+        topic: String,
+        /// The new replication factor, at most the number of zones.
+        replication_factor: u8,
     },
 }
 
@@ -287,7 +322,7 @@ pub struct Health {
 }
 
 impl ClusterChange {
-    /// Returns the topic and number of the affected partition, if any.
+    /// Returns the topic and number of the first affected partition, if any.
     pub fn partition(&self) -> Option<(&str, u32)> {
         match self {
             Self::MoveLeader {
@@ -308,9 +343,14 @@ impl ClusterChange {
             | Self::UnsafeRecover {
                 topic, partition, ..
             } => Some((topic, *partition)),
+            Self::RaiseReplication { topic, .. } => Some((topic, 0)),
             Self::Cordon { .. }
             | Self::Uncordon { .. }
+            | Self::Drain { .. }
+            | Self::Undrain { .. }
             | Self::SetPool { .. }
+            | Self::Rebalance {}
+            | Self::CancelRebalance {}
             | Self::Decommission { .. } => None,
         }
     }

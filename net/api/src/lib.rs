@@ -18,6 +18,7 @@
 
 pub mod acls;
 pub mod cluster;
+pub mod config;
 pub mod dead_letters;
 mod field;
 pub mod groups;
@@ -31,6 +32,7 @@ pub mod publish;
 #[cfg(feature = "openapi")]
 pub mod schema;
 pub mod share;
+pub mod rebalance;
 pub mod store;
 pub mod tenants;
 pub mod topics;

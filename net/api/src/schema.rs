@@ -26,7 +26,7 @@ macro_rules! placeholders {
 }
 
 placeholders! {
-    Base64, GroupSettingChanges, GroupSettings, HeaderName, ItemProblemType, LeaseDuration, MessageId, PageSize,
+    Base64, ClusterSettingChanges, GroupSettingChanges, GroupSettings, HeaderName, ItemProblemType, LeaseDuration, MessageId, PageSize,
     PartitionCount, PartitionIndex, PayloadSize, ProblemExtensions, ProblemType, PublishHeaders, QualifiedTopicName,
     QueryHeaders, QuotaChanges, Quotas, Receipts, SessionTimeout, Sha256, TenantName, TopicName, TopicSettingChanges,
     TopicSettings, Uint64, UserName, Weight,

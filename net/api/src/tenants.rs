@@ -122,7 +122,7 @@ pub struct TenantDescription {
     #[serde(flatten)]
     #[cfg_attr(feature = "openapi", schema(inline))]
     pub tenant: Tenant,
-    /// The usage across the cluster, by quota name.
+    /// The usage across the cluster, by quota name. A quota is absent while its usage is unknown.
     pub usage: BTreeMap<String, QuotaUsage>,
 }
 

@@ -1,11 +1,15 @@
 //! `/v1/cluster`: broker status, and admin operations on replica placement and leadership.
 
+use std::collections::BTreeMap;
+
 use corelog_api::cluster as api;
-use corelog_engine::controller::{AdminCommand, misplaced_replicas, missing_replicas};
+use corelog_engine::controller::{
+    AdminCommand, leaders_outside_zone, misplaced_replicas, missing_replicas,
+};
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::recovery::Recovery;
-use corelog_engine::metadata::{Address, Image, Topic};
+use corelog_engine::metadata::{Address, FeatureLevel, Image, Topic};
 use corelog_engine::rejection::Rejection;
 
 use super::HttpResponse;
@@ -19,6 +23,7 @@ pub fn count_partitions(image: &Image, view: &ClusterView) -> PartitionCounts {
     let missing = missing_replicas(image);
     let mut counts = PartitionCounts {
         misplaced_replicas: misplaced_replicas(image) as u64,
+        misplaced_leaders: leaders_outside_zone(image) as u64,
         ..PartitionCounts::default()
     };
     for (id, partition) in image.partitions() {
@@ -27,8 +32,9 @@ pub fn count_partitions(image: &Image, view: &ClusterView) -> PartitionCounts {
         counts.partitions += 1;
         counts.leaderless += u64::from(view.active_leader(image, id, partition).is_none());
         let has_missing_replicas = missing.iter().any(|(missing_id, _)| *missing_id == id);
+        let target = image.replication_target(id.topic).map_or(0, usize::from);
         let is_under_replicated =
-            has_missing_replicas || in_sync.count() < partition.replication_factor();
+            has_missing_replicas || in_sync.count() < partition.replication_factor().max(target);
         counts.under_replicated += u64::from(is_under_replicated);
     }
     counts
@@ -45,7 +51,10 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
             broker if broker.is_decommissioned() => api::BrokerState::Removed,
             broker if broker.fenced => api::BrokerState::Down,
             _ if !view.is_online(image, id) => api::BrokerState::Unreachable,
+            broker if broker.stopping => api::BrokerState::Stopping,
             broker if broker.draining => api::BrokerState::Draining,
+            broker if broker.drained => api::BrokerState::Drained,
+            broker if broker.demotion.is_some() => api::BrokerState::Demoted,
             broker if broker.cordoned => api::BrokerState::Cordoned,
             _ => api::BrokerState::Up,
         }
@@ -55,18 +64,72 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
         http: broker.address("http").map(format_address),
         cores: broker.cores(),
         replicas: broker.replica_count(),
-        leader_count: broker.leader_count(),
+        // Without a controller, the image still names the leaders from before the outage.
+        leader_count: if view.is_online(image, id) {
+            broker.leader_count()
+        } else {
+            0
+        },
+        decommission_waits_for: broker.draining.then(|| decommission_waits(image, view, id)),
         feature_level_max: broker.feature_levels.max.0,
     });
     let body = api::Cluster {
         cluster: cluster.to_owned(),
         controller_id: view.controller.map(BrokerId::get),
         feature_level: image.feature_level().0,
+        voters: view.voters.iter().map(|id| id.get()).collect(),
         brokers: brokers.collect(),
         recoveries: image.recoveries().iter().map(recovery_record).collect(),
         partitions: count_partitions(image, view),
     };
     HttpResponse::json(200, &body)
+}
+
+/// What must happen before the decommissioned broker `id` can be switched off.
+fn decommission_waits(image: &Image, view: &ClusterView, id: BrokerId) -> Vec<String> {
+    let mut waits = Vec::new();
+    if image
+        .broker(id)
+        .is_some_and(|broker| broker.replica_count() > 0)
+    {
+        waits.push(describe_remaining_replicas(image, view, id));
+    }
+    if view.voters.contains(&id) {
+        waits.push(String::from(
+            "another running broker to take over its controller vote",
+        ));
+    } else if view.is_changing_members {
+        waits.push(String::from("the new controller voters to be committed"));
+    }
+    if view.controller.is_none() {
+        waits.push(String::from("a controller to be elected"));
+    } else if view.controller == Some(id) && image.feature_level() >= FeatureLevel::OPERATIONS {
+        // At earlier levels, the voters elect a successor only once the controller has stopped.
+        waits.push(String::from("another broker to become the controller"));
+    }
+    waits
+}
+
+fn describe_remaining_replicas(image: &Image, view: &ClusterView, broker: BrokerId) -> String {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for (id, partition) in image.partitions() {
+        let replicas = || partition.replicas.iter();
+        for replica in replicas().filter(|replica| replica.broker == broker) {
+            let state = match replicas().find(|other| other.replaces == Some(replica.log_id)) {
+                _ if view.active_leader(image, id, partition).is_none() => "without a leader",
+                Some(successor) if view.is_online(image, successor.broker) => "being copied",
+                Some(_) => "assigned to a broker that is down",
+                None if replica.retiring => "kept until the other replicas are in sync",
+                None => "without a destination yet",
+            };
+            *counts.entry(state).or_default() += 1;
+        }
+    }
+    let states: Vec<_> = counts
+        .iter()
+        .map(|(state, count)| format!("{count} {state}"))
+        .collect();
+    format!("its replicas to move ({})", states.join(", "))
 }
 
 /// The audit record of a recovery.
@@ -141,9 +204,23 @@ pub fn admin_command(
                 cordoned: matches!(change, ClusterChange::Cordon { .. }),
             }
         }
+        ClusterChange::Drain { broker: id } | ClusterChange::Undrain { broker: id } => {
+            AdminCommand::Drain {
+                broker: broker(*id),
+                drained: matches!(change, ClusterChange::Drain { .. }),
+            }
+        }
         ClusterChange::SetPool { broker: id, pool } => AdminCommand::SetPool {
             broker: broker(*id),
             pool: pool.clone(),
+        },
+        ClusterChange::Rebalance {} => AdminCommand::Rebalance,
+        ClusterChange::CancelRebalance {} => AdminCommand::CancelRebalance,
+        ClusterChange::RaiseReplication {
+            replication_factor, ..
+        } => AdminCommand::RaiseReplication {
+            topic: resolve_partition(0)?.topic,
+            factor: *replication_factor,
         },
         ClusterChange::Decommission { broker: id } => AdminCommand::Decommission(broker(*id)),
         ClusterChange::UnsafeRecover {

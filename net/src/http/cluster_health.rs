@@ -6,14 +6,14 @@ use corelog_api::cluster::{self as api, HealthStatus};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, PartitionId};
-use corelog_engine::metadata::{Image, Setting, Topic, VoterSet, qualified_name};
+use corelog_engine::metadata::{Image, Setting, Topic, VoterSet, commit_quorum, qualified_name};
 
 use super::HttpResponse;
 use super::cluster::count_partitions;
 
 /// Describes the loss of the quorum. `None` while there is a controller.
 pub fn quorum_problem(view: &ClusterView) -> Option<String> {
-    view.controller.is_none().then(|| match view.voters {
+    view.controller.is_none().then(|| match view.voters.len() {
         0 => String::from("no controller: the state of the quorum is unknown"),
         voters => format!(
             "no controller: quorum lost ({} of {voters} voters reachable)",
@@ -88,6 +88,13 @@ impl ClusterHealth {
             health.add(HealthStatus::Unavailable, problem);
         }
         health.check_brokers(image, view);
+        // A broker that is down explains a weak quorum, and has the remedy.
+        if health.problems.is_empty() {
+            health.check_voters(image, view);
+        }
+        for (id, hazard) in &view.hazards {
+            health.add(HealthStatus::Degraded, format!("broker {id} {hazard}"));
+        }
         health.check_partitions(image, view);
         health
     }
@@ -102,8 +109,16 @@ impl ClusterHealth {
             .brokers()
             .filter(|(_, broker)| !broker.is_decommissioned())
         {
+            if let Some(problem) = view
+                .sickness(id)
+                .filter(|_| !view.unreachable.contains(&id))
+            {
+                self.add(HealthStatus::Degraded, problem);
+                continue;
+            }
             let problem = match view.disk_levels.get(&id) {
                 _ if broker.fenced => "is down",
+                _ if broker.stopping => "is stopping",
                 _ if view.unreachable.contains(&id) => "is unreachable",
                 _ if view.stalled.contains(&id) => "has a core that does not respond",
                 Some(DiskLevel::Full) => "has a full disk",
@@ -112,6 +127,30 @@ impl ClusterHealth {
             };
             self.add(HealthStatus::Degraded, format!("broker {id} {problem}"));
         }
+    }
+
+    /// Reports a quorum that would not survive a restart or a zone failure, although the cluster is large enough.
+    fn check_voters(&mut self, image: &Image, view: &ClusterView) {
+        let staying = || image.brokers().filter(|(_, broker)| !broker.draining);
+        let (voters, reachable) = (view.voters.len(), view.reachable_voters);
+        let quorum = commit_quorum(voters);
+        let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
+        for (id, broker) in staying() {
+            *zones.entry(&broker.zone).or_default() += usize::from(view.voters.contains(&id));
+        }
+        let essential = zones.iter().find(|(_, votes)| voters - **votes < quorum);
+        let problem = if staying().count() >= 3 && reachable <= quorum {
+            format!(
+                "the restart of a voter would lose the controller quorum ({reachable} of {voters} voters reachable)"
+            )
+        } else if let Some((zone, votes)) = essential.filter(|_| zones.len() >= 3) {
+            format!(
+                "the loss of zone {zone} would lose the controller quorum ({votes} of {voters} voters are there)"
+            )
+        } else {
+            return;
+        };
+        self.add(HealthStatus::Degraded, problem);
     }
 
     fn check_partitions(&mut self, image: &Image, view: &ClusterView) {

@@ -444,6 +444,14 @@ routes! {
     list_partitions: GET "/v1/cluster/partitions" => ListPartitions(Page), NO_BODY,
     [query::<Page>().response::<api::cluster::PlacementList>(200).errors(&[503])];
 
+    /// Get the progress of replica balancing.
+    describe_rebalance: GET "/v1/cluster/rebalance" => DescribeRebalance, NO_BODY,
+    [response::<api::rebalance::Rebalance>(200).forwarded()];
+
+    /// Get the moves that a rebalance would make.
+    plan_rebalance: GET "/v1/cluster/rebalance/plan" => PlanRebalance, NO_BODY,
+    [response::<api::rebalance::RebalancePlan>(200).forwarded()];
+
     /// Check the health of the cluster.
     cluster_health: GET "/v1/cluster/health" => ClusterHealth, NO_BODY,
     [response::<api::cluster::ClusterHealth>(200).response::<api::cluster::ClusterHealth>(503)];
@@ -451,6 +459,18 @@ routes! {
     /// Move leaders or replicas, or decommission a broker.
     change_cluster: POST "/v1/cluster/changes" => ChangeCluster, JSON_BODY,
     [request::<api::cluster::ClusterChange>().no_content().forwarded().errors(&[404, 409])];
+
+    /// Describe the settings that can change without a restart.
+    describe_config: GET "/v1/cluster/config" => DescribeConfig, NO_BODY,
+    [response::<api::config::ClusterConfig>(200).errors(&[503])];
+
+    /// Change settings of the cluster or of one broker.
+    change_config: PATCH "/v1/cluster/config" => ChangeConfig, PATCH_BODY,
+    [request::<api::config::ChangeConfigRequest>().response::<api::config::ClusterConfig>(200).forwarded()];
+
+    /// Finalize an upgrade, after which it cannot be rolled back.
+    finalize_upgrade: POST "/v1/cluster/upgrade:finalize" => FinalizeUpgrade, NO_BODY,
+    [response::<api::config::FinalizedUpgrade>(200).forwarded()];
 
     /// List the tiered topics of all clusters in the object store.
     list_stored_topics: GET "/v1/store/topics" => ListStoredTopics(Page), NO_BODY,

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use corelog_engine::controller::TopicChange;
+use corelog_engine::controller::{ConfigDescription, TopicChange};
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::{GroupConfig, ListEdit, SettingDescription, SettingKind, Topic};
+use corelog_engine::metadata::{
+    ConfigSource, GroupConfig, ListEdit, SettingDescription, SettingKind, Topic,
+};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_wire::{
     AlterConfigsResourceResponse, AlterableConfig, DescribeConfigsResource,
@@ -18,11 +20,17 @@ use super::{error_code, error_code_and_message};
 pub const RESOURCE_TOPIC: i8 = 2;
 /// Resource type of a broker.
 pub const RESOURCE_BROKER: i8 = 4;
+/// Resource type of the loggers of a broker (KIP-412).
+const RESOURCE_BROKER_LOGGER: i8 = 8;
 /// Resource type of a group (KIP-848).
 pub const RESOURCE_GROUP: i8 = 32;
 
 /// Config source of a value set explicitly on the topic.
 pub(super) const SOURCE_TOPIC: i8 = 1;
+/// Config source of a value stored for one broker.
+const SOURCE_BROKER: i8 = 2;
+/// Config source of a value stored for all brokers.
+const SOURCE_CLUSTER: i8 = 3;
 /// Config source of a value from the broker's startup configuration.
 const SOURCE_STATIC: i8 = 4;
 /// Config source of a default value.
@@ -75,13 +83,61 @@ pub fn broker_setting(
     }
 }
 
-/// Builds the DescribeConfigs result for a broker.
+/// Builds the DescribeConfigs result for a broker or for the cluster, sorted by name.
 pub fn broker_configs(
     resource: &DescribeConfigsResource,
-    settings: Vec<SettingDescription>,
+    fixed: Vec<SettingDescription>,
+    dynamic: Vec<ConfigDescription>,
     options: DescribeConfigsOptions,
 ) -> DescribeConfigsResult {
-    describe_resource(resource, settings, SOURCE_STATIC, options)
+    let mut result = describe_resource(resource, fixed, SOURCE_STATIC, options);
+    for described in dynamic {
+        if is_requested(resource, described.setting.kafka_name()) {
+            result.configs.push(describe_dynamic(described, options));
+        }
+    }
+    result
+        .configs
+        .sort_unstable_by(|left, right| left.name.as_str().cmp(right.name.as_str()));
+    result
+}
+
+fn describe_dynamic(
+    described: ConfigDescription,
+    options: DescribeConfigsOptions,
+) -> DescribeConfigsResourceResult {
+    let code = |source| match source {
+        ConfigSource::Broker => SOURCE_BROKER,
+        ConfigSource::Cluster => SOURCE_CLUSTER,
+        ConfigSource::Startup => SOURCE_STATIC,
+        ConfigSource::Default => SOURCE_DEFAULT,
+    };
+    let setting = SettingDescription {
+        name: described.setting.kafka_name(),
+        value: described.value,
+        is_default: described.source == ConfigSource::Default,
+        read_only: false,
+        kind: described.setting.kind(),
+        documentation: described.setting.documentation(),
+    };
+    let mut result = describe_setting(setting, code(described.source), options);
+    if options.synonyms {
+        for (source, value) in described.overridden {
+            result.synonyms.push(DescribeConfigsSynonym {
+                name: result.name.clone(),
+                value: Some(value.into()),
+                source: code(source),
+            });
+        }
+    }
+    result
+}
+
+fn is_requested(resource: &DescribeConfigsResource, name: &str) -> bool {
+    match &resource.configuration_keys {
+        Some(keys) if !keys.is_empty() => keys.iter().any(|key| *key == name),
+        _ => true,
+    }
 }
 
 fn describe_resource(
@@ -90,11 +146,9 @@ fn describe_resource(
     source: i8,
     options: DescribeConfigsOptions,
 ) -> DescribeConfigsResult {
-    let is_requested = |setting: &SettingDescription| match &resource.configuration_keys {
-        Some(keys) if !keys.is_empty() => keys.iter().any(|key| *key == setting.name),
-        _ => true,
-    };
-    let requested = settings.into_iter().filter(is_requested);
+    let requested = settings
+        .into_iter()
+        .filter(|setting| is_requested(resource, setting.name));
     DescribeConfigsResult {
         configs: requested
             .map(|setting| describe_setting(setting, source, options))
@@ -158,21 +212,15 @@ fn empty_result(resource: &DescribeConfigsResource) -> DescribeConfigsResult {
     }
 }
 
-/// Checks that resources of this type can be altered.
-///
-/// # Errors
-/// [`Rejection::InvalidRequest`] for any type other than topic and group.
-pub fn check_alterable(resource_type: i8) -> Result<(), DetailedRejection> {
-    let detail = match resource_type {
-        RESOURCE_TOPIC | RESOURCE_GROUP => return Ok(()),
-        RESOURCE_BROKER => {
-            "broker settings cannot be altered at runtime; edit the configuration file and \
-             restart the broker"
-                .into()
-        }
-        other => format!("unsupported config resource type {other}"),
+/// The error for a resource other than a topic, a group or a broker.
+pub fn unsupported_resource(resource_type: i8) -> DetailedRejection {
+    let remedy = if resource_type == RESOURCE_BROKER_LOGGER {
+        "use the broker setting log_level"
+    } else {
+        "only topics, groups and brokers have settings"
     };
-    Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
+    let detail = format!("resource type {resource_type} is not supported; {remedy}");
+    DetailedRejection::new(Rejection::InvalidRequest, detail)
 }
 
 /// Converts AlterConfigs entries to a topic change that resets all other settings to their

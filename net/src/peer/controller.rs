@@ -1,10 +1,10 @@
 //! Messages between brokers and the controller, carried by the consensus group's transport.
 
-use corelog_engine::controller::AdminCommand;
+use corelog_engine::controller::{AdminCommand, RebalancePlan, RebalanceProgress};
 use corelog_engine::encoding;
 use corelog_engine::health::BrokerHealth;
 use corelog_engine::ids::{CoreIndex, LogId, PartitionId};
-use corelog_engine::load::BrokerLoad;
+use corelog_engine::load::{BrokerLoad, LogSizes};
 use corelog_engine::partition::protocol::{ControlRequest, ReplicaReport};
 use corelog_engine::quota::QuotaReport;
 use corelog_engine::rejection::DetailedRejection;
@@ -35,10 +35,26 @@ pub enum ControllerMessage {
     /// To any broker: a request for its health.
     #[n(4)]
     Health,
+    /// Like [`Self::Health`], with the argument of [`BrokerHealth::since`]. Sent only to a broker that has reported a version.
+    #[n(30)]
+    HealthSince(#[n(0)] u64),
+    /// Controller to broker: a request for the sizes of its logs.
+    #[n(35)]
+    LogSizes,
+    /// Broker to controller: a request for the progress of the rebalance.
+    #[n(36)]
+    DescribeRebalance,
+    /// Broker to controller: a request for a dry run of a rebalance.
+    #[n(37)]
+    PlanRebalance,
 }
 
 /// The response to a [`ControllerMessage`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "responses are queued only in encoded form"
+)]
 pub enum ControllerResponse {
     /// The message was received. Contains the responder's wall-clock time.
     #[n(0)]
@@ -56,6 +72,15 @@ pub enum ControllerResponse {
         #[n(1)] Option<QuotaReport>,
         #[n(2)] Option<BrokerLoad>,
     ),
+    /// The sizes of the responding broker's logs, or `None` if a core did not report.
+    #[n(35)]
+    LogSizes(#[n(0)] Option<LogSizes>),
+    /// The progress of the rebalance.
+    #[n(36)]
+    RebalanceProgress(#[n(0)] RebalanceProgress),
+    /// The result of a dry run.
+    #[n(37)]
+    RebalancePlan(#[n(0)] Result<RebalancePlan, DetailedRejection>),
 }
 
 /// Encodes a message.
@@ -165,6 +190,10 @@ pub(super) mod tests {
                 BrokerHealth {
                     disk_level: DiskLevel::Low,
                     has_stalled_core: true,
+                    hazards: Vec::new(),
+                    degraded_version: None,
+                    vitals: None,
+                    demoted: None,
                     degraded: vec![DegradedPartition {
                         partition: PARTITION,
                         epoch: LeaderEpoch(4),

@@ -99,6 +99,7 @@ serviceAccount:
 
 clusterDomain: cluster.local
 # The following values apply to the brokers.
+# The grace period must exceed shutdown_handover_ms (30 s) by at least 30 s.
 terminationGracePeriodSeconds: 120
 priorityClassName: ""
 nodeSelector: {}

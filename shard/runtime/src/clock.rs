@@ -38,6 +38,22 @@ pub fn now() -> Now {
     }
 }
 
+/// Measures how long the machine takes for something. Unlike [`monotonic`], it does not follow the clock of a test.
+#[derive(Clone, Copy, Debug)]
+pub struct Stopwatch(std::time::Instant);
+
+impl Stopwatch {
+    /// Starts measuring.
+    pub fn start() -> Self {
+        Self(std::time::Instant::now())
+    }
+
+    /// The milliseconds since the start.
+    pub fn elapsed_ms(self) -> u32 {
+        u32::try_from(self.0.elapsed().as_millis()).unwrap_or(u32::MAX)
+    }
+}
+
 /// CPU time consumed by this thread, in nanoseconds.
 pub fn thread_cpu_ns() -> u64 {
     cpu_ns(libc::CLOCK_THREAD_CPUTIME_ID)

@@ -65,6 +65,7 @@ pub use file::{DirectFile, SyncMode};
 pub use interrupts::nearest_existing_directory;
 pub use probe::{RingCapabilities, check_io_uring, probe_io_uring};
 pub use ring::active_backend;
+pub use socket::SegmentCounters;
 pub use stream::Stream;
 pub use tcp::{Accepted, BoundAddress, Connector, Listener, SocketOptions};
 pub use tls::advance_handshake;

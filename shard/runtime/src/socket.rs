@@ -84,6 +84,46 @@ impl SocketOptions {
     }
 }
 
+/// The counters of a connection's data segments. They wrap around.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SegmentCounters {
+    /// Segments sent, including retransmissions.
+    pub sent: u32,
+    /// Retransmissions.
+    pub retransmitted: u32,
+    /// Retransmissions that the peer received twice (RFC 2883), so that nothing was lost.
+    pub duplicated: u32,
+}
+
+#[allow(unsafe_code)]
+pub(super) fn segment_counters(socket: &Socket) -> io::Result<SegmentCounters> {
+    // Positions in the kernel's `struct tcp_info`, in words. The definitions of the C libraries end earlier.
+    const TOTAL_RETRANS: usize = 25;
+    const DATA_SEGS_OUT: usize = 39;
+    const DSACK_DUPS: usize = 54;
+    let mut words = [0_u32; DSACK_DUPS + 1];
+    let mut length = size_of_val(&words) as libc::socklen_t;
+    let (descriptor, buffer) = (socket.as_raw_fd(), words.as_mut_ptr().cast());
+    // SAFETY: the kernel writes at most `length` bytes, which is the size of `words`.
+    if unsafe {
+        libc::getsockopt(
+            descriptor,
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            buffer,
+            &raw mut length,
+        )
+    } != 0
+    {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(SegmentCounters {
+        sent: words[DATA_SEGS_OUT],
+        retransmitted: words[TOTAL_RETRANS],
+        duplicated: words[DSACK_DUPS],
+    })
+}
+
 pub(super) fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
     let address = socket.local_addr()?.as_socket();
     address.ok_or_else(|| io::Error::other("socket has no local IP address"))

@@ -127,6 +127,14 @@ impl Stream {
         }
     }
 
+    /// What the connection has sent so far.
+    ///
+    /// # Errors
+    /// Any error from `getsockopt`.
+    pub fn segment_counters(&self) -> io::Result<crate::socket::SegmentCounters> {
+        crate::socket::segment_counters(self.connection.borrow().socket())
+    }
+
     /// The local address.
     ///
     /// # Errors

@@ -4,6 +4,7 @@ use corelog_engine::rejection::DetailedRejection;
 use corelog_net::http::cluster::{ClusterChange, admin_command, cluster_response};
 use corelog_net::http::cluster_health::ClusterHealth;
 use corelog_net::http::placement::placement_response;
+use corelog_net::http::rebalance::{plan_response, progress_response};
 use corelog_net::http::{HttpResponse, Page, Problem};
 
 use super::context::RequestContext;
@@ -25,6 +26,19 @@ pub(super) fn partitions(context: &RequestContext, page: &Page) -> Result<HttpRe
         .service
         .cluster()
         .describe(|image| placement_response(image, &view, page))?)
+}
+
+/// `GET /v1/cluster/rebalance`.
+pub(super) async fn describe_rebalance(context: &RequestContext) -> Result<HttpResponse, Problem> {
+    let progress = context.service.cluster().describe_rebalance().await?;
+    Ok(progress_response(&progress))
+}
+
+/// `GET /v1/cluster/rebalance/plan`.
+pub(super) async fn plan_rebalance(context: &RequestContext) -> Result<HttpResponse, Problem> {
+    let cluster = context.service.cluster();
+    let plan = cluster.plan_rebalance().await?;
+    Ok(cluster.describe(|image| plan_response(&plan, image))?)
 }
 
 /// `GET /v1/cluster/health`.

@@ -24,8 +24,8 @@ use hyper::{Request, Response, StatusCode, Version};
 use super::body::{BodyLimits, ResponseBody};
 use super::context::{RequestContext, UNPAGED_BYTES_MAX};
 use super::{
-    cluster, dead_letters, fetch, groups, health, messages, metrics, offsets, payloads, producers,
-    publish, share, store, tenants, throttle, topics, transactions, users,
+    cluster, config, dead_letters, fetch, groups, health, messages, metrics, offsets, payloads,
+    producers, publish, share, store, tenants, throttle, topics, transactions, users,
 };
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
@@ -118,7 +118,7 @@ pub(super) async fn serve_request(
         api_response,
         reservation,
         id,
-        closes_connection || shard.is_stopping(),
+        closes_connection || shard.is_leaving(),
     );
     response.map(|buffered| response_stream.unwrap_or(buffered))
 }
@@ -310,7 +310,12 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::DeleteUser { user } => users::delete(context, user).await,
         Route::DescribeCluster => cluster::describe(context),
         Route::ListPartitions(page) => cluster::partitions(context, page),
+        Route::DescribeRebalance => cluster::describe_rebalance(context).await,
+        Route::PlanRebalance => cluster::plan_rebalance(context).await,
         Route::ClusterHealth => cluster::health(context),
+        Route::DescribeConfig => config::describe(context),
+        Route::ChangeConfig => config::change(context).await,
+        Route::FinalizeUpgrade => config::finalize_upgrade(context).await,
         Route::ChangeCluster => cluster::change(context).await,
         Route::ListStoredTopics(page) => boxed(|| store::list(context, page)).await,
         Route::CheckStore => boxed(|| store::check(context)).await,

@@ -50,11 +50,14 @@ pub(super) async fn ready(shard: &Shard, service: &Service) -> HttpResponse {
 }
 
 async fn readiness_problem(shard: &Shard, service: &Service) -> Option<String> {
+    if let Some(problem) = shard.cluster_view().sickness(shard.settings().broker) {
+        return Some(problem);
+    }
     let reports = service.cluster().core_reports().await;
     let reports: Vec<CoreReport> = reports.into_iter().map(|(_, report)| report).collect();
     let cores = usize::from(shard.settings().cores);
     let problem = quorum_problem(&shard.cluster_view());
-    problem.or_else(|| not_ready_reason(&reports, cores, shard.is_stopping()))
+    problem.or_else(|| not_ready_reason(&reports, cores, shard.is_leaving()))
 }
 
 fn not_ready_reason(reports: &[CoreReport], cores: usize, is_stopping: bool) -> Option<String> {

@@ -18,6 +18,7 @@
 mod authentication;
 mod body;
 mod cluster;
+mod config;
 mod store;
 mod connection;
 mod console;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_batch::payload::PayloadRef;
-use corelog_engine::ids::TopicId;
+use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::Published;
@@ -92,6 +92,7 @@ pub(super) async fn publish(
         }
     };
     let (service, now, name) = (&context.service, context.shard.now(), topic);
+    context.shard.last_needed_at.set(now.monotonic);
     let writable = service.publisher().topic(name, now.wall)?;
     let (topic, keeps_key_order) = (writable.id, writable.keeps_key_order);
     let mut current = plan_context(writable, now.wall)?;
@@ -99,8 +100,8 @@ pub(super) async fn publish(
         content,
         parameters: parameters.clone(),
     };
-    // Only a topic whose keys may move needs the body again.
-    let may_replan = current.routing.is_some() || keeps_key_order;
+    // Only a topic whose keys or leaders may move needs the body again.
+    let may_replan = current.routing.is_some() || keeps_key_order || !service.is_standalone();
     let retained = may_replan.then(|| source.clone());
     let first = current.clone();
     let planned = offload_if_large(service, source.work(), move || {
@@ -199,6 +200,11 @@ async fn send(
         .partitions()
         .wait_for_leaders(topic, partitions)
         .await;
+    let ids = batches.iter().map(|batch| PartitionId {
+        topic,
+        partition: batch.partition,
+    });
+    let leaders = service.cluster().watch_leaders(ids).await;
     let mut outcomes = vec![Err(Rejection::SlotPaused); batches.len()];
     let mut unsent = Vec::from_iter(0..batches.len());
     // A pause can end between two batches, so with a slot table each partition gets one batch per round.
@@ -248,6 +254,20 @@ async fn send(
                     |other: &mut usize| batches[*other].partition == batches[index].partition;
                 (unsent.extract_if(.., follows)).for_each(|later| outcomes[later] = outcome);
             }
+        }
+    }
+    // A handover is a pause too. A batch is sent again only with all later ones of its partition, which keeps their order.
+    let mut settled = BTreeSet::new();
+    for (index, outcome) in outcomes.iter_mut().enumerate().rev() {
+        let partition = batches[index].partition;
+        if *outcome == Err(Rejection::NotLeader)
+            && planned.routing.is_none()
+            && !settled.contains(&partition)
+            && leaders.has_changed(index).await
+        {
+            *outcome = Err(Rejection::SlotPaused);
+        } else {
+            settled.insert(partition);
         }
     }
     outcomes

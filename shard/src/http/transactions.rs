@@ -221,18 +221,40 @@ async fn write(
         let (first, others): (Vec<_>, Vec<_>) =
             batches.partition(|(_, batch)| seen.insert((batch.topic, batch.partition)));
         for round in [first, others] {
+            let ids = round.iter().map(|(_, batch)| PartitionId {
+                topic: prepared.topics[batch.topic],
+                partition: batch.partition,
+            });
+            let leaders = service.cluster().watch_leaders(ids).await;
             let mut pending = Vec::with_capacity(round.len());
             for (index, batch) in round {
                 consume_budget().await;
                 let target = produce.target(prepared.topics[batch.topic], batch.partition.get())?;
                 let target = target.routed_by(prepared.routings[batch.topic].clone());
                 let bytes = std::mem::take(&mut batch.bytes);
-                let submitted = produce.submit(target.allow_codec_overhead(), bytes, false);
-                pending.push((index, submitted.await.map_err(|error| error.rejection)?));
+                let target = target.allow_codec_overhead();
+                let copy = (!service.is_standalone()).then(|| (target.clone(), bytes.clone()));
+                match produce.submit(target, bytes, false).await {
+                    Err(error) if error.rejection != Rejection::NotLeader => {
+                        return Err(error.rejection.into());
+                    }
+                    submitted => pending.push((index, copy, submitted)),
+                }
             }
             produce.dispatch().await;
-            for (index, pending) in pending {
-                let published = pending.response().await.map_err(|error| error.rejection)?;
+            for (position, (index, copy, submitted)) in pending.into_iter().enumerate() {
+                let mut outcome = async { submitted?.response().await }.await;
+                if outcome
+                    .as_ref()
+                    .is_err_and(|error| error.rejection == Rejection::NotLeader)
+                    && let Some((target, bytes)) = copy
+                    && leaders.has_changed(position).await
+                {
+                    let submitted = produce.submit(target, bytes, false).await;
+                    produce.dispatch().await;
+                    outcome = async { submitted?.response().await }.await;
+                }
+                let published = outcome.map_err(|error| error.rejection)?;
                 first_offsets[index] = published.first_offset;
             }
         }

@@ -69,7 +69,8 @@ async fn requested_topics(call: &Call, request: &MetadataRequest) -> Vec<Metadat
     let listed = request.topics.as_deref().unwrap_or_default();
     let requested = collect_yielding(unique_by(listed, topic_key)).await;
     failover::wait_for_topics(call, requested.iter().copied().map(topic_key)).await;
-    let auto_create = request.allow_auto_topic_creation && call.shard.settings().auto_create_topics;
+    let auto_create =
+        request.allow_auto_topic_creation && call.service.cluster().auto_creates_topics();
     let mut rejections = BTreeMap::new();
     for topic in requested.iter().filter(|_| auto_create) {
         consume_budget().await;

@@ -2,17 +2,19 @@
 
 use corelog_engine::admission::INTERNAL_PREFIX;
 use corelog_engine::catalog::Placement;
-use corelog_engine::controller::{self, BrokerSettings, TopicChange};
-use corelog_engine::ids::TopicId;
-use corelog_engine::limits::INLINE_BYTES_MAX;
-use corelog_engine::metadata::{SettingDescription, SettingKind};
+use corelog_engine::controller::TopicChange;
+use corelog_engine::ids::{BrokerId, TopicId};
+use corelog_engine::limits::{INLINE_BYTES_MAX, OFFSETS_TOPIC_PARTITIONS};
+use corelog_engine::metadata::{
+    ClusterConfigChange, ConfigSource, SettingDescription, SettingKind,
+};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::endpoint::Endpoint;
 use corelog_net::kafka::configs::{
     DescribeConfigsOptions, RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC, alter_configs_change,
-    alter_result, broker_configs, broker_setting, check_alterable, describe_error, group_configs,
-    incremental_alter_configs_change, topic_configs,
+    alter_result, broker_configs, broker_setting, describe_error, group_configs,
+    incremental_alter_configs_change, topic_configs, unsupported_resource,
 };
 use corelog_net::kafka::{EXTERNAL_LISTENER, LISTENER, error_code, reject_duplicates, unique_by};
 use corelog_runtime::tenants::consume_budget;
@@ -69,12 +71,7 @@ fn describe_resource(
             Err(rejection) => Err(rejection.into()),
         },
         RESOURCE_BROKER => describe_broker(call, resource, detail),
-        other => Err(DetailedRejection::new(
-            Rejection::InvalidRequest,
-            format!(
-                "resource type {other} is not supported; only topics, groups and brokers have settings"
-            ),
-        )),
+        other => Err(unsupported_resource(other)),
     };
     described.unwrap_or_else(|rejection| describe_error(resource, &rejection))
 }
@@ -101,12 +98,19 @@ fn describe_broker(
     let settings = call.service.catalog_for(action, |catalog| {
         is_local(catalog.placement()).then(|| broker_settings(call, catalog.placement()))
     })?;
+    let dynamic = |broker| match action {
+        Action::DescribeBrokers => Ok(Vec::new()),
+        _ => call.service.cluster().describe_config(broker),
+    };
     if let Some(settings) = settings {
-        return Ok(broker_configs(resource, settings, detail));
+        let dynamic = dynamic(Some(call.shard.settings().broker))?;
+        return Ok(broker_configs(resource, settings, dynamic, detail));
     }
     if resource.resource_name.is_empty() {
-        // An empty name selects the cluster-wide broker defaults, which cannot be set.
-        return Ok(broker_configs(resource, Vec::new(), detail));
+        // An empty name selects the values that are stored for the cluster (KIP-226).
+        let mut stored = dynamic(None)?;
+        stored.retain(|described| described.source == ConfigSource::Cluster);
+        return Ok(broker_configs(resource, Vec::new(), stored, detail));
     }
     Err(DetailedRejection::new(
         Rejection::InvalidRequest,
@@ -116,22 +120,14 @@ fn describe_broker(
     ))
 }
 
-/// Returns the broker's settings sorted by name. Settings that also exist in Kafka use Kafka's
-/// names.
+/// Returns the broker's read-only settings. Those that also exist in Kafka use Kafka's names.
 fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescription> {
     let settings = call.shard.settings();
     let string_kind = SettingKind::String;
-    let mut defaults = settings.defaults.clone();
     // The cluster may have been created with another value.
-    defaults.coordinator_partitions = placement
+    let coordinators = placement
         .group_coordinators()
-        .unwrap_or(defaults.coordinator_partitions);
-    let mut described = controller::describe_broker(&BrokerSettings {
-        broker: settings.broker,
-        zone: settings.zone.clone(),
-        defaults,
-        auto_create_topics: settings.auto_create_topics,
-    });
+        .unwrap_or(settings.defaults.coordinator_partitions);
     let advertised = |listener| {
         let address = placement.broker(settings.broker)?.address(listener)?;
         Some(Endpoint::from(address).to_string())
@@ -142,7 +138,28 @@ fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescript
         .collect::<Vec<_>>()
         .join(",");
     let http = advertised("http").unwrap_or_default();
-    described.extend([
+    vec![
+        broker_setting(
+            "broker.id",
+            settings.broker.to_string(),
+            SettingKind::Int,
+            "The broker's id within the cluster.",
+        ),
+        broker_setting(
+            "broker.rack",
+            settings.zone.clone(),
+            string_kind,
+            "The broker's zone.",
+        ),
+        SettingDescription {
+            is_default: coordinators == OFFSETS_TOPIC_PARTITIONS,
+            ..broker_setting(
+                "offsets.topic.num.partitions",
+                coordinators.to_string(),
+                SettingKind::Int,
+                "Partition count of the internal offsets topic.",
+            )
+        },
         broker_setting(
             "advertised.listeners",
             kafka,
@@ -179,9 +196,7 @@ fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescript
             string_kind,
             "The directory that stores the logs.",
         ),
-    ]);
-    described.sort_unstable_by_key(|setting| setting.name);
-    described
+    ]
 }
 
 /// AlterConfigs: see [`alter_each`].
@@ -234,7 +249,7 @@ pub(super) async fn incremental_alter_configs(
 }
 
 /// Alters the resources sequentially, each atomically. `resource_key` returns a resource's type and
-/// name, and `change` builds the change. For a group, only its settings are used.
+/// name, and `change` builds the change. For a group or a broker, only its settings are used.
 async fn alter_each<R>(
     call: &Call,
     resources: &[R],
@@ -250,16 +265,22 @@ async fn alter_each<R>(
             uniqueness?;
             if kind == RESOURCE_BROKER {
                 call.service.require_operator()?;
+                let change = without_lists(change(TopicId::default(), resource)?, "broker")?;
+                let change = ClusterConfigChange {
+                    broker: named_broker(call, &name)?,
+                    replaces: change.replaces_settings,
+                    values: change.settings,
+                };
+                return call
+                    .service
+                    .cluster()
+                    .change_config(change, validate_only)
+                    .await;
             }
-            check_alterable(kind)?;
             if kind == RESOURCE_GROUP {
                 call.service
                     .require_group(GroupAccess::AlterConfigs, &name)?;
-                let change = change(TopicId::default(), resource)?;
-                if !change.list_edits.is_empty() {
-                    let detail = "group settings are not lists: they can only be set or deleted";
-                    return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
-                }
+                let change = without_lists(change(TopicId::default(), resource)?, "group")?;
                 return call
                     .service
                     .group_settings()
@@ -270,6 +291,9 @@ async fn alter_each<R>(
                         validate_only,
                     )
                     .await;
+            }
+            if kind != RESOURCE_TOPIC {
+                return Err(unsupported_resource(kind));
             }
             let mut change =
                 call.service
@@ -283,6 +307,35 @@ async fn alter_each<R>(
         responses.push(alter_result(kind, &name, &outcome.await));
     }
     responses
+}
+
+fn without_lists(change: TopicChange, kind: &str) -> Result<TopicChange, DetailedRejection> {
+    if change.list_edits.is_empty() {
+        return Ok(change);
+    }
+    let detail = format!("{kind} settings are not lists: they can only be set or deleted");
+    Err(DetailedRejection::new(Rejection::InvalidConfig, detail))
+}
+
+/// The broker of the node that a resource names, or `None` for the whole cluster.
+fn named_broker(call: &Call, name: &str) -> Result<Option<BrokerId>, DetailedRejection> {
+    if name.is_empty() {
+        return Ok(None);
+    }
+    // Other spellings of an id would pass the check for duplicate resources.
+    let node = name
+        .parse::<i32>()
+        .ok()
+        .filter(|node| node.to_string() == name);
+    match node.and_then(|node| u32::try_from(call.addressing.broker(node)).ok()) {
+        Some(broker) => Ok(Some(BrokerId(broker))),
+        None => {
+            let detail = format!(
+                "\"{name:.100}\" is not a broker id; use an id, or an empty name for the cluster"
+            );
+            Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
+        }
+    }
 }
 
 /// ListConfigResources (KIP-1142): the tenant's topics and configured groups, and the live brokers.

@@ -152,6 +152,12 @@ async fn read_request(
     if connection.shard.is_stopping() {
         return Err(Disconnect::Stopping);
     }
+    // Responses would name former leaders. Clients ask another broker after a disconnect.
+    if connection.shard.has_hung_disk() {
+        return Err(Disconnect::Io(std::io::Error::other(
+            "the broker's disk is hung",
+        )));
+    }
     if !queue.wait_for_capacity(bytes).await {
         return Err(Disconnect::ClientClosed);
     }

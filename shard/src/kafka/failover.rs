@@ -1,10 +1,12 @@
-//! Delays Metadata and FindCoordinator responses while a requested partition is failing over
+//! Delays responses that name a leader while a requested partition is failing over
 //! ([`corelog_engine::failover`]).
 //!
-//! Both run at the head of the connection's queue, so a connection holds one list of partitions at a time.
+//! The waits run at the head of the connection's queue, so a connection holds one list of partitions at a time.
 
 use std::collections::BTreeSet;
 
+use corelog_engine::failover::WINDOW_MS;
+use corelog_engine::time::Monotonic;
 use corelog_net::kafka::TopicKey;
 use corelog_net::kafka::cluster::CoordinatorKind;
 use corelog_runtime::tenants::consume_budget;
@@ -51,4 +53,16 @@ pub(super) async fn wait_for_coordinators(call: &Call, kind: CoordinatorKind, ke
         .cluster()
         .wait_for_failover(partitions, deadline)
         .await;
+}
+
+/// Delays a NOT_LEADER_OR_FOLLOWER until the next leader is ready, for at most the failover window after `since`. Clients follow
+/// a hint with a newer epoch immediately, and otherwise back off.
+pub(super) async fn wait_for_leader(call: &Call, topic: &TopicKey, index: i32, since: Monotonic) {
+    if !call.service.is_standalone()
+        && let Ok(id) = call.service.partitions().find(topic, index)
+    {
+        let cluster = call.service.cluster();
+        // Boxing keeps the state of this rare case out of every request's future.
+        Box::pin(cluster.wait_for_leader_change(id, since.plus_ms(WINDOW_MS))).await;
+    }
 }

@@ -17,6 +17,7 @@ use corelog_wire::{ErrorCode, FetchPartitionData, FetchRequest};
 
 use super::call::{Call, Pending, ResponseAction};
 use super::connection::Connection;
+use super::failover::wait_for_leader;
 use super::fetch_sessions::FetchSessions;
 use super::produce::current_leader;
 use crate::service::{Consumer, Delivery, FetchParameters};
@@ -80,6 +81,7 @@ pub(super) fn fetch(
             return throttled(&call, &sessions, session);
         }
         let mut response = FetchResponseBuilder::new(session.id);
+        let fetched_at = call.shard.now().monotonic;
         for (entry, result) in requested.iter().zip(fetched.partitions) {
             consume_budget().await;
             let data = match result {
@@ -91,6 +93,9 @@ pub(super) fn fetch(
                 }
                 Err(error) => partition_error(entry.index, error.rejection),
             };
+            if data.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
+                wait_for_leader(&call, &entry.topic, entry.index, fetched_at).await;
+            }
             if should_include(&sessions, session, &entry.topic, &data) {
                 let leader = leader_hint(&call, entry, data.error_code);
                 response.add(&entry.topic, data, leader);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::metadata::Leadership;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::time::Now;
+use corelog_engine::time::{Monotonic, Now};
 use corelog_net::kafka::produce::{
     PartitionResult, ProducePlan, check_records, partition_error, partition_success, response,
 };
@@ -17,6 +17,7 @@ use corelog_wire::ErrorCode;
 use super::call::{Call, Disconnect, Pending, ResponseAction};
 use super::client_library::ClientLibrary;
 use super::connection::Connection;
+use super::failover::wait_for_leader;
 use crate::counters::Counter;
 use crate::service::{PendingPublish, Produce, ProduceTarget};
 
@@ -101,7 +102,7 @@ pub(super) async fn produce(
     }
     let library = Rc::clone(&connection.library);
     Ok(Pending::deferred(async move {
-        let action = build_response(&call, acks, topics, submitted, &library).await;
+        let action = build_response(&call, acks, topics, submitted, &library, now.monotonic).await;
         // Releases the memory of recompressed batches.
         drop((admitted, frame));
         action
@@ -135,6 +136,7 @@ async fn build_response(
     topics: Vec<TopicKey>,
     submitted: Vec<PendingPartition>,
     library: &ClientLibrary,
+    received_at: Monotonic,
 ) -> ResponseAction {
     let mut partition_responses = Vec::with_capacity(submitted.len());
     let mut error = None;
@@ -159,6 +161,13 @@ async fn build_response(
         });
         let rejection = outcome.as_ref().err().map(|failure| failure.rejection);
         error = error.or(rejection);
+        // With `acks=0`, only the end of the connection tells the client to move.
+        if rejection == Some(Rejection::NotLeader)
+            && acks != 0
+            && let Some(key) = topics.get(topic)
+        {
+            wait_for_leader(call, key, index, received_at).await;
+        }
         let needs_leader_hint =
             rejection == Some(Rejection::NotLeader) && call.version >= LEADER_TAGS_FROM;
         let leader = topics

@@ -4,19 +4,20 @@ use std::time::Duration;
 
 use corelog_control::QuorumDescription;
 use corelog_engine::catalog::Catalog;
-use corelog_engine::controller::AdminCommand;
-use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};
+use corelog_engine::controller::{AdminCommand, RebalancePlan, RebalanceProgress};
+use corelog_engine::failover::WINDOW_MS;
+use corelog_engine::ids::{BrokerId, CoreIndex, LeaderEpoch, PartitionId};
 use corelog_engine::metadata::Image;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::PartitionDescription;
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::time::Monotonic;
-use corelog_runtime::channel::reply;
+use corelog_runtime::channel::{Reply, reply};
 use corelog_runtime::tenants::retain_yielding;
 use corelog_runtime::{sleep, timeout};
 
 use super::Service;
-use super::routing::fan_out;
+use super::routing::{RETRY_TIMEOUT_MS, fan_out};
 use crate::counters::Counter;
 use crate::mesh::{CoreReport, ToCore, ToSupport};
 
@@ -33,6 +34,46 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy)]
 pub struct Cluster<'a> {
     pub(super) service: &'a Service,
+}
+
+/// The leader epochs of some partitions, from before batches were sent to them.
+pub struct LeaderWatch<'a> {
+    cluster: Cluster<'a>,
+    epochs: Vec<Option<(PartitionId, LeaderEpoch)>>,
+    deadline: Monotonic,
+}
+
+impl LeaderWatch<'_> {
+    /// Whether the partition at `index` gets a new leader from an election that starts within the failover window.
+    /// Only then may the broker repeat a batch after `NotLeader`: a leader also uses that error to make an unknown producer
+    /// resend its batches in order.
+    pub async fn has_changed(&self, index: usize) -> bool {
+        let Some(&Some((id, epoch))) = self.epochs.get(index) else {
+            return false;
+        };
+        let (cluster, shard) = (self.cluster, &self.cluster.service.shard);
+        cluster.wait_for_successor(id, epoch, self.deadline).await;
+        let newest = shard.image(|image| Some(image.partition(id)?.leader_epoch));
+        let deadline = self.deadline.plus_ms(RETRY_TIMEOUT_MS);
+        newest > Some(epoch) && cluster.wait_for_successor(id, epoch, deadline).await
+    }
+}
+
+impl<'a> Cluster<'a> {
+    /// Waits for the current elections of the partitions, and starts to watch for later ones.
+    pub async fn watch_leaders(self, ids: impl Iterator<Item = PartitionId>) -> LeaderWatch<'a> {
+        let shard = &self.service.shard;
+        let ids = Vec::from_iter(ids.filter(|_| !self.service.is_standalone()));
+        if let Some(deadline) = self.failover_deadline() {
+            self.wait_for_failover(ids.clone(), deadline).await;
+        }
+        let epoch = |id| shard.image(|image| Some((id, image.partition(id)?.leader_epoch)));
+        LeaderWatch {
+            cluster: self,
+            epochs: ids.into_iter().map(epoch).collect(),
+            deadline: shard.now().monotonic.plus_ms(WINDOW_MS),
+        }
+    }
 }
 
 impl Cluster<'_> {
@@ -71,6 +112,31 @@ impl Cluster<'_> {
             .shard
             .call_support(ToSupport::DescribeQuorum)
             .await
+    }
+
+    /// The progress of the rebalance, according to the controller.
+    pub async fn describe_rebalance(self) -> Result<RebalanceProgress, DetailedRejection> {
+        self.query_rebalancer(ToSupport::DescribeRebalance).await
+    }
+
+    /// What a rebalance would do.
+    pub async fn plan_rebalance(self) -> Result<RebalancePlan, DetailedRejection> {
+        self.query_rebalancer(ToSupport::PlanRebalance).await
+    }
+
+    async fn query_rebalancer<T: Default>(
+        self,
+        message: fn(Reply<Result<T, DetailedRejection>>) -> ToSupport,
+    ) -> Result<T, DetailedRejection> {
+        let level = corelog_engine::metadata::FeatureLevel::OPERATIONS;
+        let supported = self.describe(|image| image.require_feature_level(level))?;
+        if self.service.is_standalone() {
+            return Ok(T::default());
+        }
+        supported.map_err(|error| {
+            DetailedRejection::new(Rejection::InvalidRequest, error.to_string())
+        })?;
+        self.service.shard.call_support(message).await
     }
 
     /// The offsets and sizes of the visible local replicas that the routing policy reaches.
@@ -126,6 +192,10 @@ impl Cluster<'_> {
         self,
         command: AdminCommand,
     ) -> impl Future<Output = Result<(), DetailedRejection>> {
+        let is_rebalance = matches!(
+            command,
+            AdminCommand::Rebalance | AdminCommand::CancelRebalance
+        );
         let started = self.service.authorize(Action::AlterCluster).map(|()| {
             let (operation, resource) = self.describe_command(&command);
             let message = |reply| ToSupport::AdminCommand(command, reply);
@@ -137,6 +207,8 @@ impl Cluster<'_> {
             let (entry, sent) = started?;
             let result = match sent {
                 Some(sent) => sent.await,
+                // One broker is always even.
+                None if is_rebalance => Ok(()),
                 None => Err(DetailedRejection::new(
                     Rejection::InvalidRequest,
                     "cluster changes are not supported on a standalone broker",
@@ -184,11 +256,24 @@ impl Cluster<'_> {
                 if *cordoned { "cordon" } else { "uncordon" },
                 format!("broker {broker}"),
             ),
+            AdminCommand::Drain { broker, drained } => (
+                if *drained { "drain" } else { "undrain" },
+                format!("broker {broker}"),
+            ),
             AdminCommand::SetPool { broker, pool } => (
                 "set_pool",
                 format!(
                     "broker {broker} to pool {}",
                     pool.as_deref().unwrap_or("(none)")
+                ),
+            ),
+            AdminCommand::Rebalance => ("rebalance", String::from("cluster")),
+            AdminCommand::CancelRebalance => ("cancel_rebalance", String::from("cluster")),
+            AdminCommand::RaiseReplication { topic, factor } => (
+                "raise_replication",
+                format!(
+                    "topic {} to {factor} replicas",
+                    self.service.audit_name(*topic)
                 ),
             ),
             AdminCommand::Decommission(broker) => ("decommission", format!("broker {broker}")),
@@ -221,11 +306,56 @@ impl Cluster<'_> {
         .await
     }
 
-    /// The end of the current failover window, if a broker has just disconnected
+    /// The end of the current failover window, if a broker has just disconnected or an election has started
     /// ([`corelog_engine::failover`]).
     pub fn failover_deadline(self) -> Option<Monotonic> {
         let now = self.service.shard.now().monotonic;
         self.service.shard.failovers.borrow().deadline(now)
+    }
+
+    /// Waits until a leader of an epoch after `epoch` serves the partition. Returns `false` if none does by `deadline`.
+    async fn wait_for_successor(
+        self,
+        id: PartitionId,
+        epoch: LeaderEpoch,
+        deadline: Monotonic,
+    ) -> bool {
+        let shard = &self.service.shard;
+        let established = || shard.image(|image| Some(image.partition(id)?.established_epoch));
+        while established().is_some_and(|established| established <= epoch)
+            && shard.now().monotonic < deadline
+            && !shard.is_stopping()
+        {
+            sleep(FAILOVER_POLL_INTERVAL).await;
+        }
+        established() > Some(epoch)
+    }
+
+    /// After the local replica has rejected a request, waits for the end of a handover or an election, if there is one.
+    pub async fn wait_for_leader_change(self, id: PartitionId, deadline: Monotonic) {
+        let shard = &self.service.shard;
+        shard.last_needed_at.set(shard.now().monotonic);
+        let local_leader = shard.image(|image| {
+            let partition = image.partition(id)?;
+            let leader = image.active_leader(partition)?;
+            let inbox = shard.core_senders().get(usize::from(leader.core.get()))?;
+            (leader.broker == shard.settings().broker).then_some((inbox, partition.leader_epoch))
+        });
+        // Until its election starts, a handover is known only to the leader's core.
+        if let Some((inbox, epoch)) = local_leader {
+            let (sender, receiver) = reply();
+            let remaining = Duration::from_millis(deadline.ms_since(shard.now().monotonic));
+            if !remaining.is_zero()
+                && inbox
+                    .try_send(ToCore::IsHandingOver(id, epoch, sender))
+                    .is_ok()
+                && matches!(timeout(remaining, receiver).await, Some(Ok(true)))
+            {
+                shard.counters.increment(Counter::FailoverWait);
+                self.wait_for_successor(id, epoch, deadline).await;
+            }
+        }
+        self.wait_for_failover(vec![id], deadline).await;
     }
 
     /// Waits until none of the partitions is failing over, or until `deadline`.

@@ -51,6 +51,7 @@ mod transfers;
 mod tenants;
 mod users;
 mod cluster;
+mod config;
 pub mod store;
 mod forwarded;
 

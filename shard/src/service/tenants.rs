@@ -48,7 +48,7 @@ impl Tenants<'_> {
             .registry(|registry| registry.require_tenant(&name).map(read))
     }
 
-    /// A tenant's usage across the cluster. The caller authorizes the request.
+    /// A tenant's usage across the cluster, without the figures that are unknown. The caller authorizes the request.
     pub fn usage(self, tenant: TenantId) -> TenantUsage {
         let view = self.service.shard.quotas.view();
         let quotas = Quota::ALL
@@ -57,10 +57,26 @@ impl Tenants<'_> {
         let mut usage: TenantUsage = quotas
             .map(|quota| (quota, view.cluster.get(tenant, quota)))
             .collect();
-        // The view includes only partitions that have a leader.
-        usage.entry(Quota::Partitions).or_default().used = self.service.shard.image(|image| {
-            let tenant = image.registry().tenant(tenant);
-            tenant.map_or(0, |tenant| image.tenant_partition_count(&tenant.name))
+        let health = self.service.shard.cluster_view();
+        let is_standalone = self.service.is_standalone();
+        self.service.shard.image(|image| {
+            let owner = image.registry().tenant(tenant);
+            let partitions = owner.map_or(0, |owner| image.tenant_partition_count(&owner.name));
+            // The view includes only partitions that have a leader.
+            let reported = std::mem::replace(
+                &mut usage.entry(Quota::Partitions).or_default().used,
+                partitions,
+            );
+            let mut brokers = image.brokers();
+            if reported < partitions
+                && brokers.any(|(_, broker)| broker.fenced && broker.replica_count() > 0)
+            {
+                usage.remove(&Quota::StoredBytes);
+            }
+            // Enforcement keeps the last report of a silent broker, which says nothing about the present.
+            if !health.stalled.is_empty() || !(is_standalone || health.reaches_all_brokers(image)) {
+                usage.retain(|quota, _| *quota == Quota::Partitions);
+            }
         });
         usage
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use corelog_engine::controller::TopicDefaults;
+use corelog_engine::controller::{StartupConfig, TopicDefaults};
 use corelog_engine::ids::BrokerId;
 use corelog_net::http::payloads::UrlSigner;
 use corelog_store::Store;
@@ -37,6 +37,8 @@ pub struct ApiSettings {
     /// How credentials are accepted.
     pub authentication: AuthenticationSettings,
 
+    /// The values of cluster settings with which the broker was started.
+    pub startup_config: StartupConfig,
     /// Default settings for new topics.
     pub defaults: TopicDefaults,
     /// The number of cores of this broker.

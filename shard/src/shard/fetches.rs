@@ -35,7 +35,7 @@ use crate::mesh::Owner;
 const LOSS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long another broker may take to respond after the end of the wait, in milliseconds. This includes loads from the remote tier.
-const RESPONSE_GRACE_MS: u64 = 30_000;
+const RESPONSE_GRACE_MS: u64 = 15_000;
 
 /// The watchers that no fetch is using, each with the end of its last fetch. Consumers that are not members of their group share a key.
 type IdleSessions = RefCell<HashMap<(TenantId, u64), Vec<(FetchWatcher, Monotonic)>>>;

@@ -10,10 +10,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
+use corelog_engine::fetch_interest::WATCH_MS;
 use corelog_engine::ids::PartitionId;
 use corelog_runtime::channel::{LocalReply, LocalReplyReceiver, local_reply};
-use corelog_runtime::spawn_local;
+use corelog_runtime::{spawn_local, timeout};
 
 use super::PendingResponse;
 use crate::mesh::Owner;
@@ -72,7 +74,8 @@ impl ShareWatches {
         self.waiters.borrow_mut().insert(key.clone(), Vec::new());
         let (watches, response) = (Rc::clone(self), send());
         spawn_local(async move {
-            let _ = response.await;
+            // A stalled broker does not respond.
+            timeout(Duration::from_millis(2 * WATCH_MS), response).await;
             let waiters = watches.waiters.borrow_mut().remove(&key);
             debug_assert!(waiters.is_some(), "invariant 1: a watch was not listed");
             watches.log_count.update(|count| count - key.logs.len());

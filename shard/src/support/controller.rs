@@ -15,7 +15,7 @@ use corelog_engine::controller::{
 };
 use corelog_engine::health::Observation;
 use corelog_engine::ids::{BrokerId, IncarnationId};
-use corelog_engine::metadata::MetadataRecord;
+use corelog_engine::metadata::{LeaderExclusion, MetadataRecord};
 use corelog_engine::time::Monotonic;
 use corelog_net::peer::controller::{self, ControllerMessage, ControllerResponse};
 use corelog_runtime::clock;
@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::health_monitor::HealthMonitor;
+use super::rebalance::{SizePoller, report_sizes};
 use super::timer;
 use crate::mesh::{CoreSenders, ToCore};
 use crate::randomness::random_id;
@@ -35,10 +36,16 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const VOTER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Timeout for controller messages other than admin commands.
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for admin commands. Must exceed the controller's own timeout.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// How long a controller that should not lead first completes its transfers of partitions, in milliseconds.
+const RESIGN_DELAY_MS_MAX: u64 = 5_000;
+
+/// Minimum interval between two attempts to pass on the controller, in milliseconds.
+const RESIGN_INTERVAL_MS: u64 = 2_000;
 
 struct ControllerDriver {
     controller: Controller,
@@ -47,6 +54,9 @@ struct ControllerDriver {
     health: HealthMonitor,
     pending_commands: HashMap<u64, oneshot::Sender<Vec<u8>>>,
     next_command_id: u64,
+    sizes: SizePoller,
+    /// The earliest time to pass on the controller, while this broker is excluded from leadership.
+    resign_at: Option<Monotonic>,
 }
 
 /// Drives this broker's controller until the control plane stops.
@@ -69,6 +79,8 @@ pub(crate) async fn run_controller(
         health,
         pending_commands: HashMap::new(),
         next_command_id: 0,
+        sizes: SizePoller::default(),
+        resign_at: None,
     };
     let is_controller = *leader.borrow_and_update() == Some(local_broker);
     driver.step(ControllerEvent::LeadershipChanged(is_controller));
@@ -94,8 +106,15 @@ pub(crate) async fn run_controller(
                 None => return,
             },
             () = sleep_until(deadline) => driver.step(ControllerEvent::Tick),
+            sizes = driver.sizes.polled() => {
+                driver.sizes.plan(&driver.controller, &sizes);
+                driver.step(ControllerEvent::LogSizes(sizes));
+            }
             _ = voter_checks.tick() => {
+                driver.sizes.poll_if_due(&driver.controller, &driver.control);
                 driver.rebalance_voters();
+                driver.resign_if_excluded(local_broker);
+                driver.step(ControllerEvent::Vitals(driver.health.vitals.of_cluster()));
                 if driver.controller.is_active() {
                     driver.step(ControllerEvent::Load(driver.health.cluster_load()));
                 }
@@ -115,6 +134,26 @@ async fn sleep_until(deadline: Option<Monotonic>) {
 }
 
 impl ControllerDriver {
+    /// Passes the leadership of the metadata quorum to another voter if this broker should not lead.
+    fn resign_if_excluded(&mut self, local_broker: BrokerId) {
+        let broker = self.controller.image().broker(local_broker);
+        let Some(exclusion) = broker.and_then(|broker| broker.leader_exclusion()) else {
+            self.resign_at = None;
+            return;
+        };
+        let now = clock::monotonic();
+        let mut due = *self.resign_at.get_or_insert(now);
+        // A sick controller would slow the transfers down more than their interruption does.
+        if self.controller.is_moving_leaders() && exclusion != LeaderExclusion::Demoted {
+            due = due.plus_ms(RESIGN_DELAY_MS_MAX);
+        }
+        if self.controller.is_active() && due <= now {
+            self.resign_at = Some(now.plus_ms(RESIGN_INTERVAL_MS));
+            let control = self.control.clone();
+            tokio::spawn(async move { control.transfer_leadership().await });
+        }
+    }
+
     /// Selects the most fault-tolerant set of voters for the metadata quorum.
     fn rebalance_voters(&self) {
         if self.controller.is_active() {
@@ -191,9 +230,18 @@ impl ControllerDriver {
         (broker, incarnation): (BrokerId, IncarnationId),
         reply: oneshot::Sender<Vec<u8>>,
     ) {
-        if message == ControllerMessage::Health {
+        let known = match message {
+            ControllerMessage::HealthSince(version) => Some(version),
+            _ => None,
+        };
+        if message == ControllerMessage::Health || known.is_some() {
             let is_for_controller = *self.control.leader().borrow() == Some(broker);
-            return respond(Some(reply), &self.health.response(is_for_controller));
+            return respond(Some(reply), &self.health.response(is_for_controller, known));
+        }
+        if message == ControllerMessage::LogSizes {
+            let disk = *self.health.disk_space.borrow();
+            tokio::spawn(report_sizes(self.cores.clone(), disk, reply));
+            return;
         }
         if let ControllerMessage::Request(core, partition, request) = message {
             if let Some(core) = self.cores.get(usize::from(core.get())) {
@@ -212,6 +260,14 @@ impl ControllerDriver {
             return respond(Some(reply), &ControllerResponse::NotController);
         }
         let event = match message {
+            ControllerMessage::DescribeRebalance => {
+                let progress = self.controller.rebalance_progress().unwrap_or_default();
+                return respond(
+                    Some(reply),
+                    &ControllerResponse::RebalanceProgress(progress),
+                );
+            }
+            ControllerMessage::PlanRebalance => return self.sizes.request_plan(reply),
             ControllerMessage::AdminCommand(command) => {
                 let id = self.next_command_id;
                 self.next_command_id += 1;
@@ -233,7 +289,7 @@ impl ControllerDriver {
     }
 }
 
-fn respond(reply: Option<oneshot::Sender<Vec<u8>>>, response: &ControllerResponse) {
+pub(super) fn respond(reply: Option<oneshot::Sender<Vec<u8>>>, response: &ControllerResponse) {
     // The caller may have timed out.
     if let Some(reply) = reply {
         let _ = reply.send(controller::encode_response(response));
@@ -254,7 +310,7 @@ pub(crate) async fn send_to_broker(
     message: ControllerMessage,
 ) -> Option<ControllerResponse> {
     let timeout = match message {
-        ControllerMessage::AdminCommand(_) => ADMIN_TIMEOUT,
+        ControllerMessage::AdminCommand(_) | ControllerMessage::PlanRebalance => ADMIN_TIMEOUT,
         _ => MESSAGE_TIMEOUT,
     };
     let bytes = controller::encode(&message);

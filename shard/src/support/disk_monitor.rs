@@ -1,12 +1,13 @@
 //! Monitors free disk space and the existence of the data directory.
 
-use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use corelog_control::ControlError;
 use corelog_engine::broker::DiskThresholds;
 use corelog_engine::disk::DiskLevel;
+use corelog_engine::load::DiskSpace;
+use corelog_runtime::directory::space_blocking;
 use tokio::sync::watch;
 
 use super::SupportOptions;
@@ -43,14 +44,16 @@ pub(super) async fn watch_space(
     loop {
         let mut interval = CHECK_INTERVAL;
         // A failed check does not mean that the disk is full, so it keeps the current level.
-        if let Ok(free) = free_bytes(&options.data_dir) {
+        if let Ok(space) = space_blocking(&options.data_dir) {
+            let free = space.available_bytes;
             health
                 .quotas
                 .state()
                 .set_disk_pressure(thresholds.pressure(free));
-            health
-                .spare_bytes
-                .send_replace(free.saturating_sub(thresholds.low_free_bytes));
+            health.disk_space.send_replace(DiskSpace {
+                capacity_bytes: space.total_bytes,
+                spare_bytes: free.saturating_sub(thresholds.low_free_bytes),
+            });
             let new_level = thresholds.level(level, free);
             if std::mem::replace(&mut level, new_level) != new_level {
                 tracing::warn!(
@@ -95,8 +98,4 @@ pub(super) async fn wait_for_directory_removal(data_dir: &Path) -> ControlError 
         "{} was removed while the broker was running",
         data_dir.display()
     ))
-}
-
-fn free_bytes(path: &Path) -> io::Result<u64> {
-    corelog_runtime::directory::space_blocking(path).map(|space| space.available_bytes)
 }

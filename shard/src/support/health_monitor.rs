@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use corelog_control::Control;
 use corelog_engine::health::{
-    BrokerHealth, CONTACT_TIMEOUT_MS, ClusterView, HealthTracker, Observation,
+    BrokerHealth, CONTACT_TIMEOUT_MS, ClusterView, HAZARDS_MAX, HealthTracker, Observation,
 };
 use corelog_engine::ids::{BrokerId, CoreIndex};
-use corelog_engine::load::{BrokerLoad, ClusterLoad, LEADERS_REPORTED_MAX};
-use corelog_engine::metadata::BROKERS_MAX;
+use corelog_engine::load::{BrokerLoad, ClusterLoad, DiskSpace, LEADERS_REPORTED_MAX};
+use corelog_engine::metadata::{BROKERS_MAX, FeatureLevel};
 use corelog_engine::time::Monotonic;
 use corelog_net::http::cluster_health::quorum_problem;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
@@ -22,9 +22,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::controller::send_to_broker;
+use super::preflight::Findings;
 use super::quotas::QuotaDriver;
 use super::timer;
+use super::vitals::VitalsMonitor;
 use crate::mesh::{CoreSenders, ToCore};
+use crate::randomness::random_id;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -36,9 +39,10 @@ pub(crate) struct HealthMonitor {
     broker: BrokerId,
     /// The recent load reports, with the times of their arrival.
     loads: watch::Sender<BTreeMap<BrokerId, (Monotonic, BrokerLoad)>>,
-    /// See [`BrokerLoad::spare_bytes`].
-    pub(super) spare_bytes: watch::Sender<u64>,
+    pub(super) disk_space: watch::Sender<DiskSpace>,
+    pub(super) findings: watch::Sender<Findings>,
     pub(super) quotas: QuotaDriver,
+    pub(super) vitals: VitalsMonitor,
 }
 
 impl HealthMonitor {
@@ -51,8 +55,10 @@ impl HealthMonitor {
             local,
             broker,
             loads: watch::Sender::new(BTreeMap::new()),
-            spare_bytes: watch::Sender::new(0),
+            disk_space: watch::Sender::new(DiskSpace::default()),
+            findings: watch::Sender::new(Findings::default()),
             quotas: QuotaDriver::new(cores.len()),
+            vitals: VitalsMonitor::default(),
         };
         tokio::spawn(
             monitor
@@ -64,7 +70,11 @@ impl HealthMonitor {
     }
 
     /// The response to a peer's poll. Only the controller needs the load of each partition.
-    pub(crate) fn response(&self, is_for_controller: bool) -> ControllerResponse {
+    pub(crate) fn response(
+        &self,
+        is_for_controller: bool,
+        known: Option<u64>,
+    ) -> ControllerResponse {
         let report = self.quotas.state().report(clock::monotonic());
         let loads = self.loads.borrow();
         let mut load = loads.get(&self.broker).map(|(_, load)| load.clone());
@@ -72,7 +82,10 @@ impl HealthMonitor {
             load.leaders.clear();
             load.followers.clear();
         }
-        ControllerResponse::Health(self.local.borrow().clone(), Some(report), load)
+        let mut health = self.local.borrow().since(known);
+        // A core that does not respond delays the local poll.
+        health.vitals = health.vitals.and(self.vitals.of_broker(self.broker));
+        ControllerResponse::Health(health, Some(report), load)
     }
 
     /// The load of the brokers that have reported recently.
@@ -130,19 +143,42 @@ impl HealthMonitor {
                 }
             }
             self.quotas.tick(&control, broker, &cores);
-            load.spare_bytes = *self.spare_bytes.borrow();
+            load.spare_bytes = self.disk_space.borrow().spare_bytes;
             self.record_load(broker, (!health.has_stalled_core).then_some(load));
+            control.read(|image| {
+                if image.feature_level() >= FeatureLevel::OPERATIONS {
+                    health.assign_version(
+                        &collected.borrow(),
+                        u128::from_le_bytes(random_id()) as u64,
+                    );
+                    let demoted: BTreeMap<_, _> = image.demotions().collect();
+                    health.demoted = (!demoted.is_empty()).then_some(demoted);
+                    health.vitals = self.vitals.of_broker(broker);
+                }
+            });
+            health.hazards = self
+                .findings
+                .borrow()
+                .describe()
+                .take(HAZARDS_MAX)
+                .collect();
             collected.send_replace(health.clone());
             self.observe(broker, Observation::Health(health)).await;
             timer::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn poll_peer(self, control: Control, peer: BrokerId) {
+    async fn poll_peer(self, control: Control, peer: BrokerId, known: Option<u64>) {
+        let request = known.map_or(ControllerMessage::Health, ControllerMessage::HealthSince);
         if let Some(ControllerResponse::Health(health, report, load)) =
-            send_to_broker(control, peer, ControllerMessage::Health).await
+            send_to_broker(control, peer, request).await
         {
             self.record_load(peer, load);
+            if let Some(vitals) = &health.vitals
+                && vitals.loss_permille.len() <= BROKERS_MAX
+            {
+                self.vitals.record_broker(peer, vitals.clone());
+            }
             self.quotas
                 .state()
                 .on_report(peer, report.unwrap_or_default(), clock::monotonic());
@@ -161,11 +197,13 @@ impl HealthMonitor {
         let mut published = Arc::new(ClusterView::default());
         let mut next_poll = clock::monotonic();
         let mut is_poll_due = true;
+        let mut is_changing_members = false;
         loop {
             let now = clock::monotonic();
             if is_poll_due {
                 next_poll = timer::after(POLL_INTERVAL);
                 let members = control.members();
+                is_changing_members = control.is_changing_members();
                 tracker.set_members(members.iter().map(|(id, _, votes)| (*id, *votes)), now);
                 // A standalone broker sends no heartbeats.
                 if *control.leader().borrow() == Some(broker) {
@@ -178,10 +216,15 @@ impl HealthMonitor {
                     );
                 }
                 for (peer, ..) in members.into_iter().filter(|(id, ..)| *id != broker) {
-                    tokio::spawn(self.clone().poll_peer(control.clone(), peer));
+                    tokio::spawn(self.clone().poll_peer(
+                        control.clone(),
+                        peer,
+                        tracker.known_version(peer),
+                    ));
                 }
             }
-            let view = tracker.view(now);
+            let mut view = tracker.view(now);
+            view.is_changing_members = is_changing_members;
             if view != *published {
                 log_changes(&published, &view, &control);
                 published = Arc::new(view);
@@ -207,6 +250,13 @@ impl HealthMonitor {
 
 fn log_changes(old: &ClusterView, new: &ClusterView, control: &Control) {
     for (broker, address, _) in control.members() {
+        match (old.sickness(broker), new.sickness(broker)) {
+            (old, Some(problem)) if old.as_ref() != Some(&problem) => tracing::warn!("{problem}"),
+            (Some(_), None) if new.controller.is_some() => {
+                tracing::info!("broker {broker} is no longer reported as sick")
+            }
+            _ => {}
+        }
         match (
             old.unreachable.contains(&broker),
             new.unreachable.contains(&broker),

@@ -1,13 +1,47 @@
-//! Logs changes to brokers, topics, leaders and replicas as this broker applies them.
+//! Logs changes to brokers, topics, leaders, replicas and settings as this broker applies them, and keeps the log filter current.
 
 use corelog_control::Subscription;
-use corelog_engine::ids::{PartitionId, TopicId};
-use corelog_engine::metadata::{Applied, Image, MetadataRecord, Partition};
+use corelog_engine::ids::{BrokerId, PartitionId, TopicId};
+use corelog_engine::metadata::{Applied, ClusterSetting, Image, MetadataRecord, Partition};
+
+/// Connects the setting `log_level` to the log of the process.
+#[derive(Clone, Debug)]
+pub struct LogFilter {
+    /// The filter that applies while the setting has no stored value.
+    pub startup: String,
+    /// Replaces the filter.
+    pub install: fn(&str),
+}
+
+impl Default for LogFilter {
+    fn default() -> Self {
+        Self {
+            startup: ClusterSetting::LogLevel.default_value(),
+            install: |_| {},
+        }
+    }
+}
+
+impl LogFilter {
+    fn update(&self, image: &Image, broker: BrokerId) {
+        let stored: Option<String> = image.config_of(broker).get(ClusterSetting::LogLevel);
+        (self.install)(stored.as_ref().unwrap_or(&self.startup));
+    }
+}
 
 /// Runs until the control plane stops. Records that were rejected or changed nothing are not logged.
-pub(super) async fn log_events(mut subscription: Subscription) {
+pub(super) async fn log_events(
+    mut subscription: Subscription,
+    broker: BrokerId,
+    filter: LogFilter,
+) {
+    filter.update(&subscription.image, broker);
     while let Some(entry) = subscription.records.recv().await {
         if let Ok(applied) = subscription.image.apply(&entry.record) {
+            if let MetadataRecord::ClusterConfigChanged(change) = &entry.record {
+                filter.update(&subscription.image, broker);
+                tracing::info!("settings changed: {change}");
+            }
             log_event(&subscription.image, &entry.record, applied);
         }
     }
@@ -18,12 +52,22 @@ fn log_event(image: &Image, record: &MetadataRecord, applied: Applied) {
         Applied::Several(parts) => parts
             .into_iter()
             .for_each(|part| log_event(image, record, part)),
+        Applied::FeatureLevel(level) => {
+            tracing::info!("upgrade finalized at feature level {level}")
+        }
         Applied::BrokerStarted(id) => tracing::info!("broker {id} started"),
         Applied::Broker(id) => match (record, image.broker(id)) {
             (MetadataRecord::BrokerFenced { fenced: true, .. }, _) => {
                 tracing::warn!("broker {id} is down: its controller session ended");
             }
             (MetadataRecord::BrokerFenced { .. }, _) => tracing::info!("broker {id} is up again"),
+            // The health monitor logs it, also on a broker that cannot apply the record.
+            (MetadataRecord::BrokerDemoted { .. }, _) => {}
+            (MetadataRecord::BrokerStopping { .. }, _) => tracing::info!("broker {id} is stopping"),
+            (MetadataRecord::BrokerDrained { drained, .. }, _) => {
+                let state = if *drained { "drained" } else { "undrained" };
+                tracing::info!("broker {id} is {state}");
+            }
             (_, Some(broker)) => {
                 let (zone, cordoned, draining) = (&broker.zone, broker.cordoned, broker.draining);
                 tracing::info!(zone, cordoned, draining, "broker {id} registration updated");

@@ -14,6 +14,7 @@ use std::time::Duration;
 use corelog_net::auth::token::{KEY_SET_BYTES_MAX, TokenPolicy, TokenValidator};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use tokio::sync::watch;
 use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
@@ -46,12 +47,15 @@ pub struct OauthOptions {
 
 /// A handle to the thread, which exits when the last handle is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct KeyReloader(SyncSender<()>);
+pub(crate) struct KeyReloader {
+    requests: SyncSender<()>,
+    last_load: watch::Receiver<Result<(), String>>,
+}
 
 impl KeyReloader {
     /// Requests a reload, unless one is already pending.
     pub fn request(&self) {
-        let _ = self.0.try_send(());
+        let _ = self.requests.try_send(());
     }
 }
 
@@ -75,14 +79,41 @@ pub(crate) fn start(
         loader.load()?;
     }
     let (sender, requests) = sync_channel(1);
+    let (outcomes, last_load) = watch::channel(Ok(()));
     thread::Builder::new()
         .name("jwks".into())
-        .spawn(move || loader.run(&requests, &cores))?;
-    Ok(KeyReloader(sender))
+        .spawn(move || loader.run(&requests, &cores, &outcomes))?;
+    Ok(KeyReloader {
+        requests: sender,
+        last_load,
+    })
+}
+
+/// Checks that a starting broker would get the keys. For a URL, this is the result of the last download by `reloader`.
+pub(super) fn check(
+    options: &OauthOptions,
+    reloader: Option<&KeyReloader>,
+) -> Result<(), Box<dyn Error>> {
+    if !options.jwks.starts_with("https://") {
+        let loader = KeyLoader {
+            options: options.clone(),
+            https: None,
+        };
+        return loader.load().map(drop);
+    }
+    if options.jwks_ca_file.is_some() {
+        https_client(options)?;
+    }
+    Ok(reloader.map_or(Ok(()), |reloader| reloader.last_load.borrow().clone())?)
 }
 
 impl KeyLoader {
-    fn run(&self, requests: &Receiver<()>, cores: &CoreSenders) {
+    fn run(
+        &self,
+        requests: &Receiver<()>,
+        cores: &CoreSenders,
+        outcomes: &watch::Sender<Result<(), String>>,
+    ) {
         loop {
             let mut interval = Duration::from_millis(self.options.jwks_refresh_ms);
             let loaded = self.load().map(Arc::new);
@@ -96,6 +127,7 @@ impl KeyLoader {
                     interval = interval.min(RETRY_INTERVAL);
                 }
             }
+            let _ = outcomes.send(loaded.as_ref().map(|_| ()).map_err(ToString::to_string));
             let validator = loaded.ok();
             for core in cores {
                 let _ =

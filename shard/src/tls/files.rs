@@ -80,6 +80,25 @@ pub(crate) struct TlsFiles {
 impl TlsFiles {
     /// Loads the files. `peer_host` is the host advertised to other brokers, or `None` for a standalone broker.
     pub(crate) fn load(options: &TlsOptions, peer_host: Option<String>) -> Result<Self, String> {
+        let has_certificate = options.certificate_file.is_some();
+        if has_certificate && options.mode == TlsMode::Off {
+            tracing::warn!(
+                "client connections are not encrypted: tls_certificate_file is set, but tls = off"
+            );
+        }
+        let has_peer_certificate = has_certificate || options.peer_certificate_file.is_some();
+        if peer_host.is_some() && has_peer_certificate && options.peer_mode == PeerTlsMode::Off {
+            tracing::warn!("connections between brokers are not encrypted: peer_tls = off");
+        }
+        Self::read(options, peer_host)
+    }
+
+    /// Checks that [`Self::load`] would succeed now.
+    pub(crate) fn check(options: &TlsOptions, peer_host: Option<String>) -> Result<(), String> {
+        Self::read(options, peer_host).map(drop)
+    }
+
+    fn read(options: &TlsOptions, peer_host: Option<String>) -> Result<Self, String> {
         options.check()?;
         let TlsOptions {
             mode,
@@ -95,14 +114,6 @@ impl TlsFiles {
         let peer_pair = file("peer_tls_certificate_file", &options.peer_certificate_file)
             .zip(file("peer_tls_key_file", &options.peer_key_file))
             .or_else(|| pair.clone());
-        if pair.is_some() && mode == TlsMode::Off {
-            tracing::warn!(
-                "client connections are not encrypted: tls_certificate_file is set, but tls = off"
-            );
-        }
-        if peer_host.is_some() && peer_pair.is_some() && peer_mode == PeerTlsMode::Off {
-            tracing::warn!("connections between brokers are not encrypted: peer_tls = off");
-        }
         let client = pair
             .filter(|_| mode != TlsMode::Off)
             .map(|(certificate, key)| {

@@ -76,7 +76,9 @@ pub fn run(arguments: &FaultsArguments, output: &Output) -> Result<(), Failure> 
     }
     let options = FaultOptions {
         rows: if arguments.rows.is_empty() {
-            ROWS.iter().collect()
+            ROWS.iter()
+                .filter(|row| arguments.soak.is_none() || row.is_repeatable())
+                .collect()
         } else {
             arguments.rows.clone()
         },

@@ -52,8 +52,10 @@ pub(super) fn wait(connection: &ConnectionArguments, output: &Output) -> Result<
 /// Returns a reason why stopping a broker is unsafe, according to the control plane.
 fn first_problem(status: &Cluster) -> Option<String> {
     let mut brokers = status.brokers.iter();
-    if let Some(broker) = brokers.find(|broker| broker.state == BrokerState::Down) {
-        return Some(format!("broker {} is down", broker.id));
+    if let Some(broker) = brokers
+        .find(|broker| broker.state == BrokerState::Down || broker.state == BrokerState::Stopping)
+    {
+        return Some(format!("broker {} is {}", broker.id, broker.state));
     }
     let counts = status.partitions;
     if status.controller_id.is_none() {

@@ -214,6 +214,13 @@ fn format_lag(description: &GroupDescription) -> String {
     if description.positions.is_empty() {
         return "no committed offsets".to_owned();
     }
+    if description
+        .positions
+        .iter()
+        .all(|position| position.lag_records.is_none())
+    {
+        return "lag unknown (the partitions are unavailable)".to_owned();
+    }
     let details = &description.details;
     let mut text = pluralize(description.lag_records as u64, "record", "records") + " behind";
     if description.lag_records > 0 {

@@ -1,6 +1,7 @@
 //! Validation of topic names and configs, and the resulting error messages.
 
 use corelog_harness::kafka::Connection;
+use corelog_shard::ClusterSetting;
 use corelog_steps::kafka::create_topic;
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterableConfig, DescribeConfigsRequest,
@@ -70,7 +71,7 @@ fn describe_broker(kafka: &mut Connection, name: &str) -> DescribeConfigsResult 
 }
 
 #[test]
-fn broker_configs_are_read_only() {
+fn startup_settings_of_a_broker_are_read_only() {
     let mut fixture = Fixture::start();
     let kafka = &mut fixture.kafka;
     let reported = describe_broker(kafka, "1");
@@ -81,9 +82,14 @@ fn broker_configs_are_read_only() {
     };
     assert_eq!(value("broker.id"), Some("1".into()));
     assert_eq!(value("auto.create.topics.enable"), Some("true".into()));
-    assert_eq!(value("log.retention.ms"), Some("604800000".into()));
+    assert_eq!(value("log.retention.ms"), Some("86400000".into()));
     assert!(value("log.dirs").is_some_and(|directory| directory.starts_with('/')));
-    assert!(reported.configs.iter().all(|config| config.read_only));
+    for config in &reported.configs {
+        assert_eq!(
+            config.read_only,
+            ClusterSetting::find(&config.name).is_err()
+        );
+    }
     assert_eq!(
         describe_broker(kafka, "7").error_code,
         ErrorCode::INVALID_REQUEST
@@ -94,7 +100,7 @@ fn broker_configs_are_read_only() {
             resource_type: BROKER_RESOURCE,
             resource_name: "1".into(),
             configs: vec![IncrementalAlterableConfig {
-                name: "log.retention.ms".into(),
+                name: "log.dirs".into(),
                 config_operation: 0,
                 value: Some("1".into()),
             }],
@@ -106,7 +112,7 @@ fn broker_configs_are_read_only() {
             resource_type: BROKER_RESOURCE,
             resource_name: "1".into(),
             configs: vec![AlterableConfig {
-                name: "log.retention.ms".into(),
+                name: "log.dirs".into(),
                 value: Some("1".into()),
             }],
         }],
@@ -117,7 +123,7 @@ fn broker_configs_are_read_only() {
         kafka.request(&replacement, 2).unwrap().responses.remove(0),
     ];
     for rejected in rejections {
-        assert_eq!(rejected.error_code, ErrorCode::INVALID_REQUEST);
+        assert_eq!(rejected.error_code, ErrorCode::INVALID_CONFIG);
         let reported = rejected.error_message.unwrap();
         assert!(reported.contains("configuration file"), "{}", &*reported);
     }

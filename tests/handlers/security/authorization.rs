@@ -324,6 +324,22 @@ fn audit_entries_describe_list_edits_replacements_and_acls() {
 }
 
 #[test]
+fn changes_of_cluster_settings_are_audited() {
+    let secured = Setup::standalone().start();
+    let change = json!({ "settings": { "log.retention.ms": "60000", "topics_max": null } });
+    secured.change("PATCH", "/v1/cluster/config", &change);
+    secured.change("POST", "/v1/cluster/upgrade:finalize", &json!(null));
+    let resource = "cluster, default_retention_ms=60000, topics_max=default";
+    assert_audited(
+        &secured,
+        &[
+            json!({ "operation": "alter_config", "resource": resource, "outcome": "success" }),
+            json!({ "operation": "finalize_upgrade", "outcome": "success" }),
+        ],
+    );
+}
+
+#[test]
 fn errors_name_the_required_role_and_the_topics_to_delete() {
     let secured = two_tenants(Setup::standalone());
     secured.create_user("shop", "bob", "user");

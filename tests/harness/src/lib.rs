@@ -9,6 +9,7 @@ pub mod crash;
 pub mod http;
 pub mod issuer;
 pub mod kafka;
+pub mod loop_disk;
 pub mod message_api;
 pub mod network;
 pub mod object_store;

@@ -131,6 +131,14 @@ impl Network {
         self.drop_packets(from, to, "")
     }
 
+    /// Drops a random `percent` of the packets from host `from` to host `to`.
+    ///
+    /// # Errors
+    /// See [`Network::block`].
+    pub fn lose_packets(&self, from: usize, to: usize, percent: u32) -> io::Result<()> {
+        self.drop_packets(from, to, &format!("numgen random mod 100 < {percent}"))
+    }
+
     /// Drops packets between two hosts in both directions.
     ///
     /// # Errors

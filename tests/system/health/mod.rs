@@ -3,7 +3,9 @@
 //! Each test lists its requirements (promtool, root, FUSE) in its `#[ignore]` attribute.
 
 mod alerts;
+mod hazards;
 mod series;
+mod sick_brokers;
 
 use std::process::Command;
 
@@ -145,6 +147,34 @@ fn assert_quorum_lost(broker: &Broker) {
     wait_for_metric(broker, "corelog_controller_active", 0);
     wait_for_metric(broker, "corelog_cluster_offline_brokers", 2);
     wait_for_log(broker, "no controller: quorum lost");
+}
+
+#[test]
+fn usage_is_unknown_without_a_quorum() {
+    let mut zones = TestCluster::start().unwrap();
+    zones.create_topic(TOPIC, 3).unwrap();
+    let usage = |broker: &Broker| cli(&[broker], "tenant describe default").1["usage"].take();
+    wait::until("another broker reports traffic", || {
+        let mut http = zones.brokers[1].http().unwrap();
+        message_api::publish(&mut http, TOPIC, &[("key", "value"); 50]).is_ok()
+            && usage(&zones.brokers[0])["ingress_messages_per_s"]["used"].as_u64() > Some(0)
+    });
+    for broker in &mut zones.brokers[1..] {
+        broker.kill9().unwrap();
+    }
+    wait::for_state(
+        || usage(&zones.brokers[0]),
+        |usage| {
+            usage
+                .as_object()
+                .is_some_and(|known| known.keys().eq(["partitions"]))
+        },
+    );
+    zones.start_stopped().unwrap();
+    wait::for_state(
+        || usage(&zones.brokers[0]),
+        |usage| usage["ingress_messages_per_s"]["used"] == 0,
+    );
 }
 
 const TWO_DOWN: &[&str] = &[

@@ -257,8 +257,14 @@ impl Target {
 #[test]
 fn settings_behave_as_in_kafka() {
     let broker = start_broker();
-    let defaults = Target::new(&broker.kafka_address()).check_all();
+    let mut defaults = Target::new(&broker.kafka_address()).check_all();
     assert_eq!(defaults.len(), 37);
+    // This is the only default that differs.
+    let (_, retention_ms) = defaults.get_mut("retention.ms").unwrap();
+    assert_eq!(
+        std::mem::replace(retention_ms, "604800000".into()),
+        "86400000"
+    );
     if let Some(kafka) = Kafka::start() {
         assert_eq!(Target::new(kafka.info("plaintext")).check_all(), defaults);
     }

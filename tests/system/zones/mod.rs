@@ -6,8 +6,11 @@
 mod addresses;
 mod balancing;
 mod pools;
+mod rebalance;
 mod recovery;
+mod restarts;
 mod upgrade;
+mod voters;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};

@@ -3,9 +3,12 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::thread;
+use std::time::Duration;
 
 use corelog_harness::broker::{Broker, binary};
 use corelog_harness::kafka::Connection;
+use corelog_harness::power_cut::{self, PowerCut};
 use corelog_harness::wait;
 use corelog_harness::zones::load::{Load, batch, read, value};
 use corelog_harness::zones::{BrokerSpec, TestCluster, cluster_status, leader};
@@ -172,6 +175,51 @@ fn stale_survivor_serves_its_data_and_rejects_former_members() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
+fn recovery_can_be_repeated_after_a_power_cut() {
+    let mut zones = start_cluster();
+    publish(&zones, TOPIC, new_producer(&zones.brokers[0]), 0);
+    zones.wait_converged(TOPIC).unwrap();
+    zones.brokers[1..].iter_mut().for_each(wipe);
+    let survivor = &mut zones.brokers[0];
+    survivor.kill9().unwrap();
+    let directory = survivor.data_directory();
+    let is_long = std::env::var_os("CORELOG_LONG").is_some();
+    for syncs in (1..).step_by(if is_long { 1 } else { 7 }) {
+        // Each round covers the directory with a copy of it.
+        let options = power_cut::Options {
+            seed: (syncs % 3 != 0).then_some(syncs),
+            sync_delay: Duration::from_millis(5),
+            backing: Some(directory.clone()),
+            ..power_cut::Options::default()
+        };
+        let disk = PowerCut::mount(&directory, options).unwrap();
+        let cut_at = disk.stats().syncs + syncs;
+        let result = thread::scope(|scope| {
+            let command =
+                scope.spawn(|| corelog("cluster recover --accept-data-loss", Some(&directory)));
+            while disk.stats().syncs < cut_at && !command.is_finished() {
+                thread::sleep(Duration::from_micros(200));
+            }
+            disk.cut();
+            command.join().unwrap()
+        });
+        disk.restore();
+        println!("power cut after {syncs} syncs: {result:?}");
+        if result.is_err() {
+            recover(survivor, "--accept-data-loss").unwrap();
+        }
+        survivor.restart().unwrap();
+        assert_records(survivor, TOPIC, &[0]);
+        assert_eq!(survivor.counter("corelog_cluster_recoveries").unwrap(), 1);
+        survivor.kill9().unwrap();
+        if result.is_ok() {
+            break;
+        }
+    }
+}
+
+#[test]
 fn replacements_with_new_ids_may_start_before_the_recovery() {
     let mut zones = start_cluster();
     zones.brokers[1..].iter_mut().for_each(wipe);
@@ -270,4 +318,56 @@ fn partitions_without_a_surviving_replica_can_be_restarted_empty() {
     }
     publish(&zones, "single", new_producer(&zones.brokers[0]), 0);
     zones.wait_fully_replicated().unwrap();
+}
+
+#[test]
+fn only_replica_restarts_empty_after_the_loss_of_its_disk() {
+    let mut zones = TestCluster::start().unwrap();
+    zones.create_topic_with_replicas("single", 1, 1).unwrap();
+    let address = leader(&zones.addresses(), "single", 0).unwrap();
+    let index = zones
+        .addresses()
+        .iter()
+        .position(|other| *other == address)
+        .unwrap();
+    zones
+        .wait("all brokers vote", |status| {
+            status["voters"]
+                .as_array()
+                .is_some_and(|voters| voters.len() == 3)
+        })
+        .unwrap();
+    let append = |broker: &Broker| {
+        let (producer, mut offset) = (new_producer(broker), -1);
+        wait::until("a publish", || {
+            let response = connect(broker)
+                .produce("single", 0, batch(producer, 0))
+                .unwrap();
+            offset = response.base_offset;
+            response.error_code == ErrorCode::NONE
+        });
+        offset
+    };
+    let restart_empty = |broker: &Broker| {
+        let arguments = format!(
+            "cluster unsafe-recover single 0 --survivors {} --accept-loss-from 0 --http {}",
+            index + 1,
+            broker.http_address()
+        );
+        corelog(&arguments, None)
+    };
+    let seed = format!("127.0.0.1:{}", zones.control_ports[(index + 1) % 3]);
+    let broker = &mut zones.brokers[index];
+    broker.set_argument("--seed-brokers", &seed);
+    assert_eq!(append(broker), 0);
+    assert!(
+        restart_empty(broker)
+            .unwrap_err()
+            .contains("still has a quorum")
+    );
+
+    wipe(broker);
+    broker.restart().unwrap();
+    wait::until("the recovery is accepted", || restart_empty(broker).is_ok());
+    assert_eq!(append(broker), 0);
 }

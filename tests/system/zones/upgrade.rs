@@ -186,6 +186,21 @@ fn rolling_upgrade_is_transparent_to_clients() {
             read_through_each_broker(&zones, index);
         }
     }
+    if previous != binary().unwrap() {
+        // A rollback is still possible.
+        for program in [previous.clone(), binary().unwrap()] {
+            assert!(zones.brokers[0].stop().unwrap().success());
+            zones.brokers[0].upgrade_to(program);
+            zones.brokers[0].restart().unwrap();
+            zones.wait_converged(TOPIC).unwrap();
+            wait_for_progress();
+        }
+    }
+    assert_eq!(level(&zones), initial_level, "the upgrade is not finalized");
+    wait::until("the upgrade is finalized", || {
+        let mut finalize = corelog(&binary().unwrap(), "cluster finalize-upgrade");
+        finalize.status().unwrap().success()
+    });
     zones
         .wait("the feature level rises", |status| {
             let mut brokers = status["brokers"].as_array().unwrap().iter();

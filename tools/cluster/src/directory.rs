@@ -72,6 +72,9 @@ impl ClusterDirectory {
     }
 
     pub(crate) fn data_directory(&self, index: usize) -> PathBuf {
+        if index >= self.has_data.len() {
+            return self.path.join(format!("broker-{}", index + 1));
+        }
         self.path.join(format!("zone-{}", zone_name(index)))
     }
 

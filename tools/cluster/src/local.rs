@@ -88,7 +88,8 @@ pub struct ExitedBroker {
 /// A set of broker processes, which are killed on drop.
 pub struct LocalCluster {
     brokers: Vec<LocalBroker>,
-    admin_settings: AdminSettings,
+    directory: ClusterDirectory,
+    options: LocalClusterOptions,
     started_at: Instant,
 }
 
@@ -110,7 +111,8 @@ impl LocalCluster {
         let ports = ports::assign(directory, options.first_ports, options.cores)?;
         let mut cluster = Self {
             brokers: Vec::new(),
-            admin_settings: options.admin_settings.clone(),
+            directory: directory.clone(),
+            options: options.clone(),
             started_at: Instant::now(),
         };
         for (index, broker_ports) in ports.iter().enumerate() {
@@ -132,6 +134,29 @@ impl LocalCluster {
             cluster.brokers.push(broker);
         }
         Ok(cluster)
+    }
+
+    /// Starts another broker, without a proxy, and returns its id. Added brokers take turns over the zones. They are not part of
+    /// the next start of the cluster.
+    ///
+    /// # Errors
+    /// Fails if there are no free ports, or the process cannot be spawned.
+    pub fn add_broker(&mut self) -> Result<u32, Error> {
+        let used = Vec::from_iter(self.brokers.iter().map(|broker| broker.info.ports));
+        let ports = ports::additional(&used, self.options.cores)?;
+        let seeds = used.iter().take(self.directory.broker_count().into());
+        let seeds = Vec::from_iter(seeds.map(|seed| loopback(seed.peer).to_string())).join(",");
+        let options = LocalClusterOptions {
+            is_proxied: false,
+            ..self.options.clone()
+        };
+        let secret = self.directory.ensure_secret()?;
+        let mut broker =
+            LocalBroker::new(&self.directory, &options, used.len(), ports, seeds, &secret)?;
+        broker.start(false, &[])?;
+        let id = broker.info.id;
+        self.brokers.push(broker);
+        Ok(id)
     }
 
     /// Describes all brokers, including those that have exited.
@@ -164,13 +189,13 @@ impl LocalCluster {
     fn first_unready(&self) -> Option<&LocalBroker> {
         self.brokers.iter().find(|broker| {
             !(broker.process.is_listening()
-                && status::is_ready(&self.admin_settings, &broker.info.http))
+                && status::is_ready(&self.options.admin_settings, &broker.info.http))
         })
     }
 
     fn is_fully_replicated(&self) -> bool {
         self.brokers.iter().all(|broker| {
-            status::describe(&self.admin_settings, &broker.info.http)
+            status::describe(&self.options.admin_settings, &broker.info.http)
                 .is_some_and(|cluster| status::is_fully_replicated(&cluster, self.brokers.len()))
         })
     }
@@ -212,7 +237,7 @@ impl LocalCluster {
     /// The controller, according to the first broker that reports one.
     pub fn controller_id(&self) -> Option<u32> {
         self.brokers.iter().find_map(|broker| {
-            status::describe(&self.admin_settings, &broker.info.http)?.controller_id
+            status::describe(&self.options.admin_settings, &broker.info.http)?.controller_id
         })
     }
 
@@ -221,7 +246,7 @@ impl LocalCluster {
         let mut running = 0;
         for broker in &mut self.brokers {
             if !broker.process.has_exited()
-                || status::is_ready(&self.admin_settings, &broker.info.http)
+                || status::is_ready(&self.options.admin_settings, &broker.info.http)
             {
                 running += 1;
             }
@@ -270,6 +295,14 @@ impl LocalCluster {
     pub fn signal(&mut self, id: u32, signal: Signal) -> Result<(), Error> {
         let sent = self.broker(id)?.process.signal(signal);
         sent.map_err(|error| Error::io(format!("failed to signal broker {id}"), &error))
+    }
+
+    /// Whether a broker's process has exited.
+    ///
+    /// # Errors
+    /// Fails if no broker has this id.
+    pub fn has_exited(&mut self, id: u32) -> Result<bool, Error> {
+        Ok(self.broker(id)?.process.has_exited())
     }
 
     /// Kills a broker with SIGKILL. To its peers this looks like a power failure.
@@ -348,12 +381,13 @@ impl LocalBroker {
         };
         let member = Member {
             id: index as u32 + 1,
-            zone: zone_name(index),
+            zone: zone_name(index % count),
             peer_listener: (count > 1).then(|| PeerListener {
                 address: SocketAddrV4::new(host, ports.peer),
                 secret_file: secret.to_owned(),
             }),
-            brokers_on_machine: (count > 1 && options.cpus.is_empty()).then_some(count),
+            brokers_on_machine: (count > 1 && options.cpus.is_empty())
+                .then_some(count.max(index + 1)),
         };
         let mut arguments = member.arguments();
         if options.is_proxied {

@@ -131,6 +131,25 @@ pub fn assign(
     Ok(ports)
 }
 
+/// Free ports for a broker that joins those with the `used` ones.
+pub fn additional(used: &[Ports], cores: usize) -> Result<Ports, Error> {
+    let count = cores.clamp(RESERVED_CORES_MIN, RESERVED_CORES_MAX) as u16 + 3;
+    let offset = used
+        .last()
+        .map_or(0, |last| last.peer.saturating_sub(CLUSTER_PORTS.start));
+    let is_taken = |port: u16| {
+        used.iter()
+            .any(|broker| port.wrapping_sub(broker.peer) < count)
+    };
+    let peer = PortAllocator::new(CLUSTER_PORTS, offset.into()).allocate_except(count, is_taken);
+    let peer = peer.ok_or_else(|| Error::new("no free port range for another broker"))?;
+    Ok(Ports {
+        kafka: peer + (count - 2),
+        http: peer + (count - 1),
+        peer,
+    })
+}
+
 /// The ports of the previous start, or none for a new cluster.
 fn load(directory: &ClusterDirectory) -> Result<Vec<Ports>, Error> {
     let path = directory.ports_file();

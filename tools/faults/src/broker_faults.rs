@@ -1,5 +1,7 @@
 //! The faults of brokers, links and disks. Each returns the evidence that it happened.
 
+use std::time::{Duration, Instant};
+
 use corelog_client::api::publish::{self, PublishMessage, PublishRequest};
 use corelog_client::api::topics::{self, ReplicaRole};
 use corelog_client::api::{self, messages};
@@ -256,6 +258,86 @@ impl Round<'_> {
         Ok(format!(
             "{failover} before the old leader resumed and answered a publish with {}",
             code.name()
+        ))
+    }
+
+    pub async fn stall_leader(&self) -> Result<String, Error> {
+        let operator = self.cluster.operator(self.observer);
+        // The repeated demotions of a soak would otherwise last for minutes.
+        let recovery = api::config::ChangeConfigRequest {
+            settings: [("demotion_recovery_ms".into(), Some("1000".into()))].into(),
+            ..Default::default()
+        };
+        operator.call(&api::config::change(&recovery)).await?;
+        let prefix = format!("broker {} is demoted", self.victim);
+        // `None` while the health is unknown.
+        let demotions = async || {
+            let mut health = operator.send(&api::cluster::health()).await.content?;
+            health
+                .problems
+                .retain(|problem| problem.starts_with(&prefix));
+            Some(health.problems)
+        };
+        let started_at = Instant::now();
+        let takeover = async {
+            let named = async || Ok(demotions().await.unwrap_or_default().pop());
+            let problem = wait_for("the health to name the sick broker", named).await?;
+            let failover = self.wait_for_failover().await?;
+            let has_moved = async || {
+                let status = operator.call(&api::cluster::describe()).await?;
+                Ok(status.controller_id.is_some_and(|id| id != self.victim))
+            };
+            wait_until("another controller", has_moved).await?;
+            let seconds = started_at.elapsed().as_secs_f64();
+            Ok(format!("{problem}; within {seconds:.1} s, {failover}"))
+        };
+        let evidence = tokio::select! {
+            evidence = takeover => evidence,
+            Err(error) = self.stall_repeatedly() => Err(error),
+        }?;
+        self.cluster.resume()?;
+        let has_ended = async || {
+            Ok(demotions()
+                .await
+                .is_some_and(|problems| problems.is_empty()))
+        };
+        wait_until("the end of the demotion", has_ended).await?;
+        Ok(evidence)
+    }
+
+    /// Returns only after an error.
+    async fn stall_repeatedly(&self) -> Result<(), Error> {
+        loop {
+            for (signal, duration_ms) in [(Signal::STOP, 300), (Signal::CONT, 100)] {
+                self.cluster.signal(self.victim, signal)?;
+                tokio::time::sleep(Duration::from_millis(duration_ms)).await;
+            }
+        }
+    }
+
+    pub async fn restart_in_turn(&self) -> Result<String, Error> {
+        // In a soak, one broker must keep running, and the observer serves the other features.
+        let others = BROKERS
+            .into_iter()
+            .filter(|id| *id != self.victim && self.features.is_none());
+        let brokers = Vec::from_iter([self.victim].into_iter().chain(others));
+        // A new phase measures the latency from here on.
+        self.set_rate(RECORDS_PER_S);
+        for &broker in &brokers {
+            self.cluster.stop(broker).await?;
+            self.wait_for_progress().await?;
+            self.cluster.restart(broker, &[])?;
+            self.cluster.wait_until_healthy().await?;
+            let is_back = |partitions: &Partitions| partitions.leaders.contains(&self.victim);
+            self.wait_for_partitions("the leaders to return", broker, is_back)
+                .await?;
+            self.wait_for_progress().await?;
+        }
+        let latency = self.load.borrow().current_ack_latency();
+        Ok(format!(
+            "the brokers {brokers:?} led nothing when they exited, and the leaders returned; ack p99 {} ms, maximum {} ms",
+            latency.p99_us / 1_000,
+            latency.max_us / 1_000
         ))
     }
 

@@ -150,7 +150,7 @@ impl Cluster {
     }
 
     pub fn bootstrap(&self) -> String {
-        self.local.borrow().brokers.bootstrap()
+        BROKERS.map(|id| self.broker(id).kafka).join(",")
     }
 
     /// Connects as the admin of the first tenant.
@@ -159,7 +159,7 @@ impl Cluster {
         Ok(Client::connect(&self.bootstrap(), settings).await?)
     }
 
-    /// Describes one of [`BROKERS`].
+    /// Describes one of [`BROKERS`], or an added broker.
     pub fn broker(&self, id: u32) -> BrokerInfo {
         self.local
             .borrow()
@@ -242,12 +242,58 @@ impl Cluster {
         Ok(())
     }
 
+    /// Stops a broker with SIGTERM. Its counters end before that.
+    ///
+    /// # Errors
+    /// If it exits without having handed over its leaders.
+    pub async fn stop(&self, broker: u32) -> Result<(), Error> {
+        self.scrape(&[broker]).await?;
+        self.signal(broker, Signal::TERM)?;
+        let has_handed_over = Cell::new(false);
+        wait_for("the broker to exit", async || {
+            if let Some(status) = self
+                .operator(broker)
+                .send(&cluster::describe())
+                .await
+                .content
+            {
+                let mut brokers = status.brokers.iter();
+                has_handed_over.set(brokers.any(|own| own.id == broker && own.leader_count == 0));
+            }
+            Ok(self
+                .local
+                .borrow_mut()
+                .brokers
+                .has_exited(broker)?
+                .then_some(()))
+        })
+        .await?;
+        self.proxy.set_process(broker, None);
+        if has_handed_over.get() {
+            return Ok(());
+        }
+        self.kill(broker)?;
+        Err(Error::new(format!("broker {broker} exited as a leader")))
+    }
+
     /// Starts a killed broker with extra arguments, which last until [`Cluster::restore`].
     pub fn restart(&self, broker: u32, arguments: &[&str]) -> Result<(), Error> {
         self.local.borrow_mut().brokers.restart(broker, arguments)?;
         self.proxy
             .set_process(broker, Some(self.broker(broker).pid));
         Ok(())
+    }
+
+    /// Starts another broker in each zone, without a proxy. Returns their ids.
+    pub fn add_brokers(&self) -> Result<Vec<u32>, Error> {
+        let brokers = &mut self.local.borrow_mut().brokers;
+        BROKERS.iter().map(|_| brokers.add_broker()).collect()
+    }
+
+    /// Kills brokers that have been decommissioned.
+    pub fn switch_off(&self, ids: &[u32]) -> Result<(), Error> {
+        let brokers = &mut self.local.borrow_mut().brokers;
+        ids.iter().try_for_each(|id| brokers.kill(*id))
     }
 
     /// Releases all traffic, and resumes a suspended broker.

@@ -19,6 +19,7 @@ mod metrics;
 mod proxy;
 mod round;
 mod rows;
+mod scale_out;
 mod soak;
 
 use std::path::Path;

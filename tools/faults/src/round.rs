@@ -94,7 +94,7 @@ pub async fn run(cluster: &Cluster, plan: RoundPlan, features: Option<&Features>
     let mut result = RowResult {
         row: row.name,
         injection: row.injection,
-        broker: (row.target != Target::Clients).then_some(victim),
+        broker: (!matches!(row.target, Target::Clients | Target::Membership)).then_some(victim),
         seconds: started_at.elapsed().as_secs_f64(),
         ..RowResult::default()
     };
@@ -291,6 +291,9 @@ impl Round<'_> {
             Fault::NetworkPartition => self.partition_network().await,
             Fault::FullDisk => self.fill_disk().await,
             Fault::StaleLeader => self.suspend_leader().await,
+            Fault::SickBroker => self.stall_leader().await,
+            Fault::RollingRestart => self.restart_in_turn().await,
+            Fault::ScaleOut => self.scale_out().await,
             Fault::HotKey => self.find_hot_key().await,
             Fault::TriplePeak => self.triple_rate().await,
             Fault::ConsumerCrash { has_committed } => self.crash_consumers(has_committed).await,

@@ -12,6 +12,9 @@ pub(super) enum Fault {
     NetworkPartition,
     FullDisk,
     StaleLeader,
+    SickBroker,
+    RollingRestart,
+    ScaleOut,
     HotKey,
     TriplePeak,
     ConsumerCrash { has_committed: bool },
@@ -31,6 +34,8 @@ pub(super) enum Target {
     Leader,
     /// A broker that is restarted right after a scrape.
     RestartedBroker,
+    /// The set of brokers.
+    Membership,
     /// The load, the clients or the object store.
     Clients,
 }
@@ -49,7 +54,7 @@ pub struct Row {
 }
 
 /// All rows, in the order in which they run.
-pub static ROWS: [Row; 16] = [
+pub static ROWS: [Row; 19] = [
     Row {
         name: "crash-before-replication",
         injection: "A proxy holds the leader's appends to its followers. Once it has appended a batch, it gets SIGKILL.",
@@ -91,6 +96,18 @@ pub static ROWS: [Row; 16] = [
         injection: "The leader gets SIGSTOP. After the failover it gets SIGCONT and a publish, at first without contact to its peers.",
         fault: Fault::StaleLeader,
         target: Target::Leader,
+    },
+    Row {
+        name: "sick-broker",
+        injection: "SIGSTOP and SIGCONT let the leader run for 100 of every 400 ms.",
+        fault: Fault::SickBroker,
+        target: Target::Leader,
+    },
+    Row {
+        name: "rolling-restart",
+        injection: "Each broker in turn gets SIGTERM and is started again, the leader first.",
+        fault: Fault::RollingRestart,
+        target: Target::KilledLeader,
     },
     Row {
         name: "hot-key",
@@ -150,4 +167,17 @@ pub static ROWS: [Row; 16] = [
         fault: Fault::Redrive,
         target: Target::Clients,
     },
+    Row {
+        name: "scale-out",
+        injection: "A second broker joins each zone, a rebalance fills the three, and they are decommissioned again.",
+        fault: Fault::ScaleOut,
+        target: Target::Membership,
+    },
 ];
+
+impl Row {
+    /// Whether a soak can repeat the row without end. A scale-out leaves its brokers in the metadata.
+    pub fn is_repeatable(&self) -> bool {
+        self.fault != Fault::ScaleOut
+    }
+}

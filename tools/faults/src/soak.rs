@@ -207,7 +207,7 @@ impl Soak {
         let row = rows[random as u32 as usize % rows.len()];
         let candidates = match row.target {
             Target::KilledLeader | Target::RestartedBroker => SURVIVOR - 1,
-            Target::Leader | Target::Clients => SURVIVOR,
+            Target::Leader | Target::Membership | Target::Clients => SURVIVOR,
         };
         RoundPlan {
             number,

@@ -13,7 +13,7 @@ use crate::error::MirrorError;
 use crate::{Mirror, Pair, Plan};
 
 /// Settings that describe the cluster and not the topic.
-const LOCAL_SETTINGS: [&str; 2] = [SOURCE_SETTING, "corelog.durability"];
+const LOCAL_SETTINGS: [&str; 3] = [SOURCE_SETTING, "corelog.durability", "corelog.leader.zone"];
 /// After the creation, this setting is copied with the partitions, together with the candidates that remain.
 const PARTITIONER_SETTING: &str = "corelog.partitioner";
 const DELETE_TIMEOUT_MS: i32 = 15_000;
@@ -40,7 +40,11 @@ pub async fn create(mirror: &Mirror, name: &str, source: &Topic) -> Result<(), M
             "the source topic is read-only, so it is not mirrored; promote it first",
         ));
     }
-    let explicit = copied_settings(mirror, source).filter(|(_, setting)| !setting.is_default);
+    // A local retention must not exceed the total, whose default may be lower in the target.
+    let is_tiered = source.setting("remote.storage.enable") == Some("true");
+    let explicit = copied_settings(mirror, source).filter(|(name, setting)| {
+        !setting.is_default || (is_tiered && name.starts_with("retention."))
+    });
     let mut topic = NewTopic::new(name, source.partitions.len() as i32);
     topic.configs =
         Vec::from_iter(explicit.map(|(name, setting)| (name.clone(), setting.value.clone())));

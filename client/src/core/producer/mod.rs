@@ -503,6 +503,7 @@ impl ProducerCore {
         for topic in &mut self.topics {
             for queue in &mut topic.queues {
                 queue.flush(self.flushed);
+                queue.confirm_hint(|partition| metadata.leader(&topic.name, partition));
             }
         }
         let (broker, due) = self.due_partitions(metadata, now_ms)?;

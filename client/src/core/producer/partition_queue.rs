@@ -129,6 +129,8 @@ pub(super) struct PartitionQueue {
     /// Whether only retries are sent, because the topic is about to switch to a new slot table.
     pub is_held: bool,
     retry_at_ms: u64,
+    /// The broker that the former leader named as its successor (KIP-951).
+    pub hinted_leader: Option<i32>,
     /// A lower bound on the deadlines of all batches.
     earliest_deadline_ms: u64,
     /// The uncompressed size of the last batch, used to preallocate the next one.
@@ -149,6 +151,7 @@ impl PartitionQueue {
             needs_epoch_bump: false,
             is_held: false,
             retry_at_ms: 0,
+            hinted_leader: None,
             earliest_deadline_ms: u64::MAX,
             last_batch_bytes: 0,
             last_batch_records: 0,
@@ -529,6 +532,13 @@ impl PartitionQueue {
     }
 
     /// The index of the first batch that awaits a retry.
+    /// Ends the backoff once the metadata confirms a hint, because the new leader has not rejected anything.
+    pub fn confirm_hint(&mut self, leader: impl FnOnce(i32) -> Option<i32>) {
+        if self.hinted_leader.is_some() && self.hinted_leader == leader(self.partition) {
+            (self.hinted_leader, self.retry_at_ms) = (None, 0);
+        }
+    }
+
     fn first_waiting(&self) -> Option<usize> {
         let waiting = |batch: &ClosedBatch| batch.state == BatchState::Waiting;
         self.in_flight.iter().position(waiting)

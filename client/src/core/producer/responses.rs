@@ -34,7 +34,18 @@ impl ProducerCore {
             // it.
             let in_order = responses.get(index).filter(matches_partition);
             match in_order.or_else(|| responses.iter().find(matches_partition)) {
-                Some((_, result)) => self.on_partition_response(id, key, result, now_ms),
+                Some((_, result)) => {
+                    let leader = result.current_leader.leader_id;
+                    if result.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER
+                        && leader >= 0
+                        && leader != send.broker
+                        && let Some((queue, _)) = self.sent_batch(id, key)
+                    {
+                        queue.hinted_leader = Some(leader);
+                        self.metadata_refresh.retry_at_ms = now_ms;
+                    }
+                    self.on_partition_response(id, key, result, now_ms);
+                }
                 None => self.on_response_lost(id, key, now_ms),
             }
         }

@@ -1,10 +1,13 @@
 //! Applies metadata records to the image.
 
+mod demotion;
+mod config;
 mod elections;
 mod features;
 mod producers;
 mod redrives;
 mod remote_logs;
+mod replication;
 mod slots;
 mod subscriptions;
 mod tenants;
@@ -70,6 +73,8 @@ pub enum Applied {
         /// The number of ids.
         count: u64,
     },
+    /// The settings of the cluster or of a broker changed.
+    ClusterConfig,
     /// A group's settings changed.
     GroupConfig,
     /// The redrives of the subscription that owns this retry topic changed.
@@ -134,6 +139,7 @@ impl Image {
                 retry_topics,
             } => self.delete_with_retry_topics(*topic, *expected, retry_topics),
             MetadataRecord::SubscriptionCreated(created) => self.create_subscription(created),
+            MetadataRecord::ClusterConfigChanged(change) => self.change_config(change),
             MetadataRecord::GroupConfigChanged(change) => self.change_group_config(change),
             MetadataRecord::RedriveChanged(retry_topic, change) => {
                 self.change_redrive(*retry_topic, change)
@@ -158,6 +164,13 @@ impl Image {
                 }
                 _ => self.change_topic(*topic, *expected, settings, added),
             },
+            MetadataRecord::RebalanceChanged { from, to } => Ok(self.change_rebalance(*from, *to)),
+            MetadataRecord::ReplicationRequested { topic, factor } => {
+                Ok(self.request_replication(*topic, *factor))
+            }
+            MetadataRecord::ReplicationReached { topic, factor } => {
+                Ok(self.complete_replication(*topic, *factor))
+            }
             MetadataRecord::CoreMoved(moved) => self.move_to_core(moved),
             MetadataRecord::SlotsMoved(moved) => self.move_slots(moved),
             MetadataRecord::SlotsMirrored(mirrored) => self.mirror_slots(mirrored),
@@ -219,6 +232,29 @@ impl Image {
                 entry.draining = *cordoned && (*draining || entry.draining);
                 Ok(Applied::Broker(*broker))
             }
+            MetadataRecord::BrokerStopping {
+                broker,
+                incarnation,
+            } => {
+                let entry = self.brokers.get_mut(broker);
+                let entry = entry.ok_or(ApplyError::UnknownBroker(*broker))?;
+                if entry.incarnation != Some(*incarnation) || entry.stopping {
+                    return Ok(Applied::Nothing);
+                }
+                entry.stopping = true;
+                Ok(Applied::Broker(*broker))
+            }
+            MetadataRecord::BrokerDemoted {
+                broker,
+                incarnation,
+                cause,
+            } => self.set_demotion(*broker, *incarnation, *cause),
+            MetadataRecord::BrokerDrained { broker, drained } => {
+                let entry = self.brokers.get_mut(broker);
+                let entry = entry.ok_or(ApplyError::UnknownBroker(*broker))?;
+                entry.drained = *drained;
+                Ok(Applied::Broker(*broker))
+            }
             MetadataRecord::BrokerPoolChanged { broker, pool } => {
                 let entry = self.brokers.get_mut(broker);
                 let entry = entry.ok_or(ApplyError::UnknownBroker(*broker))?;
@@ -274,10 +310,15 @@ impl Image {
                     fenced: false,
                     pool: None,
                     last_core_move: None,
+                    stopping: false,
+                    drained: false,
+                    demotion: None,
                     leader_count: 0,
                     replicas_per_core: alloc::vec![0; usize::from(registered.cores)],
                 };
+                let zones = self.zone_count();
                 self.brokers.insert(id, broker);
+                self.follow_new_zone(zones);
             }
         }
         Ok(Applied::Broker(id))
@@ -306,6 +347,8 @@ impl Image {
         }
         broker.incarnation = Some(incarnation);
         broker.fenced = false;
+        broker.demotion = None;
+        broker.stopping = false;
         // A sole voter leads a new epoch immediately. Other partitions that the previous
         // incarnation led need an election.
         let mut previous_leaders = Vec::new();
@@ -508,6 +551,7 @@ impl Image {
     pub(crate) fn delete_topic(&mut self, id: TopicId) -> Result<Applied, ApplyError> {
         let topic = self.topics.remove(&id);
         let topic = topic.ok_or(ApplyError::UnknownTopic(id))?;
+        self.replication_targets.remove(&id);
         if topic
             .partitions
             .iter()

@@ -7,9 +7,11 @@
 
 mod core_count;
 pub(crate) mod recoveries;
+mod replication;
 mod subscription_index;
 mod voters;
 
+pub use replication::RebalanceState;
 pub(crate) use subscription_index::SubscriptionIndex;
 
 use alloc::borrow::Cow;
@@ -29,7 +31,7 @@ use corelog_base::invariants::{Checker, invariant, invariant_eq};
 use minicbor::{Decode, Encode};
 
 use self::recoveries::Recovery;
-use crate::settings::{GroupConfig, Partitioner, TopicSettings};
+use crate::settings::{GroupConfig, Partitioner, StoredConfig, TopicSettings};
 use crate::share::Subscription;
 use crate::slot_map::SlotMap;
 use crate::tenant::{DEFAULT_TENANT, Registry};
@@ -68,6 +70,12 @@ pub struct Image {
     pub(crate) group_configs: BTreeMap<TenantId, BTreeMap<String, GroupConfig>>,
     #[cbor(n(8), skip_if = "BTreeSet::is_empty")]
     pub(crate) deleted_remote_topics: BTreeSet<TopicId>,
+    #[cbor(n(9), skip_if = "StoredConfig::is_empty")]
+    pub(crate) config: StoredConfig,
+    #[cbor(n(10), skip_if = "RebalanceState::is_idle")]
+    pub(crate) rebalance: RebalanceState,
+    #[cbor(n(11), skip_if = "BTreeMap::is_empty")]
+    pub(crate) replication_targets: BTreeMap<TopicId, u8>,
 }
 
 /// The latest epoch of each producer of one tenant whose epoch was bumped.
@@ -126,6 +134,26 @@ pub struct Broker {
     /// The number of the last move of a replica between the broker's cores.
     #[n(9)]
     pub last_core_move: Option<u64>,
+    /// Whether the latest incarnation has begun a controlled shutdown.
+    #[cbor(n(10), skip_if = "encoding::is_false")]
+    pub stopping: bool,
+    /// Whether an operator keeps leaders off the broker. It keeps its replicas.
+    #[cbor(n(11), skip_if = "encoding::is_false")]
+    pub drained: bool,
+    /// Why the controller has demoted the latest incarnation, if it has.
+    #[n(12)]
+    pub demotion: Option<crate::DemotionCause>,
+}
+
+/// Why a broker should lead neither partitions nor the metadata quorum. If every candidate is excluded, the lowest value leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LeaderExclusion {
+    /// An operator has drained the broker.
+    Drained,
+    /// The broker is much slower than the others.
+    Demoted,
+    /// The broker is about to exit.
+    Stopping,
 }
 
 /// The advertised address of a listener.
@@ -273,6 +301,17 @@ pub struct Replica {
 }
 
 impl Broker {
+    /// Why the broker should not lead, if there is a reason.
+    pub fn leader_exclusion(&self) -> Option<LeaderExclusion> {
+        if self.stopping {
+            return Some(LeaderExclusion::Stopping);
+        }
+        if self.demotion.is_some() {
+            return Some(LeaderExclusion::Demoted);
+        }
+        self.drained.then_some(LeaderExclusion::Drained)
+    }
+
     /// The number of cores.
     pub fn cores(&self) -> u16 {
         self.replicas_per_core.len() as u16
@@ -411,6 +450,11 @@ impl Partition {
     /// Whether a reassignment is removing a replica.
     pub fn is_shrinking(&self) -> bool {
         self.replicas.iter().any(|replica| replica.retiring)
+    }
+
+    /// Whether `replica` is a voter that remains while a reassignment removes another.
+    pub fn stays_after_shrinking(&self, replica: &Replica) -> bool {
+        self.is_shrinking() && replica.votes == Votes::ALL && !replica.retiring
     }
 
     /// Whether `replica` is being removed or replaced.

@@ -1,6 +1,6 @@
 //! The name, valid values, default and description of every topic setting.
 //!
-//! Names, types and defaults are those of Apache Kafka 4.4, except for the settings that start with `corelog.`.
+//! Names, types and defaults are those of Apache Kafka 4.4, except for the default of `retention.ms` and the settings that start with `corelog.`.
 //!
 //! Invariants:
 //! 1. The settings up to [`Setting::SegmentMs`] keep their order: it numbers the bits of the stored form.
@@ -19,20 +19,28 @@ use corelog_base::limits::{
 use corelog_batch::payload::parse_hex;
 
 use self::Domain::{
-    Choice, Disabled, Flag, Integer, Policies, Ratio, Replicas, StartPosition, TopicId, TopicName,
+    Choice, Disabled, EnabledFlag, Flag, Integer, LogFilter, Policies, Ratio, Replicas,
+    StartPosition, TopicId, TopicName, Zone,
 };
 use super::group::start_position;
-use super::{RETENTION_MS_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SettingKind};
-use crate::FeatureLevel;
+use super::{
+    NEW_TOPIC_RETENTION_MS, RETENTION_MS_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SettingKind,
+};
 use crate::topic_name::check_topic_name;
+use crate::{FeatureLevel, STRING_BYTES_MAX};
 
-const INT_MAX: i64 = i32::MAX as i64;
+pub(super) const INT_MAX: i64 = i32::MAX as i64;
+const LOG_LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 /// The valid values of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Domain {
     /// `true` or `false`, the default.
     Flag,
+    /// `true`, the default, or `false`.
+    EnabledFlag,
+    /// A list of log levels, each with an optional `module=` prefix; `info` by default.
+    LogFilter,
     /// `false` only, for the given reason.
     Disabled(&'static str),
     /// One of these names. The first is the default.
@@ -58,13 +66,15 @@ pub enum Domain {
     TopicId,
     /// `latest`, the default, `earliest`, or `by_duration:` and an ISO 8601 duration.
     StartPosition,
+    /// The name of a zone; empty by default.
+    Zone,
 }
 
 pub(super) const fn int(min: i64, max: i64, default: i64) -> Domain {
     Integer { min, max, default }
 }
 
-const fn long(min: i64, default: i64) -> Domain {
+pub(super) const fn long(min: i64, default: i64) -> Domain {
     int(min, i64::MAX, default)
 }
 
@@ -127,7 +137,7 @@ settings! {
         "CreateTime keeps the producer's timestamps; LogAppendTime replaces them with the broker's.";
     RetentionBytes, "retention.bytes", long(i64::MIN, -1),
         "Partition size in bytes above which the oldest segments are deleted; -1 for no limit.";
-    RetentionMs, "retention.ms", long(-1, RETENTION_MS_DEFAULT as i64),
+    RetentionMs, "retention.ms", long(-1, NEW_TOPIC_RETENTION_MS as i64),
         "Age in milliseconds, by append time, at which segments are deleted; -1 for no limit.";
     SegmentBytes, "segment.bytes", int(SEGMENT_BYTES_MIN as i64, SEGMENT_BYTES_MAX as i64, SEGMENT_BYTES_DEFAULT as i64),
         "Size in bytes at which a segment rolls. A larger batch gets its own segment.";
@@ -152,11 +162,11 @@ settings! {
     FlushMs, "flush.ms", long(0, i64::MAX),
         "No effect: every batch is synced before it is acknowledged.";
     FollowerThrottledReplicas, "follower.replication.throttled.replicas", Replicas,
-        "No effect: catch-up is paced automatically.";
+        "New replicas, as partition:broker pairs or *, that are copied at their broker's follower.replication.throttled.rate.";
     IndexIntervalBytes, "index.interval.bytes", int(0, INT_MAX, 4_096),
         "No effect: the index interval is 16 KiB.";
     LeaderThrottledReplicas, "leader.replication.throttled.replicas", Replicas,
-        "No effect: catch-up is paced automatically.";
+        "Leaders, as partition:broker pairs or *, that send copies at their broker's leader.replication.throttled.rate.";
     LocalRetentionBytes, "local.retention.bytes", long(-2, -2),
         "Local size of a tiered partition in bytes above which uploaded segments are deleted locally; -2 for retention.bytes.";
     LocalRetentionMs, "local.retention.ms", long(-2, -2),
@@ -211,6 +221,8 @@ settings! {
         "Largest payload in bytes that a raw HTTP publish and the native client store in the log. Larger ones go to the object store.";
     MirrorSource, "corelog.mirror.source", TopicId,
         "The id of the topic in another cluster that this topic mirrors. If set, the topic rejects publishes. Managed by corelog mirror.";
+    LeaderZone, "corelog.leader.zone", Zone,
+        "The zone that leads the partitions whenever it has a replica that can. If empty, leaders are spread over all zones.";
 }
 
 /// The last setting that each feature level added.
@@ -219,6 +231,7 @@ const FEATURE_LEVELS: &[(Setting, FeatureLevel)] = &[
     (Setting::DeadLettersPerMinuteMax, FeatureLevel::DELIVERY),
     (Setting::InlineMaxBytes, FeatureLevel::OBJECTS),
     (Setting::MirrorSource, FeatureLevel::MIRRORS),
+    (Setting::LeaderZone, FeatureLevel::OPERATIONS),
 ];
 
 impl Setting {
@@ -232,8 +245,10 @@ impl Setting {
 impl Domain {
     pub(super) const fn kind(self) -> SettingKind {
         match self {
-            Flag | Disabled(_) => SettingKind::Boolean,
-            Choice(_) | TopicId | TopicName | StartPosition => SettingKind::String,
+            Flag | EnabledFlag | Disabled(_) => SettingKind::Boolean,
+            Choice(_) | LogFilter | TopicId | TopicName | StartPosition | Zone => {
+                SettingKind::String
+            }
             Integer { max, .. } if max > INT_MAX => SettingKind::Long,
             Integer { .. } => SettingKind::Int,
             Ratio => SettingKind::Double,
@@ -244,11 +259,13 @@ impl Domain {
     pub(super) fn default_value(self) -> String {
         match self {
             Flag | Disabled(_) => "false".into(),
+            EnabledFlag => "true".into(),
+            LogFilter => "info".into(),
             Choice(names) => names[0].into(),
             Integer { default, .. } => default.to_string(),
             Ratio => "0.5".into(),
             Policies => "delete".into(),
-            Replicas | TopicId | TopicName => String::new(),
+            Replicas | TopicId | TopicName | Zone => String::new(),
             StartPosition => "latest".into(),
         }
     }
@@ -262,6 +279,8 @@ impl Domain {
         match self {
             Flag if value.eq_ignore_ascii_case("true") => Some("true".into()),
             Flag | Disabled(_) => value.eq_ignore_ascii_case("false").then(|| "false".into()),
+            EnabledFlag => Flag.normalize(value),
+            LogFilter => normalize_log_filter(value),
             Choice(names) => names.contains(&value).then(|| value.into()),
             Integer { min, max, default } => {
                 let number: i64 = value.parse().ok()?;
@@ -273,6 +292,7 @@ impl Domain {
             }
             TopicId => (value.is_empty() || parse_hex::<16>(value).is_some())
                 .then(|| value.to_ascii_lowercase()),
+            Zone => (value.len() <= crate::STRING_BYTES_MAX).then(|| value.into()),
             StartPosition => start_position(value, 0).map(|_| value.into()),
             Ratio => {
                 let ratio: f64 = value.parse().ok()?;
@@ -305,7 +325,11 @@ impl Domain {
     /// Completes the error message "... must be".
     pub(super) fn requirement(self) -> String {
         match self {
-            Flag => "true or false".into(),
+            Flag | EnabledFlag => "true or false".into(),
+            LogFilter => format!(
+                "a level ({}) or a list such as info,openraft=warn of at most {STRING_BYTES_MAX} bytes",
+                LOG_LEVELS.join(", ")
+            ),
             Disabled(reason) => format!("false ({reason})"),
             Choice(names) => names.join(" or "),
             Integer { min, max, default } => {
@@ -316,6 +340,7 @@ impl Domain {
             StartPosition => {
                 "latest, earliest or an ISO 8601 duration such as by_duration:PT1H".into()
             }
+            Zone => "the name of a zone, or empty".into(),
             Ratio => "a number from 0 to 1".into(),
             Policies => "delete, compact, both separated by a comma, or empty".into(),
             Replicas => format!(
@@ -323,6 +348,20 @@ impl Domain {
             ),
         }
     }
+}
+
+fn normalize_log_filter(filter: &str) -> Option<String> {
+    let is_module_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"_:".contains(&byte);
+    let is_valid = |directive: &&str| match directive.split_once('=') {
+        Some((module, level)) => {
+            !module.is_empty() && module.bytes().all(is_module_byte) && LOG_LEVELS.contains(&level)
+        }
+        None => LOG_LEVELS.contains(directive),
+    };
+    let filter = filter.to_ascii_lowercase();
+    let directives: Vec<&str> = list_items(&filter).collect();
+    (filter.len() <= STRING_BYTES_MAX && !directives.is_empty() && directives.iter().all(is_valid))
+        .then(|| directives.join(","))
 }
 
 /// The non-empty items of a comma-separated list.

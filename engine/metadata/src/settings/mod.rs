@@ -3,6 +3,8 @@
 //! Settings that exist in Kafka have the same names. The others start with `corelog.`.
 
 mod catalog;
+mod cluster;
+mod cluster_catalog;
 mod group;
 mod key_placement;
 mod values;
@@ -20,6 +22,9 @@ use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 use self::catalog::list_items;
 pub use self::catalog::{Domain, Setting};
+pub(crate) use self::cluster::StoredConfig;
+pub use self::cluster::{ClusterConfig, ClusterConfigChange, ConfigSource};
+pub use self::cluster_catalog::ClusterSetting;
 pub use self::group::{GroupConfig, GroupSetting};
 use corelog_base::ids::TopicId;
 use corelog_base::limits::{
@@ -34,7 +39,9 @@ use super::FeatureLevel;
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// The maximum of `segment.bytes`. Positions in a Kafka index are 32 bits wide.
 pub const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
-/// The default of `retention.ms` and `segment.ms`: seven days.
+/// The `retention.ms` of a new topic from [`FeatureLevel::OPERATIONS`]: 24 hours.
+pub const NEW_TOPIC_RETENTION_MS: u64 = 24 * 60 * 60 * 1_000;
+/// The default of `segment.ms`, and of `retention.ms` below that level: seven days, as in Kafka.
 pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// Segments of retry logs are small, because truncation frees only whole segments.
 const RETRY_SEGMENT_BYTES: u64 = 8 << 20;
@@ -393,6 +400,11 @@ impl TopicSettings {
         self.explicit.value(setting) == Some("true")
     }
 
+    /// The items of a list setting that is empty by default.
+    pub fn list(&self, setting: Setting) -> impl Iterator<Item = &str> {
+        list_items(self.explicit.value(setting).unwrap_or_default())
+    }
+
     /// Whether `remote.storage.enable` is set.
     pub fn is_tiered(&self) -> bool {
         self.flag(Setting::RemoteStorage)
@@ -401,6 +413,12 @@ impl TopicSettings {
     /// The topic of another cluster that this one mirrors. [`TopicId::ZERO`] makes a topic read-only without a source.
     pub fn mirror_source(&self) -> Option<TopicId> {
         corelog_batch::payload::parse_hex(self.explicit.value(Setting::MirrorSource)?).map(TopicId)
+    }
+
+    /// The value of `corelog.leader.zone`, unless it is empty.
+    pub fn leader_zone(&self) -> Option<&str> {
+        let zone = self.explicit.value(Setting::LeaderZone);
+        zone.filter(|zone| !zone.is_empty())
     }
 
     /// The retention limits of both tiers together.
@@ -451,14 +469,23 @@ impl TopicSettings {
         }
     }
 
-    /// Restores `setting` to its value in `defaults` and marks it as not explicit.
+    /// Restores `setting` to its value in `defaults` and marks it as not explicit, unless it is explicit there.
+    ///
+    /// A cluster default that the topic received earlier is kept. Otherwise AlterConfigs, which resets every unlisted
+    /// setting, would shorten the retention of a topic that is older than the current default.
     pub fn reset(&mut self, setting: Setting, defaults: &Self) -> Result<(), DetailedRejection> {
+        let is_its_default = |default: &ClusterSetting| default.topic_setting() == Some(setting);
+        if !self.explicit.contains(setting) && ClusterSetting::ALL.iter().any(is_its_default) {
+            return Ok(());
+        }
         if setting == Setting::Partitioner && self.placement.is_some() {
             self.set(setting, "auto")?;
         } else {
             self.set(setting, &defaults.value(setting, Partitioner::default()))?;
         }
-        self.explicit.remove(setting);
+        if !defaults.explicit.contains(setting) {
+            self.explicit.remove(setting);
+        }
         Ok(())
     }
 

@@ -207,6 +207,41 @@ fn unsafe_recovery_resets_partition_without_intact_replica() {
 }
 
 #[test]
+fn report_of_a_missing_log_ends_when_its_broker_restarts() {
+    let mut world = World::new(&["a"]);
+    let partition = world.create_topic("orders", &[&[1]])[0];
+    world.run(100);
+    let report_missing = |world: &mut World, incarnation| {
+        let report = crate::partition::protocol::ReplicaReport::LogMissing { incarnation };
+        world.report(partition, world.log_on(partition, 1), report);
+        world.run(100);
+    };
+    let recover = || AdminCommand::UnsafeRecover {
+        partition,
+        survivors: vec![BrokerId(1)],
+        accept_loss_from: Offset::ZERO,
+    };
+    let without_disk = world.running[&BrokerId(1)];
+    report_missing(&mut world, without_disk);
+    world.kill(1, true);
+    world.start(1);
+    world.run(100);
+    // A delayed copy of the report.
+    report_missing(&mut world, without_disk);
+    assert_eq!(
+        expect_rejection(&mut world, recover()),
+        Rejection::InvalidRequest
+    );
+
+    let current = world.running[&BrokerId(1)];
+    report_missing(&mut world, current);
+    assert_eq!(world.partition(partition).loss_epoch, None);
+    let command = world.submit(recover());
+    world.run(200);
+    assert_eq!(world.responses[&command], Ok(()));
+}
+
+#[test]
 fn command_does_not_succeed_before_it_is_recorded() {
     let (mut world, _) = three_brokers();
     world.faults = Faults {

@@ -6,6 +6,7 @@ use super::three_brokers;
 use super::world::World;
 use crate::controller::{
     AdminCommand, TopicDefaults, TopicRequest, create_topic, ensure_transactions_topic,
+    finalize_upgrade,
 };
 use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
@@ -36,12 +37,17 @@ fn install(
     Ok(world.image.feature_level())
 }
 
+fn finalize(world: &mut World) -> Result<FeatureLevel, DetailedRejection> {
+    world.append(finalize_upgrade(&world.image)?);
+    Ok(world.image.feature_level())
+}
+
 fn too_old(broker: u32) -> ApplyError {
     OLD.check(BrokerId(broker), NEW.max).unwrap_err()
 }
 
 #[test]
-fn level_rises_only_after_the_last_broker_is_upgraded() {
+fn level_rises_only_when_a_complete_upgrade_is_finalized() {
     let (mut world, partition) = three_brokers();
     let is_registration =
         |record: &&MetadataRecord| matches!(record, MetadataRecord::BrokerRegistered(_));
@@ -58,7 +64,15 @@ fn level_rises_only_after_the_last_broker_is_upgraded() {
         .apply(&MetadataRecord::Unsupported { level: NEW.max });
     assert!(matches!(early, Err(ApplyError::FeatureLevelTooLow { .. })));
 
-    assert_eq!(install(&mut world, 1, NEW), Ok(NEW.max));
+    let incomplete = finalize(&mut world).unwrap_err();
+    assert!(incomplete.detail.contains("brokers [1]"), "{incomplete}");
+    for (broker, build) in [(1, NEW), (2, OLD), (2, NEW)] {
+        assert_eq!(install(&mut world, broker, build), Ok(OLD.max));
+    }
+    world.kill(2, true);
+    world.run_until(30_000, |world| finalize_upgrade(&world.image).is_err());
+    assert_eq!(install(&mut world, 2, NEW), Ok(OLD.max));
+    assert_eq!(finalize(&mut world), Ok(NEW.max));
     assert_eq!(world.image.require_feature_level(NEW.max), Ok(()));
     assert!(world.leader(partition).is_some());
 
@@ -105,6 +119,7 @@ fn transactions_and_compaction_are_rejected_until_all_brokers_support_them() {
         ));
         install(&mut world, broker, OLD).unwrap();
     }
+    finalize(&mut world).unwrap();
     let plan = create_topic(&world.image, &compacted, &defaults, DiskLevel::Normal, ids).unwrap();
     world.append(plan.records);
     world.append(ensure_transactions_topic(&world.image, &defaults, ids).unwrap());
@@ -118,13 +133,23 @@ fn decommissioned_broker_does_not_block_an_upgrade() {
     world.submit(AdminCommand::Decommission(BrokerId(2)));
     assert_eq!(install(&mut world, 1, NEW), Ok(OLD.max));
     world.kill(2, true);
-    world.run_until(30_000, |world| world.image.feature_level() == NEW.max);
+    world.run_until(30_000, |world| finalize_upgrade(&world.image).is_ok());
+    assert_eq!(finalize(&mut world), Ok(NEW.max));
     assert!(install(&mut world, 2, OLD).is_err());
 }
 
 #[test]
-fn single_broker_raises_the_level_without_a_controller() {
+fn single_broker_rolls_back_and_finalizes_without_a_controller() {
     let mut world = World::new(&["a"]);
     world.set_active(0, false);
-    assert_eq!(install(&mut world, 1, NEW), Ok(NEW.max));
+    for build in [NEW, OLD, NEW] {
+        assert_eq!(install(&mut world, 1, build), Ok(OLD.max));
+    }
+    assert_eq!(finalize(&mut world), Ok(NEW.max));
+    assert!(install(&mut world, 1, OLD).is_err());
+}
+
+#[test]
+fn new_cluster_starts_at_the_newest_level() {
+    assert_eq!(install(&mut World::new(&[]), 1, NEW), Ok(NEW.max));
 }

@@ -8,7 +8,7 @@ use crate::controller::{ControllerEvent, TopicDefaults, TopicRequest, create_top
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, PartitionId};
 use crate::load::{BrokerLoad, ClusterLoad, FollowerLoad, ReplicaLoad, ReportedRole};
-use crate::metadata::MetadataRecord;
+use crate::metadata::{FeatureLevel, FeatureRange, MetadataRecord};
 use crate::partition::protocol::ControlRequest;
 use crate::tenant::DEFAULT_TENANT;
 
@@ -271,7 +271,21 @@ fn follower_moves_off_a_busy_core_while_all_replicas_are_up() {
 
 #[test]
 fn followers_move_to_an_idle_broker_of_their_zone_that_has_space() {
-    let mut world = World::new(&["a", "b", "c", "c"]);
+    // From the next level, a rebalance makes these moves.
+    let max = FeatureLevel(FeatureLevel::OPERATIONS.0 - 1);
+    let mut world = World::new(&[]);
+    for (id, zone) in (1..).zip(["a", "b", "c", "c"]) {
+        world
+            .start_build(
+                BrokerId(id),
+                zone,
+                FeatureRange {
+                    max,
+                    ..FeatureRange::SUPPORTED
+                },
+            )
+            .unwrap();
+    }
     let ids = world.create_topic("orders", &[&[1, 2, 3], &[2, 1, 3], &[1, 2, 3], &[2, 1, 3]]);
     let copies =
         |world: &World| world.count(|record| matches!(record, MetadataRecord::ReplicaAdded { .. }));

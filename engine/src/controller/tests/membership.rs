@@ -2,8 +2,9 @@
 
 use super::three_brokers;
 use super::world::World;
-use crate::controller::{TopicDefaults, ensure_offsets_topic};
+use crate::controller::{ControllerEvent, TopicDefaults, ensure_offsets_topic};
 use crate::ids::BrokerId;
+use crate::load::BrokerLoad;
 use crate::metadata::VoterSet;
 
 #[test]
@@ -20,7 +21,7 @@ fn internal_topics_grow_to_three_zones() {
             assert_eq!(world.voters(id, VoterSet::Established).len(), replicas);
         }
     }
-    assert_eq!(world.partition(orders).replicas.len(), 1);
+    assert_eq!(world.partition(orders).replicas.len(), 3);
 }
 
 #[test]
@@ -37,7 +38,21 @@ fn coordinators_spread_over_all_brokers() {
         world.start_in_zone(BrokerId(broker), zone);
         world.run(1_000);
     }
-    world.run(600_000);
+    let report_space = |world: &mut World, full: u32| {
+        let report = |id| BrokerLoad {
+            spare_bytes: u64::from(id != full) << 30,
+            ..BrokerLoad::default()
+        };
+        world.step(
+            0,
+            ControllerEvent::Load((1..=9).map(|id| (BrokerId(id), report(id))).collect()),
+        );
+    };
+    report_space(&mut world, 7);
+    world.run(200_000);
+    assert_eq!(world.image.broker(BrokerId(7)).unwrap().replica_count(), 0);
+    report_space(&mut world, 0);
+    world.run(400_000);
     for (id, broker) in world.image.brokers() {
         assert_eq!(broker.replica_count(), 6, "broker {id}");
         assert!(

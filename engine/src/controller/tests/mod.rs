@@ -1,15 +1,19 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod balance;
+mod demotion;
 mod elections;
+mod evacuation;
 mod failover;
 mod features;
 mod invariants;
+mod leader_zones;
 mod load_balance;
 mod membership;
 mod pools;
 mod random;
 mod reassignment;
+mod rebalance;
 mod replica_sets;
 mod replicas;
 mod retry_logs;

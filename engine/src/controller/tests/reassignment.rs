@@ -96,3 +96,13 @@ fn removal_waits_for_remaining_replicas_and_can_be_canceled() {
         assert_settles_on(&mut world, id, expected);
     }
 }
+
+#[test]
+fn removal_waits_until_the_remaining_replicas_are_in_sync() {
+    let (mut world, id) = three_brokers();
+    world.isolated.insert(BrokerId(2));
+    reassign(&mut world, id, &[1, 2]).unwrap();
+    assert_settles_on(&mut world, id, &[1, 2, 3]);
+    world.isolated.clear();
+    assert_settles_on(&mut world, id, &[1, 2]);
+}

@@ -249,7 +249,7 @@ impl World {
         for learner in partition
             .replicas
             .iter()
-            .filter(|replica| !replica.votes.any())
+            .filter(|replica| !replica.votes.any() || partition.stays_after_shrinking(replica))
         {
             // Reported even if the partition cannot commit until the learner is promoted.
             if in_sync.contains(&learner.log_id) {

@@ -62,7 +62,7 @@ fn step(
     cost
 }
 
-fn cluster(brokers: u32, cores: u16) -> World {
+pub(super) fn cluster(brokers: u32, cores: u16) -> World {
     let settings = ControllerSettings {
         balance_after_ms: 5_000,
         replace_after_ms: 20_000,
@@ -78,7 +78,7 @@ fn cluster(brokers: u32, cores: u16) -> World {
     world
 }
 
-fn create(world: &mut World, index: usize, partitions: usize) {
+pub(super) fn create(world: &mut World, index: usize, partitions: usize) {
     let request = TopicRequest {
         tenant: DEFAULT_TENANT.into(),
         name: alloc::format!("topic-{index}"),

@@ -424,6 +424,12 @@ impl Broker {
         panic!("the core did not become idle");
     }
 
+    /// Advances the clock without completing any request.
+    pub fn stall_ms(&mut self, ms: u64) {
+        self.now_ms += ms;
+        self.step(Event::Tick);
+    }
+
     /// Completes the next disk request, call or store request. Returns `false` if there is none.
     pub fn run_once(&mut self) -> bool {
         let mut disks = self.disks.iter_mut();

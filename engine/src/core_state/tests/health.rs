@@ -3,8 +3,11 @@
 use std::vec::Vec;
 
 use super::cluster::{Cluster, orders};
-use crate::health::{CONTACT_TIMEOUT_MS, ClusterView, HealthTracker, Observation};
-use crate::ids::BrokerId;
+use crate::encoding;
+use crate::health::{
+    BrokerHealth, CONTACT_TIMEOUT_MS, ClusterView, DegradedPartition, HealthTracker, Observation,
+};
+use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId, PartitionIndex};
 use crate::limits::REPLICA_LAG_MS_MAX;
 use crate::time::Monotonic;
 
@@ -113,4 +116,63 @@ fn controller_decides_whether_an_unreachable_broker_is_online() {
     let view = tracker.view(now);
     assert!(view.unreachable.contains(&BrokerId(1)));
     assert_eq!(state(&Cluster::new(), &view), (true, [1, 2, 3].into()));
+}
+
+#[test]
+fn omitted_list_of_degraded_partitions_stays_in_effect() {
+    let mut cluster = Cluster::new();
+    cluster.isolate(1, true);
+    cluster.advance_ms(REPLICA_LAG_MS_MAX + 1_000);
+    let (mut tracker, leader) = (tracker(2), BrokerId(1));
+    let mut health = cluster.core(1).health();
+    health.assign_version(&BrokerHealth::default(), 7);
+    for known in [None, Some(7)] {
+        assert_eq!(tracker.known_version(leader), known);
+        tracker.observe(leader, Observation::Health(health.since(known)), START);
+        assert_eq!(state(&cluster, &tracker.view(START)), (false, [1].into()));
+    }
+    // The last response was delayed.
+    for response in [BrokerHealth::default(), health.since(Some(7))] {
+        tracker.observe(leader, Observation::Health(response), START);
+        assert_eq!(tracker.known_version(leader), None);
+        assert_eq!(
+            state(&cluster, &tracker.view(START)),
+            (true, [1, 2, 3].into())
+        );
+    }
+}
+
+/// With one zone of 30 brokers down, each of the other 20 leads 5,000 of 100,000 degraded partitions.
+#[test]
+fn polls_of_30_brokers_carry_the_degraded_partitions_only_once() {
+    let mut tracker = HealthTracker::new(BrokerId(1));
+    tracker.set_members((1..=30).map(|id| (BrokerId(id), id <= 3)), START);
+    let report = |index| DegradedPartition {
+        partition: PartitionId {
+            partition: PartitionIndex(index),
+            ..orders()
+        },
+        epoch: LeaderEpoch(2),
+        is_available: true,
+        lagging: [LogId([200; 16])].into(),
+    };
+    let mut previous = BrokerHealth::default();
+    let [first, second] = [u64::MAX, u64::MAX - 1].map(|fresh| {
+        let mut health = BrokerHealth {
+            degraded: (0..5_000).map(report).collect(),
+            ..BrokerHealth::default()
+        };
+        health.assign_version(&previous, fresh);
+        let (mut bytes, mut views) = (0, 0);
+        for peer in (2..=20).map(BrokerId) {
+            let response = health.since(tracker.known_version(peer));
+            bytes += encoding::encode(&response, 0).len();
+            views += usize::from(tracker.observe(peer, Observation::Health(response), START));
+        }
+        previous = health;
+        (bytes, views)
+    });
+    std::println!("bytes and new views: {first:?} in the first round, then {second:?}");
+    assert!(matches!(first, (..5_000_000, 19)), "{first:?}");
+    assert!(matches!(second, (..1_000, 0)), "{second:?}");
 }

@@ -117,7 +117,13 @@ fn read_only_log_recognizes_duplicates_but_does_not_grow() {
     let end = cluster.latest_offset(1).unwrap();
     make_mirror(&mut cluster);
     assert!(cluster.publish(1, 0).unwrap().is_duplicate);
-    assert_eq!(cluster.publish(1, 1), Err(Rejection::TopicReadOnly));
+    let rejected = cluster.send_publish(1, orders(), 1);
+    // The quorum confirms the leader.
+    cluster.advance_ms(5);
+    assert_eq!(
+        cluster.published(1, rejected),
+        Some(Err(Rejection::TopicReadOnly))
+    );
     let marker = Marker {
         producer: Producer {
             id: ProducerId(9),
@@ -128,4 +134,22 @@ fn read_only_log_recognizes_duplicates_but_does_not_grow() {
     };
     cluster.call(1, Request::Marker(orders(), marker)).unwrap();
     assert_eq!(cluster.replica(1, orders()).log().end(), end);
+}
+
+#[test]
+fn former_leader_does_not_claim_that_a_stored_batch_was_rejected() {
+    let mut cluster = cluster();
+    make_mirror(&mut cluster);
+    cluster.isolate(1, true);
+    cluster.pause_metadata(1, true);
+    set(&mut cluster, &[("corelog.mirror.source", "")]);
+    cluster.elect(orders());
+    cluster.advance_ms(100);
+    let successor = cluster.image.partition(orders()).unwrap().leader;
+    cluster.publish(successor.0, 0).unwrap();
+
+    let retry = cluster.send_publish(1, orders(), 0);
+    assert_eq!(cluster.published(1, retry), None);
+    cluster.advance_ms(4_000);
+    assert_eq!(cluster.published(1, retry), Some(Err(Rejection::NotLeader)));
 }

@@ -26,6 +26,7 @@ mod quiescence;
 mod random_cluster;
 mod readahead;
 mod cache_eviction;
+mod regions;
 mod replication;
 mod resets;
 mod shutdown;

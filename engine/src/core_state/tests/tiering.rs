@@ -245,6 +245,26 @@ fn lookups_across_both_tiers_equal_a_linear_scan() {
 }
 
 #[test]
+fn fetch_that_outlasts_its_wait_fails_only_if_the_store_is_silent() {
+    for has_responded in [true, false] {
+        let mut broker = tiered();
+        append(&mut broker, 7);
+        broker.advance_ms(40_000);
+        let id = broker.send_fetch(LOG, 0, 1);
+        broker.stall_ms(1);
+        if has_responded {
+            broker.run_once();
+        }
+        broker.stall_ms(5_000);
+        let expected = has_responded
+            .then_some(0)
+            .ok_or(Rejection::ObjectStoreUnavailable);
+        assert_eq!(broker.fetched(id), Some(expected));
+        assert_eq!(replay(&mut broker, 0), bases(0..21));
+    }
+}
+
+#[test]
 fn wide_fetch_is_not_repeated_after_each_load() {
     let mut broker = tiered();
     append(&mut broker, 7);

@@ -63,6 +63,8 @@ pub struct Counters {
     pub last_replicas_damaged: u64,
     /// Disk reads for lagging followers.
     pub catch_up_reads: u64,
+    /// Bytes sent to replicas that are not voters yet.
+    pub replica_copy_bytes: u64,
     /// Appends that a follower dropped for lack of buffer space.
     pub appends_dropped: u64,
     /// Malformed or contradictory messages from other replicas.
@@ -113,6 +115,7 @@ impl Default for Counters {
             replicas_lost: 0,
             last_replicas_damaged: 0,
             catch_up_reads: 0,
+            replica_copy_bytes: 0,
             appends_dropped: 0,
             peer_messages_rejected: 0,
             stray_completions: 0,

@@ -15,7 +15,7 @@ use crate::metadata::Image;
 use crate::pacer::Pacer;
 use crate::partition::protocol::CoreAddress;
 use crate::partition::protocol::link::{LinkContacts, LinkHeartbeats};
-use crate::partition::{DeferredLeaders, PeerReadThrottle, Scheduler};
+use crate::partition::{CopyThrottle, DeferredLeaders, PeerReadThrottle, Scheduler};
 use crate::rejection::Rejection;
 use crate::report::Report;
 use crate::store::{StoreId, StoreRequest};
@@ -105,6 +105,7 @@ pub(crate) struct Resources {
     pub counters: Counters,
     pub scheduler: Scheduler,
     pub peer_reads: PeerReadThrottle,
+    pub copies: CopyThrottle,
     pub links: LinkHeartbeats,
     deferred: DeferredLeaders,
     key_sampling: Pacer,
@@ -113,7 +114,7 @@ pub(crate) struct Resources {
 }
 
 impl Resources {
-    pub fn new(settings: &SharedSettings) -> Self {
+    pub fn new(settings: &SharedSettings, image: &Image) -> Self {
         Self {
             memory: Memory {
                 budget: ByteBudget::new(settings.memory_bytes),
@@ -122,6 +123,7 @@ impl Resources {
             counters: Counters::default(),
             scheduler: Scheduler::default(),
             peer_reads: PeerReadThrottle::default(),
+            copies: CopyThrottle::new(image),
             links: LinkHeartbeats::new(settings.incarnation),
             deferred: DeferredLeaders::default(),
             key_sampling: Pacer::default(),
@@ -142,6 +144,7 @@ impl Resources {
             counters: &mut self.counters,
             scheduler: &mut self.scheduler,
             peer_reads: &mut self.peer_reads,
+            copies: &mut self.copies,
             links: &mut self.links,
             deferred: &mut self.deferred,
             key_sampling: &mut self.key_sampling,
@@ -162,6 +165,7 @@ pub(crate) struct Context<'a> {
     pub counters: &'a mut Counters,
     pub scheduler: &'a mut Scheduler,
     pub peer_reads: &'a mut PeerReadThrottle,
+    pub copies: &'a mut CopyThrottle,
     pub links: &'a mut LinkHeartbeats,
     pub deferred: &'a mut DeferredLeaders,
     /// The budget for hot key detection.

@@ -243,7 +243,8 @@ pub enum ReplicaReport {
         #[n(0)]
         epoch: LeaderEpoch,
     },
-    /// From the leader: a learner has reached the high watermark and is keeping up.
+    /// From the leader: a learner has reached the high watermark and is keeping up. While a reassignment removes a
+    /// replica, the leader also reports this of each voter that stays.
     #[n(4)]
     CaughtUp {
         /// The leader's epoch.
@@ -260,6 +261,13 @@ pub enum ReplicaReport {
         /// The ID of the lost log.
         #[n(0)]
         log_id: LogId,
+    },
+    /// The files of a partition's only voter are missing. The disk may return, so the report ends with the incarnation.
+    #[n(45)]
+    LogMissing {
+        /// The incarnation of the reporting broker.
+        #[n(0)]
+        incarnation: IncarnationId,
     },
     /// The leader has stopped accepting publishes, and `to` has its entire log.
     #[n(6)]

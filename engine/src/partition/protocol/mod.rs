@@ -6,6 +6,8 @@
 //!
 //! This module never modifies a log. `crate::partition` executes its decisions.
 
+pub(crate) mod path;
+pub mod copy_pacer;
 pub mod progress;
 pub mod follower;
 pub mod validation;

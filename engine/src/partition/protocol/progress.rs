@@ -13,8 +13,10 @@
 
 use alloc::collections::VecDeque;
 
+use super::copy_pacer::CopyPacer;
 use super::link::{LinkContacts, LinkHeartbeats, LinkPeer};
 use super::message::{Acknowledge, CoreAddress, Diverge, Quiesce};
+use super::path::PathEstimate;
 use super::settings::ReplicationSettings;
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::invariants::{Checker, invariant_eq};
@@ -114,6 +116,7 @@ pub struct FollowerProgress {
     acknowledged_after: Monotonic,
     in_flight: VecDeque<SentAppend>,
     in_flight_bytes: usize,
+    path: PathEstimate,
     /// Messages sent since the last response, for the probe backoff.
     probes: u32,
     /// When the last message was sent. `None` makes the next one due immediately.
@@ -135,6 +138,8 @@ pub struct FollowerProgress {
     reset_base: Option<ResetBase>,
     /// Whether a catch-up read is in flight.
     pub is_reading: bool,
+    /// The rate limit of a learner.
+    pub copy: CopyPacer,
     /// Reads are paused until the next heartbeat, because one failed or the read limit was reached.
     is_paused: bool,
 }
@@ -152,6 +157,7 @@ impl FollowerProgress {
             acknowledged_after: Monotonic::default(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
+            path: PathEstimate::default(),
             probes: 0,
             last_sent_at: None,
             timestamp: Monotonic::default(),
@@ -165,6 +171,7 @@ impl FollowerProgress {
             has_consumers: true,
             reset_base: None,
             is_reading: false,
+            copy: CopyPacer::default(),
             is_paused: false,
         }
     }
@@ -177,6 +184,20 @@ impl FollowerProgress {
     /// The follower's durable match offset. `None` until it has the epoch entry, or if it is lost.
     pub fn match_offset(&self) -> Option<Offset> {
         self.match_offset.filter(|_| !self.is_lost())
+    }
+
+    /// The shortest round trip to the follower in milliseconds, or zero within a region.
+    pub fn round_trip_ms(&self) -> u64 {
+        self.path.round_trip_ms()
+    }
+
+    pub(crate) fn path(&self) -> &PathEstimate {
+        &self.path
+    }
+
+    /// Whether the unacknowledged appends fill a window of this size.
+    pub fn fills(&self, window_bytes: usize) -> bool {
+        self.in_flight_bytes >= window_bytes
     }
 
     /// Whether the follower lost data that it had acknowledged.
@@ -304,6 +325,15 @@ impl FollowerProgress {
             && self.match_offset() >= Some(log.high_watermark)
     }
 
+    /// Whether only its distance keeps the follower below the high watermark. Under load, a follower that is farther away
+    /// than the quorum never reaches it.
+    pub fn keeps_up_at_distance(&self, log: &LeaderOffsets, now: Monotonic) -> bool {
+        let is_recent = |at| now.ms_since(at) < 2 * self.round_trip_ms();
+        self.mode == Mode::Streaming
+            && self.next_offset >= log.end
+            && self.caught_up_at.is_some_and(is_recent)
+    }
+
     /// Updates the follower's lag after an acknowledgement. Under load the slower follower is always behind the
     /// current high watermark, so it is also compared with an earlier one.
     pub fn track_lag(&mut self, high_watermark: Offset, now: Monotonic) {
@@ -324,6 +354,16 @@ impl FollowerProgress {
         }
     }
 
+    /// Whether the follower is in sync, and so close to the high watermark that commits can start to depend on it.
+    pub fn keeps_up(&self, log: &LeaderOffsets, links: &LinkContacts, now: Monotonic) -> bool {
+        const LAG_MS_MAX: u64 = 1_000;
+        self.is_in_sync(links, now)
+            && (self.match_offset() >= Some(log.high_watermark)
+                || self
+                    .caught_up_at
+                    .is_some_and(|at| now.ms_since(at) <= LAG_MS_MAX))
+    }
+
     /// Whether the follower lags by at most [`REPLICA_LAG_MS_MAX`].
     pub fn is_in_sync(&self, links: &LinkContacts, now: Monotonic) -> bool {
         let is_recent = |at| now.ms_since(at) <= REPLICA_LAG_MS_MAX;
@@ -332,11 +372,16 @@ impl FollowerProgress {
                 || self.link_contact(links).is_some_and(is_recent))
     }
 
-    /// Whether the follower is within one append of the log end.
-    pub fn is_nearly_caught_up(&self, log: &LeaderOffsets, settings: &ReplicationSettings) -> bool {
+    /// Whether the follower is within one append of the log end, apart from the appends that are in transit.
+    pub fn is_nearly_caught_up(
+        &self,
+        log: &LeaderOffsets,
+        settings: &ReplicationSettings,
+        now: Monotonic,
+    ) -> bool {
         self.mode == Mode::Streaming
             && self.next_offset >= log.end
-            && self.in_flight_bytes <= settings.append_bytes
+            && self.in_flight_bytes <= settings.append_bytes + self.path.capacity_bytes(now)
     }
 
     /// Handles an acknowledgment in the leader's epoch.
@@ -360,6 +405,7 @@ impl FollowerProgress {
         }
         while let Some(append) = self.in_flight.pop_front_if(|append| append.end <= ack.end) {
             self.in_flight_bytes -= append.bytes;
+            self.path.on_acknowledged(append.bytes, now);
         }
         let is_searching = matches!(self.mode, Mode::Probing | Mode::Resetting);
         if is_searching && self.last_sent_at.is_some() && ack.sent_at >= self.stale_before {
@@ -384,6 +430,9 @@ impl FollowerProgress {
         {
             return;
         }
+        // The follower has missed messages, and may have returned on another route.
+        self.path = PathEstimate::default();
+        self.path.on_response(divergence.sent_at, now);
         // A log with the current epoch entry can always report an epoch. If it reports none, the
         // request's epoch was no longer in the leader's history.
         let has_lost = divergence.last_epoch.is_some()
@@ -473,6 +522,7 @@ impl FollowerProgress {
 
     /// Records contact as of the request's send time, which is on the leader's clock.
     fn record_response(&mut self, sent_at: Monotonic, now: Monotonic) {
+        self.path.on_response(sent_at, now);
         self.probes = 0;
         self.last_contact = self.last_contact.max(Some(sent_at.min(now)));
     }
@@ -504,7 +554,7 @@ impl FollowerProgress {
         window_bytes: usize,
         settings: &ReplicationSettings,
     ) -> NextMessage {
-        let has_capacity = self.in_flight_bytes < window_bytes;
+        let has_capacity = !self.fills(window_bytes);
         let has_more = self.mode == Mode::Streaming && self.next_offset < log.end && has_capacity;
         if (has_more || self.needs_reset_base(log.start)) && self.may_read() {
             return NextMessage::Batches;

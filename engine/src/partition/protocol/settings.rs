@@ -36,6 +36,18 @@ pub struct ReplicationSettings {
     pub background_starts_max: usize,
 }
 
+impl ReplicationSettings {
+    /// Lengthens the timeouts for brokers that are up to `round_trip_ms` apart. The lease is unchanged, because it should end
+    /// before the broker's session even if the controller expects no delay.
+    #[must_use]
+    pub fn with_round_trip(mut self, round_trip_ms: u64) -> Self {
+        // The last acknowledgment, the report, and the commit and delivery of the election, each with a retransmission.
+        self.handover_ms += 8 * round_trip_ms;
+        self.report_retry_ms += 4 * round_trip_ms;
+        self
+    }
+}
+
 impl Default for ReplicationSettings {
     fn default() -> Self {
         Self {

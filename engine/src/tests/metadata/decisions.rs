@@ -7,8 +7,8 @@ use super::{
     BROKER, apply_all, config, create, image_with_broker, plan, request, sequential_ids, start,
 };
 use crate::controller::{
-    BrokerSettings, TopicChange, TopicDefaults, change_topic, create_topic, delete_topic,
-    describe_broker, ensure_offsets_topic, grant_producer_ids, initialize_log, start_broker,
+    TopicChange, TopicDefaults, change_topic, create_topic, delete_topic, ensure_offsets_topic,
+    grant_producer_ids, initialize_log, start_broker,
 };
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, ProducerId, RandomId, TopicId};
@@ -311,13 +311,6 @@ fn descriptions_distinguish_explicit_and_default_values() {
     assert_eq!(named("corelog.partitioner").value, "murmur2");
     let names: Vec<&str> = described.iter().map(|setting| setting.name).collect();
     assert!(names.is_sorted());
-    let broker = describe_broker(&BrokerSettings {
-        broker: BROKER,
-        zone: "a".to_string(),
-        defaults: TopicDefaults::default(),
-        auto_create_topics: false,
-    });
-    assert!(broker.iter().map(|setting| setting.name).is_sorted());
 }
 
 #[test]

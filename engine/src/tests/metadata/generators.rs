@@ -17,8 +17,9 @@ use crate::metadata::record::{
 };
 use crate::metadata::settings::{KeyOrder, Partitioner, TimestampType, TopicSettings};
 use crate::metadata::{
-    Durability, ElectionStarted, FeatureLevel, FeatureRange, GroupConfigChange, Image,
-    LeaderAssigned, LossAccepted, RedriveChange, SubscriptionCreated, TopicTag,
+    ClusterConfigChange, Durability, ElectionStarted, FeatureLevel, FeatureRange,
+    GroupConfigChange, Image, LeaderAssigned, LossAccepted, RedriveChange, SubscriptionCreated,
+    TopicTag,
 };
 use crate::share::{Subscription, SubscriptionKind};
 use crate::tenant::{Quota, RegistryChange, Role};
@@ -177,6 +178,17 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
         1 => (broker(), any::<bool>()).prop_map(|(broker, is_set)| {
             MetadataRecord::BrokerPoolChanged { broker, pool: is_set.then(|| "pool".into()) }
         }),
+        1 => (broker(), any::<[u8; 16]>(), any::<bool>()).prop_map(|(broker, incarnation, is_sick)| {
+            let cause = is_sick.then_some(crate::metadata::DemotionCause::SlowDisk);
+            MetadataRecord::BrokerDemoted { broker, incarnation: IncarnationId(incarnation), cause }
+        }),
+        1 => (broker(), any::<bool>()).prop_map(|(broker, drained)| MetadataRecord::BrokerDrained { broker, drained }),
+        1 => (broker(), any::<[u8; 16]>()).prop_map(|(broker, id)| MetadataRecord::BrokerStopping { broker, incarnation: IncarnationId(id) }),
+        1 => (partition_id(), 0..4_u8, 0..3).prop_map(|(PartitionId { topic, .. }, factor, kind)| match kind {
+            0 => MetadataRecord::ReplicationRequested { topic, factor },
+            1 => MetadataRecord::ReplicationReached { topic, factor },
+            _ => MetadataRecord::RebalanceChanged { from: Default::default(), to: crate::metadata::RebalanceState::Running },
+        }),
         1 => (broker(), any::<bool>(), any::<bool>()).prop_map(|(broker, cordoned, draining)| {
             MetadataRecord::BrokerCordoned { broker, cordoned, draining }
         }),
@@ -263,6 +275,9 @@ fn broker_or_topic_record() -> impl Strategy<Value = MetadataRecord> {
     let placement = (partition_id(), (0_u16..3).prop_map(CoreIndex));
     prop_oneof![
         1 => (0_u32..=1).prop_map(|level| MetadataRecord::FeatureLevel { level: FeatureLevel(level) }),
+        1 => (proptest::option::of(broker()), any::<bool>(), proptest::option::of("-?[0-9]{1,4}")).prop_map(|(broker, replaces, value)| {
+            MetadataRecord::ClusterConfigChanged(ClusterConfigChange { broker, replaces, values: vec![("scrub_interval_ms".into(), value)] })
+        }),
         4 => broker_registered().prop_map(MetadataRecord::BrokerRegistered),
         3 => (broker(), id()).prop_map(|(broker, incarnation)| MetadataRecord::BrokerStarted {
             broker,

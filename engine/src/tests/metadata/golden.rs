@@ -515,6 +515,76 @@ fn placement_records() -> (Vec<MetadataRecord>, Image) {
     (records, image)
 }
 
+/// The records of [`FeatureLevel::OPERATIONS`], and a snapshot with the state that they add.
+fn operation_records() -> (Vec<MetadataRecord>, Image) {
+    use MetadataRecord as Record;
+    use image::RebalanceState;
+
+    let (broker, topic, incarnation) = (BrokerId(1), TopicId([7; 16]), IncarnationId([8; 16]));
+    let mut image = Image::new();
+    apply_all(&mut image, &initial_records()[..5]);
+    *image.fields_for_tests().feature_level = FeatureLevel::OPERATIONS;
+    let mut records = vec![
+        Record::ClusterConfigChanged(ClusterConfigChange {
+            broker: None,
+            replaces: true,
+            values: vec![config("topics_max", "5"), ("log_level".into(), None)],
+        }),
+        Record::ClusterConfigChanged(ClusterConfigChange {
+            broker: Some(broker),
+            replaces: false,
+            values: vec![config("log_level", "debug")],
+        }),
+        Record::BrokerDemoted {
+            broker,
+            incarnation,
+            cause: Some(DemotionCause::SlowDisk),
+        },
+        Record::BrokerDrained {
+            broker,
+            drained: true,
+        },
+        Record::BrokerStopping {
+            broker,
+            incarnation,
+        },
+        Record::RebalanceChanged {
+            from: RebalanceState::default(),
+            to: RebalanceState::Running,
+        },
+        Record::ReplicationRequested { topic, factor: 3 },
+    ];
+    apply_all(&mut image, &records);
+    records.push(Record::ReplicationReached { topic, factor: 3 });
+    (records, image)
+}
+
+/// A running rebalance, and a topic whose replication factor is rising.
+fn rebalance_records() -> (Vec<Image>, Vec<MetadataRecord>) {
+    let mut image = Image::new();
+    apply_all(&mut image, &initial_records()[..5]);
+    *image.fields_for_tests().feature_level = FeatureLevel::OPERATIONS;
+    let topic = image.topics().next().unwrap().id;
+    let records = vec![
+        MetadataRecord::RebalanceChanged {
+            from: RebalanceState::Idle,
+            to: RebalanceState::Running,
+        },
+        MetadataRecord::RebalanceChanged {
+            from: RebalanceState::Idle,
+            to: RebalanceState::Cancelled,
+        },
+        MetadataRecord::ReplicationRequested { topic, factor: 3 },
+        MetadataRecord::ReplicationReached { topic, factor: 2 },
+    ];
+    apply_all(&mut image, &records);
+    assert_eq!(
+        (image.rebalance(), image.replication_target(topic)),
+        (RebalanceState::Running, Some(3))
+    );
+    (vec![image], records)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -541,6 +611,7 @@ fn stored_form_is_stable() {
     let (mirror_records, mirror_image) = mirror_records();
     let (restore_records, restore_image) = restore_records();
     let (placement_records, placement_image) = placement_records();
+    let (operation_records, operation_image) = operation_records();
     for (images, records) in [
         (vec![image, recovered.unwrap()], records),
         (vec![tenant_image], tenant_records),
@@ -551,6 +622,8 @@ fn stored_form_is_stable() {
         (vec![mirror_image], mirror_records),
         (vec![restore_image], restore_records),
         (vec![placement_image], placement_records),
+        (vec![operation_image], operation_records),
+        rebalance_records(),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

@@ -3,6 +3,7 @@
 
 mod apply;
 mod authorization;
+mod cluster_config;
 mod decisions;
 mod elections;
 mod encoding;

@@ -177,7 +177,9 @@ fn empty_cleanup_policy_disables_retention() {
 #[test]
 fn documentation_lists_every_setting() {
     let page = include_str!("../../../../docs/topics.md");
-    let topic = TopicSettings::default().describe(Partitioner::Murmur2);
+    let defaults =
+        crate::controller::TopicDefaults::default().with_config(&super::image_with_broker(1));
+    let topic = defaults.topic.describe(Partitioner::Murmur2);
     for setting in topic.into_iter().chain(GroupConfig::default().describe()) {
         let row = format!(
             "| `{}` | {} | {} |",

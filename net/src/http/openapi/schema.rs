@@ -10,7 +10,7 @@ use corelog_engine::limits::{
     DELAY_MS_MAX, FETCH_WAIT_MS_MAX, LEASE_MS, OFFSET_METADATA_BYTES_MAX, SESSION_TIMEOUT_MS,
     TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX,
 };
-use corelog_engine::metadata::settings::{Domain, GroupSetting, Setting};
+use corelog_engine::metadata::settings::{ClusterSetting, Domain, GroupSetting, Setting};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::ERROR_BYTES_MAX;
 use corelog_engine::tenant::Quota;
@@ -82,6 +82,7 @@ fn definition(name: &str) -> Value {
         "ItemProblemType" => choice(&rejection_labels()),
         "TopicSettings" => settings(|setting| Some(setting_value(setting))),
         "TopicSettingChanges" => settings(|setting| Some(nullable(setting_value(setting)))),
+        "ClusterSettingChanges" => cluster_setting_changes(),
         "GroupSettings" => group_settings(|value| value),
         "GroupSettingChanges" => group_settings(nullable),
         "QueryHeaders" => array(pattern(r"^(?!corelog\.)[^:]+:"), 0, MESSAGE_HEADERS_MAX),
@@ -428,15 +429,25 @@ fn group_settings(wrap: fn(Value) -> Value) -> Value {
     json!({ "type": "object", "properties": properties, "additionalProperties": false })
 }
 
+fn cluster_setting_changes() -> Value {
+    let properties = Map::from_iter(ClusterSetting::ALL.iter().map(|setting| {
+        let value = domain_value(setting.domain(), setting.documentation());
+        (setting.name().to_owned(), nullable(value))
+    }));
+    json!({ "type": "object", "properties": properties, "additionalProperties": false })
+}
+
 fn domain_value(domain: Domain, documentation: &str) -> Value {
     let mut schema = match domain {
-        Domain::Flag => choice(&["false", "true"]),
+        Domain::LogFilter => pattern("^[a-zA-Z0-9_:=, ]{1,1024}$"),
+        Domain::Flag | Domain::EnabledFlag => choice(&["false", "true"]),
         Domain::Disabled(_) => choice(&["false"]),
         Domain::Choice(names) => choice(names),
         Domain::Policies => choice(&["delete", ""]),
         Domain::Integer { .. } => pattern("^-?[0-9]{1,19}$"),
         Domain::TopicId => pattern("^([0-9a-fA-F]{32})?$"),
         Domain::TopicName => pattern("^[a-zA-Z0-9._-]{0,249}$"),
+        Domain::Zone => pattern("^.*$"),
         Domain::StartPosition => pattern("^(latest|earliest|by_duration:.+)$"),
         Domain::Ratio => pattern(r"^[01](\.[0-9]+)?$"),
         Domain::Replicas => pattern(r"^(\*|[0-9]+:[0-9]+(,[0-9]+:[0-9]+)*)?$"),

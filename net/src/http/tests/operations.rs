@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use corelog_api::{
-    Operation, acls, cluster, dead_letters, groups, messages, payloads, publish, share, store,
-    tenants, topics, transactions, users,
+    Operation, acls, cluster, config, dead_letters, groups, messages, payloads, publish, share,
+    store, tenants, topics, transactions, users,
 };
 use corelog_batch::RecordHeaders;
 use corelog_engine::ids::{Offset, PartitionIndex};
@@ -46,12 +46,17 @@ fn every_route_has_an_operation() {
         label(cluster::describe()),
         label(cluster::health()),
         label(cluster::list_partitions()),
+        label(corelog_api::rebalance::describe()),
+        label(corelog_api::rebalance::plan()),
         label(cluster::change(&cluster::ClusterChange::Cordon {
             broker: 1,
         })),
         label(cluster::live()),
         label(cluster::ready()),
         label(cluster::metrics()),
+        label(config::describe()),
+        label(config::change(&Default::default())),
+        label(config::finalize_upgrade()),
         label(dead_letters::list("g", &Default::default())),
         label(dead_letters::dead_letter("g", &Default::default())),
         label(dead_letters::start_redrive("g", Default::default())),

@@ -2,6 +2,7 @@
 
 use super::super::acls::{CreateAclsBody, DeleteAclsBody};
 use super::super::cluster::ClusterChange;
+use super::super::config::ChangeConfigRequest;
 use super::super::dead_letters::DeadLetterBody;
 use super::super::deletion::DeleteMessagesBody;
 use super::super::fetch::{FetchBody, ReadBody};
@@ -106,6 +107,7 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         Route::ChangeUser { .. } => parse_body::<ChangeUserBody>(body).map(drop),
         Route::CheckStore => parse_body::<CheckBody>(body).map(drop),
         Route::RestoreTopic => parse_body::<RestoreBody>(body).map(drop),
+        Route::ChangeConfig => parse_body::<ChangeConfigRequest>(body).map(drop),
         Route::ChangeCluster => parse_body::<ClusterChange>(body).map(drop),
         Route::RunTransaction { .. } => parse_body::<TransactionBody<'_>>(body)?
             .validate()

@@ -10,9 +10,7 @@ use corelog_wire::{
 
 use super::{Cluster, text};
 use crate::kafka::Addressing;
-use crate::kafka::configs::{
-    RESOURCE_BROKER, alter_configs_change, check_alterable, incremental_alter_configs_change,
-};
+use crate::kafka::configs::{alter_configs_change, incremental_alter_configs_change};
 use crate::kafka::partitions::{create_partitions_change, delete_before_offset};
 
 fn with_topic<T>(test: impl FnOnce(&Topic) -> T) -> T {
@@ -86,7 +84,6 @@ fn alter_configs_resets_unspecified_settings() {
         let rejection = alter_configs_change(topic.id, &[config(None)]).unwrap_err();
         assert_eq!(rejection.rejection, Rejection::InvalidRequest);
     });
-    assert!(check_alterable(RESOURCE_BROKER).is_err());
 }
 
 fn create_partitions_request(count: i32) -> CreatePartitionsTopic {

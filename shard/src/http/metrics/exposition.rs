@@ -50,6 +50,22 @@ impl Exposition<'_> {
         Ok(())
     }
 
+    /// Like [`Self::gauges`], for values in thousandths of the metric's unit.
+    pub(super) fn thousandths(
+        &mut self,
+        name: &str,
+        help: &str,
+        values: impl IntoIterator<Item = (Labels, u32)>,
+    ) -> fmt::Result {
+        let mut metric = self
+            .encoder
+            .encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (labels, value) in values {
+            ConstGauge::new(f64::from(value) / 1e3).encode(metric.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+
     /// Writes a latency histogram, in seconds, per label set.
     pub(super) fn latencies(
         &mut self,

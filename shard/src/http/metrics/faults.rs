@@ -78,7 +78,7 @@ impl Snapshot {
                 )
             }),
         )?;
-        let counters: [CounterDefinition; 16] = [
+        let counters: [CounterDefinition; 17] = [
             (
                 "corelog_group_rebalances_started",
                 "Group rebalances started",
@@ -143,6 +143,11 @@ impl Snapshot {
                 "corelog_catch_up_reads",
                 "Disk reads for lagging followers",
                 |core| core.catch_up_reads,
+            ),
+            (
+                "corelog_replica_copy_bytes",
+                "Bytes sent to replicas that are being moved, added or replaced",
+                |core| core.replica_copy_bytes,
             ),
             (
                 "corelog_appends_dropped",

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_engine::health::ClusterView;
+use corelog_engine::metadata::DemotionCause;
+use corelog_engine::metadata::RebalanceState;
 use corelog_engine::rejection::Rejection;
 use corelog_runtime::core::blocking;
 use corelog_runtime::directory::{Space, space_blocking};
@@ -22,8 +24,15 @@ const SPACE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct HealthMetrics {
     pub(super) view: Arc<ClusterView>,
     pub(super) is_controller: bool,
+    pub(super) sickness: Option<DemotionCause>,
     pub(super) brokers: usize,
     pub(super) offline_brokers: usize,
+    pub(super) rebalance: RebalanceState,
+    pub(super) is_drained: bool,
+    pub(super) is_stopping: bool,
+    pub(super) feature_level: u32,
+    pub(super) is_upgrade_pending: bool,
+    pub(super) stored_settings: usize,
     pub(super) space: Option<Space>,
     pub(super) dropped_audit_entries: Vec<(&'static str, u64)>,
 }
@@ -33,6 +42,8 @@ impl HealthMetrics {
         let directory = shard.settings().data_dir.clone();
         let space = timeout(SPACE_TIMEOUT, blocking(move || space_blocking(&directory))).await;
         let view = shard.cluster_view();
+        let local = shard.settings().broker;
+        let hung_disk = view.hung_disks.get(&local).map(|_| DemotionCause::HungDisk);
         service.cluster().describe(|image| {
             let brokers = || {
                 image
@@ -41,15 +52,55 @@ impl HealthMetrics {
             };
             Self {
                 is_controller: view.controller == Some(shard.settings().broker),
+                sickness: view.demoted.get(&local).copied().or(hung_disk),
+                is_drained: image.broker(local).is_some_and(|broker| broker.drained),
+                is_stopping: shard.is_leaving(),
                 brokers: brokers().count(),
+                rebalance: image.rebalance(),
                 offline_brokers: brokers()
                     .filter(|(id, _)| !view.is_online(image, *id))
                     .count(),
+                feature_level: image.feature_level().0,
+                is_upgrade_pending: image.next_feature_level().is_some(),
+                stored_settings: image.config_of(shard.settings().broker).stored_count(),
                 space: space.and_then(Result::ok),
                 dropped_audit_entries: shard.audit.dropped().into(),
                 view,
             }
         })
+    }
+
+    fn encode_vitals(&self, out: &mut Exposition<'_>) -> fmt::Result {
+        let vitals = self.view.vitals.as_ref();
+        out.gauges(
+            "corelog_broker_sick",
+            "1 if this broker is demoted or its disk hangs",
+            [(
+                vec![(
+                    "cause",
+                    String::from(self.sickness.map_or("none", DemotionCause::label)),
+                )],
+                u64::from(self.sickness.is_some()),
+            )],
+        )?;
+        out.thousandths(
+            "corelog_disk_probe_seconds",
+            "Median duration of a durable write of one block",
+            vitals
+                .filter(|vitals| !vitals.has_failed_probe)
+                .map(|vitals| (Vec::new(), vitals.disk_ms.typical)),
+        )?;
+        out.thousandths(
+            "corelog_stall_seconds",
+            "Median of the longest stall of the process or a core in each half second",
+            vitals.map(|vitals| (Vec::new(), vitals.stall_ms.typical)),
+        )?;
+        let links = vitals.iter().flat_map(|vitals| &vitals.loss_permille);
+        out.thousandths(
+            "corelog_link_loss_ratio",
+            "Median share of the TCP segments to another broker that were lost",
+            links.map(|(peer, loss)| (vec![("peer", peer.to_string())], loss.typical)),
+        )
     }
 
     pub(super) fn encode(&self, out: &mut Exposition<'_>) -> fmt::Result {
@@ -63,12 +114,17 @@ impl HealthMetrics {
             (
                 "corelog_quorum_voters",
                 "Voters in the controller quorum",
-                Some(view.voters as u64),
+                Some(view.voters.len() as u64),
             ),
             (
                 "corelog_quorum_reachable_voters",
                 "Voters that respond to this broker",
                 Some(view.reachable_voters as u64),
+            ),
+            (
+                "corelog_cluster_restart_hazards",
+                "Conditions under which the next restart or reconnection of a broker would fail",
+                Some(view.hazards.len() as u64),
             ),
             (
                 "corelog_controller_active",
@@ -91,6 +147,41 @@ impl HealthMetrics {
                 Some(self.offline_brokers as u64),
             ),
             (
+                "corelog_cluster_feature_level",
+                "Feature level of the cluster",
+                Some(u64::from(self.feature_level)),
+            ),
+            (
+                "corelog_cluster_upgrade_pending",
+                "1 if all brokers are upgraded and the upgrade is not finalized",
+                Some(u64::from(self.is_upgrade_pending)),
+            ),
+            (
+                "corelog_stored_settings",
+                "Settings whose value this broker takes from the metadata",
+                Some(self.stored_settings as u64),
+            ),
+            (
+                "corelog_broker_drained",
+                "1 if an operator keeps leaders off this broker",
+                Some(u64::from(self.is_drained)),
+            ),
+            (
+                "corelog_broker_stopping",
+                "1 while this broker hands over its leaders and stops",
+                Some(u64::from(self.is_stopping)),
+            ),
+            (
+                "corelog_rebalance_running",
+                "1 while replicas move to even out the brokers",
+                Some(u64::from(self.rebalance == RebalanceState::Running)),
+            ),
+            (
+                "corelog_rebalance_cancelled",
+                "1 while a cancellation suspends automatic rebalancing",
+                Some(u64::from(self.rebalance == RebalanceState::Cancelled)),
+            ),
+            (
                 "corelog_disk_free_bytes",
                 "Space available to the broker in its data directory",
                 space.map(|space| space.available_bytes),
@@ -104,6 +195,7 @@ impl HealthMetrics {
         for (name, help, value) in gauges {
             out.gauges(name, help, value.map(|value| (Vec::new(), value)))?;
         }
+        self.encode_vitals(out)?;
         out.counters(
             "corelog_audit_entries_dropped",
             "Audit entries lost because a queue was full or a write failed",

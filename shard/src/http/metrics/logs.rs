@@ -166,6 +166,11 @@ impl Snapshot {
             [(Vec::new(), totals.misplaced_replicas)],
         )?;
         out.gauges(
+            "corelog_cluster_misplaced_leaders",
+            "Partitions that are led outside their topic's leader zone",
+            [(Vec::new(), totals.misplaced_leaders)],
+        )?;
+        out.gauges(
             "corelog_follower_lag_records",
             "Maximum follower lag, in committed records, over the partitions that the core leads",
             self.by_core(|core| {

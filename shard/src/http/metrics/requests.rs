@@ -212,7 +212,7 @@ impl Snapshot {
         )?;
         out.counters(
             "corelog_failover_waits",
-            "Metadata and FindCoordinator responses that waited for a leader election",
+            "Responses that waited for a leader election",
             self.counter_samples(|counter| (counter == Counter::FailoverWait).then(Vec::new)),
         )?;
         out.counters(

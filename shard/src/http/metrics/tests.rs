@@ -115,6 +115,8 @@ fn snapshot() -> Snapshot {
     let topic = || ("topic", String::from("a\"b"));
     let mut view = ClusterView::default();
     view.controller = Some(BrokerId(2));
+    let losses = &mut view.vitals.insert(Default::default()).loss_permille;
+    losses.entry(BrokerId(2)).or_default().typical = 25;
     let mut usage = QuotaView::default();
     for quota in Quota::ALL {
         usage.totals.add_used(TenantId(1), quota, 7);
@@ -177,6 +179,7 @@ fn snapshot() -> Snapshot {
             leaderless: 1,
             under_replicated: 2,
             misplaced_replicas: 0,
+            misplaced_leaders: 0,
         },
         health: HealthMetrics {
             view: view.into(),
@@ -235,6 +238,7 @@ fn counters_gauges_and_labels_are_exposed() {
         "corelog_controller_id 2",
         "corelog_oldest_open_transaction_seconds{core=\"0\"} 7",
         "corelog_disk_free_bytes 4",
+        "corelog_link_loss_ratio{peer=\"2\"} 0.025",
         "# EOF",
     ] {
         assert!(text.lines().any(|found| found == line), "{line}\n{text}");

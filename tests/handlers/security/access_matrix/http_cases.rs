@@ -119,8 +119,14 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "pause_redrive" | "resume_redrive" | "cancel_redrive" => (consumer, Null),
         "describe_cluster" | "cluster_health" | "metrics" | "delete_tenant" => (Operator, Null),
         "list_partitions" => (Operator, Null),
+        "describe_rebalance" | "plan_rebalance" => (Operator, Null),
         "list_stored_topics" | "check_store" => (Operator, Null),
         "restore_topic" => (Operator, target.restore.clone()),
+        "describe_config" | "finalize_upgrade" => (Operator, Null),
+        "change_config" => (
+            Operator,
+            json!({ "settings": { "scrub_interval_ms": "90000000" } }),
+        ),
         "change_cluster" => (Operator, json!({ "change": "cordon", "broker": 3 })),
         "list_tenants" | "describe_tenant" | "describe_quotas" => {
             (Acls(&[("cluster", "describe_configs")]), Null)

@@ -69,7 +69,7 @@ pub struct TestCluster {
     pub brokers: Vec<Broker>,
     /// Each broker's control plane port. Its cores listen on the following ports.
     pub control_ports: Vec<u16>,
-    _scratch: Option<Scratch>,
+    scratch: Option<Scratch>,
 }
 
 impl TestCluster {
@@ -149,7 +149,7 @@ impl TestCluster {
         let mut cluster = Self {
             brokers,
             control_ports,
-            _scratch: Some(scratch),
+            scratch: Some(scratch),
         };
         cluster.start_stopped()?;
         Ok(cluster)
@@ -160,8 +160,13 @@ impl TestCluster {
         Self {
             brokers: vec![broker],
             control_ports: Vec::new(),
-            _scratch: None,
+            scratch: None,
         }
+    }
+
+    /// The file with the cluster secret, unless the broker is standalone.
+    pub fn secret_file(&self) -> Option<PathBuf> {
+        Some(self.scratch.as_ref()?.path().join("secret"))
     }
 
     /// Starts every broker that is not running, and waits until all are ready.
@@ -252,8 +257,12 @@ impl TestCluster {
         loop {
             let statuses: Vec<Option<Value>> = self.brokers.iter().map(cluster_status).collect();
             let states = partition_states(&self.brokers[0], topic).unwrap_or_default();
+            let agrees_with_first = |status: &Option<Value>| match (status, &statuses[0]) {
+                (Some(status), Some(first)) => shared_fields_are_equal(status, first),
+                _ => false,
+            };
             if statuses[0].as_ref().is_some_and(is_fully_replicated)
-                && statuses.iter().all(|status| *status == statuses[0])
+                && statuses.iter().all(agrees_with_first)
             {
                 if committed.is_none() && !states.is_empty() {
                     let high_watermarks =
@@ -350,6 +359,20 @@ impl TestCluster {
 pub fn is_fully_replicated(status: &Value) -> bool {
     let is_zero = |key: &str| status[key].as_u64() == Some(0);
     is_zero("leaderless") && is_zero("under_replicated")
+}
+
+/// Compares two responses. During an upgrade, those of the newer brokers may have more fields.
+fn shared_fields_are_equal(left: &Value, right: &Value) -> bool {
+    match (left, right) {
+        (Value::Object(left), Value::Object(right)) => left.iter().all(|(key, value)| {
+            let other = right.get(key);
+            other.is_none_or(|other| shared_fields_are_equal(value, other))
+        }),
+        (Value::Array(left), Value::Array(right)) if left.len() == right.len() => {
+            std::iter::zip(left, right).all(|(left, right)| shared_fields_are_equal(left, right))
+        }
+        _ => left == right,
+    }
 }
 
 /// Whether all replicas of a partition have reached offset `end`.

@@ -114,7 +114,12 @@ impl World {
         self.commit_decision(plan.map(|plan| plan.records))
     }
 
-    fn change_setting(&mut self, partition: PartitionId, name: &str, value: String) -> bool {
+    pub(super) fn change_setting(
+        &mut self,
+        partition: PartitionId,
+        name: &str,
+        value: String,
+    ) -> bool {
         let is_changed = self.request_change(&TopicChange {
             topic: partition.topic,
             settings: vec![(name.into(), Some(value))],

@@ -138,6 +138,8 @@ pub struct Broker {
     pub has_stalled_batches: bool,
     /// Whether the cores consider the disk full, although writes succeed.
     pub has_disk_pressure: bool,
+    /// The fault for which the broker should be demoted.
+    pub sickness: Option<corelog_engine::metadata::DemotionCause>,
     /// Disk latency multiplier.
     pub disk_slowdown: u64,
     /// Whether automatic restart is disabled.
@@ -163,6 +165,7 @@ impl Broker {
             is_stalled: false,
             has_stalled_batches: false,
             has_disk_pressure: false,
+            sickness: None,
             disk_slowdown: 1,
             stays_down: false,
             deferred: Vec::new(),

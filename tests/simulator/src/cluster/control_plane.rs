@@ -51,16 +51,20 @@ impl World {
     fn has_majority(&self, id: BrokerId) -> bool {
         let members = self.members();
         let reachable = members.iter().filter(|other| {
-            self.broker(**other).is_up() && self.network.is_connected_both_ways(id, **other)
+            self.broker(**other).is_up()
+                && !self.has_hung_disk(**other)
+                && self.network.is_connected_both_ways(id, **other)
         });
-        self.broker(id).is_up() && reachable.count() > members.len() / 2
+        self.broker(id).is_up() && !self.has_hung_disk(id) && reachable.count() > members.len() / 2
     }
 
     /// Whether a broker can read and write the metadata log.
     pub(super) fn can_reach_metadata_log(&self, id: BrokerId) -> bool {
         self.plan.is_standalone()
             || self.consensus.leader.is_some_and(|leader| {
-                self.has_majority(leader) && self.network.is_connected_both_ways(id, leader)
+                self.has_majority(leader)
+                    && !self.has_hung_disk(id)
+                    && self.network.is_connected_both_ways(id, leader)
             })
     }
 
@@ -174,6 +178,9 @@ impl World {
                 incarnation: incarnation_id,
             },
         )?;
+        if broker == id {
+            self.report_log_sizes(id)?;
+        }
         let is_active = |incarnation: &super::broker::Incarnation| incarnation.controller.is_active;
         if self.broker(id).incarnation.as_ref().is_some_and(is_active) {
             let wall = self.broker(id).now(self.now_us).wall;
@@ -222,7 +229,8 @@ impl World {
                     self.record_trace(&[12, id.0.into()], || {
                         format!("controller {id} proposes {records:?}")
                     });
-                    let delay_us = self.rng.skewed(self.plan.metadata_delay_us);
+                    let delay_us =
+                        2 * self.network.delay_us + self.rng.skewed(self.plan.metadata_delay_us);
                     self.schedule_in_process(
                         id,
                         delay_us,

@@ -53,10 +53,18 @@ pub enum Fault {
     AddReplica,
     /// An operator assigns a partition to a random list of brokers.
     Reassign,
+    /// An operator starts or cancels a rebalance.
+    Rebalance,
     /// An operator cordons or uncordons a broker.
     Cordon,
+    /// An operator drains or undrains a broker.
+    Drain,
+    /// A broker announces its shutdown, and exits whether or not its leaders have moved.
+    PlannedRestart,
     /// An operator sets or removes the pool of a broker.
     SetPool,
+    /// An operator changes a rate limit of the cluster or of a broker.
+    ChangeRateLimit,
     /// An operator decommissions a broker.
     Decommission,
     /// A broker restarts with a random core count.
@@ -69,11 +77,13 @@ pub enum Fault {
     AlterTopic,
     /// The object store fails all requests for a while.
     StoreOutage,
+    /// A broker has a hung or slow disk, stalls or packet loss, for long enough to be demoted.
+    SickBroker,
 }
 
 impl Fault {
     /// The fault types of a cluster with several brokers.
-    pub const REPLICATED: [Self; 24] = [
+    pub const REPLICATED: [Self; 29] = [
         Self::Kill,
         Self::PowerLoss,
         Self::Pause,
@@ -93,11 +103,16 @@ impl Fault {
         Self::MoveReplica,
         Self::AddReplica,
         Self::Reassign,
+        Self::Rebalance,
         Self::Cordon,
+        Self::Drain,
+        Self::PlannedRestart,
         Self::SetPool,
+        Self::ChangeRateLimit,
         Self::Decommission,
         Self::CoreCountChange,
         Self::ZoneLoss,
+        Self::SickBroker,
     ];
 }
 
@@ -110,6 +125,8 @@ pub enum Recovery {
     Resume(BrokerId),
     /// Clears slow, full and failing disk conditions.
     ClearDiskFaults(BrokerId),
+    /// Ends a sickness.
+    Cure(BrokerId),
     /// Remounts unmounted disks.
     Mount(BrokerId),
     /// Starts a broker that was kept down.
@@ -261,6 +278,14 @@ impl World {
                 };
                 self.submit_command(AdminCommand::AddReplica { partition, to: id })?;
             }
+            Fault::Rebalance => {
+                let command = if self.rng.one_in(4) {
+                    AdminCommand::CancelRebalance
+                } else {
+                    AdminCommand::Rebalance
+                };
+                self.submit_command(command)?;
+            }
             Fault::Reassign => self.reassign_randomly(id)?,
             Fault::Cordon => {
                 let cordoned = self.rng.one_in(2);
@@ -269,6 +294,18 @@ impl World {
                     cordoned,
                 })?;
             }
+            Fault::Drain => {
+                let (broker, drained) = (id, self.rng.one_in(2));
+                self.submit_command(AdminCommand::Drain { broker, drained })?;
+            }
+            Fault::PlannedRestart => {
+                self.announce_stop(id);
+                let steps = self.rng.between(1, 2_000);
+                if let Some(incarnation) = &mut self.broker_mut(id).incarnation {
+                    incarnation.steps_left = incarnation.steps_left.min(steps);
+                }
+            }
+            Fault::ChangeRateLimit => self.change_rate_limit(id),
             Fault::SetPool => {
                 let pool = self.rng.one_in(2).then(|| "dedicated".into());
                 self.submit_command(AdminCommand::SetPool { broker: id, pool })?;
@@ -278,13 +315,23 @@ impl World {
                 self.broker_mut(id).cores = self.rng.pick(&[1, 2, 3]);
                 self.kill(id);
             }
+            Fault::SickBroker => {
+                if self.brokers.iter().all(|broker| broker.sickness.is_none()) {
+                    let sickness = self.rng.pick(&super::sickness::SICKNESSES);
+                    self.sicken(id, sickness);
+                    self.schedule(
+                        6_000_000 + duration_us,
+                        SimEvent::Recovery(Recovery::Cure(id)),
+                    );
+                }
+            }
             Fault::ZoneLoss => self.lose_zone(id, duration_us),
             Fault::Pause | Fault::WipedDisk | Fault::UnmountedDisk => {}
         }
         Ok(())
     }
 
-    fn disconnect_for(&mut self, from: BrokerId, to: BrokerId, duration_us: u64) {
+    pub(super) fn disconnect_for(&mut self, from: BrokerId, to: BrokerId, duration_us: u64) {
         self.network.disconnect(from, to);
         self.schedule(
             duration_us,
@@ -324,6 +371,7 @@ impl World {
         self.record_trace(&[22], || format!("recovery: {recovery:?}"));
         match recovery {
             Recovery::Reconnect(from, to) => self.network.reconnect(from, to),
+            Recovery::Cure(id) => self.cure(id),
             Recovery::Resume(id) => self.resume(id),
             Recovery::ClearDiskFaults(id) => return self.clear_disk_faults(id),
             // Remounting discards all data written since the unmount, so it counts as another loss.

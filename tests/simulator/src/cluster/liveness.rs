@@ -47,6 +47,9 @@ impl World {
         }
         let removed = self.maybe_remove_broker();
         self.await_convergence()?;
+        self.eventually("leaders leave stopping and drained brokers", |world| {
+            world.is_evacuated()
+        })?;
         // Repeat after a restart: batches that are uncommitted now must not appear later.
         let uncommitted = self.uncommitted_batches();
         if removed.is_none() {
@@ -85,12 +88,14 @@ impl World {
     pub fn clear_faults(&mut self) -> CheckResult {
         self.plan.disk_faults = DiskFaults::default();
         self.network.reconnect_all();
+        self.clear_rate_limits();
         self.release_messages();
         self.network.conditions = NetworkConditions {
             latency_us: 1_000,
             ..NetworkConditions::default()
         };
         for id in self.broker_ids() {
+            self.cure(id);
             self.resume(id);
             self.clear_disk_faults(id)?;
             // A lost replica cannot be replaced if all other brokers in its zone are cordoned.
@@ -157,6 +162,8 @@ impl World {
     /// Waits until every partition is available and its replicas are in sync, then verifies their
     /// contents.
     pub(super) fn await_convergence(&mut self) -> CheckResult {
+        self.await_end_of_demotions()?;
+        self.await_replica_changes()?;
         self.eventually("all cutovers complete", |world| world.cutovers_complete())?;
         if self.plan.is_standalone() {
             self.await_ready()?;

@@ -73,6 +73,9 @@ impl std::fmt::Debug for MessageFilter {
 pub struct Network {
     /// Latency and fault rates.
     pub conditions: NetworkConditions,
+    /// The distance between any two brokers, as a one-way delay in microseconds. If set, it replaces the random latency, so
+    /// that messages keep their order.
+    pub delay_us: u64,
     failed_links: BTreeSet<(BrokerId, BrokerId)>,
     /// Messages that match this filter are queued in `held`.
     hold_filter: Option<MessageFilter>,
@@ -156,6 +159,8 @@ impl Network {
         let sample_delay = |rng: &mut Rng| {
             if rng.one_in(conditions.late_one_in) {
                 rng.below(conditions.late_us + 1)
+            } else if self.delay_us > 0 {
+                self.delay_us
             } else {
                 1 + rng.skewed(conditions.latency_us)
             }

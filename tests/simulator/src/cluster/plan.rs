@@ -429,6 +429,7 @@ fn standalone_topic(name: &'static str, rng: &mut Rng) -> TopicPlan {
 fn controller_settings() -> ControllerSettings {
     ControllerSettings {
         session_ms: 1_500,
+        demotion_recovery_ms: 1_000,
         ..ControllerSettings::default()
     }
 }

@@ -227,7 +227,7 @@ impl World {
         };
         if !listener.delivery_scheduled && listener.applied_records < records {
             listener.delivery_scheduled = true;
-            let delay_us = self.rng.skewed(self.plan.metadata_delay_us);
+            let delay_us = self.network.delay_us + self.rng.skewed(self.plan.metadata_delay_us);
             self.schedule_in_process(id, delay_us, ProcessEvent::Metadata(component));
         }
     }

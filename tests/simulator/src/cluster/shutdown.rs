@@ -4,9 +4,11 @@
 //! 1. A shutdown completes in bounded time.
 //! 2. Every fetch that reached the broker gets a response before the process exits.
 
+use corelog_engine::controller::evacuation_targets;
 use corelog_engine::effect::Event;
 use corelog_engine::ids::BrokerId;
 use corelog_engine::log::LogPhase;
+use corelog_engine::metadata::MetadataRecord;
 
 use super::requests::RequestKind;
 use super::world::World;
@@ -23,6 +25,24 @@ pub struct Shutdown {
 }
 
 impl World {
+    /// Begins a controlled shutdown, which makes the controller move the broker's leaders.
+    pub(super) fn announce_stop(&mut self, broker: BrokerId) {
+        let registered = self.consensus.image.broker(broker);
+        if let Some(incarnation) = registered.and_then(|registered| registered.incarnation) {
+            self.commit(MetadataRecord::BrokerStopping {
+                broker,
+                incarnation,
+            });
+        }
+    }
+
+    /// Whether excluded brokers lead only what no other broker can.
+    pub(super) fn is_evacuated(&self) -> bool {
+        let image = &self.consensus.image;
+        let mut partitions = image.partitions();
+        partitions.all(|(_, partition)| evacuation_targets(image, partition).next().is_none())
+    }
+
     /// Begins a clean shutdown. The process crashes if it is still running after `steps` steps.
     pub(super) fn shut_down(&mut self, id: BrokerId, steps: u64) -> CheckResult {
         let deadline_us = self.now_us + SHUTDOWN_TIMEOUT_US;

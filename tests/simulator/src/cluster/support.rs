@@ -10,6 +10,7 @@ use corelog_engine::metadata::{Image, MetadataRecord};
 use corelog_engine::producer::ConnectionOrder;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::Publish;
+use corelog_engine::vitals::{Vitals, VitalsHistory};
 
 use super::broker::Incarnation;
 use super::clients::SCENARIO_CLIENT;
@@ -29,6 +30,8 @@ pub struct Support {
     deletions: TopicDeletions<()>,
     /// Rejects the next publish before it reaches its core, as a full inbox does.
     pub(super) rejects_next_publish: bool,
+    pub(super) vitals_history: VitalsHistory,
+    pub(super) vitals: Vitals,
 }
 
 impl World {

@@ -309,7 +309,7 @@ impl World {
             ProcessEvent::Register => self.register(id),
             ProcessEvent::Heartbeat => {
                 self.send_heartbeat(id);
-                Ok(())
+                self.poll_vitals(id)
             }
             ProcessEvent::ControllerProposal(records) => {
                 self.on_proposal(id, records);

@@ -29,7 +29,12 @@ impl<'a, D: Deployment> Queue<'a, D> {
         fixture.create_topic(
             name,
             partitions,
-            json!({ "corelog.on_failure": contract, "corelog.retry.backoff.ms": "10" }),
+            json!({
+                "corelog.on_failure": contract,
+                "corelog.retry.backoff.ms": "10",
+                // The retention must exceed the delays of the tests.
+                "retention.ms": (7 * DAY_MS).to_string(),
+            }),
         );
         Self::open(fixture, name)
     }

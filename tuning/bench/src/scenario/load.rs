@@ -325,7 +325,7 @@ impl Load {
     }
 
     /// The acknowledgment latency of the current phase so far.
-    pub(super) fn current_ack_latency(&self) -> LatencySummary {
+    pub fn current_ack_latency(&self) -> LatencySummary {
         let phase = self.phases.last();
         phase.map_or_else(LatencySummary::default, |phase| {
             LatencySummary::from_latencies(&phase.ack_latency)

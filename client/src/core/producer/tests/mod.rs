@@ -19,6 +19,10 @@ const SEED: u128 = 0xff;
 
 /// Even partitions are led by broker 1, odd ones by broker 2.
 fn metadata() -> Metadata {
+    metadata_with_leaders(|partition| 1 + partition % 2)
+}
+
+fn metadata_with_leaders(leader: fn(i32) -> i32) -> Metadata {
     let mut metadata = Metadata::default();
     metadata.apply(&MetadataResponse {
         brokers: BROKERS
@@ -34,7 +38,7 @@ fn metadata() -> Metadata {
             partitions: (0..PARTITIONS as i32)
                 .map(|partition_index| MetadataResponsePartition {
                     partition_index,
-                    leader_id: 1 + partition_index % 2,
+                    leader_id: leader(partition_index),
                     ..MetadataResponsePartition::default()
                 })
                 .collect(),
@@ -263,6 +267,22 @@ fn sequences_count_records_and_survive_retries() {
         "retries are sent in sequence order before the new batch"
     );
     assert!(outcomes(&mut producer).is_empty());
+}
+
+#[test]
+fn confirmed_leader_hint_ends_the_backoff() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    publish_to(&mut producer, 0, 0);
+    let send = producer.next_request(&metadata, 0).unwrap();
+    let mut response = response_to(&send, |_| ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    response.responses[0].partition_responses[0]
+        .current_leader
+        .leader_id = 2;
+    producer.on_response(send.id, &response, 1);
+    assert!(producer.take_metadata_refresh(1));
+    assert!(producer.next_request(&metadata, 1).is_none());
+    let moved = metadata_with_leaders(|_| 2);
+    assert_eq!(producer.next_request(&moved, 1).unwrap().broker, 2);
 }
 
 #[test]

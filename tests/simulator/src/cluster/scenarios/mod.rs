@@ -11,10 +11,14 @@ pub mod faults;
 pub mod objects;
 pub mod operators;
 pub mod producers;
+pub mod regions;
+pub mod rebalance;
 pub mod regressions;
+pub mod restarts;
 pub mod rules;
 pub mod schedules;
 mod script;
+pub mod sickness;
 pub mod support;
 pub mod transactions;
 
@@ -46,12 +50,16 @@ const SCENARIOS: &[&[Scenario]] = &[
     rules::SCENARIOS,
     control_rules::SCENARIOS,
     operators::SCENARIOS,
+    rebalance::SCENARIOS,
     disks::SCENARIOS,
+    sickness::SCENARIOS,
     producers::SCENARIOS,
     support::SCENARIOS,
     objects::SCENARIOS,
     transactions::SCENARIOS,
     delivery::SCENARIOS,
+    regions::SCENARIOS,
+    restarts::SCENARIOS,
     regressions::SCENARIOS,
 ];
 

@@ -2,21 +2,32 @@
 
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::{BrokerId, Offset};
+use corelog_engine::metadata::Partition;
 use corelog_engine::rejection::Rejection;
 
 use super::Scenario;
+use super::script::is_append;
 use crate::cluster::plan::Plan;
 use crate::cluster::world::World;
 use crate::violation::{CheckResult, Violation};
 
 /// The scenarios of this module.
-pub const SCENARIOS: &[Scenario] = &[Scenario {
-    name: "unsafe-recovery-from-one-replica",
-    description: "`unsafe-recover` after two of three voters are lost, with and without record loss",
-    variants: 2,
-    plan: two_spare_brokers,
-    run: unsafe_recovery_from_one_replica,
-}];
+pub const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "unsafe-recovery-from-one-replica",
+        description: "`unsafe-recover` after two of three voters are lost, with and without record loss",
+        variants: 2,
+        plan: two_spare_brokers,
+        run: unsafe_recovery_from_one_replica,
+    },
+    Scenario {
+        name: "removal-waits-for-a-lagging-replica",
+        description: "a reassignment drops a follower or the leader only after the remaining replicas have caught up",
+        variants: 2,
+        plan: Plan::fault_free,
+        run: removal_waits_for_a_lagging_replica,
+    },
+];
 
 /// Two zones have a spare broker each. The control plane runs in the third zone and keeps its
 /// quorum.
@@ -69,6 +80,37 @@ fn unsafe_recovery_from_one_replica(world: &mut World, variant: u64) -> CheckRes
     } else {
         cordon_spares(world, &voters, false)?;
     }
+    world.publish_batches(2)
+}
+
+/// Publishes would stall if the lagging replica became part of every majority.
+fn removal_waits_for_a_lagging_replica(world: &mut World, variant: u64) -> CheckResult {
+    let voters = set_up(world)?;
+    let (partition, lagging) = (world.first_partition(), voters[2]);
+    world
+        .network
+        .hold(move |envelope| is_append(envelope) && envelope.to == lagging);
+    world.publish_batches(1)?;
+    world.run_for_ms(1_500)?;
+    let replicas = vec![voters[variant as usize], lagging];
+    let command = AdminCommand::Reassign {
+        partition,
+        replicas,
+    };
+    let is_shrinking = |world: &World| {
+        world
+            .consensus
+            .image
+            .partition(partition)
+            .is_some_and(Partition::is_shrinking)
+    };
+    let epoch = world.epoch();
+    world.submit_until(&[command], "the reassignment starts", is_shrinking)?;
+    world.run_for_ms(3_000)?;
+    world.expect(world.epoch() == epoch, "the voters stay while one lags")?;
+    world.publish_batches(2)?;
+    world.release_messages();
+    world.run_until("the replica is removed", |world| !is_shrinking(world))?;
     world.publish_batches(2)
 }
 

@@ -1,0 +1,61 @@
+//! Replica changes that span many partitions, and that a new controller continues.
+
+use alloc::collections::BTreeSet;
+
+use corelog_base::ids::TopicId;
+use minicbor::{Decode, Encode};
+
+use super::{Image, Partition, Topic};
+
+/// Whether the controller is moving replicas to even out the brokers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum RebalanceState {
+    /// A rebalance may start automatically.
+    #[default]
+    #[n(0)]
+    Idle,
+    /// Replicas are moving.
+    #[n(1)]
+    Running,
+    /// Only an operator can start the next rebalance.
+    #[n(2)]
+    Cancelled,
+}
+
+impl RebalanceState {
+    pub(super) fn is_idle(&self) -> bool {
+        *self == Self::Idle
+    }
+}
+
+impl Image {
+    /// The state of replica balancing.
+    pub fn rebalance(&self) -> RebalanceState {
+        self.rebalance
+    }
+
+    /// The number of zones with a broker that is not being decommissioned.
+    pub fn zone_count(&self) -> usize {
+        let brokers = self.brokers.values().filter(|broker| !broker.draining);
+        BTreeSet::from_iter(brokers.map(|broker| &broker.zone)).len()
+    }
+
+    /// The replication factor to which a topic is being raised.
+    pub fn replication_target(&self, topic: TopicId) -> Option<u8> {
+        self.replication_targets.get(&topic).copied()
+    }
+
+    /// All topics with a [`Self::replication_target`].
+    pub fn replication_targets(&self) -> impl Iterator<Item = (&Topic, u8)> {
+        let targets = self.replication_targets.iter();
+        targets.filter_map(|(id, factor)| Some((self.topic(*id)?, *factor)))
+    }
+}
+
+impl Topic {
+    /// The lowest replication factor of the partitions.
+    pub fn min_replication_factor(&self) -> usize {
+        let factors = self.partitions.iter().map(Partition::replication_factor);
+        factors.min().unwrap_or(0)
+    }
+}

@@ -1,0 +1,335 @@
+//! Demotes brokers that run much worse than those of the other zones (`docs/operations.md`, "Sick brokers").
+//!
+//! A broker's typical measurement is compared with the high measurements of the others, so noise that affects all brokers
+//! demotes none. A standby controller collects the same evidence, because the sick broker may be the active controller. If
+//! that one's disk hangs, its proposal blocks its Raft log, and the voters elect a successor that repeats the proposal.
+//!
+//! Invariants:
+//! 1. The demoted brokers are in one zone. The image enforces this when it applies a record.
+//! 2. A broker is demoted only while two other zones report. Otherwise commits would wait for it wherever the leader is.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use super::{Controller, ControllerEffect};
+use crate::disk::DiskLevel;
+use crate::ids::BrokerId;
+use crate::metadata::{ClusterSetting, DemotionCause, FeatureLevel, Image, MetadataRecord};
+use crate::time::Monotonic;
+use crate::vitals::{ClusterVitals, Reading, Vitals};
+
+/// A sick broker's measurement is at least this multiple of the others'.
+const OUTLIER_FACTOR: u32 = 4;
+
+// Smaller measurements are healthy, however fast the other brokers are.
+const HUNG_DISK_MS: u32 = 2_000;
+const SLOW_DISK_MS: u32 = 100;
+const STALL_MS: u32 = 100;
+const LOSS_PERMILLE: u32 = 10;
+
+/// How long a symptom must last before the broker is demoted.
+const CONFIRMATION_MS: u64 = 3_000;
+
+/// How often relapses can double the recovery time.
+const RECOVERY_DOUBLINGS_MAX: u32 = 5;
+
+/// A demotion within this time of the end of the previous one is a relapse.
+const RELAPSE_MS: u64 = 10 * 60_000;
+
+/// What the reports have shown about one broker.
+#[derive(Debug, Default)]
+struct Evidence {
+    /// Each current symptom, and when it began.
+    symptoms: BTreeMap<DemotionCause, Monotonic>,
+    healthy_since: Option<Monotonic>,
+    /// Without a current report, the demotion neither begins nor ends.
+    is_reporting: bool,
+    is_demoted: bool,
+    restored_at: Option<Monotonic>,
+    relapses: u32,
+    has_full_disk: bool,
+}
+
+impl Evidence {
+    fn update(&mut self, symptoms: &[DemotionCause], is_demoted: bool, now: Monotonic) {
+        match (
+            core::mem::replace(&mut self.is_demoted, is_demoted),
+            is_demoted,
+        ) {
+            (false, true) => {
+                let is_relapse = self
+                    .restored_at
+                    .is_some_and(|at| now.ms_since(at) < RELAPSE_MS);
+                self.relapses = if is_relapse {
+                    RECOVERY_DOUBLINGS_MAX.min(self.relapses + 1)
+                } else {
+                    0
+                };
+                self.healthy_since = None;
+            }
+            (true, false) => self.restored_at = Some(now),
+            _ => {}
+        }
+        self.symptoms.retain(|cause, _| symptoms.contains(cause));
+        for cause in symptoms {
+            self.symptoms.entry(*cause).or_insert(now);
+        }
+        self.healthy_since = symptoms
+            .is_empty()
+            .then(|| self.healthy_since.unwrap_or(now));
+    }
+
+    /// The demotion that should replace `current`.
+    fn verdict(
+        &self,
+        current: Option<DemotionCause>,
+        recovery_ms: u64,
+        now: Monotonic,
+    ) -> Option<DemotionCause> {
+        if !self.is_reporting {
+            return current;
+        }
+        let recovery_ms = recovery_ms << self.relapses;
+        if self
+            .healthy_since
+            .is_some_and(|since| now.ms_since(since) >= recovery_ms)
+        {
+            return None;
+        }
+        let confirmed = self.symptoms.iter().find(|(cause, since)| {
+            current == Some(**cause) || now.ms_since(**since) >= CONFIRMATION_MS
+        });
+        match (confirmed, current) {
+            (Some((cause, _)), _) => Some(*cause),
+            // The broker regains its session at once, and its leaders after the recovery time.
+            (None, Some(DemotionCause::HungDisk)) => Some(DemotionCause::SlowDisk),
+            (None, _) => current,
+        }
+    }
+}
+
+/// The measurements of the brokers outside one zone.
+struct Baseline {
+    disk_ms: u32,
+    stall_ms: u32,
+    loss_permille: u32,
+}
+
+impl Baseline {
+    /// Returns `None` unless two other zones report (invariant 2).
+    fn outside(zone: &str, image: &Image, reports: &ClusterVitals) -> Option<Self> {
+        let (mut zones, mut others) = (BTreeSet::new(), BTreeMap::new());
+        for (id, broker) in image.brokers() {
+            if let Some(vitals) = reports.get(&id).filter(|_| broker.zone != zone) {
+                zones.insert(&broker.zone);
+                others.insert(id, vitals);
+            }
+        }
+        let vitals = || others.values();
+        let links = vitals().flat_map(|vitals| &vitals.loss_permille);
+        let links = links.filter(|(peer, _)| others.contains_key(*peer));
+        // A disk that cannot be measured may be just as slow.
+        let disks = vitals().map(|vitals| {
+            if vitals.has_failed_probe {
+                u32::MAX
+            } else {
+                vitals.disk_ms.high.max(vitals.disk_pending_ms)
+            }
+        });
+        (zones.len() >= 2).then(|| Self {
+            disk_ms: upper_median(disks),
+            stall_ms: upper_median(vitals().map(|vitals| vitals.stall_ms.high)),
+            loss_permille: upper_median(links.map(|(_, loss)| loss.high)),
+        })
+    }
+
+    /// The symptoms of a broker. One that is demoted must get below half of the threshold of its cause.
+    fn symptoms(
+        &self,
+        vitals: &Vitals,
+        loss_permille: u32,
+        demotion: Option<DemotionCause>,
+    ) -> Vec<DemotionCause> {
+        let checks = [
+            (
+                DemotionCause::HungDisk,
+                vitals.disk_pending_ms,
+                self.disk_ms,
+                HUNG_DISK_MS,
+            ),
+            (
+                DemotionCause::StalledCore,
+                vitals.stall_ms.typical,
+                self.stall_ms,
+                STALL_MS,
+            ),
+            (
+                DemotionCause::SlowDisk,
+                vitals.disk_ms.typical,
+                self.disk_ms,
+                SLOW_DISK_MS,
+            ),
+            (
+                DemotionCause::LossyNetwork,
+                loss_permille,
+                self.loss_permille,
+                LOSS_PERMILLE,
+            ),
+        ];
+        let failed = checks
+            .into_iter()
+            .filter_map(|(cause, own, others, floor)| {
+                let divisor = if demotion == Some(cause) { 2 } else { 1 };
+                (own >= others.saturating_mul(OUTLIER_FACTOR).max(floor) / divisor).then_some(cause)
+            });
+        failed.collect()
+    }
+}
+
+fn upper_median(values: impl Iterator<Item = u32>) -> u32 {
+    let mut values: Vec<u32> = values.collect();
+    values.sort_unstable();
+    values.get(values.len() / 2).copied().unwrap_or(0)
+}
+
+/// The loss that a majority of a broker's links reach in either direction. One link does not show which end is at fault.
+fn loss_of_most_links(id: BrokerId, reports: &ClusterVitals) -> u32 {
+    let loss = |from: BrokerId, to: BrokerId| {
+        let reading: &Reading = reports.get(&from)?.loss_permille.get(&to)?;
+        Some(reading.typical)
+    };
+    let links = reports
+        .keys()
+        .filter_map(|peer| loss(id, *peer).max(loss(*peer, id)));
+    let mut links: Vec<u32> = links.collect();
+    links.sort_unstable();
+    if links.len() < 2 {
+        0
+    } else {
+        links[(links.len() - 1) / 2]
+    }
+}
+
+/// The evidence about every registered broker.
+#[derive(Debug, Default)]
+pub(super) struct Demotions {
+    brokers: BTreeMap<BrokerId, Evidence>,
+    next_proposal_at: Monotonic,
+}
+
+impl Demotions {
+    /// Records the current reports. Returns the brokers whose disks are no longer full.
+    fn observe(&mut self, image: &Image, reports: &ClusterVitals, now: Monotonic) -> Vec<BrokerId> {
+        let (mut baselines, mut with_space) = (BTreeMap::new(), Vec::new());
+        for (id, broker) in image.brokers() {
+            let evidence = self.brokers.entry(id).or_default();
+            evidence.is_reporting = reports.contains_key(&id);
+            let Some(vitals) = reports.get(&id) else {
+                evidence.healthy_since = None;
+                continue;
+            };
+            let baseline = baselines
+                .entry(&broker.zone)
+                .or_insert_with(|| Baseline::outside(&broker.zone, image, reports));
+            let mut symptoms = baseline.as_ref().map_or_else(Vec::new, |baseline| {
+                baseline.symptoms(vitals, loss_of_most_links(id, reports), broker.demotion)
+            });
+            // Whatever has happened to the others since, this broker cannot serve until several writes complete in time.
+            if has_hung_disk(image, id) && vitals.disk_ms.high >= HUNG_DISK_MS / 2 {
+                symptoms.push(DemotionCause::HungDisk);
+            }
+            let is_full = vitals.disk_level == DiskLevel::Full;
+            if core::mem::replace(&mut evidence.has_full_disk, is_full) && !is_full {
+                with_space.push(id);
+            }
+            evidence.update(&symptoms, broker.demotion.is_some(), now);
+        }
+        with_space
+    }
+
+    /// The demotions that the evidence calls for, in the zone that needs them most (invariant 1).
+    fn wanted(
+        &self,
+        image: &Image,
+        recovery_ms: u64,
+        now: Monotonic,
+    ) -> BTreeMap<BrokerId, DemotionCause> {
+        if !image.config().flag(ClusterSetting::DemoteSickBrokers) {
+            return BTreeMap::new();
+        }
+        let sick = || {
+            image.brokers().filter_map(|(id, broker)| {
+                Some((
+                    id,
+                    broker,
+                    self.brokers
+                        .get(&id)?
+                        .verdict(broker.demotion, recovery_ms, now)?,
+                ))
+            })
+        };
+        // A zone keeps its demotions while it has symptoms, unless a disk hangs in another, which stops partitions.
+        let worst = sick().max_by_key(|(id, broker, cause)| {
+            let evidence = &self.brokers[id];
+            let has_symptoms = evidence.is_reporting && !evidence.symptoms.is_empty();
+            (
+                has_symptoms,
+                *cause == DemotionCause::HungDisk,
+                broker.demotion.is_some(),
+            )
+        });
+        let zone = worst.map(|(_, broker, _)| &broker.zone);
+        let in_zone = sick().filter(|(_, broker, _)| Some(&broker.zone) == zone);
+        in_zone.map(|(id, _, cause)| (id, cause)).collect()
+    }
+}
+
+/// The records that leave exactly the `wanted` brokers demoted. Those that end a demotion come first.
+fn changes(image: &Image, wanted: &BTreeMap<BrokerId, DemotionCause>) -> Vec<MetadataRecord> {
+    let mut brokers: Vec<_> = image.brokers().collect();
+    brokers.sort_by_key(|(id, _)| wanted.contains_key(id));
+    let records = brokers.into_iter().filter_map(|(id, broker)| {
+        let cause = wanted.get(&id).copied();
+        (cause != broker.demotion).then_some(MetadataRecord::BrokerDemoted {
+            broker: id,
+            incarnation: broker.incarnation?,
+            cause,
+        })
+    });
+    records.collect()
+}
+
+/// Whether the broker is demoted for a hung disk. Its heartbeats then renew no session.
+pub(super) fn has_hung_disk(image: &Image, id: BrokerId) -> bool {
+    image.broker(id).and_then(|broker| broker.demotion) == Some(DemotionCause::HungDisk)
+}
+
+impl Controller {
+    pub(super) fn on_vitals(
+        &mut self,
+        reports: &ClusterVitals,
+        now: Monotonic,
+        effects: &mut Vec<ControllerEffect>,
+    ) {
+        if self.image.feature_level() < FeatureLevel::OPERATIONS {
+            return;
+        }
+        let with_space = self.demotions.observe(&self.image, reports, now);
+        let Some(term) = &mut self.term else { return };
+        for broker in with_space {
+            for (id, state) in term.queue.iter_mut() {
+                if let Some(replica) = self.image.replica(id, broker) {
+                    state.clear_stuck(replica.log_id);
+                }
+            }
+        }
+        let wanted = self
+            .demotions
+            .wanted(&self.image, self.settings.demotion_recovery_ms, now);
+        let records = changes(&self.image, &wanted);
+        if !records.is_empty() && self.demotions.next_proposal_at <= now {
+            self.demotions.next_proposal_at = now.plus_ms(self.settings.proposal_ms);
+            effects.push(ControllerEffect::Propose(records));
+        }
+    }
+}

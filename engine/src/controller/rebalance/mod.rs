@@ -1,0 +1,299 @@
+//! Evens out the replicas, the bytes and the load of the brokers of each zone and pool (`docs/load.md`).
+//!
+//! The metadata records only whether a rebalance is running. The controller plans it from the image and the sizes of the logs, so
+//! a new controller plans the rest again.
+//!
+//! Invariants:
+//! 1. A move starts only in [`RebalanceState::Running`], and stays within its zone and pool.
+//! 2. A plan is based on reports of all live brokers, and is not made while a broker may be restarting.
+//! 3. An automatic rebalance starts only after a lasting imbalance, during which the brokers did not change.
+
+mod group;
+mod planner;
+mod report;
+mod run;
+
+use alloc::collections::BTreeSet;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+pub use self::planner::RebalancePlanner;
+use self::planner::{PartitionUsage, is_gone, participants};
+pub use self::report::{RebalancePlan, RebalanceProgress, ReplicaMove, Usage, UsageChange};
+use self::run::Run;
+use super::Controller;
+use super::admin::not_controller;
+use super::decisions::Decisions;
+use super::view::View;
+use crate::ids::BrokerId;
+use crate::invariants::Checker;
+use crate::load::{ClusterSizes, WINDOW_MS};
+use crate::metadata::{FeatureLevel, Image, MetadataRecord, RebalanceState};
+use crate::rejection::{DetailedRejection, Rejection};
+use crate::time::Monotonic;
+
+const PASS_INTERVAL_MS: u64 = 100;
+
+/// Bounds the time for which planning delays the controller's other work.
+const PLANNED_MOVES_PER_PASS_MAX: usize = 2_000;
+
+/// Unless the brokers have changed, an imbalance must last this multiple of `balance_after_ms`, because it may be temporary.
+const DRIFT_DELAY_FACTOR: u64 = 10;
+
+/// The interval between size reports during a rebalance.
+const PROGRESS_INTERVAL_MS: u64 = 1_000;
+
+/// The interval between size reports grows by a millisecond per this many partitions.
+const PARTITIONS_PER_INTERVAL_MS: u64 = 5;
+
+/// The record that changes the state to `to`.
+pub(super) fn change_state(
+    image: &Image,
+    to: RebalanceState,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    let supported = image.require_feature_level(FeatureLevel::OPERATIONS);
+    supported
+        .map_err(|error| DetailedRejection::new(Rejection::InvalidRequest, error.to_string()))?;
+    Ok(vec![MetadataRecord::RebalanceChanged {
+        from: image.rebalance(),
+        to,
+    }])
+}
+
+/// A live broker without a report.
+fn unreported(sizes: &ClusterSizes, view: &View<'_>) -> Option<BrokerId> {
+    let mut brokers = view.image.brokers().map(|(id, _)| id);
+    brokers.find(|id| view.is_live(*id) && !sizes.contains_key(id))
+}
+
+/// The controller's volatile state for rebalancing.
+#[derive(Debug, Default)]
+pub(super) struct Rebalancer {
+    /// The participants at the last report.
+    brokers: BTreeSet<BrokerId>,
+    /// Whether they have been even, or have had a plan.
+    has_settled: bool,
+    uneven_since: Option<Monotonic>,
+    /// Whether the current rebalance has a plan for `brokers`.
+    is_planned: bool,
+    /// An unfinished plan. Outside a rebalance, it only decides whether one starts.
+    planner: Option<RebalancePlanner>,
+    run: Run,
+    /// Whether the moves of the previous controller have yet to be adopted.
+    has_inherited_moves: bool,
+    waits_for: Option<BrokerId>,
+    next_pass: Option<Monotonic>,
+}
+
+impl Rebalancer {
+    pub(super) fn new(image: &Image) -> Self {
+        Self {
+            has_inherited_moves: image.rebalance() == RebalanceState::Running,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn next_wake(&self) -> Option<Monotonic> {
+        self.next_pass
+    }
+
+    pub(super) fn on_state_changed(&mut self, state: RebalanceState, now: Monotonic) {
+        self.planner = None;
+        self.is_planned = false;
+        self.uneven_since = None;
+        self.next_pass = Some(now);
+        self.run.clear_waiting();
+        if state == RebalanceState::Running && self.run.is_finished() {
+            self.run = Run::default();
+        }
+    }
+
+    pub(super) fn on_sizes(&mut self, sizes: &ClusterSizes, view: &View<'_>) {
+        self.run.on_sizes(sizes, view.now);
+        let ids = || {
+            view.image
+                .brokers()
+                .filter(|(_, broker)| !broker.cordoned)
+                .map(|(id, _)| id)
+        };
+        let restarting =
+            ids().find(|id| view.sessions.down_since(*id).is_some() && !is_gone(*id, view));
+        let missing = restarting.or_else(|| unreported(sizes, view));
+        self.waits_for = missing.or_else(|| ids().find(|id| view.exclusion(*id).is_some()));
+        self.uneven_since.take_if(|_| restarting.is_some());
+        self.next_pass.get_or_insert(view.now);
+        if missing.is_some() || view.image.feature_level() < FeatureLevel::OPERATIONS {
+            return;
+        }
+        let brokers = participants(view);
+        if brokers != self.brokers {
+            self.brokers = brokers;
+            self.has_settled = false;
+            self.is_planned = false;
+            self.uneven_since = None;
+        }
+        match view.image.rebalance() {
+            RebalanceState::Running if !self.is_planned => {
+                let usage = PartitionUsage::new(sizes, view);
+                if core::mem::take(&mut self.has_inherited_moves) {
+                    self.run.adopt(&usage, view);
+                }
+                self.run.clear_waiting();
+                self.planner = Some(RebalancePlanner::new(sizes, &usage, view));
+                self.is_planned = true;
+                self.has_settled = true;
+            }
+            RebalanceState::Idle if view.settings.balance_replicas => self.watch(sizes, view),
+            _ => {}
+        }
+    }
+
+    /// Starts a trial plan once the conditions of invariant 3 hold.
+    fn watch(&mut self, sizes: &ClusterSizes, view: &View<'_>) {
+        // The replicas of such a broker will return or be replaced, which changes the balance.
+        let is_changing = view.image.brokers().any(|(id, broker)| {
+            broker.replica_count() > 0
+                && (broker.draining || !view.is_live(id) || view.exclusion(id).is_some())
+        });
+        if is_changing {
+            self.uneven_since = None;
+            return;
+        }
+        let usage = PartitionUsage::new(sizes, view);
+        if !RebalancePlanner::new(sizes, &usage, view).finds_imbalance() {
+            self.uneven_since = None;
+            self.has_settled = true;
+            return;
+        }
+        let factor = if self.has_settled {
+            DRIFT_DELAY_FACTOR
+        } else {
+            1
+        };
+        let since = *self.uneven_since.get_or_insert(view.now);
+        if view.now.ms_since(since) >= view.settings.balance_after_ms.saturating_mul(factor) {
+            self.planner
+                .get_or_insert_with(|| RebalancePlanner::new(sizes, &usage, view));
+        }
+    }
+
+    pub(super) fn step<'a>(&mut self, view: &View<'a>, out: &mut Decisions<'a>) {
+        if self.next_pass.take_if(|due| *due <= view.now).is_none() {
+            return;
+        }
+        let from = view.image.rebalance();
+        if from != RebalanceState::Running && core::mem::take(&mut self.has_inherited_moves) {
+            self.run.adopt(&PartitionUsage::default(), view);
+        }
+        self.run.review(view, out);
+        let next_state = if from == RebalanceState::Running {
+            self.advance_run(view, out).then_some(RebalanceState::Idle)
+        } else {
+            self.run.clear_waiting();
+            self.advance_trial().then_some(RebalanceState::Running)
+        };
+        // The next report repeats a lost proposal.
+        if let Some(to) = next_state {
+            out.propose(vec![MetadataRecord::RebalanceChanged { from, to }]);
+        }
+        if self.planner.is_some() || !self.run.is_finished() {
+            self.next_pass = Some(view.now.plus_ms(PASS_INTERVAL_MS));
+        }
+    }
+
+    /// Returns whether the rebalance is complete.
+    fn advance_run<'a>(&mut self, view: &View<'a>, out: &mut Decisions<'a>) -> bool {
+        if let Some(planner) = &mut self.planner {
+            let moves = Vec::from_iter(planner.take(PLANNED_MOVES_PER_PASS_MAX));
+            if moves.len() < PLANNED_MOVES_PER_PASS_MAX {
+                self.planner = None;
+            }
+            moves.into_iter().for_each(|planned| self.run.push(planned));
+        }
+        self.run.start_moves(view, out);
+        self.is_planned && self.planner.is_none() && self.run.is_finished()
+    }
+
+    /// Returns whether a rebalance should start.
+    fn advance_trial(&mut self) -> bool {
+        let Some(mut planner) = self.planner.take() else {
+            return false;
+        };
+        let has_more = planner.nth(PLANNED_MOVES_PER_PASS_MAX).is_some();
+        if planner.is_worthwhile() {
+            return true;
+        }
+        if has_more {
+            self.planner = Some(planner);
+        } else {
+            self.uneven_since = None;
+            self.has_settled = true;
+        }
+        false
+    }
+
+    pub(super) fn check_invariants(&self, checker: &mut Checker) {
+        self.run.check_invariants(checker);
+    }
+}
+
+impl Controller {
+    /// How often the controller needs [`ControllerEvent::LogSizes`](super::ControllerEvent::LogSizes) at present, in
+    /// milliseconds. `None` if no replica could move.
+    pub fn log_sizes_interval_ms(&self) -> Option<u64> {
+        let (term, image) = (self.term.as_ref()?, &self.image);
+        let brokers = || {
+            image
+                .brokers()
+                .map(|(_, broker)| broker)
+                .filter(|broker| !broker.draining)
+        };
+        let may_start = self.settings.balance_replicas
+            && image.feature_level() >= FeatureLevel::OPERATIONS
+            && brokers().count() > image.zone_count();
+        let base_ms = match image.rebalance() {
+            RebalanceState::Running
+                if !term.rebalancer.is_planned && term.rebalancer.waits_for.is_none() =>
+            {
+                return Some(PROGRESS_INTERVAL_MS);
+            }
+            RebalanceState::Running => PROGRESS_INTERVAL_MS,
+            RebalanceState::Idle if may_start => WINDOW_MS,
+            RebalanceState::Idle | RebalanceState::Cancelled => return None,
+        };
+        let partitions: u64 = brokers()
+            .map(|broker| u64::from(broker.leader_count()))
+            .sum();
+        Some(base_ms + partitions / PARTITIONS_PER_INTERVAL_MS)
+    }
+
+    /// The progress of the rebalance, or `None` on standby.
+    pub fn rebalance_progress(&self) -> Option<RebalanceProgress> {
+        let Rebalancer { run, waits_for, .. } = &self.term.as_ref()?.rebalancer;
+        Some(run.progress(self.image.rebalance(), *waits_for))
+    }
+
+    /// The planner for a dry run.
+    ///
+    /// # Errors
+    /// [`Rejection::NotController`] on standby, or [`Rejection::RequestTimedOut`] if `sizes` lacks a live broker.
+    pub fn rebalance_planner(
+        &self,
+        sizes: &ClusterSizes,
+        now: Monotonic,
+    ) -> Result<RebalancePlanner, DetailedRejection> {
+        let view = self.view(self.term.as_ref().ok_or_else(not_controller)?, now);
+        if let Some(broker) = unreported(sizes, &view) {
+            let detail = format!(
+                "broker {broker} did not report the sizes of its logs; check `corelog cluster health` and retry"
+            );
+            return Err(DetailedRejection::new(Rejection::RequestTimedOut, detail));
+        }
+        Ok(RebalancePlanner::new(
+            sizes,
+            &PartitionUsage::new(sizes, &view),
+            &view,
+        ))
+    }
+}

@@ -1,0 +1,255 @@
+use alloc::collections::BTreeMap;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::world::World;
+use crate::controller::{ControllerEvent, ControllerSettings};
+use crate::disk::DiskLevel;
+use crate::ids::{BrokerId, PartitionId};
+use crate::metadata::DemotionCause::{self, HungDisk, LossyNetwork, SlowDisk, StalledCore};
+use crate::metadata::{ClusterConfigChange, MetadataRecord};
+use crate::partition::protocol::ReplicaReport;
+use crate::vitals::{ClusterVitals, DiskProbe, Sample, Segments, VitalsHistory};
+
+const CAUSES: [DemotionCause; 4] = [HungDisk, StalledCore, SlowDisk, LossyNetwork];
+
+/// Brokers in three zones that report vitals, with a partition that broker 1 leads.
+struct Cluster {
+    world: World,
+    partition: PartitionId,
+    histories: BTreeMap<BrokerId, VitalsHistory>,
+    full_disks: Vec<u32>,
+    failed_probes: Vec<u32>,
+    lossy_link: Option<[u32; 2]>,
+}
+
+impl Cluster {
+    fn new(brokers_per_zone: usize) -> Self {
+        let mut world = World::new(&["a", "b", "c"].repeat(brokers_per_zone));
+        world.tick_ms = 20;
+        let partition = world.create_topic("orders", &[&[1, 2, 3]])[0];
+        world.run(2_000);
+        Self {
+            world,
+            partition,
+            histories: BTreeMap::new(),
+            full_disks: Vec::new(),
+            failed_probes: Vec::new(),
+            lossy_link: None,
+        }
+    }
+
+    /// Runs for some seconds in which the given brokers are sick, and returns the demotions.
+    fn run(&mut self, seconds: u32, sick: &[(u32, DemotionCause)]) -> Vec<(u32, DemotionCause)> {
+        for _ in 0..2 * seconds {
+            let reports = self.sample(sick);
+            for index in 0..self.world.nodes.len() {
+                self.world
+                    .step(index, ControllerEvent::Vitals(reports.clone()));
+            }
+            if let Some(leader) = self.leader().filter(|id| self.full_disks.contains(id)) {
+                let epoch = self.world.partition(self.partition).leader_epoch;
+                let log_id = self.world.log_on(self.partition, leader);
+                self.world
+                    .report(self.partition, log_id, ReplicaReport::Stuck { epoch });
+            }
+            self.world.run(500);
+        }
+        self.world
+            .image
+            .demotions()
+            .map(|(id, cause)| (id.0, cause))
+            .collect()
+    }
+
+    fn sample(&mut self, sick: &[(u32, DemotionCause)]) -> ClusterVitals {
+        let mut reports = ClusterVitals::new();
+        for &id in self.world.running.keys() {
+            let has = |cause| sick.contains(&(id.0, cause));
+            let probe = if has(HungDisk) {
+                DiskProbe::Pending
+            } else if self.failed_probes.contains(&id.0) {
+                DiskProbe::Failed
+            } else {
+                DiskProbe::Completed(if has(SlowDisk) { 200 } else { 1 })
+            };
+            let peers = self.world.running.keys().filter(|peer| **peer != id);
+            let links = peers.map(|peer| {
+                let is_lossy = sick.contains(&(peer.0, LossyNetwork))
+                    || self.lossy_link == Some([id.0, peer.0]);
+                (
+                    *peer,
+                    Segments {
+                        sent: 20,
+                        lost: is_lossy.into(),
+                    },
+                )
+            });
+            let sample = Sample {
+                stall_ms: if has(StalledCore) { 300 } else { 0 },
+                links: links.collect(),
+            };
+            let level = if self.full_disks.contains(&id.0) {
+                DiskLevel::Full
+            } else {
+                DiskLevel::Normal
+            };
+            reports.insert(
+                id,
+                self.histories
+                    .entry(id)
+                    .or_default()
+                    .record(probe, level, &sample),
+            );
+        }
+        reports
+    }
+
+    fn leader(&self) -> Option<u32> {
+        self.world.leader(self.partition).map(|id| id.0)
+    }
+
+    fn changes(&self) -> usize {
+        self.world
+            .count(|record| matches!(record, MetadataRecord::BrokerDemoted { .. }))
+    }
+}
+
+#[test]
+fn sick_broker_loses_its_leaders_and_keeps_no_new_ones() {
+    for cause in CAUSES {
+        let (mut cluster, sick) = (Cluster::new(1), [(1, cause)]);
+        assert_eq!(cluster.run(8, &sick), sick);
+        assert!(cluster.leader() > Some(1), "{cause:?}");
+        cluster.partition = cluster.world.create_topic("later", &[&[1, 2, 3]])[0];
+        assert_eq!(cluster.run(3, &sick), sick);
+        assert!(cluster.leader() > Some(1), "{cause:?}");
+    }
+}
+
+#[test]
+fn nobody_is_demoted_unless_two_zones_are_healthy() {
+    for cause in CAUSES {
+        for count in [2, 3] {
+            let mut cluster = Cluster::new(1);
+            cluster.run(20, &[(1, cause), (2, cause), (3, cause)][..count]);
+            cluster.run(10, &[]);
+            assert_eq!(cluster.changes(), 0, "{count} with {cause:?}");
+        }
+        let mut cluster = Cluster::new(1);
+        cluster.world.kill(3, true);
+        assert_eq!(cluster.run(20, &[(1, cause)]), []);
+    }
+}
+
+#[test]
+fn short_episodes_and_a_single_lossy_link_demote_nobody() {
+    let mut cluster = Cluster::new(1);
+    for cause in CAUSES.repeat(3) {
+        cluster.run(3, &[(1, cause)]);
+        cluster.run(5, &[]);
+    }
+    cluster.lossy_link = Some([1, 2]);
+    cluster.run(20, &[]);
+    assert_eq!(cluster.changes(), 0);
+}
+
+#[test]
+fn relapse_doubles_the_recovery_time() {
+    let (mut cluster, sick) = (Cluster::new(1), [(1, StalledCore)]);
+    for recovery_s in [30, 60, 120] {
+        cluster.run(8, &sick);
+        assert_eq!(cluster.run(recovery_s, &[]), sick);
+        assert_eq!(cluster.run(5, &[]), []);
+    }
+}
+
+#[test]
+fn one_zone_is_demoted_and_a_hung_disk_takes_precedence() {
+    let mut cluster = Cluster::new(3);
+    cluster.run(8, &[(1, SlowDisk)]);
+    let mut sick = vec![(1, SlowDisk), (4, StalledCore), (2, SlowDisk)];
+    assert_eq!(cluster.run(20, &sick), sick[..2]);
+    // A deposed controller's proposal.
+    cluster.world.append(vec![MetadataRecord::BrokerDemoted {
+        broker: BrokerId(2),
+        incarnation: cluster.world.running[&BrokerId(2)],
+        cause: Some(SlowDisk),
+    }]);
+    assert_eq!(cluster.run(0, &sick), sick[..2]);
+    sick.push((3, HungDisk));
+    assert_eq!(cluster.run(8, &sick), [(3, HungDisk)]);
+}
+
+#[test]
+fn broker_is_fenced_only_while_its_disk_hangs() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(60, &[(1, HungDisk)]);
+    assert!(cluster.world.image.broker(BrokerId(1)).unwrap().fenced);
+    // Neither missing reports, nor errors, nor a few writes show a recovery.
+    cluster
+        .world
+        .step(0, ControllerEvent::Vitals(ClusterVitals::new()));
+    cluster.failed_probes = vec![1];
+    cluster.run(40, &[]);
+    cluster.failed_probes.clear();
+    assert_eq!(cluster.run(2, &[]), [(1, HungDisk)]);
+    assert_eq!(cluster.changes(), 1);
+    assert_eq!(cluster.run(5, &[]), [(1, SlowDisk)]);
+    assert!(!cluster.world.image.broker(BrokerId(1)).unwrap().fenced);
+    cluster.world.start(1);
+    assert_eq!(cluster.run(0, &[]), []);
+}
+
+#[test]
+fn new_controller_uses_the_evidence_from_its_time_on_standby() {
+    let (mut cluster, sick) = (Cluster::new(1), [(1, HungDisk)]);
+    cluster.world.add_controller(ControllerSettings::default());
+    cluster.world.set_active(0, false);
+    assert_eq!(cluster.run(8, &sick), []);
+    cluster.world.set_active(1, true);
+    assert_eq!(cluster.run(1, &sick), sick);
+}
+
+#[test]
+fn setting_ends_all_demotions() {
+    let (mut cluster, sick) = (Cluster::new(1), [(1, SlowDisk)]);
+    assert_eq!(cluster.run(8, &sick), sick);
+    cluster
+        .world
+        .append(vec![MetadataRecord::ClusterConfigChanged(
+            ClusterConfigChange {
+                values: vec![("demote_sick_brokers".into(), Some("false".into()))],
+                ..ClusterConfigChange::default()
+            },
+        )]);
+    assert_eq!(cluster.run(3, &sick), []);
+}
+
+#[test]
+fn leader_leaves_the_last_full_disk_when_another_has_space_again() {
+    let mut cluster = Cluster::new(1);
+    cluster.full_disks = vec![1, 2, 3];
+    cluster.run(10, &[]);
+    assert!(cluster.leader() > Some(1));
+    cluster.full_disks = vec![2, 3];
+    cluster.run(3, &[]);
+    assert_eq!(cluster.leader(), Some(1));
+}
+
+#[test]
+fn recovered_or_stopped_broker_yields_to_a_sick_one_in_another_zone() {
+    let mut cluster = Cluster::new(3);
+    cluster.run(8, &[(1, SlowDisk)]);
+    assert_eq!(cluster.run(8, &[(2, HungDisk)]), [(2, HungDisk)]);
+    cluster.world.kill(2, true);
+    assert_eq!(cluster.run(8, &[(3, SlowDisk)]), [(3, SlowDisk)]);
+    assert_eq!(cluster.run(8, &[(1, StalledCore)]), [(1, StalledCore)]);
+}
+
+#[test]
+fn disk_is_not_compared_with_unmeasured_ones() {
+    let mut cluster = Cluster::new(1);
+    cluster.failed_probes = vec![2, 3];
+    assert_eq!(cluster.run(20, &[(1, SlowDisk)]), []);
+}

@@ -1,0 +1,173 @@
+//! Limits the rate at which leaders copy their logs to new replicas (`docs/load.md`).
+//!
+//! The limits apply to what a whole broker sends and receives. Every core knows all copies of the cluster from the metadata, so
+//! each copy takes an equal share of the limits of its two brokers without any coordination.
+//!
+//! Invariants:
+//! 1. Only learners are limited, and not those that repair a partition. A limit therefore never delays a commit.
+//! 2. The rate of a copy is positive.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+
+use crate::ids::{BrokerId, LogId, PartitionId};
+use crate::metadata::{Applied, ClusterSetting, FeatureLevel, Image, Partition, Setting, VoterSet};
+use crate::time::Monotonic;
+
+/// Copies slow down once publishes take this multiple of their usual time, plus [`LATENCY_SLACK_US`].
+const LATENCY_FACTOR: f64 = 1.5;
+const LATENCY_SLACK_US: f64 = 1_000.0;
+
+/// The fraction of its rate that a copy keeps, because publishes may be slow for another reason.
+const YIELDED_RATE_MIN: f64 = 0.125;
+
+/// The number of publishes that the two moving averages cover.
+const RECENT_PUBLISHES: f64 = 32.0;
+const USUAL_PUBLISHES: f64 = 4_096.0;
+
+/// During copies, the usual latency takes about this long to follow a change of the workload.
+const ADAPTATION_US: f64 = 1_800e6;
+
+/// The recent latency is obsolete after this long without a publish.
+const LATENCY_EXPIRY_MS: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug)]
+struct ReplicaCopy {
+    from: BrokerId,
+    to: BrokerId,
+}
+
+/// The copies of the cluster, and their effect on the publishes of one core.
+#[derive(Debug, Default)]
+pub(crate) struct CopyThrottle {
+    copies: BTreeMap<PartitionId, Vec<ReplicaCopy>>,
+    /// The number of copies from and to each broker.
+    outgoing: BTreeMap<BrokerId, u64>,
+    incoming: BTreeMap<BrokerId, u64>,
+    recent_latency_us: f64,
+    /// The latency while nothing is copied, and the number of publishes that it covers.
+    usual_latency_us: f64,
+    usual_publishes: f64,
+    last_publish_at: Monotonic,
+}
+
+impl CopyThrottle {
+    pub fn new(image: &Image) -> Self {
+        let mut throttle = Self::default();
+        for (id, partition) in image.partitions() {
+            throttle.update(id, Some(partition));
+        }
+        throttle
+    }
+
+    pub fn on_metadata(&mut self, applied: &Applied, image: &Image) {
+        for part in applied.parts() {
+            match part {
+                Applied::Replicas(id) => self.update(*id, image.partition(*id)),
+                Applied::Elections(ids) | Applied::Leaders(ids) | Applied::Established(ids) => {
+                    ids.iter()
+                        .for_each(|id| self.update(*id, image.partition(*id)));
+                }
+                Applied::TopicDeleted(topic) => {
+                    topic.iter().for_each(|(id, _)| self.update(id, None))
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn update(&mut self, id: PartitionId, partition: Option<&Partition>) {
+        for copy in self.copies.remove(&id).unwrap_or_default() {
+            self.outgoing
+                .entry(copy.from)
+                .and_modify(|count| *count -= 1);
+            self.incoming.entry(copy.to).and_modify(|count| *count -= 1);
+        }
+        let Some(partition) = partition else { return };
+        for replica in &partition.replicas {
+            if !replica.votes.any() && !replica.marked_lost && !partition.is_leaving(replica) {
+                let (from, to) = (partition.leader, replica.broker);
+                self.copies
+                    .entry(id)
+                    .or_default()
+                    .push(ReplicaCopy { from, to });
+                *self.outgoing.entry(from).or_default() += 1;
+                *self.incoming.entry(to).or_default() += 1;
+            }
+        }
+    }
+
+    /// Records the time that a publish took to commit.
+    pub fn on_committed(&mut self, accepted_at: Monotonic, now: Monotonic) {
+        let latency_us = now.0.saturating_sub(accepted_at.0) as f64;
+        let gap_us = now
+            .0
+            .saturating_sub(core::mem::replace(&mut self.last_publish_at, now).0)
+            as f64;
+        self.recent_latency_us += (latency_us - self.recent_latency_us) / RECENT_PUBLISHES;
+        if self.copies.is_empty() || self.usual_publishes < RECENT_PUBLISHES {
+            self.usual_publishes = (self.usual_publishes + 1.0).min(USUAL_PUBLISHES);
+            self.usual_latency_us += (latency_us - self.usual_latency_us) / self.usual_publishes;
+        } else {
+            self.usual_latency_us += (latency_us - self.usual_latency_us)
+                * (gap_us / ADAPTATION_US).min(1.0 / RECENT_PUBLISHES);
+        }
+    }
+
+    /// The fraction of their rate that the publishes leave to copies.
+    fn yield_factor(&self, now: Monotonic) -> f64 {
+        if self.usual_publishes < RECENT_PUBLISHES
+            || now.ms_since(self.last_publish_at) > LATENCY_EXPIRY_MS
+        {
+            return 1.0;
+        }
+        let ratio = (self.usual_latency_us * LATENCY_FACTOR + LATENCY_SLACK_US)
+            / self.recent_latency_us.max(1.0);
+        (ratio * ratio).clamp(YIELDED_RATE_MIN, 1.0)
+    }
+
+    /// The bytes per second for the copy to a replica, or `None` if it has no limit.
+    pub fn rate(&self, id: PartitionId, log: LogId, image: &Image, now: Monotonic) -> Option<u64> {
+        let (settings, partition) = (&image.topic(id.topic)?.settings, image.partition(id)?);
+        let learner = partition
+            .replica_of(log)
+            .filter(|replica| !replica.votes.any())?;
+        let replaced = learner.replaces.and_then(|log| partition.replica_of(log));
+        let is_down = |broker| image.broker(broker).is_some_and(|broker| broker.fenced);
+        let is_repair = replaced
+            .is_some_and(|replica| replica.marked_lost || is_down(replica.broker))
+            || partition.voters(VoterSet::Established).count() < settings.durability.min_replicas();
+        if is_repair || image.feature_level() < FeatureLevel::OPERATIONS {
+            return None;
+        }
+        // Kafka's rate applies to the replicas that the topic lists (KIP-73).
+        let share = |broker: BrokerId, counts: &BTreeMap<BrokerId, u64>, kafka_rate, list| {
+            let config = image.config_of(broker);
+            let is_listed = |_: &u64| {
+                let pair = format!("{}:{broker}", id.partition);
+                settings.list(list).any(|item| item == "*" || item == pair)
+            };
+            let rate = config.get::<u64>(kafka_rate).filter(is_listed);
+            let rate = rate.unwrap_or_else(|| {
+                config
+                    .integer(ClusterSetting::ReplicaCopyRate)
+                    .unsigned_abs()
+            });
+            rate / counts.get(&broker).copied().unwrap_or(0).max(1)
+        };
+        let sent = share(
+            partition.leader,
+            &self.outgoing,
+            ClusterSetting::LeaderThrottledRate,
+            Setting::LeaderThrottledReplicas,
+        );
+        let received = share(
+            learner.broker,
+            &self.incoming,
+            ClusterSetting::FollowerThrottledRate,
+            Setting::FollowerThrottledReplicas,
+        );
+        Some(((sent.min(received) as f64 * self.yield_factor(now)) as u64).max(1))
+    }
+}

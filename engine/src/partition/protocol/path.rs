@@ -1,0 +1,70 @@
+//! Estimates how many bytes the network path to a follower holds: its bandwidth-delay product.
+//!
+//! As in BBR (Cardwell et al., 2016), this is the rate of acknowledgments times the shortest round trip. Waiting in a queue
+//! raises neither, so a window of this size stops growing once the link or the follower's disk is busy.
+
+use crate::time::Monotonic;
+
+/// A follower with a shorter round trip is in the same region, where the fixed windows suffice.
+const DISTANT_MS: u64 = 10;
+
+/// The estimate exceeds the measurement by one part in this many, so that it grows while the window limits the rate. The
+/// queue at the bottleneck is the same part of a round trip.
+const HEADROOM_DIVISOR: u64 = 4;
+
+/// An estimate expires after this many round trips without an acknowledgment.
+const VALID_ROUND_TRIPS: u64 = 4;
+
+/// The measurements of the path to one follower.
+#[derive(Debug, Default)]
+pub(crate) struct PathEstimate {
+    shortest_ms: Option<u32>,
+    /// The start of the current measurement, and the bytes acknowledged since.
+    round_start: Monotonic,
+    round_bytes: u32,
+    capacity_bytes: u32,
+}
+
+impl PathEstimate {
+    pub fn on_response(&mut self, sent_at: Monotonic, now: Monotonic) {
+        let sample_ms = saturate(now.ms_since(sent_at));
+        self.shortest_ms = Some(self.shortest_ms.map_or(sample_ms, |ms| ms.min(sample_ms)));
+    }
+
+    pub fn on_acknowledged(&mut self, bytes: usize, now: Monotonic) {
+        let round_trip_ms = self.round_trip_ms();
+        if round_trip_ms == 0 {
+            return;
+        }
+        let elapsed_ms = now.ms_since(self.round_start);
+        if elapsed_ms >= round_trip_ms {
+            let measured = u64::from(self.round_bytes) * round_trip_ms / elapsed_ms;
+            self.capacity_bytes = saturate(measured + measured / HEADROOM_DIVISOR);
+            (self.round_start, self.round_bytes) = (now, 0);
+        }
+        self.round_bytes = self.round_bytes.saturating_add(saturate(bytes as u64));
+    }
+
+    /// The shortest round trip, or zero unless the follower is known to be distant.
+    pub fn round_trip_ms(&self) -> u64 {
+        let shortest_ms = self.shortest_ms.map(u64::from);
+        shortest_ms.filter(|ms| *ms >= DISTANT_MS).unwrap_or(0)
+    }
+
+    pub fn expires_at(&self) -> Monotonic {
+        self.round_start
+            .plus_ms(VALID_ROUND_TRIPS * self.round_trip_ms())
+    }
+
+    pub fn capacity_bytes(&self, now: Monotonic) -> usize {
+        if now < self.expires_at() {
+            self.capacity_bytes as usize
+        } else {
+            0
+        }
+    }
+}
+
+fn saturate(value: u64) -> u32 {
+    u32::try_from(value).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,94 @@
+//! Cluster settings, and the finalization of an upgrade.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::field::settings;
+use crate::open::Open;
+use crate::operation::Operation;
+#[cfg(feature = "openapi")]
+use crate::schema;
+
+/// Describes the settings that can change without a restart.
+pub fn describe() -> Operation<ClusterConfig> {
+    Operation::get("/v1/cluster/config")
+}
+
+/// Changes settings of the cluster or of one broker.
+pub fn change(request: &ChangeConfigRequest) -> Operation<ClusterConfig> {
+    Operation::patch("/v1/cluster/config", request)
+}
+
+/// Raises the feature level to that of the brokers. Earlier versions can then no longer start.
+pub fn finalize_upgrade() -> Operation<FinalizedUpgrade> {
+    Operation::new("POST", "/v1/cluster/upgrade:finalize")
+}
+
+/// The body of `PATCH /v1/cluster/config`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ChangeConfigRequest {
+    /// Settings to change, by name. Null removes the stored value.
+    #[serde(deserialize_with = "settings")]
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::ClusterSettingChanges))]
+    pub settings: BTreeMap<String, Option<String>>,
+    /// Changes the values of this broker instead of those of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub broker: Option<u32>,
+    /// Validates the change without applying it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+/// The settings that can change without a restart.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ClusterConfig {
+    /// The responding broker. Values with the source `startup` are its own.
+    pub broker: u32,
+    /// The settings, sorted by name.
+    pub settings: Vec<ConfigEntry>,
+}
+
+/// One cluster setting.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConfigEntry {
+    pub name: String,
+    /// The value on the brokers that have no override.
+    pub value: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = ConfigSource))]
+    pub source: Open<ConfigSource>,
+    /// Whether a broker can have its own value.
+    pub per_broker: bool,
+    pub overrides: Vec<ConfigOverride>,
+    pub description: String,
+}
+
+/// The value of a setting that is stored for one broker.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConfigOverride {
+    pub broker: u32,
+    pub value: String,
+}
+
+/// Where a value comes from: the metadata, the configuration that the broker was started with, or neither.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ConfigSource {
+    Cluster,
+    Startup,
+    Default,
+}
+
+/// The result of finalizing an upgrade. The levels are equal if there was nothing to finalize.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct FinalizedUpgrade {
+    pub previous_feature_level: u32,
+    pub feature_level: u32,
+}

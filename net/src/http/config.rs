@@ -1,0 +1,43 @@
+//! The bodies of `/v1/cluster/config` and `/v1/cluster/upgrade:finalize`.
+
+use corelog_api::config as api;
+use corelog_engine::controller::{ConfigDescription, StartupConfig};
+use corelog_engine::ids::BrokerId;
+use corelog_engine::metadata::{ConfigSource, Image};
+
+use super::response::HttpResponse;
+
+pub use corelog_api::config::{ChangeConfigRequest, FinalizedUpgrade};
+
+/// The response of `broker`, which was started with `startup`.
+pub fn config_response(image: &Image, broker: BrokerId, startup: &StartupConfig) -> HttpResponse {
+    let described = startup.describe(image, None).into_iter();
+    let mut settings = Vec::from_iter(described.map(|described| entry(image, described)));
+    settings.sort_unstable_by(|left, right| left.name.cmp(&right.name));
+    let broker = broker.get();
+    HttpResponse::json(200, &api::ClusterConfig { broker, settings })
+}
+
+fn entry(image: &Image, described: ConfigDescription) -> api::ConfigEntry {
+    let setting = described.setting;
+    let overrides = image.brokers().filter_map(|(id, _)| {
+        let (source, value) = image.config_of(id).values(setting).next()?;
+        (source == ConfigSource::Broker).then(|| api::ConfigOverride {
+            broker: id.get(),
+            value: value.into(),
+        })
+    });
+    let source = match described.source {
+        ConfigSource::Broker | ConfigSource::Cluster => api::ConfigSource::Cluster,
+        ConfigSource::Startup => api::ConfigSource::Startup,
+        ConfigSource::Default => api::ConfigSource::Default,
+    };
+    api::ConfigEntry {
+        name: setting.name().into(),
+        value: described.value,
+        source: source.into(),
+        per_broker: setting.is_per_broker(),
+        overrides: overrides.collect(),
+        description: setting.documentation().into(),
+    }
+}

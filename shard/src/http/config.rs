@@ -1,0 +1,40 @@
+//! `/v1/cluster/config` and `/v1/cluster/upgrade:finalize`.
+
+use corelog_engine::ids::BrokerId;
+use corelog_engine::metadata::ClusterConfigChange;
+use corelog_net::http::config::{ChangeConfigRequest, FinalizedUpgrade, config_response};
+use corelog_net::http::{HttpResponse, Problem};
+
+use super::context::RequestContext;
+
+/// `GET /v1/cluster/config`.
+pub(super) fn describe(context: &RequestContext) -> Result<HttpResponse, Problem> {
+    let (settings, cluster) = (context.shard.settings(), context.service.cluster());
+    Ok(cluster
+        .describe(|image| config_response(image, settings.broker, &settings.startup_config))?)
+}
+
+/// `PATCH /v1/cluster/config`.
+pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+    context.service.require_operator()?;
+    let body = context.read_json().await?;
+    let request: ChangeConfigRequest = body.parse()?;
+    let change = ClusterConfigChange {
+        broker: request.broker.map(BrokerId),
+        replaces: false,
+        values: Vec::from_iter(request.settings),
+    };
+    let cluster = context.service.cluster();
+    cluster.change_config(change, request.dry_run).await?;
+    describe(context)
+}
+
+/// `POST /v1/cluster/upgrade:finalize`.
+pub(super) async fn finalize_upgrade(context: &RequestContext) -> Result<HttpResponse, Problem> {
+    let (previous, current) = context.service.cluster().finalize_upgrade().await?;
+    let finalized = FinalizedUpgrade {
+        previous_feature_level: previous.0,
+        feature_level: current.0,
+    };
+    Ok(HttpResponse::json(200, &finalized))
+}

@@ -1,0 +1,229 @@
+//! Finds the conditions under which the next start of this broker, or its next connection to another, would fail.
+//!
+//! A running broker keeps its configuration, secrets and connections, so it works on after these have become unusable. The
+//! checks repeat the steps of a start that have no side effects.
+//!
+//! Invariants:
+//! 1. A check changes nothing. Its result is only reported.
+//! 2. A problem never quotes a secret, because monitors can read it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_control::Control;
+use corelog_control::handshake::Secret;
+use corelog_engine::ids::BrokerId;
+use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
+use corelog_net::peer::controller::ControllerMessage;
+use corelog_store::StoreOptions;
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::SupportOptions;
+use super::controller::send_to_broker;
+use super::health_monitor::HealthMonitor;
+use super::token_keys::{self, KeyReloader, OauthOptions};
+use crate::data_directory::DataDirectory;
+use crate::password_hashing::read_password_file;
+use crate::tls::TlsOptions;
+use crate::tls::files::TlsFiles;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// A check that takes longer is reported, because a start would hang on the same file.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Valid options of the object store are checked only in one of this many rounds, because that loads the system's CAs.
+const STORE_CHECK_ROUNDS: u64 = 20;
+
+/// The settings of a start that can become invalid while the broker runs.
+#[derive(Clone, Debug)]
+pub struct StartSettings {
+    /// The broker id.
+    pub broker: u32,
+    /// The cluster secret, or `None` for a standalone broker.
+    pub secret: Option<Secret>,
+    /// The host advertised to other brokers, or `None` for a standalone broker.
+    pub peer_host: Option<String>,
+    /// The TLS modes and files.
+    pub tls: TlsOptions,
+    /// The file with the password of the first operator.
+    pub password_file: Option<PathBuf>,
+    /// The validation of bearer tokens.
+    pub oauth: Option<OauthOptions>,
+    /// The object store.
+    pub store: StoreOptions,
+}
+
+/// Reads the configuration as the next start would. It may block.
+#[derive(Clone)]
+pub struct SettingsLoader(pub Arc<dyn Fn() -> Result<StartSettings, String> + Send + Sync>);
+
+impl fmt::Debug for SettingsLoader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SettingsLoader")
+    }
+}
+
+/// Whether `path` is a pipe or a device, whose contents cannot be read a second time.
+pub fn is_read_once(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|file| !file.is_file() && !file.is_dir())
+}
+
+/// The inputs of the check of the next start.
+#[derive(Clone, Debug)]
+pub(crate) struct Preflight {
+    pub(crate) running: StartSettings,
+    /// `None` if the settings cannot change.
+    pub(crate) loader: Option<SettingsLoader>,
+    pub(crate) token_keys: Option<KeyReloader>,
+}
+
+impl Preflight {
+    /// Returns the first error of the next start. Blocks.
+    fn check(
+        &self,
+        data_dir: &Path,
+        identity: DataDirectoryIdentity,
+        checks_store: bool,
+    ) -> Result<(), String> {
+        let running = &self.running;
+        let next = match &self.loader {
+            Some(SettingsLoader(load)) => load()?,
+            None => running.clone(),
+        };
+        if next.broker != running.broker {
+            return Err(format!(
+                "broker_id is now {}, but the data directory belongs to broker {}",
+                next.broker, running.broker
+            ));
+        }
+        let fingerprint =
+            |secret: &Option<Secret>| secret.as_ref().map(|secret| secret.derive(b"comparison"));
+        if running.secret.is_some() && fingerprint(&next.secret) != fingerprint(&running.secret) {
+            return Err(String::from(
+                "the configuration no longer has the secret that the running brokers use; restore peer_listen and cluster_secret_file",
+            ));
+        }
+        TlsFiles::check(&next.tls, next.peer_host)?;
+        if let Some(path) = next.password_file.filter(|path| !is_read_once(path)) {
+            read_password_file(&path)
+                .map_err(|error| format!("invalid initial_operator_password_file: {error}"))?;
+        }
+        if let Some(oauth) = &next.oauth {
+            token_keys::check(oauth, self.token_keys.as_ref())
+                .map_err(|error| format!("failed to load oauth_jwks: {error}"))?;
+        }
+        if checks_store && !next.store.url.is_empty() {
+            next.store
+                .check()
+                .map_err(|error| format!("failed to configure the object store: {error}"))?;
+        }
+        DataDirectory::check_reopen(data_dir, identity).map_err(|error| error.to_string())
+    }
+}
+
+/// The current results of the checks.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    start: Option<String>,
+    connections: BTreeMap<BrokerId, String>,
+}
+
+impl Findings {
+    /// Each continues a sentence that starts with the name of the broker.
+    pub(super) fn describe(&self) -> impl Iterator<Item = String> {
+        let start = self
+            .start
+            .iter()
+            .map(|error| format!("cannot be restarted: {error}"));
+        let connections = self.connections.iter();
+        start.chain(
+            connections.map(|(peer, error)| format!("cannot reconnect to broker {peer}: {error}")),
+        )
+    }
+}
+
+/// Starts the checks on the current runtime.
+pub(super) fn spawn(options: &SupportOptions, control: &Control, health: &HealthMonitor) {
+    let (preflight, data_dir, identity) = (
+        options.preflight.clone(),
+        options.data_dir.clone(),
+        options.identity,
+    );
+    let check = move |checks_store| preflight.check(&data_dir, identity, checks_store);
+    tokio::spawn(watch_start(check, health.findings.clone()));
+    if options.peers.is_some() {
+        tokio::spawn(watch_connections(
+            control.clone(),
+            identity.broker,
+            health.findings.clone(),
+        ));
+    }
+}
+
+async fn watch_start(
+    check: impl FnOnce(bool) -> Result<(), String> + Clone + Send + 'static,
+    findings: watch::Sender<Findings>,
+) {
+    for round in 1_u64.. {
+        sleep(CHECK_INTERVAL).await;
+        let previous = findings.borrow().start.clone();
+        let checks_store = previous.is_some() || round.is_multiple_of(STORE_CHECK_ROUNDS);
+        let check = check.clone();
+        let mut running = spawn_blocking(move || check(checks_store));
+        let finished = match timeout(CHECK_TIMEOUT, &mut running).await {
+            Ok(finished) => finished,
+            Err(_) => {
+                let problem = format!("its files could not be read within {CHECK_TIMEOUT:?}");
+                findings.send_modify(|findings| findings.start = Some(problem));
+                running.await
+            }
+        };
+        let result = finished.unwrap_or_else(|error| Err(error.to_string()));
+        let problem = result.err();
+        match (&previous, &problem) {
+            (None, Some(error)) => tracing::warn!(error, "this broker cannot be restarted"),
+            (Some(_), None) => tracing::info!("this broker can be restarted again"),
+            _ => {}
+        }
+        findings.send_modify(|findings| findings.start = problem);
+    }
+}
+
+/// Each round connects to one more peer, and to those that failed. Only a repeated failure is reported, because a peer
+/// may have started between the two steps of a check.
+async fn watch_connections(control: Control, local: BrokerId, findings: watch::Sender<Findings>) {
+    let mut failed = BTreeMap::new();
+    // Different starting points let some broker check each peer in almost every round.
+    for round in local.get() as usize.. {
+        sleep(CHECK_INTERVAL).await;
+        let mut peers: Vec<BrokerId> = control.members().into_iter().map(|(id, ..)| id).collect();
+        peers.retain(|id| *id != local);
+        let next = peers.get(round % peers.len().max(1)).copied();
+        peers.retain(|id| Some(*id) == next || failed.contains_key(id));
+        let results = join_all(
+            peers
+                .into_iter()
+                .map(|peer| reconnection_error(&control, peer)),
+        )
+        .await;
+        let previous = std::mem::replace(&mut failed, results.into_iter().flatten().collect());
+        let mut repeated = failed.clone();
+        repeated.retain(|peer, _| previous.contains_key(peer));
+        findings.send_modify(|findings| findings.connections = repeated);
+    }
+}
+
+/// The error of a new connection to `peer`, provided that the existing one works. Otherwise the peer is reported as unreachable.
+async fn reconnection_error(control: &Control, peer: BrokerId) -> Option<(BrokerId, String)> {
+    let error = control.check_connection(peer).await.err()?;
+    send_to_broker(control.clone(), peer, ControllerMessage::Health).await?;
+    Some((peer, error.to_string()))
+}

@@ -1,0 +1,152 @@
+//! Controlled shutdown: the broker asks the controller to move its leaders, and serves until its clients have followed them.
+//!
+//! Nothing depends on its success. Whatever the broker still leads when it exits fails over as after a crash.
+
+use std::time::Duration;
+
+use corelog_engine::controller::evacuation_targets;
+use corelog_engine::ids::{BrokerId, PartitionId};
+use corelog_engine::metadata::{Broker, FeatureLevel, Image, MetadataRecord};
+use corelog_engine::time::Monotonic;
+use corelog_runtime::channel::reply;
+use corelog_runtime::clock;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Support;
+use crate::mesh::ToCore;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long the broker waits for a controller. It covers an election by timeout.
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The handover is abandoned if nothing moves for this long. The controller has then tried a second target.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The clients have moved once none has needed this broker for this long, in milliseconds.
+const CLIENTS_QUIET_MS: u64 = 500;
+
+/// Limits the wait for clients that never move, such as those of a load balancer without health checks.
+const CLIENTS_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Support {
+    /// Performs the controlled shutdown, for at most `limit`.
+    pub(super) async fn hand_over(&self, limit: Duration) {
+        let level = self.control.read(Image::feature_level);
+        if limit.is_zero() || level < FeatureLevel::OPERATIONS || !self.has_running_peer() {
+            return;
+        }
+        let started_at = Instant::now();
+        let steps = async {
+            let announced = timeout(CONTROLLER_TIMEOUT, self.announce_stop()).await;
+            announced.map_err(|_| "no controller responds")?;
+            self.wait_for_successors().await?;
+            let _ = timeout(CLIENTS_TIMEOUT, self.wait_for_clients()).await;
+            // A topic may have been created, or an earlier transfer completed, in the meantime.
+            self.wait_for_successors().await
+        };
+        let result = timeout(limit, steps).await;
+        let elapsed_ms = started_at.elapsed().as_millis();
+        let broker = self.options.start.broker;
+        let partitions = self
+            .control
+            .read(|image| image.broker(broker).map_or(0, Broker::leader_count));
+        match result.unwrap_or(Err("shutdown_handover_ms has passed")) {
+            Ok(()) if partitions > 0 => tracing::warn!(
+                elapsed_ms,
+                partitions,
+                "handover complete, except for partitions that have no quorum without this broker"
+            ),
+            Ok(()) => tracing::info!(elapsed_ms, "handover complete"),
+            Err(reason) => tracing::warn!(
+                elapsed_ms,
+                "handover abandoned: {reason}; the remaining leaders fail over after the exit"
+            ),
+        }
+    }
+
+    fn has_running_peer(&self) -> bool {
+        self.control.read(|image| {
+            image.brokers().any(|(id, broker)| {
+                id != self.options.start.broker && !broker.fenced && !broker.stopping
+            })
+        })
+    }
+
+    async fn announce_stop(&self) {
+        let record = MetadataRecord::BrokerStopping {
+            broker: self.options.start.broker,
+            incarnation: self.options.start.incarnation,
+        };
+        while self.control.append(record.clone()).await.is_err() && self.has_running_peer() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until other brokers have taken over all that they can.
+    async fn wait_for_successors(&self) -> Result<(), &'static str> {
+        let broker = self.options.start.broker;
+        let (mut fewest, mut progress_at, mut controller_at) =
+            (usize::MAX, Instant::now(), Instant::now());
+        let mut led = self
+            .control
+            .read(|image| Vec::from_iter(image.partitions().map(|(id, _)| id)));
+        while self.has_running_peer() {
+            self.control
+                .read(|image| led.retain(|id| is_movable(image, *id, broker)));
+            let has_controller = self.control.leader().borrow().is_some();
+            // The next controller may need this broker's vote.
+            let remaining =
+                led.len() + usize::from(!has_controller || self.control.can_transfer_leadership());
+            if remaining == 0 {
+                break;
+            }
+            if remaining < fewest {
+                (fewest, progress_at) = (remaining, Instant::now());
+            }
+            if has_controller {
+                controller_at = Instant::now();
+            }
+            if controller_at.elapsed() >= CONTROLLER_TIMEOUT {
+                return Err("no controller responds");
+            }
+            if progress_at.elapsed() >= PROGRESS_TIMEOUT {
+                return Err("no other replica has caught up");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_clients(&self) {
+        let mut needed_at = clock::monotonic();
+        // If all brokers stop, this also lets the others learn so before the controller exits.
+        loop {
+            sleep(2 * POLL_INTERVAL).await;
+            needed_at = needed_at.max(self.last_needed_at().await);
+            if clock::monotonic().ms_since(needed_at) >= CLIENTS_QUIET_MS
+                || !self.has_running_peer()
+            {
+                return;
+            }
+        }
+    }
+
+    async fn last_needed_at(&self) -> Monotonic {
+        let mut latest = Monotonic::default();
+        for core in &self.cores {
+            let (sender, receiver) = reply();
+            if core.send(ToCore::LastNeeded(sender)).await.is_ok() {
+                latest = latest.max(receiver.await.unwrap_or_default());
+            }
+        }
+        latest
+    }
+}
+
+/// Whether `broker` leads the partition and another broker can take over.
+fn is_movable(image: &Image, id: PartitionId, broker: BrokerId) -> bool {
+    image.partition(id).is_some_and(|partition| {
+        partition.leader == broker && evacuation_targets(image, partition).next().is_some()
+    })
+}

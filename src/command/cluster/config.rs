@@ -1,0 +1,181 @@
+//! `cluster config` and `cluster finalize-upgrade`.
+
+use clap::{Args, Subcommand};
+use corelog_api::cluster::{BrokerState, Cluster};
+use corelog_api::config::{self, ChangeConfigRequest, ConfigEntry, ConfigSource};
+use corelog_shard::ClusterSetting;
+
+use crate::command::http_client::ConnectionArguments;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::table::{Table, cell, optional_cell};
+use crate::units::parse_setting;
+
+/// Subcommands of `cluster config`.
+#[derive(Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Show settings with their values and sources.
+    #[command(visible_alias = "get")]
+    List {
+        /// The settings to show; all by default.
+        names: Vec<String>,
+        /// Omit the settings that have their default on all brokers.
+        #[arg(long)]
+        changed: bool,
+        #[command(flatten)]
+        connection: ConnectionArguments,
+    },
+    /// Store values in the cluster. They override the configuration files.
+    Set {
+        /// A setting and its value, such as default_retention_ms=7d.
+        #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_setting)]
+        settings: Vec<(String, String)>,
+        #[command(flatten)]
+        target: ChangeArguments,
+    },
+    /// Remove stored values.
+    #[command(visible_alias = "unset")]
+    Reset {
+        /// The settings to reset.
+        #[arg(required = true)]
+        names: Vec<String>,
+        #[command(flatten)]
+        target: ChangeArguments,
+    },
+}
+
+/// Arguments of `set` and `reset`.
+#[derive(Args, Debug)]
+pub struct ChangeArguments {
+    /// Change only this broker. For rate limits and log levels.
+    #[arg(long)]
+    broker: Option<u32>,
+    /// Validate the change without applying it.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connection: ConnectionArguments,
+}
+
+pub(super) fn run(command: &ConfigCommand, output: &Output) -> Result<(), Failure> {
+    match command {
+        ConfigCommand::List {
+            names,
+            changed,
+            connection,
+        } => {
+            let mut entries = connection.discover()?.call(&config::describe())?.settings;
+            if !names.is_empty() {
+                entries = select(&entries, names.iter())?;
+            }
+            if *changed {
+                entries.retain(|entry| {
+                    entry.source != ConfigSource::Default || !entry.overrides.is_empty()
+                });
+            }
+            output.list(&entries, table)
+        }
+        ConfigCommand::Set { settings, target } => {
+            let values = settings.iter().cloned();
+            change(
+                values.map(|(name, value)| (name, Some(value))),
+                target,
+                output,
+            )
+        }
+        ConfigCommand::Reset { names, target } => change(
+            names.iter().map(|name| (name.clone(), None)),
+            target,
+            output,
+        ),
+    }
+}
+
+fn change(
+    settings: impl Iterator<Item = (String, Option<String>)>,
+    target: &ChangeArguments,
+    output: &Output,
+) -> Result<(), Failure> {
+    let request = ChangeConfigRequest {
+        settings: settings.collect(),
+        broker: target.broker,
+        dry_run: target.dry_run,
+    };
+    let brokers = target.connection.discover()?;
+    let entries = brokers.call(&config::change(&request))?.settings;
+    if target.dry_run {
+        output.note("the change is valid and was not applied; these are the current values");
+    }
+    let is_topic_default = |name: &String| {
+        ClusterSetting::find(name).is_ok_and(|setting| setting.topic_setting().is_some())
+    };
+    if request.settings.keys().any(is_topic_default) {
+        output.note(
+            "defaults apply to new topics only; change existing ones with `corelog topic alter`",
+        );
+    }
+    output.list(&select(&entries, request.settings.keys())?, table)
+}
+
+/// The entries with these keys or Kafka names.
+fn select<'a>(
+    entries: &[ConfigEntry],
+    names: impl Iterator<Item = &'a String>,
+) -> Result<Vec<ConfigEntry>, Failure> {
+    let find = |name: &String| {
+        // A newer broker may have settings that this build does not know.
+        let key = ClusterSetting::find(name).map_or(name.as_str(), |setting| setting.name());
+        let entry = entries.iter().find(|entry| entry.name == key).cloned();
+        entry.ok_or_else(|| {
+            Failure::usage(format!(
+                "{name} is not a cluster setting; `corelog cluster config list` shows them"
+            ))
+        })
+    };
+    names.map(find).collect()
+}
+
+fn table(entries: &[ConfigEntry]) -> Table {
+    let row = |entry: &ConfigEntry| {
+        let overrides = entry.overrides.iter();
+        let overrides =
+            Vec::from_iter(overrides.map(|own| format!("broker {}: {}", own.broker, own.value)));
+        [
+            cell(&entry.name),
+            cell(&entry.value),
+            cell(&entry.source),
+            optional_cell((!overrides.is_empty()).then(|| overrides.join("; "))),
+        ]
+    };
+    Table::new(
+        ["SETTING", "VALUE", "SOURCE", "OVERRIDES"],
+        entries.iter().map(row),
+    )
+}
+
+pub(super) fn finalize_upgrade(
+    connection: &ConnectionArguments,
+    output: &Output,
+) -> Result<(), Failure> {
+    let finalized = connection.discover()?.call(&config::finalize_upgrade())?;
+    output.result(&finalized, |finalized| {
+        let (previous, level) = (finalized.previous_feature_level, finalized.feature_level);
+        if previous == level {
+            format!("nothing to finalize: the cluster is at feature level {level}")
+        } else {
+            format!("upgrade finalized: the feature level rose from {previous} to {level}")
+        }
+    })
+}
+
+/// The line of `cluster status` about an upgrade that waits for the operator.
+pub(super) fn upgrade_notice(status: &Cluster) -> Option<String> {
+    let members = status
+        .brokers
+        .iter()
+        .filter(|broker| broker.state != BrokerState::Removed);
+    let level = members.map(|broker| broker.feature_level_max).min()?;
+    (level > status.feature_level).then(|| {
+        format!("\nall brokers support feature level {level}; `corelog cluster finalize-upgrade` enables it and rules out a rollback")
+    })
+}

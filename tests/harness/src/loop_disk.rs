@@ -1,0 +1,71 @@
+//! A real file system whose writes can be made to hang. Requires root and loop devices.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::scratch::Scratch;
+
+const IMAGE_BYTES: u64 = 2 << 30;
+
+/// An ext4 volume in a sparse file.
+#[derive(Debug)]
+pub struct LoopDisk(Scratch);
+
+/// Blocks all writes until it is dropped. A process that waits for one cannot be killed.
+#[derive(Debug)]
+pub struct Freeze<'a>(&'a LoopDisk);
+
+impl LoopDisk {
+    /// Creates and mounts a volume.
+    ///
+    /// # Errors
+    /// Fails if the process lacks privileges or a required program is missing.
+    pub fn mount() -> io::Result<Self> {
+        let disk = Self(Scratch::new("loop-disk")?);
+        File::create(disk.0.path().join("image"))?.set_len(IMAGE_BYTES)?;
+        fs::create_dir(disk.path())?;
+        disk.run("mkfs.ext4", &["-q", "-b4096", "image"])?;
+        disk.run("mount", &["-o", "loop", "image", "volume"])?;
+        Ok(disk)
+    }
+
+    /// The mount point.
+    pub fn path(&self) -> PathBuf {
+        self.0.path().join("volume")
+    }
+
+    /// Makes writes hang.
+    ///
+    /// # Errors
+    /// Fails if `fsfreeze` fails.
+    pub fn freeze(&self) -> io::Result<Freeze<'_>> {
+        self.run("fsfreeze", &["--freeze", "volume"])?;
+        Ok(Freeze(self))
+    }
+
+    fn run(&self, program: &str, arguments: &[&str]) -> io::Result<()> {
+        let output = Command::new(program)
+            .args(arguments)
+            .current_dir(self.0.path())
+            .output()?;
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("{program} failed: {output:?}")))
+        }
+    }
+}
+
+impl Drop for Freeze<'_> {
+    fn drop(&mut self) {
+        let _ = self.0.run("fsfreeze", &["--unfreeze", "volume"]);
+    }
+}
+
+impl Drop for LoopDisk {
+    fn drop(&mut self) {
+        let _ = self.run("umount", &["--lazy", "volume"]);
+    }
+}

@@ -1,0 +1,124 @@
+//! Brokers that keep running with a hung disk or a lossy network. The fault matrix covers stalls.
+
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::loop_disk::LoopDisk;
+use corelog_harness::network::Network;
+use corelog_harness::wait;
+use corelog_harness::zones::load::Load;
+use corelog_harness::zones::{BrokerSpec, TestCluster, metadata};
+
+use super::{TOPIC, cli, get, wait_for_metric, wait_until_healthy};
+use crate::is_long;
+
+const PARTITIONS: i32 = 3;
+
+/// Starts a cluster under load. Broker 1 founds it, and is therefore the first controller.
+fn start(specs: [BrokerSpec; 3]) -> (TestCluster, Load) {
+    let zones = TestCluster::start_brokers(specs.into()).unwrap();
+    zones.create_topic(TOPIC, PARTITIONS).unwrap();
+    wait_until_healthy(&zones);
+    let (code, _) = cli(
+        &[&zones.brokers[0]],
+        "cluster config set demotion_recovery_ms=1000",
+    );
+    assert_eq!(code, 0);
+    let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
+    load.wait_for_progress();
+    (zones, load)
+}
+
+#[track_caller]
+fn wait_for_problem(broker: &Broker, path: &str, status: u16, problem: &str) {
+    wait::for_state(
+        || get(broker, path),
+        |(actual, body)| *actual == status && body.contains(problem),
+    );
+}
+
+/// Waits until broker 1 is named with this cause, and leads neither partitions nor the quorum.
+fn wait_for_demotion(zones: &TestCluster, cause: &str) {
+    let problem = format!("broker 1 is demoted: {cause}");
+    wait_for_problem(&zones.brokers[1], "/v1/cluster/health", 200, &problem);
+    wait_for_problem(&zones.brokers[0], "/health/ready", 503, &problem);
+    wait_for_metric(&zones.brokers[0], "corelog_broker_sick", 1);
+    wait::until("the other brokers lead", || {
+        metadata(&zones.addresses()[1..]).is_some_and(|cluster| {
+            let mut partitions = cluster.topics.iter().flat_map(|topic| &topic.partitions);
+            cluster.controller_id > 1 && partitions.all(|partition| partition.leader_id > 1)
+        })
+    });
+}
+
+#[test]
+#[ignore = "requires root, loop devices"]
+fn other_zones_take_over_from_a_controller_with_a_hung_disk() {
+    let disk = LoopDisk::mount().unwrap();
+    let mut specs = ["a", "b", "c"].map(BrokerSpec::in_zone);
+    specs[0].data_directory = Some(disk.path().join("data"));
+    let (zones, load) = start(specs);
+
+    let freeze = disk.freeze().unwrap();
+    wait_for_demotion(&zones, "its disk does not complete writes");
+    wait::until("the broker withholds its stale metadata", || {
+        metadata(&zones.addresses()[..1]).is_none()
+    });
+    load.wait_for_progress();
+    let request = br#"{"name": "later", "partitions": 3}"#;
+    let response = zones.brokers[1]
+        .http()
+        .unwrap()
+        .request("POST", "/v1/topics", request);
+    assert_eq!(response.unwrap().status, 201);
+    let later = Load::start(&zones.addresses()[1..], "later", PARTITIONS);
+    later.wait_for_progress();
+
+    drop(freeze);
+    later.check();
+    load.check();
+    wait_until_healthy(&zones);
+}
+
+#[test]
+#[ignore = "requires root, loop devices"]
+fn standalone_broker_is_not_ready_while_its_disk_hangs() {
+    if !is_long() {
+        return;
+    }
+    let disk = LoopDisk::mount().unwrap();
+    let options = Options {
+        data_directory: Some(disk.path().join("data")),
+        ..Options::default()
+    };
+    let broker = Broker::start(options).unwrap();
+    let freeze = disk.freeze().unwrap();
+    wait_for_problem(
+        &broker,
+        "/health/ready",
+        503,
+        "has a disk that does not complete writes",
+    );
+    drop(freeze);
+    wait::until("the broker is ready", || broker.is_ready());
+}
+
+#[test]
+#[ignore = "requires root"]
+fn broker_that_loses_packets_is_demoted() {
+    if !is_long() {
+        return;
+    }
+    let network = Network::new(3).unwrap();
+    let mut specs = ["a", "b", "c"].map(BrokerSpec::in_zone);
+    for (spec, host) in specs.iter_mut().zip(network.hosts()) {
+        spec.host = Some(host.clone());
+    }
+    let (zones, load) = start(specs);
+    for from in [1, 2] {
+        network.lose_packets(from, 0, 10).unwrap();
+    }
+    wait_for_demotion(&zones, "its network has been losing packets");
+    load.wait_for_progress();
+    network.heal().unwrap();
+    load.check();
+    wait_until_healthy(&zones);
+}

@@ -1,0 +1,107 @@
+//! `cluster rebalance` and `cluster raise-replication` on real processes.
+
+use corelog_harness::broker::{Broker, Options};
+use corelog_harness::wait;
+use corelog_harness::zones::load::Load;
+use corelog_harness::zones::{BrokerSpec, TestCluster, get_json, partition_states};
+use serde_json::json;
+
+use super::TOPIC;
+use super::recovery::corelog;
+
+/// Runs a `cluster` command, again if the controller changes meanwhile.
+fn run(broker: &Broker, command: &str) -> String {
+    wait::for_value(command, || {
+        let result = corelog(
+            &format!("cluster {command} --http {}", broker.http_address()),
+            None,
+        );
+        result.inspect_err(|error| println!("{error}")).ok()
+    })
+}
+
+/// The number of replicas of a topic on broker 4, and on all brokers.
+fn replicas(broker: &Broker, topic: &str) -> Option<(usize, usize)> {
+    let states = partition_states(broker, topic)?;
+    let all = || {
+        states
+            .iter()
+            .filter_map(|state| state["replicas"].as_array())
+            .flatten()
+    };
+    Some((
+        all().filter(|replica| replica["broker"] == 4).count(),
+        all().count(),
+    ))
+}
+
+#[test]
+fn empty_broker_fills_under_load_after_a_cancelled_attempt() {
+    let cluster =
+        TestCluster::start_brokers(["a", "b", "c", "c"].map(BrokerSpec::in_zone).into()).unwrap();
+    let broker = &cluster.brokers[0];
+    run(
+        broker,
+        "config set balance_replicas=false replica_copy_bytes_per_s=1",
+    );
+    run(broker, "cordon 4");
+    wait::until("all brokers know the cordon", || {
+        let mut statuses = cluster
+            .brokers
+            .iter()
+            .map(|broker| get_json(broker, "/v1/cluster"));
+        statuses
+            .all(|status| status.is_some_and(|status| status["brokers"][3]["state"] == "cordoned"))
+    });
+    cluster.create_topic(TOPIC, 4).unwrap();
+    run(broker, "uncordon 4");
+    assert!(run(broker, "rebalance --dry-run").contains("would move"));
+    run(broker, "rebalance --cancel");
+    assert!(run(broker, "rebalance --status").contains("was cancelled"));
+    wait::for_state(
+        || replicas(broker, TOPIC),
+        |counts| *counts == Some((0, 12)),
+    );
+
+    let load = Load::start(&cluster.addresses(), TOPIC, 4);
+    load.wait_for_progress();
+    run(broker, "rebalance --no-wait");
+    wait::until("a copy starts", || {
+        let mut brokers = cluster.brokers.iter();
+        brokers.any(|broker| {
+            broker
+                .counter("corelog_replica_copy_bytes_total")
+                .is_ok_and(|bytes| bytes > 0)
+        })
+    });
+    run(broker, "config reset replica_copy_bytes_per_s");
+    run(broker, "rebalance");
+    wait::for_state(
+        || replicas(broker, TOPIC),
+        |counts| *counts == Some((2, 12)),
+    );
+    load.wait_for_progress();
+    load.check();
+
+    cluster.create_topic_with_replicas("single", 2, 1).unwrap();
+    run(broker, "raise-replication single --to 3");
+    wait::for_state(
+        || replicas(broker, "single"),
+        |counts| matches!(counts, Some((_, 6))),
+    );
+    let lower =
+        json!({ "change": "raise_replication", "topic": "single", "replication_factor": 1 });
+    wait::until("a lower factor is rejected", || {
+        cluster
+            .request_change(&lower)
+            .is_ok_and(|status| status == 400)
+    });
+}
+
+#[test]
+fn one_broker_has_nothing_to_move() {
+    let broker = Broker::start(Options::default()).unwrap();
+    for command in ["rebalance --dry-run", "rebalance"] {
+        assert!(run(&broker, command).contains("nothing to move"));
+    }
+}

@@ -1,0 +1,140 @@
+//! Controlled shutdown and `cluster drain`.
+
+use std::process::Command;
+use std::thread;
+
+use corelog_harness::broker::{Broker, binary};
+use corelog_harness::wait;
+use corelog_harness::zones::load::{Load, batch};
+use corelog_harness::zones::{TestCluster, leader};
+use corelog_wire::{ErrorCode, PartitionProduceData, ProduceRequest, TopicProduceData};
+use serde_json::json;
+
+use super::{PARTITIONS, TOPIC, print_longest_gap, start_cluster};
+
+fn cluster_command(zones: &TestCluster, command: &str, index: usize) {
+    let output = Command::new(binary().unwrap())
+        .args(["cluster", command, &(index + 1).to_string()])
+        .args(["--http", &zones.brokers[0].http_address()])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+fn wait_until_leader(zones: &TestCluster, index: usize) {
+    wait::until("the broker leads its partition", || {
+        let address = zones.brokers[index].kafka_address();
+        leader(&zones.addresses(), TOPIC, index as i32) == Some(address)
+    });
+}
+
+/// Publishes to a broker until it rejects a batch, and returns the leader that it names.
+fn first_hint(broker: &Broker, partition: i32) -> i32 {
+    let mut connection = broker.kafka().unwrap();
+    let producer = connection.init_producer().unwrap();
+    let mut responses = (0..).map(|number| {
+        let request = ProduceRequest {
+            acks: -1,
+            timeout_ms: 30_000,
+            topic_data: vec![TopicProduceData {
+                name: TOPIC.into(),
+                partition_data: vec![PartitionProduceData {
+                    index: partition,
+                    records: batch(producer, number).into(),
+                }],
+                ..TopicProduceData::default()
+            }],
+            ..ProduceRequest::default()
+        };
+        let mut response = connection.request(&request, 10).unwrap();
+        response.responses[0].partition_responses.remove(0)
+    });
+    let rejected = responses.find(|response| response.error_code != ErrorCode::NONE);
+    rejected.unwrap().current_leader.leader_id
+}
+
+#[test]
+fn stopping_controller_hands_over_everything_and_gets_its_leaders_back() {
+    let mut zones = start_cluster();
+    zones.spread_leaders(TOPIC, PARTITIONS).unwrap();
+    let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
+    load.wait_for_progress();
+    let index = zones.controller_index().unwrap();
+    assert!(zones.brokers[index].stop().unwrap().success());
+    let log = zones.brokers[index].log_tail();
+    assert!(log.contains("handover complete"), "{log}");
+    load.wait_for_progress();
+    zones.brokers[index].restart().unwrap();
+    wait_until_leader(&zones, index);
+    load.wait_for_progress();
+    print_longest_gap(&load.check());
+
+    // Nobody is left to take over, so nobody may wait for that.
+    thread::scope(|scope| {
+        for broker in &mut zones.brokers {
+            scope.spawn(|| assert!(broker.stop().unwrap().success()));
+        }
+    });
+    for log in zones.brokers.iter().map(Broker::log_tail) {
+        assert!(!log.contains("no other replica has caught up"), "{log}");
+    }
+}
+
+#[test]
+fn drain_redirects_kafka_clients_and_fails_no_http_publish() {
+    let zones = start_cluster();
+    // On a slow machine, an election may outlast the bounded wait. Without the wait no round succeeds.
+    let is_invisible = (0..5).any(|_| {
+        zones.spread_leaders(TOPIC, PARTITIONS).unwrap();
+        let index = zones.controller_index().unwrap();
+        wait_until_leader(&zones, index);
+        let (broker, mut failures) = (&zones.brokers[index], Vec::new());
+        let hint = thread::scope(|scope| {
+            let hint = scope.spawn(|| first_hint(broker, index as i32));
+            let drain = scope.spawn(|| cluster_command(&zones, "drain", index));
+            let mut http = zones.brokers[(index + 1) % 3].http().unwrap();
+            let body = json!({ "messages": [{ "partition": index, "payload": "x" }] }).to_string();
+            while !drain.is_finished() {
+                let path = "/v1/topics/orders/messages:publish";
+                let response = http.request("POST", path, body.as_bytes()).unwrap();
+                let outcome = response.json().unwrap();
+                if outcome["messages"][0]["status"] != "stored" {
+                    failures.push(outcome);
+                }
+            }
+            hint.join().unwrap()
+        });
+        assert_eq!(
+            zones.status().unwrap()["brokers"][index]["state"],
+            "drained"
+        );
+        assert_eq!(broker.counter("corelog_broker_drained").unwrap(), 1);
+        cluster_command(&zones, "undrain", index);
+        wait_until_leader(&zones, index);
+        println!(
+            "broker {} named {hint}; failed publishes: {failures:?}",
+            index + 1
+        );
+        hint > 0 && hint != index as i32 + 1 && failures.is_empty()
+    });
+    assert!(is_invisible);
+
+    // The only successor needs the vote of a drained broker.
+    let controller = zones.controller_index().unwrap();
+    cluster_command(&zones, "drain", (controller + 1) % 3);
+    cluster_command(&zones, "drain", controller);
+    let successor = (controller + 2) % 3 + 1;
+    let has_moved = |status: &serde_json::Value| status["controller_id"] == successor;
+    zones.wait("the controller moves", has_moved).unwrap();
+}
+
+#[test]
+fn broker_without_a_quorum_stops() {
+    let mut zones = start_cluster();
+    for broker in &mut zones.brokers[1..] {
+        broker.kill9().unwrap();
+    }
+    assert!(zones.brokers[0].stop().unwrap().success());
+    let log = zones.brokers[0].log_tail();
+    assert!(log.contains("handover abandoned: no controller"), "{log}");
+}

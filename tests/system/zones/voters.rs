@@ -1,0 +1,99 @@
+//! The votes of the controller quorum follow the members of the cluster.
+
+use corelog_harness::wait;
+use corelog_harness::zones::load::Load;
+use corelog_harness::zones::{BrokerSpec, TestCluster};
+use serde_json::{Value, json};
+
+use super::TOPIC;
+use super::recovery::corelog;
+
+fn start(zones: &[&'static str]) -> TestCluster {
+    let specs = zones.iter().copied().map(BrokerSpec::in_zone);
+    let cluster = TestCluster::start_brokers(specs.collect()).unwrap();
+    cluster.wait_fully_replicated().unwrap();
+    cluster
+}
+
+/// Runs a `cluster` command against a running broker.
+fn run(cluster: &TestCluster, command: &str) -> String {
+    let running = cluster
+        .brokers
+        .iter()
+        .rfind(|broker| broker.process_id().is_some());
+    let address = running.unwrap().http_address();
+    wait::for_value(command, || {
+        let result = corelog(&format!("cluster {command} --http {address}"), None);
+        result.inspect_err(|error| println!("{error}")).ok()
+    })
+}
+
+#[test]
+fn all_voters_can_be_switched_off_as_soon_as_they_are_decommissioned() {
+    let mut cluster = start(&["a", "b", "c", "a", "b", "c"]);
+    cluster.create_topic(TOPIC, 2).unwrap();
+    let voters = |status: &Value| -> Vec<usize> {
+        serde_json::from_value(status["voters"].clone()).unwrap()
+    };
+    let old = wait::for_value("a voter in each zone", || {
+        let ids = voters(&cluster.status()?);
+        (ids.len() == 3 && (0..3).all(|zone| ids.iter().any(|id| id % 3 == zone))).then_some(ids)
+    });
+    let new: Vec<usize> = (1..=6).filter(|id| !old.contains(id)).collect();
+    let load = Load::start(&cluster.addresses(), TOPIC, 2);
+    load.wait_for_progress();
+    for id in &old {
+        run(&cluster, &format!("decommission {id} --wait"));
+    }
+    for id in &old {
+        cluster.brokers[id - 1].kill9().unwrap();
+    }
+
+    let expected = format!("controller voters: {}, {}, {}\n", new[0], new[1], new[2]);
+    wait::for_state(|| run(&cluster, "status"), |text| text.contains(&expected));
+    let restarted = &mut cluster.brokers[new[0] - 1];
+    restarted.kill9().unwrap();
+    restarted.restart().unwrap();
+    run(&cluster, "health");
+    load.wait_for_progress();
+    load.check();
+}
+
+#[test]
+fn five_voters_tolerate_two_failures() {
+    let mut cluster = start(&["a", "b", "c", "a", "b"]);
+    run(&cluster, "config set controller_voters=5");
+    let has_five = |status: &Value| status["voters"] == json!([1, 2, 3, 4, 5]);
+    cluster.wait("five voters", has_five).unwrap();
+    // Also gives the change of voters time to commit.
+    cluster.create_topic(TOPIC, 1).unwrap();
+    for broker in &mut cluster.brokers[..2] {
+        broker.kill9().unwrap();
+    }
+    run(&cluster, "config reset controller_voters");
+    wait::for_state(
+        || run(&cluster, "status"),
+        |text| text.contains("controller voters: 3, 4, 5\n"),
+    );
+}
+
+#[test]
+fn decommission_waits_for_a_successor_to_its_vote() {
+    let mut cluster = start(&["a", "b", "c", "c"]);
+    cluster.create_topic(TOPIC, 1).unwrap();
+    cluster.brokers[1].kill9().unwrap();
+    let expect = |cluster: &TestCluster, text: &str| {
+        wait::for_state(|| run(cluster, "status"), |status| status.contains(text));
+    };
+    expect(&cluster, "controller voters: 1, 3, 4\n");
+    run(&cluster, "decommission 3");
+    expect(
+        &cluster,
+        "broker 3 is waiting for another running broker to take over its controller vote",
+    );
+    cluster.brokers[1].restart().unwrap();
+    expect(
+        &cluster,
+        "controller voters: 1, 2, 4\nbroker 3 is decommissioned and can be shut down",
+    );
+}
