@@ -13,6 +13,7 @@ use corelog_base::ids::Offset;
 use super::DiskQueue;
 use super::io::LogIo;
 use super::seal::Seal;
+use super::segment::Segment;
 use super::segment_set::SegmentSet;
 use super::store::Store;
 use super::task::Task;
@@ -43,7 +44,8 @@ impl Sealer {
     /// The segment that cannot be closed until its index or checksum is known.
     pub fn awaited_index(segments: &SegmentSet) -> Option<Offset> {
         let segment = segments.first_closing()?;
-        (segment.index().is_none() || segment.crc().is_none()).then_some(segment.base())
+        let is_known = segment.index().is_some() && segment.crc().is_some();
+        (!is_known && !segment.skips_seal()).then_some(segment.base())
     }
 
     /// Continues the current close. Otherwise starts the next one, if `may_start` is set.
@@ -60,25 +62,9 @@ impl Sealer {
             // A checkpoint that started while the segment was open may still be writing its index files.
             && !io.is_running(Task::CheckpointFile)
             && let Some(segment) = segments.first_closing()
-            && let (Some(index), Some(crc)) = (segment.index(), segment.crc())
+            && let Some(remaining) = closing_files(segment, segments)
         {
             let (base, length_bytes) = (segment.base(), segment.bytes());
-            let (offsets, times) = index.encode(length_bytes);
-            let seal = Seal {
-                base,
-                end: segments.durable_end_of(base).offset,
-                length_bytes,
-                crc,
-                last_append_ms: segment
-                    .last_append_ms()
-                    .unwrap_or(segments.last_append_ms()),
-                max_timestamp_ms: index.max_timestamp_ms(),
-            };
-            let remaining = alloc::vec![
-                (LogFile::Seal(base), seal.encode()),
-                (LogFile::TimeIndex(base), times),
-                (LogFile::OffsetIndex(base), offsets),
-            ];
             self.pending = Some(Box::new(PendingClose { base, remaining }));
             io.truncate(queue, Task::Close, base, length_bytes);
         }
@@ -104,4 +90,28 @@ impl Sealer {
         assert!(!io.is_running(Task::Close), "close canceled during a write");
         self.pending = None;
     }
+}
+
+/// The files that close `segment`, in reverse order, or `None` until its index and checksum are known.
+fn closing_files(segment: &Segment, segments: &SegmentSet) -> Option<Vec<(LogFile, Bytes)>> {
+    let (Some(index), Some(crc)) = (segment.index(), segment.crc()) else {
+        return segment.skips_seal().then(Vec::new);
+    };
+    let (base, length_bytes) = (segment.base(), segment.bytes());
+    let (offsets, times) = index.encode(length_bytes);
+    let seal = Seal {
+        base,
+        end: segments.durable_end_of(base).offset,
+        length_bytes,
+        crc,
+        last_append_ms: segment
+            .last_append_ms()
+            .unwrap_or(segments.last_append_ms()),
+        max_timestamp_ms: index.max_timestamp_ms(),
+    };
+    Some(alloc::vec![
+        (LogFile::Seal(base), seal.encode()),
+        (LogFile::TimeIndex(base), times),
+        (LogFile::OffsetIndex(base), offsets),
+    ])
 }

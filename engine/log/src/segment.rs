@@ -38,6 +38,8 @@ pub(super) struct Segment {
     is_index_trusted: bool,
     /// The segment accepts no more batches but is not yet sealed.
     is_closing: bool,
+    /// A read failed while the segment was closing, so it is trimmed but gets no seal.
+    skips_seal: bool,
     /// CRC-32C of the whole segment, if known. The appender tracks it for an active segment.
     crc: Option<u32>,
     /// Append time of the last batch in milliseconds, or `None` if it must be read from the seal.
@@ -57,6 +59,7 @@ impl Segment {
             needs_index_rebuild: false,
             is_index_trusted: false,
             is_closing: false,
+            skips_seal: false,
             crc: None,
             last_append_ms: None,
             max_timestamp_ms: None,
@@ -142,6 +145,7 @@ impl Segment {
     /// Marks a full, durable segment for sealing.
     pub fn start_closing(&mut self, crc: Option<u32>) {
         self.is_closing = true;
+        self.skips_seal = false;
         self.crc = crc;
     }
 
@@ -150,7 +154,16 @@ impl Segment {
         self.max_timestamp_ms = self.index().map(SparseIndex::max_timestamp_ms);
     }
 
-    /// Leaves a corrupt or unreadable segment unsealed. Reads of it report the error.
+    /// Lets the close of an unreadable segment end without indexes and a seal.
+    pub fn skip_seal(&mut self) {
+        self.skips_seal = true;
+    }
+
+    pub fn skips_seal(&self) -> bool {
+        self.skips_seal
+    }
+
+    /// Leaves a corrupt segment unsealed. Reads of it report the error.
     pub fn abort_closing(&mut self) {
         self.is_closing = false;
     }

@@ -122,8 +122,7 @@ impl Log {
         recorded_creator: Option<IncarnationId>,
     ) -> Self {
         let recovery = self.recovery.as_mut().expect("recovery has already ended");
-        recovery.expect_creator(recorded_creator);
-        self.store.state.set_creator(incarnation);
+        recovery.set_creators(incarnation, recorded_creator);
         self
     }
 
@@ -139,7 +138,8 @@ impl Log {
         self.recovery.as_ref()?.snapshot()
     }
 
-    /// The broker incarnation that created or will create the log.
+    /// The broker incarnation that created or will create the log. It is zero while unknown, as after a recovery that was
+    /// stopped or could not read the state file.
     pub fn creator(&self) -> IncarnationId {
         self.store.state.latest().creator
     }

@@ -135,10 +135,12 @@ impl IndexLoader {
                 None
             }
             Err(error) => {
-                store.segments[base].abort_closing();
                 if let LogError::Corruption(_) = error {
                     store.status.report_corruption(base);
+                    store.segments[base].abort_closing();
                     store.segments[base].trust_index_file();
+                } else {
+                    store.segments[base].skip_seal();
                 }
                 Some((base, error))
             }

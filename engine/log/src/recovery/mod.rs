@@ -61,6 +61,8 @@ pub(super) struct Recovery {
     initialized: bool,
     /// The broker incarnation that created the log, according to the metadata.
     creator: Option<IncarnationId>,
+    /// The running incarnation, which creates the log if it does not exist.
+    incarnation: Option<IncarnationId>,
     /// The offset that the log must reach, according to its [`super::LogFloor`].
     floor: Offset,
     listing: Listing,
@@ -91,7 +93,8 @@ impl Recovery {
         self.snapshot.clone()
     }
 
-    pub fn expect_creator(&mut self, creator: Option<IncarnationId>) {
+    pub fn set_creators(&mut self, incarnation: IncarnationId, creator: Option<IncarnationId>) {
+        self.incarnation = Some(incarnation);
         self.creator = creator;
     }
 
@@ -125,7 +128,7 @@ impl Recovery {
         match task {
             RecoveryTask::List => self.on_listed(reply.into_files(), store, queue),
             RecoveryTask::ReadState => self.on_state(&reply.into_chunk().bytes, store, queue),
-            RecoveryTask::RemoveBlank => self.finish(true, store),
+            RecoveryTask::RemoveBlank => self.finish_new(store),
             RecoveryTask::ResetRemove => {
                 let file = LogFile::Segment(store.state.latest().start);
                 let task = Task::Recovery(RecoveryTask::ResetCreate);
@@ -181,7 +184,7 @@ impl Recovery {
         store.has_found_segments = !self.listing.segments().is_empty();
         match self.listing.size(LogFile::State) {
             None if self.requires_state() => corrupt_state("state file is missing", store),
-            None if self.listing.is_empty() => self.finish(true, store),
+            None if self.listing.is_empty() => self.finish_new(store),
             // Auxiliary files are meaningless without the state file, which is always created
             // first.
             None | Some(0) => self.on_state(&[], store, queue),
@@ -192,6 +195,14 @@ impl Recovery {
                 Ok(None)
             }
         }
+    }
+
+    /// Ends the recovery of a log that has no files.
+    fn finish_new(&mut self, store: &mut Store) -> Outcome {
+        if let Some(incarnation) = self.incarnation {
+            store.state.set_creator(incarnation);
+        }
+        self.finish(true, store)
     }
 
     /// Whether a missing state means data loss. No promise is sent before the first segment exists.

@@ -111,3 +111,32 @@ fn append_during_a_release_survives_a_crash_at_every_step() {
         },
     );
 }
+
+#[test]
+fn segment_that_is_unreadable_while_it_closes_is_trimmed() {
+    use corelog_base::disk::DiskError;
+
+    let mut harness = Harness::new(settings());
+    let bytes = harness.append(&[batch(100, 1)]).batches[0].len();
+    harness.run();
+    harness.stop(b"");
+    // Without its index, the segment is scanned before it is sealed.
+    let files = harness.disk.files.as_mut().unwrap();
+    files.remove(&LogFile::OffsetIndex(Offset::ZERO));
+    let mut harness = harness.reopen_and_run();
+    let bytes = bytes + harness.append(&[batch(100, 2)]).batches[0].len();
+    harness.run();
+    let segment = LogFile::Segment(Offset::ZERO);
+    assert!(harness.disk.file_mut(segment).bytes.len() > bytes);
+
+    let reads_segment = |request: &DiskRequest| match request {
+        DiskRequest::Read { file, .. } => matches!(file.file, LogFile::Segment(_)),
+        _ => false,
+    };
+    harness.disk.fail_next = Some((reads_segment, DiskError::Failed("EIO".into())));
+    harness.call(|log, _, queue| log.close_below(Offset(2), queue));
+    harness.run();
+    assert!(harness.disk.fail_next.is_none());
+    assert_eq!(harness.disk.file_mut(segment).bytes.len(), bytes);
+    harness.reopen_and_run().assert_contents_from(0);
+}

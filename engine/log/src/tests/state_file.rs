@@ -197,6 +197,29 @@ fn unreadable_disk_is_not_treated_as_empty() {
     assert_eq!(harness.log.phase(), LogPhase::Corrupt);
 }
 
+/// A creator that differs from the one in the metadata makes the broker discard the replica.
+#[test]
+fn creator_is_unknown_after_an_unfinished_recovery() {
+    use corelog_base::disk::DiskError;
+    use corelog_base::ids::IncarnationId;
+
+    for fails in [false, true] {
+        let mut harness = Harness::new(settings());
+        harness.append(&[batch(100, 1)]);
+        harness.run();
+        let mut harness = harness.reopen();
+        harness.log = harness.log.with_creators(IncarnationId([2; 16]), None);
+        if fails {
+            harness.disk.fail_next = Some((|_| true, DiskError::Failed("EIO".into())));
+            harness.run();
+        } else {
+            harness.call(|log, _, queue| log.stop(Default::default(), queue));
+        }
+        assert_ne!(harness.log.phase(), LogPhase::Recovering);
+        assert_eq!(harness.log.creator(), IncarnationId::ZERO);
+    }
+}
+
 #[test]
 fn one_corrupt_slot_is_tolerated() {
     for slot in [0, 1] {
