@@ -32,6 +32,7 @@ use crate::rpc_client::Identity;
 use crate::server::Server;
 use crate::state_machine::{AppliedIndex, Shared, Subscription};
 use crate::store::Store;
+use crate::transfer::LeadershipTransfer;
 use crate::types::TypeConfig;
 use crate::validation::Receiver;
 use crate::{discovery, log_size, quorum, transfer};
@@ -56,6 +57,7 @@ pub struct Control {
     close_handle: CloseHandle,
     members: Members,
     network: Network,
+    transfer: LeadershipTransfer,
     peers: Option<(Caller, mpsc::Sender<Inbound>)>,
     leader: watch::Receiver<Option<BrokerId>>,
     /// Owned by the tasks, so that a remaining handle does not keep the store open after a shutdown.
@@ -112,6 +114,7 @@ impl Control {
             .await
             .map_err(stopped)?;
         let members = Members::new(raft.clone(), shared.clone(), network.clone());
+        let transfer = LeadershipTransfer::new(options.timeouts());
         let mut tasks = Vec::new();
         let (peers, admission) = match (&options.peers, identity) {
             (Some(peers), Some(identity)) => {
@@ -126,6 +129,7 @@ impl Control {
                     member,
                 ));
                 let server = Server {
+                    transfer: transfer.clone(),
                     timeouts: options.timeouts(),
                     shared: shared.clone(),
                     raft: raft.clone(),
@@ -192,6 +196,7 @@ impl Control {
             raft.clone(),
             network.clone(),
             shared.clone(),
+            transfer.clone(),
             proposal_rx,
             options.metadata_bytes_max,
         );
@@ -213,6 +218,7 @@ impl Control {
             close_handle,
             members,
             network,
+            transfer,
             peers,
             leader,
             admission: admission.as_ref().map(Arc::downgrade).unwrap_or_default(),
@@ -261,21 +267,14 @@ impl Control {
 
     /// Whether this broker is the Raft leader, and another voter could take over once it has caught up.
     pub fn can_transfer_leadership(&self) -> bool {
-        !self.successors(u64::MAX).is_empty()
+        let metrics = self.raft.metrics().borrow().clone();
+        self.read(|image| !transfer::successors(&metrics, image, u64::MAX).is_empty())
     }
 
     /// Makes one attempt to pass the Raft leadership to a live voter that may lead. Does nothing if there is none, or if this
     /// broker is not the leader.
     pub fn transfer_leadership(&self) -> BoxFuture<'_, ()> {
-        Box::pin(transfer::request_campaigns(
-            &self.network,
-            self.successors(transfer::LAG_ENTRIES_MAX),
-        ))
-    }
-
-    fn successors(&self, lag_max: u64) -> Vec<(u64, BasicNode)> {
-        let metrics = self.raft.metrics().borrow().clone();
-        self.read(|image| transfer::successors(&metrics, image, lag_max))
+        Box::pin(self.transfer.run(&self.raft, &self.shared, &self.network))
     }
 
     /// Completes with the cause when the local Raft instance stops after a failure.

@@ -22,11 +22,17 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 ///
 /// openraft rejects vote requests during the old leader's lease, but a candidate has given up that lease, and within a term it
 /// yields to a higher id. The last voter therefore wins the first round unless its log is behind. The second round leaves each
-/// voter time to win on its own.
-fn rounds_ms(timeouts: RaftTimeouts) -> [(u64, u64); 2] {
+/// voter time to win on its own. The third is for candidates that are too few for a quorum: it starts after the other voters' leases
+/// have ended, and before their election timeouts.
+fn rounds_ms(timeouts: RaftTimeouts) -> [(u64, u64); 3] {
     // The votes take one round trip, and the winner's first heartbeat must arrive too.
     let transit_ms = 2 * timeouts.round_trip_ms;
-    [(0, 15), (130 + transit_ms, 100 + transit_ms)]
+    let after_lease_ms = timeouts.lease_ms() + 2 * timeouts.heartbeat_ms();
+    [
+        (0, 15),
+        (130 + transit_ms, 100 + transit_ms),
+        (after_lease_ms, 15),
+    ]
 }
 
 /// Campaigns if `disconnected` is the current leader and no longer accepts connections.
@@ -76,9 +82,15 @@ async fn campaign(
     let Some(rank) = followers.position(|id| id == before.id) else {
         return;
     };
-    let start = Instant::now();
+    let (start, mut previous_ms) = (Instant::now(), 0);
     for (round_ms, stagger_ms) in rounds_ms(timeouts) {
-        sleep_until(start + Duration::from_millis(round_ms + stagger_ms * rank as u64)).await;
+        let due_ms = round_ms + stagger_ms * rank as u64;
+        // Between regions, a voter's second round can be later than its third.
+        if due_ms < previous_ms + timeouts.round_trip_ms && round_ms > 0 {
+            return;
+        }
+        previous_ms = due_ms;
+        sleep_until(start + Duration::from_millis(due_ms)).await;
         let vote = raft.metrics().borrow().vote;
         let has_successor = vote.is_committed() && vote != before.vote;
         if has_successor || raft.trigger().elect().await.is_err() {

@@ -36,6 +36,22 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for the voters to elect a successor before they are asked again.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A broker counts as restarting for this long after its controlled shutdown.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// When this member, as the leader, first saw that each process had completed a controlled shutdown.
+#[derive(Default)]
+struct Restarts(HashMap<IncarnationId, Instant>);
+
+impl Restarts {
+    /// Returns those of the `stopped` processes whose brokers are still expected back.
+    fn update(&mut self, mut stopped: Vec<IncarnationId>, now: Instant) -> Vec<IncarnationId> {
+        self.0.retain(|process, _| stopped.contains(process));
+        stopped.retain(|process| now - *self.0.entry(*process).or_insert(now) < RESTART_TIMEOUT);
+        stopped
+    }
+}
+
 /// Performs membership changes one at a time.
 #[derive(Clone)]
 pub(crate) struct Members {
@@ -43,6 +59,7 @@ pub(crate) struct Members {
     shared: Shared,
     change_lock: Arc<Mutex<()>>,
     next_transfer_at: Arc<Mutex<Instant>>,
+    restarts: Arc<Mutex<Restarts>>,
     network: Network,
 }
 
@@ -54,6 +71,7 @@ impl Members {
             raft,
             shared,
             change_lock: Arc::default(),
+            restarts: Arc::default(),
             next_transfer_at: Arc::new(Mutex::new(Instant::now())),
             network,
         }
@@ -189,7 +207,17 @@ impl Members {
     }
 
     /// `None` until all voters have registered, because the choice depends on their zones.
-    fn target_voters(&self, image: &Image, leader: BrokerId) -> Option<BTreeSet<u64>> {
+    fn target_voters(
+        &self,
+        image: &Image,
+        leader: BrokerId,
+        restarts: &mut Restarts,
+    ) -> Option<BTreeSet<u64>> {
+        let stopped = image
+            .brokers()
+            .filter(|(_, broker)| broker.fenced && broker.stopping);
+        let stopped = stopped.filter_map(|(_, broker)| broker.incarnation);
+        let restarting = restarts.update(stopped.collect(), Instant::now());
         let (voters, learners) = (self.voters(), self.caught_up_learners());
         let mut candidates = Vec::new();
         for node in self.nodes().into_keys() {
@@ -200,6 +228,9 @@ impl Members {
                     zone: &broker.zone,
                     is_voter,
                     is_live: !broker.fenced,
+                    is_restarting: broker
+                        .incarnation
+                        .is_some_and(|process| restarting.contains(&process)),
                     is_ready: learners.contains(&node) && broker.leader_exclusion().is_none(),
                     is_leaving: broker.draining,
                     has_replicas: broker.replica_count() > 0,
@@ -252,7 +283,11 @@ impl Members {
             return;
         };
         let voters = self.voters();
-        let Some(target) = self.shared.read(|image| self.target_voters(image, leader)) else {
+        let mut restarts = self.restarts.lock().await;
+        let Some(target) = self
+            .shared
+            .read(|image| self.target_voters(image, leader, &mut restarts))
+        else {
             return;
         };
         // The previous leader may have failed during joint consensus.
@@ -332,4 +367,20 @@ impl Members {
 
 fn broker_id(node: u64) -> BrokerId {
     BrokerId(u32::try_from(node).unwrap_or(u32::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_shutdown_counts_as_a_restart_for_a_limited_time() {
+        let [first, second] = [1, 2].map(|byte| IncarnationId([byte; 16]));
+        let (mut restarts, start) = (Restarts::default(), Instant::now());
+        assert_eq!(restarts.update(vec![first], start), [first]);
+        assert_eq!(
+            restarts.update(vec![first, second], start + RESTART_TIMEOUT),
+            [second]
+        );
+    }
 }

@@ -22,6 +22,7 @@ use crate::handshake::ConnectionKind;
 use crate::network::Network;
 use crate::rpc::{Request, Response};
 use crate::state_machine::{AppliedIndex, Shared};
+use crate::transfer::LeadershipTransfer;
 use crate::types::{ENTRY_BYTES_MAX, Proposal, TypeConfig};
 
 /// A batch accepts no more decisions once it has reached this size in bytes.
@@ -59,6 +60,7 @@ pub(crate) struct Proposer {
     raft: Raft<TypeConfig>,
     network: Network,
     shared: Shared,
+    transfer: LeadershipTransfer,
     proposals: mpsc::Receiver<PendingProposal>,
     /// The applied image plus the changes of the current batch, and the applied index that it is
     /// based on. `None` until a decision needs it.
@@ -93,6 +95,7 @@ impl Proposer {
         raft: Raft<TypeConfig>,
         network: Network,
         shared: Shared,
+        transfer: LeadershipTransfer,
         proposals: mpsc::Receiver<PendingProposal>,
         metadata_bytes_max: usize,
     ) -> Self {
@@ -100,6 +103,7 @@ impl Proposer {
             raft,
             network,
             shared,
+            transfer,
             proposals,
             speculative: None,
             size_limit: SizeLimit::new(metadata_bytes_max),
@@ -193,7 +197,8 @@ impl Proposer {
             records: records.clone(),
         };
         // A leader without a quorum would wait indefinitely.
-        let written = timeout(LEADER_TIMEOUT, self.raft.client_write(proposal)).await;
+        let write = self.transfer.admit(self.raft.client_write(proposal));
+        let written = timeout(LEADER_TIMEOUT, write).await;
         let Ok(written) = written else {
             return Err(ControlError::OutcomeUnknown(NO_QUORUM.into()));
         };

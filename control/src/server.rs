@@ -31,6 +31,7 @@ use crate::sockets;
 use crate::state_machine::Shared;
 use crate::stream::Stream;
 use crate::timeouts::RaftTimeouts;
+use crate::transfer::LeadershipTransfer;
 use crate::transport::{Outcome, Transport, report_peer_handshake};
 use crate::types::{Proposal, TypeConfig};
 use crate::validation::{Invalid, Receiver, check_proposal, check_vote_request};
@@ -60,6 +61,7 @@ pub(crate) struct Server {
     pub(crate) timeouts: RaftTimeouts,
     pub(crate) raft: Raft<TypeConfig>,
     pub(crate) members: Members,
+    pub(crate) transfer: LeadershipTransfer,
     pub(crate) shared: Shared,
     pub(crate) identity: Arc<Identity>,
     pub(crate) inbound: mpsc::Sender<Inbound>,
@@ -338,7 +340,8 @@ impl Server {
     }
 
     async fn propose(&self, records: Vec<u8>) -> Response {
-        let written = timeout(LEADER_TIMEOUT, self.raft.client_write(Proposal { records })).await;
+        let write = self.raft.client_write(Proposal { records });
+        let written = timeout(LEADER_TIMEOUT, self.transfer.admit(write)).await;
         let Ok(written) = written else {
             return Response::Failed(NO_QUORUM.into());
         };

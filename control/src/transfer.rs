@@ -1,24 +1,90 @@
 //! Passes the Raft leadership to another voter (Ongaro's thesis, 2014, 3.10: "Leadership transfer extension").
 //!
-//! openraft's followers do not vote during the leader's lease unless they campaign themselves. The leader therefore asks every
-//! suitable voter to campaign, and [`crate::early_election`] staggers them.
+//! openraft's followers do not vote during the leader's lease unless they campaign themselves. The leader therefore asks a quorum of
+//! suitable voters to campaign, and [`crate::early_election`] staggers them. It pauses proposals meanwhile, because a voter
+//! whose log is shorter than another's does not get its vote.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_base::ids::BrokerId;
-use corelog_metadata::{Broker, FeatureLevel, Image};
-use openraft::{BasicNode, RaftMetrics};
+use corelog_metadata::{Broker, FeatureLevel, Image, commit_quorum};
+use openraft::{BasicNode, Raft, RaftMetrics};
+use tokio::sync::RwLock;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::handshake::ConnectionKind;
 use crate::network::Network;
 use crate::rpc::Request;
+use crate::state_machine::Shared;
+use crate::timeouts::RaftTimeouts;
+use crate::types::TypeConfig;
 
 /// A voter that lacks more entries would depose the leader without being able to succeed it.
-pub(crate) const LAG_ENTRIES_MAX: u64 = 8;
+const LAG_ENTRIES_MAX: u64 = 8;
 
 /// Covers all rounds of a campaign.
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Transfers the leadership, and holds back proposals while it does.
+#[derive(Clone)]
+pub(crate) struct LeadershipTransfer {
+    /// Shared by the proposals in flight, and exclusive during a transfer.
+    proposals: Arc<RwLock<()>>,
+    timeouts: RaftTimeouts,
+}
+
+impl LeadershipTransfer {
+    pub(crate) fn new(timeouts: RaftTimeouts) -> Self {
+        Self {
+            proposals: Arc::default(),
+            timeouts,
+        }
+    }
+
+    /// Runs a proposal once no transfer is in progress.
+    pub(crate) async fn admit<T>(&self, proposal: impl Future<Output = T>) -> T {
+        let _in_flight = self.proposals.read().await;
+        proposal.await
+    }
+
+    /// Makes one attempt, which pauses proposals for at most three leader leases.
+    pub(crate) async fn run(&self, raft: &Raft<TypeConfig>, shared: &Shared, network: &Network) {
+        let mut metrics = raft.metrics();
+        let find = |lag_max| {
+            let current = raft.metrics().borrow().clone();
+            shared.read(|image| successors(&current, image, lag_max))
+        };
+        let quorum = commit_quorum(metrics.borrow().membership_config.voter_ids().count());
+        let wanted = find(u64::MAX).len().min(quorum);
+        if wanted == 0 {
+            return;
+        }
+        // A leader with a hung disk completes no proposal, and must resign all the same.
+        let lease = Duration::from_millis(self.timeouts.lease_ms());
+        let deadline = Instant::now() + lease;
+        let _paused = timeout_at(deadline, self.proposals.write()).await;
+        let caught_up =
+            async { while find(0).len() < wanted && metrics.changed().await.is_ok() {} };
+        let _ = timeout_at(deadline, caught_up).await;
+        let mut voters = find(0);
+        if voters.is_empty() {
+            voters = find(LAG_ENTRIES_MAX);
+        }
+        // A further candidate could depose the winner before it has heard from it.
+        voters.truncate(quorum);
+        if voters.is_empty() {
+            return;
+        }
+        let term = metrics.borrow().current_term;
+        tokio::spawn(request_campaigns(network.clone(), voters));
+        // The paused proposals are then forwarded to the successor.
+        let elected =
+            metrics.wait_for(|now| now.current_term > term && now.current_leader.is_some());
+        let _ = timeout(2 * lease, elected).await;
+    }
+}
 
 /// The voters that may succeed this member. Empty unless it is the leader. They lack at most `lag_max` entries.
 pub(crate) fn successors(
@@ -49,7 +115,7 @@ pub(crate) fn successors(
 }
 
 /// Asks the voters to campaign, and waits until they have.
-pub(crate) async fn request_campaigns(network: &Network, voters: Vec<(u64, BasicNode)>) {
+async fn request_campaigns(network: Network, voters: Vec<(u64, BasicNode)>) {
     let mut calls = JoinSet::new();
     for (id, node) in voters {
         if let Some(client) = network.member_client(id, &node, ConnectionKind::Consensus) {

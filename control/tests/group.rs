@@ -14,8 +14,8 @@ use corelog_control::{
 use corelog_engine::controller::{BrokerStart, start_broker};
 use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
 use corelog_engine::metadata::{
-    Address, BROKER_ADDRESSES_MAX, BrokerRegistered, FeatureLevel, FeatureRange, Image,
-    MetadataRecord, STRING_BYTES_MAX,
+    Address, BROKER_ADDRESSES_MAX, BrokerRegistered, ClusterConfigChange, FeatureLevel,
+    FeatureRange, Image, MetadataRecord, STRING_BYTES_MAX,
 };
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -84,10 +84,14 @@ async fn open(node: &Node, join: Option<&Node>) -> (Control, mpsc::Receiver<Inbo
 
 /// Retries until the registration is committed.
 async fn register_broker(control: &Control, broker: BrokerId) {
+    register_in_zone(control, broker, &format!("zone-{broker}")).await;
+}
+
+async fn register_in_zone(control: &Control, broker: BrokerId, zone: &str) {
     let start = BrokerStart {
         broker,
         incarnation: IncarnationId(random_id()),
-        zone: format!("zone-{broker}"),
+        zone: zone.into(),
         cores: 1,
         addresses: Vec::new(),
     };
@@ -302,6 +306,38 @@ async fn stopped_brokers_gain_no_vote_before_they_are_fenced() {
 }
 
 #[tokio::test]
+async fn restarting_voter_keeps_its_vote_if_the_spare_is_in_the_zone_of_another() {
+    let nodes = nodes(4);
+    let mut controls = open_all(&nodes[..3]).await;
+    let (spare, _) = open(&nodes[3], Some(&nodes[0])).await;
+    register_in_zone(&spare, BrokerId(4), "zone-1").await;
+    let broker = BrokerId(3);
+    let incarnation = spare.read(|image| image.broker(broker).unwrap().incarnation.unwrap());
+    controls.pop().unwrap().shutdown().await.unwrap();
+    let fenced = MetadataRecord::BrokerFenced {
+        broker,
+        incarnation,
+        fenced: true,
+    };
+    commit(
+        &controls,
+        vec![
+            MetadataRecord::BrokerStopping {
+                broker,
+                incarnation,
+            },
+            fenced,
+        ],
+    )
+    .await;
+    for control in &controls {
+        control.rebalance_voters(&HashMap::new()).await;
+        let mut members = control.members().into_iter();
+        assert!(members.all(|(id, _, is_voter)| is_voter == (id <= broker)));
+    }
+}
+
+#[tokio::test]
 async fn member_that_is_removed_while_running_stops() {
     let nodes = nodes(4);
     let controls = open_all(&nodes).await;
@@ -504,6 +540,86 @@ async fn entries_commit_although_responses_take_longer_than_a_heartbeat() {
         sleep(Duration::from_millis(50)).await;
         register_broker(&controls[1], BrokerId(2)).await;
     });
+    for control in controls {
+        control.shutdown().await.unwrap();
+    }
+}
+
+fn drained(broker: u32, drained: bool) -> MetadataRecord {
+    MetadataRecord::BrokerDrained {
+        broker: BrokerId(broker),
+        drained,
+    }
+}
+
+/// Transfers the leadership once while all members propose. Returns whether it has moved without failing a proposal of the leader.
+async fn transfer_under_load(controls: &[Control]) -> bool {
+    let leads = |index: &usize| controls[*index].can_transfer_leadership();
+    let Some(index) = (0..controls.len()).find(leads) else {
+        return false;
+    };
+    let (old, mut streams) = (&controls[index], tokio::task::JoinSet::new());
+    for control in controls {
+        let control = control.clone();
+        streams.spawn(async move {
+            loop {
+                if control.append(drained(1, false)).await.is_err() {
+                    sleep(Duration::from_millis(5)).await;
+                }
+            }
+        });
+    }
+    let proposing = async {
+        for _ in 0..30 {
+            old.append(drained(1, false)).await?;
+        }
+        Ok::<_, ControlError>(())
+    };
+    let (proposed, ()) = tokio::join!(proposing, old.transfer_leadership());
+    streams.shutdown().await;
+    let leader = *old.leader().borrow();
+    println!("from broker {} to {leader:?}: {proposed:?}", index + 1);
+    proposed.is_ok() && leader.is_some_and(|leader| leader.get() as usize != index + 1)
+}
+
+#[tokio::test]
+async fn five_voters_transfer_the_leadership_under_a_stream_of_proposals() {
+    let nodes = nodes(5);
+    let controls = open_all(&nodes).await;
+    let change = ClusterConfigChange {
+        values: vec![("controller_voters".into(), Some("5".into()))],
+        ..ClusterConfigChange::default()
+    };
+    let level = FeatureLevel::OPERATIONS.max(controls[0].read(Image::feature_level));
+    let records = vec![
+        MetadataRecord::FeatureLevel { level },
+        MetadataRecord::ClusterConfigChanged(change),
+    ];
+    commit(&controls, records).await;
+    let has_five = |control: &Control| {
+        !control.is_changing_members() && control.members().iter().all(|member| member.2)
+    };
+    rebalance_until(&controls, &HashMap::new(), || controls.iter().all(has_five)).await;
+    for _ in 0..2 {
+        let transfer = async {
+            // On a slow machine, an election may outlast the pause.
+            while !transfer_under_load(&controls).await {
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        timeout(TIMEOUT, transfer).await.unwrap();
+    }
+    let transfers = async {
+        // The only successor needs the votes of drained brokers.
+        commit(&controls, (2..=5).map(|id| drained(id, true)).collect()).await;
+        while *controls[0].leader().borrow() != Some(BrokerId(1)) {
+            for control in &controls {
+                control.transfer_leadership().await;
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(TIMEOUT, transfers).await.unwrap();
     for control in controls {
         control.shutdown().await.unwrap();
     }

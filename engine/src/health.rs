@@ -78,6 +78,9 @@ pub struct BrokerHealth {
     /// Identifies a list of degraded partitions that is not empty. If it is set and `degraded` is empty, the list was omitted.
     #[n(6)]
     pub degraded_version: Option<u64>,
+    /// The startup settings that must be equal on all brokers, by name. They contain no secret.
+    #[cbor(n(7), skip_if = "BTreeMap::is_empty")]
+    pub uniform_settings: BTreeMap<String, String>,
 }
 
 impl BrokerHealth {
@@ -103,6 +106,7 @@ impl BrokerHealth {
             vitals: self.vitals.clone(),
             demoted: self.demoted.clone(),
             hazards: self.hazards.clone(),
+            uniform_settings: self.uniform_settings.clone(),
             ..*self
         }
     }
@@ -282,7 +286,39 @@ impl HealthTracker {
             view.hazards
                 .extend(health.hazards.iter().map(|hazard| (id, hazard.clone())));
         }
+        view.hazards
+            .extend(self.differing_settings(&view.unreachable));
         view
+    }
+
+    /// A hazard for each broker that lacks the most common value of one of this broker's uniform settings.
+    fn differing_settings(&self, unreachable: &BTreeSet<BrokerId>) -> Vec<(BrokerId, String)> {
+        let mut hazards = Vec::new();
+        let Some(local) = self.members.get(&self.local) else {
+            return hazards;
+        };
+        for name in local.health.uniform_settings.keys() {
+            let mut by_value: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+            for (id, member) in self
+                .members
+                .iter()
+                .filter(|(id, _)| !unreachable.contains(id))
+            {
+                if let Some(value) = member.health.uniform_settings.get(name) {
+                    by_value.entry(value).or_default().push(id.get());
+                }
+            }
+            let mut groups = Vec::from_iter(by_value.into_values());
+            groups.sort_by_key(Vec::len);
+            let common = groups.pop().unwrap_or_default();
+            hazards.extend(groups.into_iter().flatten().map(|id| {
+                let text = alloc::format!(
+                    "differs from brokers {common:?} in {name}; use the same value on all brokers"
+                );
+                (BrokerId(id), text)
+            }));
+        }
+        hazards
     }
 }
 
@@ -299,7 +335,7 @@ pub struct ClusterView {
     pub voters: BTreeSet<BrokerId>,
     /// Whether a change of the voters or learners is incomplete.
     pub is_changing_members: bool,
-    /// The [`BrokerHealth::hazards`] of all brokers.
+    /// The [`BrokerHealth::hazards`] of all brokers, and the differences between their [`BrokerHealth::uniform_settings`].
     pub hazards: Vec<(BrokerId, String)>,
     /// The number of voters that respond, including this broker if it is one.
     pub reachable_voters: usize,
@@ -319,6 +355,12 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// Whether the broker's disk does not complete writes, so that it cannot serve. Other demoted brokers are only slow.
+    pub fn has_hung_disk(&self, broker: BrokerId) -> bool {
+        self.hung_disks.contains(&broker)
+            || self.demoted.get(&broker) == Some(&DemotionCause::HungDisk)
+    }
+
     /// Names a broker that is demoted or has a hung disk, and the cause.
     pub fn sickness(&self, broker: BrokerId) -> Option<String> {
         let problem = match self.demoted.get(&broker) {

@@ -37,6 +37,7 @@ use crate::mesh::{
     CoreSenders, INBOX_BULK_MESSAGES_MAX, INBOX_MESSAGES_MAX, Inbox, SUPPORT_MESSAGES_MAX, ToCore,
     ToSupport,
 };
+use crate::object_store;
 use crate::password_hashing::hash_password_file;
 use crate::randomness::random_id;
 use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
@@ -51,7 +52,6 @@ use crate::support::{
 };
 use crate::tls::TlsOptions;
 use crate::tls::peer::PeerIdentity;
-use crate::{links, object_store};
 
 /// The configuration of a broker.
 #[derive(Clone, Debug)]
@@ -568,7 +568,7 @@ impl Broker {
             }
         });
         // A support thread that has failed or is blocked never replies.
-        let started_at = std::time::Instant::now();
+        let started_at = corelog_runtime::clock::Stopwatch::start();
         while futures_lite::future::block_on(futures_lite::future::poll_once(&mut handover))
             .is_none()
             && !self.has_failed()
@@ -825,7 +825,7 @@ fn support_options(
     }
     if let Some(cluster) = &options.cluster {
         let host = cluster.advertised_host.clone();
-        let first_core = address(links::LISTENER, cluster.listen.port() + 1);
+        let first_core = address(crate::mesh::PEER_LISTENER, cluster.listen.port() + 1);
         addresses.push(Address { host, ..first_core });
     }
     let peers = options.cluster.as_ref().map(|cluster| PeerSettings {
@@ -846,6 +846,7 @@ fn support_options(
     });
     SupportOptions {
         preflight: preflight(options),
+        requires_authentication: options.authentication.mode == AuthenticationMode::Required,
         initial_operator: None,
         has_object_store: false,
         log_filter: options.log_filter.clone(),

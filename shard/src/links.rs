@@ -32,13 +32,9 @@ use corelog_runtime::{
 
 use crate::core_context::CoreContext;
 use crate::counters::AdmissionRejection;
-use crate::mesh::Owner;
+use crate::mesh::{Owner, PEER_LISTENER};
 use crate::reservation::{Pool, Pools, Reservation};
 use crate::tls::peer::{self, CONNECT_TIMEOUT, PeerIdentity};
-
-/// The listener name under which a broker registers the address of its first core. The other cores
-/// use the following ports.
-pub const LISTENER: &str = "peer";
 
 /// Maximum queued messages per link.
 const QUEUED_MESSAGES_MAX: usize = 16_384;
@@ -292,7 +288,7 @@ pub async fn connect(
     let (ConnectionKind::Replicas { core } | ConnectionKind::Requests { core }) = kind else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let address = context.image(|image| image.broker(broker)?.address(LISTENER).cloned());
+    let address = context.image(|image| image.broker(broker)?.address(PEER_LISTENER).cloned());
     let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let port = address.port.checked_add(core.get());
     let port = port.ok_or(io::ErrorKind::AddrNotAvailable)?;

@@ -10,8 +10,8 @@ use corelog_engine::controller::{
     AdminCommand, RebalancePlan, RebalanceProgress, TopicChange, TopicDefaults, TopicPlan,
     TopicRequest,
 };
-use corelog_engine::core_state::Counters;
-use corelog_engine::disk::DiskLevel;
+use corelog_engine::core_state::{Counters, FilePage};
+use corelog_engine::disk::{DiskLevel, FileId};
 use corelog_engine::fairness::{QueueUsage, Share};
 use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::ids::{
@@ -40,6 +40,10 @@ use crate::connection_limit::Protocol;
 use crate::counters::{CounterValues, IoTotals};
 use crate::disk_queue::QueueDepths;
 use crate::tls::TlsState;
+
+/// The listener name under which a broker registers the address of its first core. The other cores
+/// use the following ports.
+pub(crate) const PEER_LISTENER: &str = "peer";
 
 /// Capacity of a core's inbox. When it is full, requests are rejected with `Overloaded`.
 pub const INBOX_MESSAGES_MAX: usize = 16_384;
@@ -139,6 +143,8 @@ pub enum ToCore {
     Stop(Reply<()>),
     /// Closes the logs and exits.
     Finish,
+    /// Requests up to this many of the files that the core's logs need, starting at the given one.
+    RequiredFiles(Option<FileId>, usize, Reply<FilePage>),
     /// Requests the sizes of the core's logs.
     LogSizes(Reply<LogSizes>),
 }

@@ -562,6 +562,9 @@ impl Shard {
                 let _ = reply.send((state.health(), usage, state.load()));
             }
             ToCore::LogSizes(reply) => drop(reply.send(self.context.state.borrow().log_sizes())),
+            ToCore::RequiredFiles(from, limit, reply) => {
+                let _ = reply.send(self.context.state.borrow().required_files(from, limit));
+            }
             ToCore::Quota(update) => self.quotas.update(update, |event| self.step(event)),
             ToCore::Tls(state) => self.context.tls.update(state),
             ToCore::ClusterView(view) => {

@@ -18,6 +18,7 @@ mod shutdown;
 pub(crate) mod startup;
 mod timer;
 pub(crate) mod token_keys;
+mod uniform_settings;
 mod vitals;
 
 use std::collections::HashSet;
@@ -108,6 +109,7 @@ pub struct SupportOptions {
     pub controller_id: Arc<AtomicU32>,
     /// The check of the next start.
     pub(crate) preflight: preflight::Preflight,
+    pub(crate) requires_authentication: bool,
     /// Faults that the control plane has detected.
     pub control_faults: Arc<FaultCounters>,
     /// Cluster membership settings, or `None` for a standalone broker.
@@ -189,8 +191,14 @@ pub fn start(
                             after: registered,
                         };
                         let broker = options.start.broker;
-                        let health = HealthMonitor::spawn(control.clone(), broker, cores.clone());
-                        preflight::spawn(&options, &control, &health);
+                        let uniform = uniform_settings::collect(
+                            &options.preflight.running,
+                            options.requires_authentication,
+                            options.controller.round_trip_ms,
+                        );
+                        let health =
+                            HealthMonitor::spawn(control.clone(), broker, cores.clone(), uniform);
+                        preflight::spawn(&options, &control, &cores, &health);
                         tokio::spawn(metadata_events::log_events(
                             control.subscribe(),
                             broker,

@@ -356,11 +356,7 @@ fn format_status(status: &Cluster) -> String {
             cell(broker.id),
             cell(&broker.zone),
             cell(&broker.state).with_severity(severity),
-            if broker.state == BrokerState::Unreachable {
-                cell("unknown")
-            } else {
-                cell(broker.leader_count)
-            },
+            broker.leader_count.map_or_else(|| cell("unknown"), cell),
             cell(broker.replicas),
             cell(broker.cores),
             optional_cell(broker.kafka.as_ref()),

@@ -27,6 +27,7 @@ await run(async ({ page, context, open, see, card }) => {
   await see("Cluster unavailable");
   await replicas(1, /No leader: [1-9]/);
   await see("unknown", card("Throughput"));
+  await see(/leaders unknown/, broker(2));
 
   process.kill(input.pids[0], "SIGKILL");
   await see("This broker has not responded");

@@ -6,6 +6,8 @@ use std::thread;
 
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::clients::PROGRAMS_VARIABLE;
+use corelog_harness::scratch::Scratch;
+use corelog_harness::wait;
 use corelog_harness::zones::TestCluster;
 use serde_json::Value;
 
@@ -229,4 +231,52 @@ fn dump_log_segments_reads_a_closed_segment() {
         .map(|record| record.split(' ').next().unwrap().parse().unwrap())
         .collect();
     assert_eq!(offsets, (0..end).collect::<Vec<_>>());
+}
+
+#[test]
+#[ignore = "requires Apache Kafka"]
+fn reassignment_is_throttled_and_verify_removes_the_throttle() {
+    let mut zones = TestCluster::start().unwrap();
+    let Some(tools) = KafkaTools::find(&zones.addresses()) else {
+        return;
+    };
+    tools.run(TOPICS, "--create --topic moved --replica-assignment 2");
+    tools.run(
+        PRODUCER_PERFORMANCE,
+        "--topic moved --num-records 5000 --record-size 1000 --throughput -1",
+    );
+    // A leader adds its recent write rate to the throttle, and a restart resets that rate.
+    zones.brokers[1].stop().unwrap();
+    zones.brokers[1].restart().unwrap();
+    zones.wait_fully_replicated().unwrap();
+
+    let scratch = Scratch::new("reassignment").unwrap();
+    let file = scratch.path().join("plan.json");
+    let plan =
+        r#"{"version": 1, "partitions": [{"topic": "moved", "partition": 0, "replicas": [3]}]}"#;
+    std::fs::write(&file, plan).unwrap();
+    let reassign = |action: &str| {
+        let arguments = format!("--reassignment-json-file {} {action}", file.display());
+        tools.run("reassign.ReassignPartitionsCommand", &arguments)
+    };
+    let throttles = || {
+        ["topics --entity-name moved", "brokers --entity-name 3"].map(|entity| {
+            let described = tools.run(CONFIGS, &format!("--describe --entity-type {entity}"));
+            described.contains("follower.replication.throttled")
+        })
+    };
+    reassign("--execute --throttle 1024");
+    assert_eq!(throttles(), [true; 2]);
+    let verified = reassign("--verify");
+    assert!(
+        verified.contains("moved-0 is still in progress"),
+        "{verified}"
+    );
+
+    reassign("--execute --additional --throttle 100000000");
+    wait::for_state(
+        || reassign("--verify"),
+        |verified| verified.contains("moved-0 is completed"),
+    );
+    assert_eq!(throttles(), [false; 2]);
 }

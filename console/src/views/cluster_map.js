@@ -17,6 +17,8 @@ const STATES = {
 };
 const BROKER_TONES = { up: "good", down: "bad", unreachable: "bad", cordoned: "warning", demoted: "warning", draining: "warning", drained: "warning", stopping: "warning" };
 
+const leaders = ({ leader_count }) => (leader_count == null ? "leaders unknown" : format.plural(leader_count, "leader"));
+
 function replicaState(topic, partition, replica) {
   if (partition.leader === null) return "leaderless";
   if (!replica.in_sync) return "lagging";
@@ -110,7 +112,7 @@ function Zones({ cluster, topics, isSelected }) {
         ${broker.pool && html`<${Badge}>pool ${broker.pool}<//>`}
       </div>
       <p class="muted">
-        ${broker.kafka} · ${format.plural(broker.replicas, "replica")} · ${format.plural(broker.leader_count, "leader")}
+        ${broker.kafka} · ${format.plural(broker.replicas, "replica")} · ${leaders(broker)}
       </p>
       ${Array.from({ length: broker.cores }, (_, index) => core(broker, index))}
     </div>

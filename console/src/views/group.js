@@ -19,7 +19,7 @@ import {
 import * as format from "../format.js";
 import { link, usePoll } from "../state.js";
 import { DeadLetters } from "./dead_letters.js";
-import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, lagTotal, shareTotal } from "./groups.js";
+import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, shareTotal } from "./groups.js";
 import { Reset } from "./reset.js";
 
 const SHARE_COLUMNS = [
@@ -33,13 +33,13 @@ function Lag({ group, time }) {
   const isShare = group.type === "share";
   const expired = format.sum(group.partitions, (partition) => partition.expired_records);
   const unknown = group.partitions.filter((partition) => partition.lag_records == null).length;
-  const lag = lagTotal(group, "lag_records");
+  const lag = group.lag_records;
   const stats = [
     ["Lag", format.orUnknown(format.count)(lag)],
-    ["Estimated size", format.orUnknown(format.bytes)(lagTotal(group, "lag_bytes"))],
+    ["Estimated size", format.orUnknown(format.bytes)(group.lag_bytes)],
     ["Oldest message", format.duration(group.lag_ms)],
     ["Catch-up time", catchUp(group), catchUp(group) === FALLING_BEHIND && "warning"],
-    isShare ? ["Paused keys", format.count(shareTotal(group, "paused_keys"))] : ["State", group.state],
+    isShare ? ["Paused keys", format.orUnknown(format.count)(shareTotal(group, "paused_keys"))] : ["State", group.state],
   ];
   const columns = [
     ["Topic", (it) => html`<${TopicLink} topic=${it.topic} />`],

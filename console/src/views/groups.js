@@ -13,18 +13,15 @@ const COMMIT_INTERVAL_MS = 5_000;
 export const FALLING_BEHIND = "falling behind";
 export const EMPTY_NOTE = "A group is Empty if it has no members. HTTP clients can consume without joining.";
 
-export const shareTotal = (group, field) => format.sum(group.partitions, (partition) => partition.share?.[field]);
+export const shareTotal = (group, field) =>
+  format.total(group.partitions, (partition) => partition.share?.[field] ?? (partition.error ? null : 0));
 export const topicsOf = (group) => [...new Set(group.partitions.map((partition) => partition.topic))];
-const hasUnknownLag = (group) => group.partitions.some((partition) => partition.lag_records == null);
-/** A total of the group, or null if the lag of every partition is unknown. */
-export const lagTotal = (group, field) =>
-  hasUnknownLag(group) && group.partitions.every((partition) => partition.lag_records == null) ? null : group[field];
 
 export const describeGroup = (name, signal) => get(path`v1/groups/${name}`, { signal });
 
 export function catchUp(group) {
   const { lag_records, lag_ms, net_records_per_s, catch_up_ms } = group;
-  if (hasUnknownLag(group)) return "unknown";
+  if (lag_records == null) return "unknown";
   if (lag_records === 0) return "caught up";
   if (lag_ms != null && lag_ms <= COMMIT_INTERVAL_MS) return "keeping up";
   if (catch_up_ms != null) return format.duration(catch_up_ms);
@@ -84,7 +81,7 @@ export function Groups({ identity }) {
   const columns = [
     ["State", (group) => group.state],
     ["Members", (group) => format.count(group.members.length), "number"],
-    ["Lag", (group) => format.orUnknown(format.count)(lagTotal(group, "lag_records")), "number"],
+    ["Lag", (group) => format.orUnknown(format.count)(group.lag_records), "number"],
     ["Oldest message", (group) => format.duration(group.lag_ms), "number"],
     ["Catch-up time", catchUp, "number"],
   ];
@@ -95,9 +92,11 @@ export function Groups({ identity }) {
 }
 
 export function DeadLetterGroups() {
-  const total = (field) => (group) => format.count(shareTotal(group, field));
+  const total = (field) => (group) => format.orUnknown(format.count)(shareTotal(group, field));
   const paused = (group) =>
-    shareTotal(group, "paused_keys") > 0 ? html`<${Badge} tone="warning">${total("paused_keys")(group)}<//>` : "0";
+    shareTotal(group, "paused_keys") > 0
+      ? html`<${Badge} tone="warning">${total("paused_keys")(group)}<//>`
+      : total("paused_keys")(group);
   const columns = [
     ["Retrying", total("retrying"), "number"],
     ["Paused keys", paused, "number"],

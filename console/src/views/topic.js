@@ -65,7 +65,7 @@ function HotKeys({ states }) {
 
 function Partitions({ topic, time }) {
   const states = topic.partition_states;
-  const rate = states.some((state) => "rate" in state) ? format.sum(states, (state) => state.rate) : null;
+  const rate = format.total(states, (state) => state.rate);
   const unavailable = states.filter((state) => state.error).length;
   const stats = [
     ["Partitions", format.count(topic.partitions)],

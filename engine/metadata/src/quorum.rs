@@ -4,7 +4,8 @@
 //!
 //! Invariants:
 //! 1. A broker gains a vote only if it is running, has the metadata log and is not being decommissioned.
-//! 2. A broker that is down keeps its vote only if no running broker can have it.
+//! 2. A broker that is down keeps its vote only if no running broker can have it. During a planned restart, it also keeps a vote
+//!    that would go to a zone with more voters. That zone may be restarted next, before the vote has returned.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -33,6 +34,8 @@ pub struct Candidate<'a> {
     pub is_voter: bool,
     /// Whether it is unfenced.
     pub is_live: bool,
+    /// Whether it has recently shut down in a controlled way.
+    pub is_restarting: bool,
     /// Whether it has nearly all of the metadata log, and is neither stopping, drained nor demoted.
     pub is_ready: bool,
     /// Whether it is being decommissioned.
@@ -42,13 +45,18 @@ pub struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
+    fn is_lost(&self) -> bool {
+        !self.is_live && (self.is_leaving || !self.is_restarting)
+    }
+
     fn is_eligible(&self) -> bool {
         self.is_voter || (self.is_live && self.is_ready && !self.is_leaving)
     }
 }
 
-/// Chooses up to `voters_max` voters. In order, it prefers running brokers, those that stay in the cluster, zones with fewer
-/// voters, current voters, and the `controller`. The result is empty only if no candidate is eligible.
+/// Chooses up to `voters_max` voters. In order, it prefers running or restarting brokers, those that stay in the cluster,
+/// zones with fewer voters, running brokers, current voters, and the `controller`.
+/// The result is empty only if no candidate is eligible.
 pub fn choose_voters(
     candidates: &[Candidate<'_>],
     controller: BrokerId,
@@ -70,9 +78,10 @@ pub fn choose_voters(
         let next = eligible.iter().enumerate().min_by_key(|(_, member)| {
             let in_zone = chosen.iter().filter(|voter| voter.zone == member.zone);
             (
-                !member.is_live,
+                member.is_lost(),
                 member.is_leaving,
                 in_zone.count(),
+                !member.is_live,
                 !member.is_voter,
                 member.id != controller,
                 member.id,
@@ -82,7 +91,7 @@ pub fn choose_voters(
         chosen.push(eligible.swap_remove(index));
     }
     debug_assert!(
-        chosen.iter().all(|voter| voter.is_live) || eligible.iter().all(|other| !other.is_live),
+        chosen.iter().all(|voter| !voter.is_lost()) || eligible.iter().all(|other| !other.is_live),
         "invariant 2: chose {chosen:?} over {eligible:?}"
     );
     chosen.iter().map(|voter| voter.id).collect()
@@ -104,6 +113,7 @@ mod tests {
             zone,
             is_voter: voters.contains(&id),
             is_live: true,
+            is_restarting: false,
             is_ready: true,
             is_leaving: false,
             has_replicas: false,
@@ -137,6 +147,17 @@ mod tests {
         assert_eq!(chosen(&all, 3), [1, 3, 5]);
         // If a whole zone is down, another zone gets two voters.
         all[4].is_live = false;
+        assert_eq!(chosen(&all, 3), [1, 3, 4]);
+    }
+
+    #[test]
+    fn planned_restart_moves_a_vote_only_if_the_zones_stay_even() {
+        let mut all = brokers("abcabc", &[1, 2, 3]);
+        (all[1].is_live, all[1].is_restarting) = (false, true);
+        assert_eq!(chosen(&all, 3), [1, 3, 5]);
+        (all[4].is_live, all[4].is_restarting) = (false, true);
+        assert_eq!(chosen(&all, 3), [1, 2, 3]);
+        all[1].is_leaving = true;
         assert_eq!(chosen(&all, 3), [1, 3, 4]);
     }
 

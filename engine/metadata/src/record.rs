@@ -368,6 +368,12 @@ pub enum MetadataRecord {
         #[n(1)]
         to: RebalanceState,
     },
+    /// Exempts a partition from rebalancing.
+    #[n(118)]
+    PartitionPinned(#[n(0)] PartitionId),
+    /// Ends that exemption for all partitions.
+    #[n(119)]
+    PartitionsUnpinned,
     /// Asks the controller to raise the replication factor of a topic.
     #[n(116)]
     ReplicationRequested {
@@ -709,6 +715,8 @@ impl MetadataRecord {
             | Self::BrokerDrained { .. } => FeatureLevel::OPERATIONS,
             Self::ClusterConfigChanged(_) => FeatureLevel::OPERATIONS,
             Self::RebalanceChanged { .. }
+            | Self::PartitionPinned(_)
+            | Self::PartitionsUnpinned
             | Self::ReplicationRequested { .. }
             | Self::ReplicationReached { .. } => FeatureLevel::OPERATIONS,
             Self::CoreMoved(_) => FeatureLevel::CORE_MOVES,

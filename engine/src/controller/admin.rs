@@ -113,7 +113,9 @@ impl PendingCommands {
             return;
         }
         self.pending.retain(|&id, pending| {
-            let result = if pending.is_recorded(view) {
+            let is_recorded = pending.is_recorded(view);
+            let pin = rebalance::missing_pin(view.image, &pending.command);
+            let result = if is_recorded && pin.is_none() {
                 Ok(())
             } else if pending.deadline <= view.now {
                 Err(DetailedRejection::new(
@@ -123,10 +125,12 @@ impl PendingCommands {
             } else if view.now < pending.retry_at {
                 return true;
             } else {
-                match pending.command.plan(view, queue, out) {
-                    Ok(records) => {
+                let planned = if is_recorded { Ok(Vec::new()) } else { pending.command.plan(view, queue, out) };
+                match planned {
+                    Ok(mut records) => {
                         pending.retry_at = view.now.plus_ms(view.settings.proposal_ms);
-                        if !records.is_empty() {
+                        if is_recorded || !records.is_empty() {
+                            records.extend(pin);
                             out.propose(records);
                         }
                         return true;
@@ -489,7 +493,14 @@ fn decommission(
         let hosted = hosted.filter(move |replica| {
             let must_move =
                 !replica.marked_lost || (replica.votes.any() && !has_successor(replica.log_id));
-            replica.broker == broker && must_move && !replica.retiring
+            // A move in progress already has its destination, which may be the only one.
+            let is_moving = partition.replicas.iter().any(|other| {
+                other.replaces == Some(replica.log_id)
+                    && !other.marked_lost
+                    && !other.retiring
+                    && view.accepts_replicas(other.broker)
+            });
+            replica.broker == broker && must_move && !replica.retiring && !is_moving
         });
         hosted.map(move |replica| (id, partition, replica))
     });

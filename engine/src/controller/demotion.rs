@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! 1. The demoted brokers are in one zone. The image enforces this when it applies a record.
-//! 2. A broker is demoted only while two other zones report. Otherwise commits would wait for it wherever the leader is.
+//! 2. A broker is demoted only while two other zones are up. Otherwise commits would wait for it wherever the leader is.
+//!    Both must report, except that one working disk is enough to show that another hangs.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -108,39 +109,45 @@ impl Evidence {
     }
 }
 
-/// The measurements of the brokers outside one zone.
+/// The measurements of the brokers outside one zone. Each is `None` if too few of them report (invariant 2).
 struct Baseline {
-    disk_ms: u32,
-    stall_ms: u32,
-    loss_permille: u32,
+    /// Excludes the disks that cannot be measured.
+    measured_disk_ms: Option<u32>,
+    disk_ms: Option<u32>,
+    stall_ms: Option<u32>,
+    loss_permille: Option<u32>,
 }
 
 impl Baseline {
-    /// Returns `None` unless two other zones report (invariant 2).
-    fn outside(zone: &str, image: &Image, reports: &ClusterVitals) -> Option<Self> {
-        let (mut zones, mut others) = (BTreeSet::new(), BTreeMap::new());
-        for (id, broker) in image.brokers() {
-            if let Some(vitals) = reports.get(&id).filter(|_| broker.zone != zone) {
-                zones.insert(&broker.zone);
+    fn outside(zone: &str, image: &Image, reports: &ClusterVitals) -> Self {
+        let (mut live_zones, mut reporting_zones) = (BTreeSet::new(), BTreeSet::new());
+        let mut others = BTreeMap::new();
+        for (id, broker) in image.brokers().filter(|(_, broker)| broker.zone != zone) {
+            if let Some(vitals) = reports.get(&id) {
+                reporting_zones.insert(&broker.zone);
                 others.insert(id, vitals);
+            }
+            if !broker.fenced || reports.contains_key(&id) {
+                live_zones.insert(&broker.zone);
             }
         }
         let vitals = || others.values();
         let links = vitals().flat_map(|vitals| &vitals.loss_permille);
         let links = links.filter(|(peer, _)| others.contains_key(*peer));
-        // A disk that cannot be measured may be just as slow.
         let disks = vitals().map(|vitals| {
-            if vitals.has_failed_probe {
-                u32::MAX
-            } else {
-                vitals.disk_ms.high.max(vitals.disk_pending_ms)
-            }
+            (!vitals.has_failed_probe).then_some(vitals.disk_ms.high.max(vitals.disk_pending_ms))
         });
-        (zones.len() >= 2).then(|| Self {
-            disk_ms: upper_median(disks),
-            stall_ms: upper_median(vitals().map(|vitals| vitals.stall_ms.high)),
-            loss_permille: upper_median(links.map(|(_, loss)| loss.high)),
-        })
+        let measured_disks = disks.clone().flatten();
+        let shows_hangs = live_zones.len() >= 2 && measured_disks.clone().next().is_some();
+        let is_complete = reporting_zones.len() >= 2;
+        Self {
+            measured_disk_ms: shows_hangs.then(|| upper_median(measured_disks)),
+            // A disk that cannot be measured may be just as slow.
+            disk_ms: is_complete.then(|| upper_median(disks.map(|ms| ms.unwrap_or(u32::MAX)))),
+            stall_ms: is_complete
+                .then(|| upper_median(vitals().map(|vitals| vitals.stall_ms.high))),
+            loss_permille: is_complete.then(|| upper_median(links.map(|(_, loss)| loss.high))),
+        }
     }
 
     /// The symptoms of a broker. One that is demoted must get below half of the threshold of its cause.
@@ -154,7 +161,7 @@ impl Baseline {
             (
                 DemotionCause::HungDisk,
                 vitals.disk_pending_ms,
-                self.disk_ms,
+                self.measured_disk_ms,
                 HUNG_DISK_MS,
             ),
             (
@@ -180,7 +187,8 @@ impl Baseline {
             .into_iter()
             .filter_map(|(cause, own, others, floor)| {
                 let divisor = if demotion == Some(cause) { 2 } else { 1 };
-                (own >= others.saturating_mul(OUTLIER_FACTOR).max(floor) / divisor).then_some(cause)
+                (own >= others?.saturating_mul(OUTLIER_FACTOR).max(floor) / divisor)
+                    .then_some(cause)
             });
         failed.collect()
     }
@@ -231,9 +239,8 @@ impl Demotions {
             let baseline = baselines
                 .entry(&broker.zone)
                 .or_insert_with(|| Baseline::outside(&broker.zone, image, reports));
-            let mut symptoms = baseline.as_ref().map_or_else(Vec::new, |baseline| {
-                baseline.symptoms(vitals, loss_of_most_links(id, reports), broker.demotion)
-            });
+            let mut symptoms =
+                baseline.symptoms(vitals, loss_of_most_links(id, reports), broker.demotion);
             // Whatever has happened to the others since, this broker cannot serve until several writes complete in time.
             if has_hung_disk(image, id) && vitals.disk_ms.high >= HUNG_DISK_MS / 2 {
                 symptoms.push(DemotionCause::HungDisk);

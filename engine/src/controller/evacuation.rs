@@ -46,6 +46,12 @@ const RETURN_AFTER_MS: u64 = 2_000;
 /// A return is given up after this many elections of other leaders, which a slow disk on the origin can cause.
 const RETURN_ELECTIONS_MAX: u8 = 3;
 
+/// The pause after a failed return, in milliseconds. Each attempt may block the partition's publishes.
+const RETURN_BACKOFF_MS: u64 = 1_000;
+
+/// How often that pause doubles.
+const RETURN_BACKOFF_DOUBLINGS: u8 = 4;
+
 /// The voters that should take over from the partition's leader. Empty unless its broker is excluded.
 pub fn evacuation_targets<'a>(
     image: &'a Image,
@@ -69,6 +75,20 @@ pub fn evacuation_targets<'a>(
 struct Origin {
     broker: BrokerId,
     lost_elections: u8,
+    /// The returns that were started since the last change of a broker.
+    attempts: u8,
+    retry_at: Monotonic,
+}
+
+impl Origin {
+    /// Delays the next return, in case the current one fails at `failed_at`.
+    fn back_off(&mut self, failed_at: Monotonic) {
+        let doublings = self
+            .attempts
+            .saturating_sub(1)
+            .min(RETURN_BACKOFF_DOUBLINGS);
+        self.retry_at = failed_at.plus_ms(RETURN_BACKOFF_MS << doublings);
+    }
 }
 
 /// The progress of all evacuations and returns.
@@ -89,6 +109,7 @@ impl Evacuation {
     pub(super) fn on_broker_changed(&mut self, id: BrokerId, image: &Image, now: Monotonic) {
         let broker = image.broker(id);
         self.origins.retain(|id, origin| {
+            (origin.attempts, origin.retry_at) = (0, now);
             image
                 .partition(*id)
                 .is_some_and(|partition| partition.leader != origin.broker)
@@ -101,6 +122,8 @@ impl Evacuation {
                 self.origins.entry(partition).or_insert(Origin {
                     broker: id,
                     lost_elections: 0,
+                    attempts: 0,
+                    retry_at: now,
                 });
             }
         }
@@ -122,6 +145,9 @@ impl Evacuation {
                 && broker.leader_exclusion().is_none()
             {
                 origin.lost_elections += 1;
+                if origin.attempts > 0 {
+                    origin.back_off(now);
+                }
                 if partition.leader == origin.broker
                     || origin.lost_elections == RETURN_ELECTIONS_MAX
                 {
@@ -196,7 +222,8 @@ impl Evacuation {
             is_away && !is_cordoned && is_fit && partition.replica_on(*origin).is_some()
         });
         let origins = self.origins.iter();
-        let returning = origins.filter(|(_, origin)| is_back(origin.broker, view));
+        let returning = origins
+            .filter(|(_, origin)| origin.retry_at <= view.now && is_back(origin.broker, view));
         self.pending.extend(returning.map(|(id, _)| *id));
         // Evacuations precede returns, and a source precedes the retry logs that follow it.
         self.pending.make_contiguous().sort_by_cached_key(|id| {
@@ -225,6 +252,14 @@ impl Evacuation {
         {
             if let Some(to) = self.start_transfer(id, view, queue, out) {
                 self.wave.insert(id, to);
+                if let Some(origin) = self
+                    .origins
+                    .get_mut(&id)
+                    .filter(|origin| origin.broker == to)
+                {
+                    origin.attempts = origin.attempts.saturating_add(1);
+                    origin.back_off(view.now.plus_ms(view.settings.handover_ms));
+                }
             }
         }
     }

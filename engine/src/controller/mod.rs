@@ -42,6 +42,7 @@ mod tenants;
 mod subscriptions;
 mod retry_logs;
 mod restores;
+mod core_balance;
 mod decisions;
 mod demotion;
 mod elections;
@@ -51,7 +52,6 @@ mod reconcile;
 mod reassignment;
 mod rebalance;
 mod replication_factor;
-mod replica_balance;
 mod replica_sets;
 mod sessions;
 mod settings;
@@ -99,13 +99,13 @@ pub use topics::{
 
 use self::admin::{PendingCommands, not_controller};
 use self::balance::PartitionScan;
+use self::core_balance::CoreBalancer;
 use self::decisions::Decisions;
 use self::demotion::{Demotions, has_hung_disk};
 use self::evacuation::Evacuation;
 use self::internal_topics::InternalTopics;
 use self::load_balance::LoadBalancer;
 use self::rebalance::Rebalancer;
-use self::replica_balance::ReplicaBalancer;
 use self::replication_factor::ReplicationRaiser;
 use self::sessions::Sessions;
 use self::view::{LeaderCounts, View};
@@ -349,7 +349,7 @@ struct Term {
     queue: WorkQueue,
     scan: PartitionScan,
     load: LoadBalancer,
-    replicas: ReplicaBalancer,
+    cores: CoreBalancer,
     rebalancer: Rebalancer,
     raiser: ReplicationRaiser,
     commands: PendingCommands,
@@ -538,7 +538,7 @@ impl Controller {
                     queue: WorkQueue::default(),
                     scan: PartitionScan::new(now),
                     load: LoadBalancer::default(),
-                    replicas: ReplicaBalancer::default(),
+                    cores: CoreBalancer::default(),
                     rebalancer: Rebalancer::new(&self.image),
                     raiser: ReplicationRaiser::default(),
                     commands: PendingCommands::default(),
@@ -673,6 +673,7 @@ impl Controller {
         term.queue.complete_proposals(record, now);
         // A rejected record changed nothing. Its partitions were rescheduled above.
         if let Ok(applied) = applied {
+            term.rebalancer.on_metadata(&applied);
             self.on_applied(applied, now);
         }
     }
@@ -758,12 +759,11 @@ impl Controller {
             balance::update_fencing(&view, &mut out);
             term.internal_topics.schedule(now);
         }
-        term.internal_topics
-            .process_due(term.load.reports(), &view, &mut out);
+        term.internal_topics.process_due(&view, &mut out);
         term.commands.process_due(&view, &mut term.queue, &mut out);
         self.evacuation.step(&view, &mut term.queue, &mut out);
         retry_logs::follow_sources(&settled_retry_logs, &view, &mut term.queue, &mut out);
-        term.replicas
+        term.cores
             .step(term.load.reports(), &view, &term.queue, &mut out);
         for id in term.queue.take_due(now) {
             let next = match (self.image.partition(id), term.queue.get_mut(id)) {

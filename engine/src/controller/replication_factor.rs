@@ -1,4 +1,4 @@
-//! Raises the replication factor of topics to their targets in the metadata. An operator sets a target, and so does a new zone.
+//! Raises the replication factor of topics to their targets in the metadata. An operator sets a target, and so does a third zone.
 //!
 //! Invariants:
 //! 1. A partition gets one replica at a time, in a zone that has none.

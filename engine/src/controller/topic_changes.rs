@@ -21,7 +21,8 @@ use crate::metadata::record::{MetadataRecord, PartitionAssignment};
 use crate::metadata::settings::{ListEdit, Setting, TopicSettings};
 use crate::metadata::slots::{SlotMap, SlotsMirrored, SlotsMoved};
 use crate::metadata::{
-    Durability, FeatureLevel, Image, Partition, Partitioner, Topic, TopicTag, VoterSet,
+    ClusterSetting, Durability, FeatureLevel, Image, Partition, Partitioner, Topic, TopicTag,
+    VoterSet,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 
@@ -211,7 +212,15 @@ fn changed_settings(
     change: &TopicChange,
     defaults: &TopicDefaults,
 ) -> Result<TopicSettings, DetailedRejection> {
-    let mut settings = topic.settings.clone();
+    let (mut settings, mut restored) = (topic.settings.clone(), defaults.topic.clone());
+    // An upgrade alone must not shorten the retention to which a topic returns.
+    if image
+        .config()
+        .get::<i64>(ClusterSetting::DefaultRetentionMs)
+        .is_none()
+    {
+        restored.retention_ms = topic.former_default_retention_ms.or(restored.retention_ms);
+    }
     let is_listed =
         |setting: &Setting| change.settings.iter().any(|(key, _)| key == setting.name());
     if change.replaces_settings {
@@ -220,7 +229,7 @@ fn changed_settings(
             |setting: &&Setting| !matches!(setting, Setting::Partitioner | Setting::MirrorSource);
         let others = Setting::ALL.iter().filter(is_reset);
         for setting in others.filter(|setting| !is_listed(setting)) {
-            settings.reset(*setting, &defaults.topic)?;
+            settings.reset(*setting, &restored)?;
         }
     }
     let (mut values, resets): (Vec<_>, Vec<_>) = change
@@ -236,7 +245,7 @@ fn changed_settings(
             Some(Setting::Partitioner) if topic.partitioner == Partitioner::Routed => {
                 return Err(routed_is_fixed());
             }
-            Some(setting) => settings.reset(setting, &defaults.topic)?,
+            Some(setting) => settings.reset(setting, &restored)?,
             None => return Err(crate::metadata::settings::unknown_setting(key)),
         }
     }

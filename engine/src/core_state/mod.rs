@@ -44,6 +44,7 @@ mod pins;
 mod placements;
 mod producers;
 mod readahead;
+mod required_files;
 mod scrubber;
 mod settings;
 mod share_cursors;
@@ -79,6 +80,7 @@ use context::CoreContext;
 use dispatch::Subsystems;
 
 pub use crate::context::{Counters, LATENCY_BOUNDS_US, LatencyHistogram};
+pub use required_files::FilePage;
 pub use settings::CoreSettings;
 
 /// The state machine of one core: its replicas, group coordinators and pending requests.
@@ -86,6 +88,7 @@ pub use settings::CoreSettings;
 pub struct CoreState {
     /// The settings without the overrides in the metadata.
     startup_settings: CoreSettings,
+    earlier_urls: settings::EarlierUrls,
     env: Environment,
     resources: Resources,
     calls: Calls,
@@ -108,7 +111,9 @@ impl CoreState {
             "the metadata image does not contain this broker incarnation"
         );
         let startup_settings = settings;
-        let settings = startup_settings.with_config(&image);
+        let mut settings = startup_settings.with_config(&image);
+        let mut earlier_urls = settings::EarlierUrls::default();
+        earlier_urls.protect(&startup_settings.store, &mut settings.store, now.monotonic);
         let env = Environment {
             settings: settings.shared(),
             image,
@@ -127,6 +132,7 @@ impl CoreState {
             .open_queued(&mut resources.context(&env, &mut effects.ordered));
         Self {
             startup_settings,
+            earlier_urls,
             env,
             resources,
             calls: Calls::default(),
@@ -138,8 +144,12 @@ impl CoreState {
     /// Processes one event and appends its effects. `now.monotonic` must never decrease.
     pub fn step(&mut self, event: Event, now: Now, effects: &mut Effects) {
         let applied = self.update_environment(&event, now);
-        if matches!(applied, Some(Applied::ClusterConfig)) {
-            let settings = self.startup_settings.with_config(&self.env.image);
+        if matches!(applied, Some(Applied::ClusterConfig))
+            || self.earlier_urls.have_expired(now.monotonic)
+        {
+            let mut settings = self.startup_settings.with_config(&self.env.image);
+            self.earlier_urls
+                .protect(&self.env.settings.store, &mut settings.store, now.monotonic);
             self.env.settings = settings.shared();
             self.subsystems.reconfigure(&settings, now.monotonic);
         }

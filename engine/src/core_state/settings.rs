@@ -9,6 +9,8 @@ use crate::metadata::{ClusterSetting, Image};
 use crate::partition::protocol::ReplicationSettings;
 use crate::producer::ProducerLimits;
 use crate::share::ShareSettings;
+use crate::store::StoreSettings;
+use crate::time::Monotonic;
 
 /// The configuration of one core.
 #[derive(Clone, Debug)]
@@ -38,7 +40,7 @@ pub struct CoreSettings {
     /// The limits of share groups.
     pub share: ShareSettings,
     /// The settings of tiered storage, large payloads and the scrubber.
-    pub store: crate::store::StoreSettings,
+    pub store: StoreSettings,
     /// The limits of compaction.
     pub compaction: crate::partition::compaction::CompactionSettings,
     /// Producer state expires this long after the last publish, in milliseconds of log time.
@@ -136,6 +138,30 @@ impl CoreSettings {
             producer_expiry_ms: self.producer_expiry_ms,
             producers: self.producers,
             replication: self.replication,
+        }
+    }
+}
+
+/// Keeps the previous grace period of payloads while URLs with a previous, longer lifetime may be in use.
+#[derive(Debug, Default)]
+pub(super) struct EarlierUrls {
+    expire_at: Option<Monotonic>,
+}
+
+impl EarlierUrls {
+    /// Whether the settings must be derived again.
+    pub fn have_expired(&self, now: Monotonic) -> bool {
+        self.expire_at.is_some_and(|at| at <= now)
+    }
+
+    /// Adjusts `next`, which is about to replace `previous`.
+    pub fn protect(&mut self, previous: &StoreSettings, next: &mut StoreSettings, now: Monotonic) {
+        self.expire_at.take_if(|at| *at <= now);
+        if next.url_ttl_ms < previous.url_ttl_ms {
+            self.expire_at = self.expire_at.max(Some(now.plus_ms(previous.url_ttl_ms)));
+        }
+        if self.expire_at.is_some() {
+            next.grace_ms = next.grace_ms.max(previous.grace_ms);
         }
     }
 }

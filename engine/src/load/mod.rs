@@ -176,12 +176,12 @@ pub struct BrokerLoad {
     /// The busiest followers of topics that are not internal, the busiest first. Only the controller receives them.
     #[cbor(n(4), default)]
     pub followers: Vec<FollowerLoad>,
-    /// The disk space that is free above the low threshold, in bytes.
+    /// The disk space that is free above the low threshold, in bytes. Only earlier builds use it.
     #[cbor(n(5), default)]
     pub spare_bytes: u64,
 }
 
-/// A follower that could move to another core or broker.
+/// A follower that could move to another core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FollowerLoad {
     /// The partition.
@@ -190,7 +190,7 @@ pub struct FollowerLoad {
     /// The load per second.
     #[n(1)]
     pub load: u64,
-    /// The size of the local log, in bytes.
+    /// The size of the local log, in bytes. Only earlier builds use it.
     #[n(2)]
     pub bytes: u64,
 }
@@ -211,7 +211,7 @@ pub struct ReplicaLoad {
 pub enum ReportedRole {
     /// A leader that counts toward [`BrokerLoad::led`].
     Leader,
-    /// A follower that could move to another core or broker.
+    /// A follower that could move to another core.
     Follower {
         /// The size of the local log, in bytes.
         bytes: u64,

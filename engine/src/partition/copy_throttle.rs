@@ -6,6 +6,7 @@
 //! Invariants:
 //! 1. Only learners are limited, and not those that repair a partition. A limit therefore never delays a commit.
 //! 2. The rate of a copy is positive.
+//! 3. A copy takes no share while its partition has no leader or one of its two brokers is down.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -41,6 +42,7 @@ struct ReplicaCopy {
 /// The copies of the cluster, and their effect on the publishes of one core.
 #[derive(Debug, Default)]
 pub(crate) struct CopyThrottle {
+    /// The copies that can proceed, for each partition with a learner.
     copies: BTreeMap<PartitionId, Vec<ReplicaCopy>>,
     /// The number of copies from and to each broker.
     outgoing: BTreeMap<BrokerId, u64>,
@@ -55,8 +57,8 @@ pub(crate) struct CopyThrottle {
 impl CopyThrottle {
     pub fn new(image: &Image) -> Self {
         let mut throttle = Self::default();
-        for (id, partition) in image.partitions() {
-            throttle.update(id, Some(partition));
+        for (id, _) in image.partitions() {
+            throttle.update(id, image);
         }
         throttle
     }
@@ -64,34 +66,42 @@ impl CopyThrottle {
     pub fn on_metadata(&mut self, applied: &Applied, image: &Image) {
         for part in applied.parts() {
             match part {
-                Applied::Replicas(id) => self.update(*id, image.partition(*id)),
+                Applied::Replicas(id) => self.update(*id, image),
                 Applied::Elections(ids) | Applied::Leaders(ids) | Applied::Established(ids) => {
-                    ids.iter()
-                        .for_each(|id| self.update(*id, image.partition(*id)));
+                    ids.iter().for_each(|id| self.update(*id, image));
                 }
                 Applied::TopicDeleted(topic) => {
-                    topic.iter().for_each(|(id, _)| self.update(id, None))
+                    topic.iter().for_each(|(id, _)| self.update(id, image))
+                }
+                Applied::Broker(_) | Applied::BrokerStarted(_) => {
+                    for id in Vec::from_iter(self.copies.keys().copied()) {
+                        self.update(id, image);
+                    }
                 }
                 _ => {}
             }
         }
     }
 
-    fn update(&mut self, id: PartitionId, partition: Option<&Partition>) {
+    fn update(&mut self, id: PartitionId, image: &Image) {
         for copy in self.copies.remove(&id).unwrap_or_default() {
             self.outgoing
                 .entry(copy.from)
                 .and_modify(|count| *count -= 1);
             self.incoming.entry(copy.to).and_modify(|count| *count -= 1);
         }
-        let Some(partition) = partition else { return };
+        let Some(partition) = image.partition(id) else {
+            return;
+        };
+        let is_up = |broker| image.broker(broker).is_some_and(|broker| !broker.fenced);
         for replica in &partition.replicas {
             if !replica.votes.any() && !replica.marked_lost && !partition.is_leaving(replica) {
                 let (from, to) = (partition.leader, replica.broker);
-                self.copies
-                    .entry(id)
-                    .or_default()
-                    .push(ReplicaCopy { from, to });
+                let copies = self.copies.entry(id).or_default();
+                if image.active_leader(partition).is_none() || !is_up(from) || !is_up(to) {
+                    continue;
+                }
+                copies.push(ReplicaCopy { from, to });
                 *self.outgoing.entry(from).or_default() += 1;
                 *self.incoming.entry(to).or_default() += 1;
             }
@@ -133,10 +143,7 @@ impl CopyThrottle {
         let learner = partition
             .replica_of(log)
             .filter(|replica| !replica.votes.any())?;
-        let replaced = learner.replaces.and_then(|log| partition.replica_of(log));
-        let is_down = |broker| image.broker(broker).is_some_and(|broker| broker.fenced);
-        let is_repair = replaced
-            .is_some_and(|replica| replica.marked_lost || is_down(replica.broker))
+        let is_repair = has_lost_replica(partition, image)
             || partition.voters(VoterSet::Established).count() < settings.durability.min_replicas();
         if is_repair || image.feature_level() < FeatureLevel::OPERATIONS {
             return None;
@@ -170,4 +177,16 @@ impl CopyThrottle {
         );
         Some(((sent.min(received) as f64 * self.yield_factor(now)) as u64).max(1))
     }
+}
+
+/// Whether a voter, or a replica that is being replaced, is lost or down. A voter that stays does not count after a controlled
+/// shutdown, or else a rolling restart would lift all limits.
+fn has_lost_replica(partition: &Partition, image: &Image) -> bool {
+    partition.replicas.iter().any(|replica| {
+        let is_leaving = partition.is_leaving(replica);
+        let broker = image.broker(replica.broker);
+        let is_down =
+            broker.is_some_and(|broker| broker.fenced && (is_leaving || !broker.stopping));
+        (replica.votes.any() || is_leaving) && (replica.marked_lost || is_down)
+    })
 }

@@ -150,11 +150,19 @@ pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings
     } else {
         settings.local_retention()
     };
+    let (segment_ms, segment_jitter_ms) = if internal {
+        (
+            settings.roll_ms(),
+            settings.integer(Setting::SegmentJitterMs) as u64,
+        )
+    } else {
+        settings.roll_and_jitter_ms()
+    };
     LogSettings {
         compacts: settings.is_compacted() && !internal,
         segment_bytes_max: settings.segment_bytes,
-        segment_ms: settings.roll_ms(),
-        segment_jitter_ms: settings.integer(Setting::SegmentJitterMs) as u64,
+        segment_ms,
+        segment_jitter_ms,
         retention_ms: retention.ms,
         retention_bytes: retention.bytes,
         ..*base

@@ -101,7 +101,8 @@ pub struct Broker {
     pub http: Option<String>,
     pub cores: u16,
     pub replicas: u32,
-    pub leader_count: u32,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub leader_count: Option<u32>,
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub feature_level_max: u32,

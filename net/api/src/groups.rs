@@ -122,8 +122,10 @@ pub struct Group<'a> {
     pub protocol_type: Cow<'a, str>,
     pub protocol: Cow<'a, str>,
     pub members: Vec<Member<'a>>,
-    pub lag_records: u64,
-    pub lag_bytes: u64,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub lag_records: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub lag_bytes: Option<u64>,
     #[cfg_attr(feature = "openapi", schema(required))]
     pub lag_ms: Option<u64>,
     /// Records per second by which the lag shrinks. Negative if it grows.

@@ -66,9 +66,9 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
         replicas: broker.replica_count(),
         // Without a controller, the image still names the leaders from before the outage.
         leader_count: if view.is_online(image, id) {
-            broker.leader_count()
+            Some(broker.leader_count())
         } else {
-            0
+            view.controller.is_some().then_some(0)
         },
         decommission_waits_for: broker.draining.then(|| decommission_waits(image, view, id)),
         feature_level_max: broker.feature_levels.max.0,

@@ -25,6 +25,9 @@ pub fn quorum_problem(view: &ClusterView) -> Option<String> {
 /// Maximum number of partitions listed in one problem.
 const NAMED_PARTITIONS_MAX: usize = 10;
 
+/// Maximum number of topics listed in one problem.
+const NAMED_TOPICS_MAX: usize = 100;
+
 /// The reason why a partition rejects `acks=all` publishes, if it does.
 fn outage_reason(
     image: &Image,
@@ -96,6 +99,7 @@ impl ClusterHealth {
             health.add(HealthStatus::Degraded, format!("broker {id} {hazard}"));
         }
         health.check_partitions(image, view);
+        health.check_topics(image);
         health
     }
 
@@ -183,6 +187,25 @@ impl ClusterHealth {
                 format!("{count} of {total} partitions under-replicated"),
             );
         }
+    }
+
+    fn check_topics(&mut self, image: &Image) {
+        let mut topics = image.unreplicated_topics();
+        let names = Vec::from_iter(topics.by_ref().take(NAMED_TOPICS_MAX).map(qualified_name));
+        if names.is_empty() {
+            return;
+        }
+        let more = match topics.count() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        let problem = format!(
+            "topics with one replica in a cluster of {} zones: {}{more}; run `corelog cluster raise-replication`, \
+             or set corelog.durability=one-disk to keep one",
+            image.zone_count(),
+            names.join(", ")
+        );
+        self.add(HealthStatus::Degraded, problem);
     }
 
     /// 200 if the cluster is healthy or degraded, 503 if it is unavailable.

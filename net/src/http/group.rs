@@ -453,11 +453,21 @@ pub fn describe_group_response(
                 .map(|rejection| item_problem(rejection, None)),
         })
         .collect();
-    let metrics = || partitions.iter().filter_map(|partition| partition.lag);
-    let lag_records = metrics()
-        .map(|lag| lag.lag_records)
-        .fold(0, u64::saturating_add);
-    let is_complete = lags.iter().all(|lag| lag.stats.is_ok());
+    let total = |figure: fn(api::Lag) -> u64| {
+        partitions.iter().try_fold(0_u64, |sum, partition| {
+            Some(sum.saturating_add(figure(partition.lag?)))
+        })
+    };
+    let lag_records = total(|lag| lag.lag_records);
+    let oldest_ms = partitions
+        .iter()
+        .filter_map(|partition| partition.lag?.lag_ms)
+        .max();
+    // The partitions without lag say nothing about the age of the others.
+    let has_age = partitions
+        .iter()
+        .filter_map(|partition| partition.lag)
+        .any(|lag| lag.lag_records > 0 && lag.lag_ms.is_some());
     let view = api::Group {
         group: group.into(),
         group_type: Some(description.group_type.to_api()),
@@ -468,11 +478,9 @@ pub fn describe_group_response(
         members: members.collect(),
         lag_records,
         net_records_per_s,
-        catch_up_ms: catch_up_ms(lag_records, net_records_per_s).filter(|_| is_complete),
-        lag_bytes: metrics()
-            .map(|lag| lag.lag_bytes)
-            .fold(0, u64::saturating_add),
-        lag_ms: metrics().filter_map(|lag| lag.lag_ms).max(),
+        catch_up_ms: lag_records.and_then(|records| catch_up_ms(records, net_records_per_s)),
+        lag_bytes: total(|lag| lag.lag_bytes),
+        lag_ms: oldest_ms.filter(|_| lag_records.is_some_and(|records| records == 0 || has_age)),
         partitions,
         withheld: withheld.into(),
     };

@@ -191,6 +191,7 @@ pub(super) mod tests {
                     disk_level: DiskLevel::Low,
                     has_stalled_core: true,
                     hazards: Vec::new(),
+                    uniform_settings: Default::default(),
                     degraded_version: None,
                     vitals: None,
                     demoted: None,

@@ -48,6 +48,11 @@ impl Stopwatch {
         Self(std::time::Instant::now())
     }
 
+    /// The time since the start.
+    pub fn elapsed(self) -> std::time::Duration {
+        self.0.elapsed()
+    }
+
     /// The milliseconds since the start.
     pub fn elapsed_ms(self) -> u32 {
         u32::try_from(self.0.elapsed().as_millis()).unwrap_or(u32::MAX)

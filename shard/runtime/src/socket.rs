@@ -124,6 +124,15 @@ pub(super) fn segment_counters(socket: &Socket) -> io::Result<SegmentCounters> {
     })
 }
 
+/// Whether the peer has acknowledged every byte that was written (`SIOCOUTQ` in tcp(7)).
+#[allow(unsafe_code)]
+pub(super) fn is_delivered(socket: &Socket) -> bool {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the socket is open, and the kernel writes one `int`.
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    result == 0 && bytes == 0
+}
+
 pub(super) fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
     let address = socket.local_addr()?.as_socket();
     address.ok_or_else(|| io::Error::other("socket has no local IP address"))

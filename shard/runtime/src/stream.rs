@@ -280,6 +280,15 @@ impl Stream {
         self.connection.borrow().reset();
     }
 
+    /// Ends the stream and then resets the connection, so that the peer's next write fails. Does nothing if that would discard
+    /// data.
+    pub fn abort_if_delivered(&self) {
+        let is_delivered = crate::socket::is_delivered(self.connection.borrow().socket());
+        if is_delivered && self.shutdown_write().is_ok() {
+            self.abort();
+        }
+    }
+
     /// The polling version of [`Stream::read`].
     #[allow(unsafe_code)]
     pub(super) fn poll_read(

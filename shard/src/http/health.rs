@@ -50,8 +50,10 @@ pub(super) async fn ready(shard: &Shard, service: &Service) -> HttpResponse {
 }
 
 async fn readiness_problem(shard: &Shard, service: &Service) -> Option<String> {
-    if let Some(problem) = shard.cluster_view().sickness(shard.settings().broker) {
-        return Some(problem);
+    // A slow broker stays ready. A whole zone can be demoted for minutes, which would exhaust a disruption budget.
+    let (view, broker) = (shard.cluster_view(), shard.settings().broker);
+    if view.has_hung_disk(broker) {
+        return view.sickness(broker);
     }
     let reports = service.cluster().core_reports().await;
     let reports: Vec<CoreReport> = reports.into_iter().map(|(_, report)| report).collect();

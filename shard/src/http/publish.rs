@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corelog_batch::BatchHeader;
 use corelog_batch::payload::PayloadRef;
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::limits::INLINE_BYTES_MAX;
@@ -31,13 +32,16 @@ use crate::service::{Produce, Service, WritableTopic};
 pub(super) const PUBLISH_TIMEOUT_MS: u64 = 30_000;
 
 /// How long a request waits for paused slots, in milliseconds. A cutover may include a failover.
-const CUTOVER_WAIT_MS: u64 = 10_000;
+pub(super) const CUTOVER_WAIT_MS: u64 = 10_000;
+
+/// How long a request waits for a leader that may cancel its handover and resume without an election, in milliseconds.
+const HANDOVER_WAIT_MS: u64 = 5_000;
 
 /// The first delay before paused messages are published again.
-const CUTOVER_BACKOFF_MIN: Duration = Duration::from_millis(10);
+pub(super) const CUTOVER_BACKOFF_MIN: Duration = Duration::from_millis(10);
 
 /// The longest such delay.
-const CUTOVER_BACKOFF_MAX: Duration = Duration::from_millis(250);
+pub(super) const CUTOVER_BACKOFF_MAX: Duration = Duration::from_millis(250);
 
 /// Largest batch built from a request, even if the topic allows larger ones.
 const PLANNED_BATCH_BYTES_MAX: usize = 8 << 20;
@@ -111,9 +115,20 @@ pub(super) async fn publish(
     let mut produce = service.publisher().begin(now, PUBLISH_TIMEOUT_MS, false)?;
     let mut outcomes = Vec::with_capacity(plan.batches.len());
     let mut backoff = CUTOVER_BACKOFF_MIN;
+    let header = plan
+        .batches
+        .first()
+        .map(|batch| BatchHeader::parse(&batch.bytes));
+    let has_no_producer = matches!(header, Some(Ok(header)) if header.producer_id < 0);
+    let may_resume = || {
+        has_no_producer
+            && !service.is_standalone()
+            && !context.shard.is_stopping()
+            && context.shard.now().monotonic.ms_since(now.monotonic) < HANDOVER_WAIT_MS
+    };
     loop {
         let batches = &mut plan.batches[outcomes.len()..];
-        outcomes.extend(send(service, &mut produce, topic, &current, batches).await);
+        outcomes.extend(send(service, &mut produce, topic, &current, batches, may_resume).await);
         let Some(source) = &retained else { break };
         if !outcomes
             .iter()
@@ -187,13 +202,15 @@ fn awaits_cutover(outcome: &Result<Published, Rejection>, planned: &PublishConte
     }
 }
 
-/// Publishes batches that were built with the context `planned`, and returns their outcomes.
+/// Publishes batches that were built with the context `planned`, and returns their outcomes. While `may_resume` holds, a
+/// batch may be repeated to the leader that has rejected it.
 async fn send(
     service: &Service,
     produce: &mut Produce,
     topic: TopicId,
     planned: &PublishContext,
     batches: &mut [PlannedBatch],
+    may_resume: impl Fn() -> bool,
 ) -> Vec<Result<Published, Rejection>> {
     let partitions = batches.iter().map(|batch| batch.partition);
     service
@@ -222,6 +239,8 @@ async fn send(
             let bytes = std::mem::take(&mut batches[index].bytes);
             pending.push(
                 match produce.target(topic, batches[index].partition.get()) {
+                    // The next leader would store it ahead of an earlier batch that the previous one rejects.
+                    Ok(_) if leaders.is_outdated(index) => Err(Rejection::NotLeader.into()),
                     Ok(target) => {
                         let target = target.routed_by(planned.routing.clone());
                         produce
@@ -263,7 +282,7 @@ async fn send(
         if *outcome == Err(Rejection::NotLeader)
             && planned.routing.is_none()
             && !settled.contains(&partition)
-            && leaders.has_changed(index).await
+            && (leaders.has_changed(index).await || may_resume())
         {
             *outcome = Err(Rejection::SlotPaused);
         } else {

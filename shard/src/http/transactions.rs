@@ -24,11 +24,13 @@ use corelog_net::http::transactions::{
     open_transactions_response, outcome_unknown, transaction_response,
 };
 use corelog_net::http::{HttpResponse, Page, PageBuilder, Problem, PublishPlan};
-use corelog_runtime::spawn_local;
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
+use corelog_runtime::{clock, sleep, spawn_local};
 
 use super::context::{RequestContext, body_work, entry_work, offload_if_large};
-use super::publish::{PUBLISH_TIMEOUT_MS, publish_context};
+use super::publish::{
+    CUTOVER_BACKOFF_MAX, CUTOVER_BACKOFF_MIN, CUTOVER_WAIT_MS, PUBLISH_TIMEOUT_MS, publish_context,
+};
 use super::throttle;
 use crate::service::{Produce, Service, TransactionFilter};
 
@@ -114,6 +116,7 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     let validate = move || text.parse::<TransactionBody<'_>>()?.validate();
     let request = offload_if_large(service, work, validate).await?;
     let now = context.shard.now();
+    context.shard.last_needed_at.set(now.monotonic);
     let topics = request.topics.iter();
     let topics = topics.map(|name| publish_context(service, name, now.wall));
     let topics = collect_yielding(topics).await.into_iter();
@@ -200,6 +203,7 @@ async fn write(
     };
     let mut first_offsets = vec![Offset::ZERO; prepared.plan.batches.len()];
     if let Some(produce) = &mut prepared.produce {
+        let deadline = clock::monotonic().plus_ms(CUTOVER_WAIT_MS);
         produce.set_transaction(transaction.clone())?;
         assign_producer(&mut prepared.plan, producer);
         let mut partitions = vec![BTreeSet::new(); prepared.topics.len()];
@@ -221,11 +225,6 @@ async fn write(
         let (first, others): (Vec<_>, Vec<_>) =
             batches.partition(|(_, batch)| seen.insert((batch.topic, batch.partition)));
         for round in [first, others] {
-            let ids = round.iter().map(|(_, batch)| PartitionId {
-                topic: prepared.topics[batch.topic],
-                partition: batch.partition,
-            });
-            let leaders = service.cluster().watch_leaders(ids).await;
             let mut pending = Vec::with_capacity(round.len());
             for (index, batch) in round {
                 consume_budget().await;
@@ -242,15 +241,22 @@ async fn write(
                 }
             }
             produce.dispatch().await;
-            for (position, (index, copy, submitted)) in pending.into_iter().enumerate() {
+            // A batch is repeated only once all earlier ones are stored, and its sequence prevents a duplicate.
+            let mut has_repeated = false;
+            for (index, copy, submitted) in pending {
                 let mut outcome = async { submitted?.response().await }.await;
-                if outcome
-                    .as_ref()
-                    .is_err_and(|error| error.rejection == Rejection::NotLeader)
-                    && let Some((target, bytes)) = copy
-                    && leaders.has_changed(position).await
+                let (mut backoff, mut follows_gap) = (CUTOVER_BACKOFF_MIN, has_repeated);
+                while let (Err(error), Some((target, bytes))) = (&outcome, &copy)
+                    && is_caused_by_handover(error.rejection, follows_gap)
+                    && clock::monotonic() < deadline
                 {
-                    let submitted = produce.submit(target, bytes, false).await;
+                    // One wave moves many leaders, so the wait for an earlier batch has usually covered this one.
+                    if !std::mem::take(&mut follows_gap) {
+                        sleep(backoff).await;
+                        backoff = CUTOVER_BACKOFF_MAX.min(2 * backoff);
+                    }
+                    has_repeated = true;
+                    let submitted = produce.submit(target.clone(), bytes.clone(), false).await;
                     produce.dispatch().await;
                     outcome = async { submitted?.response().await }.await;
                 }
@@ -268,6 +274,18 @@ async fn write(
         }
     }
     Ok(first_offsets)
+}
+
+/// Whether a move of the partition's leader or of the transaction's coordinator explains the error of a batch. `follows_gap`
+/// means that the batch was sent while an earlier one was missing.
+fn is_caused_by_handover(rejection: Rejection, follows_gap: bool) -> bool {
+    match rejection {
+        Rejection::NotLeader
+        | Rejection::NotEnoughReplicasAfterAppend
+        | Rejection::TransactionUnverified => true,
+        Rejection::OutOfOrderSequence(_) => follows_gap,
+        _ => false,
+    }
 }
 
 /// `GET /v1/transactions`.

@@ -68,6 +68,10 @@ pub async fn serve(
     session: &Rc<Session>,
 ) {
     let peer = stream.peer_address();
+    let _reset = ResetAtExit {
+        shard,
+        stream: stream.clone(),
+    };
     let close_reason = connection::serve(shard, stream, node, slot, session).await;
     if let Some(reason) = close_reason.metric_reason() {
         shard
@@ -80,4 +84,21 @@ pub async fn serve(
         tracing::warn!(%peer, api_key, reason = %close_reason, "unsupported Kafka request; closing the connection (see docs/kafka.md)");
     }
     tracing::debug!(%peer, %close_reason, "Kafka connection closed");
+}
+
+/// Resets a connection that ends because the broker exits.
+///
+/// franz-go does not read from an idle connection, so it misses a FIN. When a leader returns to the restarted broker, it writes a
+/// request there, loses it and backs off for 250 ms. After a reset the write itself fails, and it reconnects at once.
+struct ResetAtExit<'a> {
+    shard: &'a Shard,
+    stream: Stream,
+}
+
+impl Drop for ResetAtExit<'_> {
+    fn drop(&mut self) {
+        if self.shard.is_stopping() {
+            self.stream.abort_if_delivered();
+        }
+    }
 }

@@ -89,7 +89,7 @@ fn metadata_partition(quorum: &QuorumDescription) -> QuorumPartition {
 fn node(placement: Placement<'_>, node_id: i32) -> QuorumNode {
     let broker = placement.broker(BrokerId(node_id.cast_unsigned()));
     let listener = broker
-        .and_then(|broker| broker.address(crate::links::LISTENER))
+        .and_then(|broker| broker.address(crate::mesh::PEER_LISTENER))
         .map(|address| QuorumListener {
             name: "PEER".into(),
             host: address.host.as_str().into(),

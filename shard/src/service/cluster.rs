@@ -44,18 +44,26 @@ pub struct LeaderWatch<'a> {
 }
 
 impl LeaderWatch<'_> {
+    /// Whether an election has started for the partition at `index`.
+    pub fn is_outdated(&self, index: usize) -> bool {
+        let Some(&Some((id, epoch))) = self.epochs.get(index) else {
+            return false;
+        };
+        let shard = &self.cluster.service.shard;
+        shard.image(|image| Some(image.partition(id)?.leader_epoch)) > Some(epoch)
+    }
+
     /// Whether the partition at `index` gets a new leader from an election that starts within the failover window.
-    /// Only then may the broker repeat a batch after `NotLeader`: a leader also uses that error to make an unknown producer
+    /// Only then may the broker repeat an idempotent batch after `NotLeader`: a leader also uses that error to make an unknown producer
     /// resend its batches in order.
     pub async fn has_changed(&self, index: usize) -> bool {
         let Some(&Some((id, epoch))) = self.epochs.get(index) else {
             return false;
         };
-        let (cluster, shard) = (self.cluster, &self.cluster.service.shard);
+        let cluster = self.cluster;
         cluster.wait_for_successor(id, epoch, self.deadline).await;
-        let newest = shard.image(|image| Some(image.partition(id)?.leader_epoch));
         let deadline = self.deadline.plus_ms(RETRY_TIMEOUT_MS);
-        newest > Some(epoch) && cluster.wait_for_successor(id, epoch, deadline).await
+        self.is_outdated(index) && cluster.wait_for_successor(id, epoch, deadline).await
     }
 }
 

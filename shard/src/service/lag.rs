@@ -100,6 +100,22 @@ impl Lag<'_> {
             .collect()
     }
 
+    /// Removes the partitions whose replica on this broker may have a stale high watermark, because it is out of sync or has
+    /// no leader.
+    pub fn retain_current<T>(self, logs: &mut BTreeMap<PartitionId, T>) {
+        let shard = &self.service.shard;
+        let (view, broker) = (shard.cluster_view(), shard.settings().broker);
+        shard.image(|image| {
+            logs.retain(|&id, _| {
+                let local = image.partition(id).zip(image.replica(id, broker));
+                local.is_some_and(|(partition, replica)| {
+                    view.active_leader(image, id, partition).is_some()
+                        && view.is_in_sync(image, id, partition, replica)
+                })
+            });
+        });
+    }
+
     /// Records lags, and returns the records per second by which each shrinks. The first core keeps the
     /// history, so that all requests to this broker contribute to it.
     pub async fn rates(self, lags: Vec<(LagSeries, u64)>) -> Option<Vec<Option<f64>>> {

@@ -44,15 +44,16 @@ impl<T> Backlog<T> {
 }
 
 impl Shard {
-    /// Sends a message to another core, now or once its inbox has room. If the message is dropped, its reply channel closes.
-    pub(super) fn send_in_order(self: &Rc<Self>, core: CoreIndex, message: ToCore) {
+    /// Sends a message to another core, now or once its inbox has room. Returns false if it is dropped at once. If it is
+    /// dropped later, its reply channel closes.
+    pub(super) fn send_in_order(self: &Rc<Self>, core: CoreIndex, message: ToCore) -> bool {
         let Some(inbox) = self.open_inbox(core) else {
-            return;
+            return false;
         };
         match self.backlogs.0.borrow_mut().entry(core) {
             Entry::Vacant(_) if self.has_room(inbox) => {
                 let key = message.deferral_key();
-                let _ = inbox.try_send_with_key(message, key);
+                inbox.try_send_with_key(message, key).is_ok()
             }
             Entry::Vacant(entry) => {
                 entry.insert(Backlog {
@@ -60,12 +61,15 @@ impl Shard {
                     capacity: self.backlog_capacity(),
                 });
                 spawn_local(Rc::clone(self).drain_backlog(core)).detach();
+                true
             }
             Entry::Occupied(entry) => {
-                if !entry.into_mut().push(message) {
+                let is_queued = entry.into_mut().push(message);
+                if !is_queued {
                     self.counters
                         .record_rejection(AdmissionRejection::CoreQueueFull);
                 }
+                is_queued
             }
         }
     }

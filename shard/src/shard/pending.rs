@@ -16,6 +16,8 @@ use crate::mesh::Owner;
 pub(super) enum ResponseState {
     Local(LocalReplyReceiver<RequestResult>),
     Remote(ReplyReceiver<RequestResult>),
+    /// Publishes on another core, which may have appended them even if it exits without a response.
+    Publishing(ReplyReceiver<RequestResult>),
     Rejected(Rejection),
     Completed,
 }
@@ -109,6 +111,9 @@ impl Future for PendingResponse {
         let polled = match &mut self.state {
             ResponseState::Local(receiver) => Pin::new(receiver).poll(context),
             ResponseState::Remote(receiver) => Pin::new(receiver).poll(context),
+            ResponseState::Publishing(receiver) => Pin::new(receiver)
+                .poll(context)
+                .map(|response| Ok(response.unwrap_or(Err(Rejection::RequestTimedOut)))),
             ResponseState::Rejected(rejection) => return Poll::Ready(Err(*rejection)),
             ResponseState::Completed => return Poll::Ready(Err(Rejection::NotLeader)),
         };
@@ -125,5 +130,22 @@ impl Future for PendingResponse {
 impl Drop for PendingResponse {
     fn drop(&mut self) {
         self.complete_early();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_runtime::channel::reply;
+    use futures_lite::future::block_on;
+
+    use super::*;
+
+    #[test]
+    fn publish_without_a_response_has_an_unknown_outcome() {
+        let (sender, receiver) = reply();
+        drop(sender);
+        let mut pending = PendingResponse::rejected(Rejection::NotLeader);
+        pending.state = ResponseState::Publishing(receiver);
+        assert_eq!(block_on(pending).err(), Some(Rejection::RequestTimedOut));
     }
 }

@@ -139,8 +139,10 @@ impl Shard {
                 share,
             },
         };
-        self.send_in_order(core, message);
-        self.pending(core, id, ResponseState::Remote(receiver))
+        if !self.send_in_order(core, message) {
+            return PendingResponse::rejected(Rejection::NotLeader);
+        }
+        self.pending(core, id, ResponseState::Publishing(receiver))
     }
 
     /// Sends a group of publishes to a core of this broker. Waits while its inbox is full.
@@ -160,15 +162,18 @@ impl Shard {
             share,
             sent_at,
         };
-        if let Some(inbox) = self.inbox_for_publish(core).await {
-            let key = message.deferral_key();
-            let _ = inbox.send_with_key(message, key).await;
+        let key = message.deferral_key();
+        if let Some(inbox) = self.inbox_for_publish(core).await
+            && inbox.send_with_key(message, key).await.is_ok()
+        {
+            self.pending(
+                core,
+                self.next_request_id(),
+                ResponseState::Publishing(receiver),
+            )
+        } else {
+            PendingResponse::rejected(Rejection::NotLeader)
         }
-        self.pending(
-            core,
-            self.next_request_id(),
-            ResponseState::Remote(receiver),
-        )
     }
 
     /// Sends a request to a core of any broker. Another broker authorizes it again for `principal`.

@@ -47,7 +47,12 @@ pub(crate) struct HealthMonitor {
 
 impl HealthMonitor {
     /// Starts the monitor of `broker` on the current runtime.
-    pub(crate) fn spawn(control: Control, broker: BrokerId, cores: CoreSenders) -> Self {
+    pub(crate) fn spawn(
+        control: Control,
+        broker: BrokerId,
+        cores: CoreSenders,
+        uniform_settings: BTreeMap<String, String>,
+    ) -> Self {
         let (observations, received) = mpsc::channel(BROKERS_MAX);
         let (collected, local) = watch::channel(BrokerHealth::default());
         let monitor = Self {
@@ -60,11 +65,13 @@ impl HealthMonitor {
             quotas: QuotaDriver::new(cores.len()),
             vitals: VitalsMonitor::default(),
         };
-        tokio::spawn(
-            monitor
-                .clone()
-                .poll_cores(control.clone(), broker, cores.clone(), collected),
-        );
+        tokio::spawn(monitor.clone().poll_cores(
+            control.clone(),
+            broker,
+            cores.clone(),
+            collected,
+            uniform_settings,
+        ));
         tokio::spawn(monitor.clone().run(control, broker, cores, received));
         monitor
     }
@@ -120,6 +127,7 @@ impl HealthMonitor {
         broker: BrokerId,
         cores: CoreSenders,
         collected: watch::Sender<BrokerHealth>,
+        uniform_settings: BTreeMap<String, String>,
     ) {
         let limit = Duration::from_millis(CONTACT_TIMEOUT_MS);
         loop {
@@ -154,6 +162,7 @@ impl HealthMonitor {
                     let demoted: BTreeMap<_, _> = image.demotions().collect();
                     health.demoted = (!demoted.is_empty()).then_some(demoted);
                     health.vitals = self.vitals.of_broker(broker);
+                    health.uniform_settings.clone_from(&uniform_settings);
                 }
             });
             health.hazards = self

@@ -7,6 +7,9 @@
 //! 1. A check changes nothing. Its result is only reported.
 //! 2. A problem never quotes a secret, because monitors can read it.
 
+mod core_ports;
+mod log_files;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -15,9 +18,10 @@ use std::time::Duration;
 
 use corelog_control::Control;
 use corelog_control::handshake::Secret;
+use corelog_engine::disk::FileId;
 use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
-use corelog_net::peer::controller::ControllerMessage;
+use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_store::StoreOptions;
 use futures_util::future::join_all;
 use tokio::sync::watch;
@@ -29,6 +33,7 @@ use super::controller::send_to_broker;
 use super::health_monitor::HealthMonitor;
 use super::token_keys::{self, KeyReloader, OauthOptions};
 use crate::data_directory::DataDirectory;
+use crate::mesh::{CoreSenders, PEER_LISTENER};
 use crate::password_hashing::read_password_file;
 use crate::tls::TlsOptions;
 use crate::tls::files::TlsFiles;
@@ -133,6 +138,7 @@ impl Preflight {
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     start: Option<String>,
+    missing_file: Option<FileId>,
     connections: BTreeMap<BrokerId, String>,
 }
 
@@ -144,21 +150,34 @@ impl Findings {
             .iter()
             .map(|error| format!("cannot be restarted: {error}"));
         let connections = self.connections.iter();
-        start.chain(
+        let files = self
+            .missing_file
+            .map(|file| format!("has lost a file that its next start needs: {file}"));
+        start.chain(files).chain(
             connections.map(|(peer, error)| format!("cannot reconnect to broker {peer}: {error}")),
         )
     }
 }
 
 /// Starts the checks on the current runtime.
-pub(super) fn spawn(options: &SupportOptions, control: &Control, health: &HealthMonitor) {
+pub(super) fn spawn(
+    options: &SupportOptions,
+    control: &Control,
+    cores: &CoreSenders,
+    health: &HealthMonitor,
+) {
     let (preflight, data_dir, identity) = (
         options.preflight.clone(),
         options.data_dir.clone(),
         options.identity,
     );
     let check = move |checks_store| preflight.check(&data_dir, identity, checks_store);
-    tokio::spawn(watch_start(check, health.findings.clone()));
+    tokio::spawn(watch_start(check, CHECK_TIMEOUT, health.findings.clone()));
+    tokio::spawn(log_files::watch_files(
+        options.data_dir.clone(),
+        cores.clone(),
+        health.findings.clone(),
+    ));
     if options.peers.is_some() {
         tokio::spawn(watch_connections(
             control.clone(),
@@ -170,6 +189,7 @@ pub(super) fn spawn(options: &SupportOptions, control: &Control, health: &Health
 
 async fn watch_start(
     check: impl FnOnce(bool) -> Result<(), String> + Clone + Send + 'static,
+    limit: Duration,
     findings: watch::Sender<Findings>,
 ) {
     for round in 1_u64.. {
@@ -178,10 +198,10 @@ async fn watch_start(
         let checks_store = previous.is_some() || round.is_multiple_of(STORE_CHECK_ROUNDS);
         let check = check.clone();
         let mut running = spawn_blocking(move || check(checks_store));
-        let finished = match timeout(CHECK_TIMEOUT, &mut running).await {
+        let finished = match timeout(limit, &mut running).await {
             Ok(finished) => finished,
             Err(_) => {
-                let problem = format!("its files could not be read within {CHECK_TIMEOUT:?}");
+                let problem = format!("its files could not be read within {limit:?}");
                 findings.send_modify(|findings| findings.start = Some(problem));
                 running.await
             }
@@ -201,19 +221,22 @@ async fn watch_start(
 /// may have started between the two steps of a check.
 async fn watch_connections(control: Control, local: BrokerId, findings: watch::Sender<Findings>) {
     let mut failed = BTreeMap::new();
+    let mut turns = BTreeMap::new();
     // Different starting points let some broker check each peer in almost every round.
     for round in local.get() as usize.. {
         sleep(CHECK_INTERVAL).await;
         let mut peers: Vec<BrokerId> = control.members().into_iter().map(|(id, ..)| id).collect();
         peers.retain(|id| *id != local);
+        turns.retain(|id, _| peers.contains(id));
         let next = peers.get(round % peers.len().max(1)).copied();
         peers.retain(|id| Some(*id) == next || failed.contains_key(id));
-        let results = join_all(
-            peers
-                .into_iter()
-                .map(|peer| reconnection_error(&control, peer)),
-        )
-        .await;
+        let checks = peers.into_iter().map(|peer| {
+            // After a failure, the same ports are checked again.
+            let turn = turns.entry(peer).or_insert(local.get() as usize);
+            *turn += usize::from(!failed.contains_key(&peer));
+            reconnection_error(&control, peer, *turn)
+        });
+        let results = join_all(checks).await;
         let previous = std::mem::replace(&mut failed, results.into_iter().flatten().collect());
         let mut repeated = failed.clone();
         repeated.retain(|peer, _| previous.contains_key(peer));
@@ -222,8 +245,53 @@ async fn watch_connections(control: Control, local: BrokerId, findings: watch::S
 }
 
 /// The error of a new connection to `peer`, provided that the existing one works. Otherwise the peer is reported as unreachable.
-async fn reconnection_error(control: &Control, peer: BrokerId) -> Option<(BrokerId, String)> {
-    let error = control.check_connection(peer).await.err()?;
-    send_to_broker(control.clone(), peer, ControllerMessage::Health).await?;
-    Some((peer, error.to_string()))
+async fn reconnection_error(
+    control: &Control,
+    peer: BrokerId,
+    turn: usize,
+) -> Option<(BrokerId, String)> {
+    let health = || send_to_broker(control.clone(), peer, ControllerMessage::Health);
+    if let Err(error) = control.check_connection(peer).await {
+        return health().await.map(|_| (peer, error.to_string()));
+    }
+    let (first, cores) = control.read(|image| {
+        let broker = image
+            .broker(peer)
+            .filter(|broker| !broker.fenced && !broker.stopping)?;
+        Some((broker.address(PEER_LISTENER)?.clone(), broker.cores()))
+    })?;
+    let error = core_ports::check(&first, cores, turn).await.err()?;
+    // A broker reports its load only while all its cores respond, and they listen before they do.
+    let is_listening = matches!(health().await?, ControllerResponse::Health(_, _, Some(_)));
+    is_listening.then_some((peer, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn check_that_hangs_or_panics_is_reported() {
+        let (findings, mut reported) = watch::channel(Findings::default());
+        let disk = Arc::new(tokio::sync::Mutex::new(()));
+        let hang = Arc::clone(&disk).lock_owned().await;
+        let check = move |_| {
+            drop(disk.blocking_lock());
+            panic!("a defect");
+        };
+        tokio::spawn(watch_start(check, Duration::ZERO, findings));
+        let mut expect = async |text| {
+            let found =
+                reported.wait_for(|found| found.describe().any(|line| line.contains::<&str>(text)));
+            assert!(
+                timeout(Duration::from_secs(120), found)
+                    .await
+                    .unwrap()
+                    .is_ok()
+            );
+        };
+        expect("could not be read").await;
+        drop(hang);
+        expect("panicked").await;
+    }
 }

@@ -9,8 +9,8 @@ use corelog_engine::ids::{BrokerId, PartitionId};
 use corelog_engine::metadata::{Broker, FeatureLevel, Image, MetadataRecord};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::channel::reply;
-use corelog_runtime::clock;
-use tokio::time::{Instant, sleep, timeout};
+use corelog_runtime::clock::{self, Stopwatch};
+use tokio::time::{sleep, timeout};
 
 use super::Support;
 use crate::mesh::ToCore;
@@ -36,7 +36,7 @@ impl Support {
         if limit.is_zero() || level < FeatureLevel::OPERATIONS || !self.has_running_peer() {
             return;
         }
-        let started_at = Instant::now();
+        let started_at = Stopwatch::start();
         let steps = async {
             let announced = timeout(CONTROLLER_TIMEOUT, self.announce_stop()).await;
             announced.map_err(|_| "no controller responds")?;
@@ -46,7 +46,7 @@ impl Support {
             self.wait_for_successors().await
         };
         let result = timeout(limit, steps).await;
-        let elapsed_ms = started_at.elapsed().as_millis();
+        let elapsed_ms = started_at.elapsed_ms();
         let broker = self.options.start.broker;
         let partitions = self
             .control
@@ -87,7 +87,7 @@ impl Support {
     async fn wait_for_successors(&self) -> Result<(), &'static str> {
         let broker = self.options.start.broker;
         let (mut fewest, mut progress_at, mut controller_at) =
-            (usize::MAX, Instant::now(), Instant::now());
+            (usize::MAX, Stopwatch::start(), Stopwatch::start());
         let mut led = self
             .control
             .read(|image| Vec::from_iter(image.partitions().map(|(id, _)| id)));
@@ -102,10 +102,10 @@ impl Support {
                 break;
             }
             if remaining < fewest {
-                (fewest, progress_at) = (remaining, Instant::now());
+                (fewest, progress_at) = (remaining, Stopwatch::start());
             }
             if has_controller {
-                controller_at = Instant::now();
+                controller_at = Stopwatch::start();
             }
             if controller_at.elapsed() >= CONTROLLER_TIMEOUT {
                 return Err("no controller responds");

@@ -22,7 +22,8 @@ pub(super) fn drain(arguments: &BrokerArguments, output: &Output) -> Result<(), 
     loop {
         let status = status(&brokers)?;
         let broker = status.brokers.iter().find(|broker| broker.id == id);
-        let leaders = broker.map_or(0, |broker| broker.leader_count);
+        // The count is unknown only without a controller, and the wait then continues.
+        let leaders = broker.and_then(|broker| broker.leader_count).unwrap_or(0);
         if leaders == 0 && status.controller_id.is_some_and(|other| other != id) {
             return output.result(&status, |_| {
                 format!("broker {id} is drained; undo with `corelog cluster undrain {id}`")

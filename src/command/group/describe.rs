@@ -28,7 +28,8 @@ struct GroupDescription {
     state: String,
     members: Vec<MemberDescription>,
     positions: Vec<PartitionPosition>,
-    lag_records: i64,
+    /// `None` if the lag of a partition is unknown.
+    lag_records: Option<i64>,
     #[serde(flatten)]
     details: GroupDetails,
 }
@@ -49,7 +50,7 @@ impl GroupDetails {
     fn new(group: &Group<'_>) -> Self {
         Self {
             kind: group.group_type.clone(),
-            lag_bytes: Some(group.lag_bytes),
+            lag_bytes: group.lag_bytes,
             lag_ms: group.lag_ms,
             net_records_per_s: group.net_records_per_s,
             catch_up_ms: group.catch_up_ms,
@@ -151,7 +152,7 @@ pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(),
         members,
         lag_records: positions
             .values()
-            .filter_map(|position| position.lag_records)
+            .map(|position| position.lag_records)
             .sum(),
         positions: positions.into_values().collect(),
         details: detailed
@@ -214,16 +215,20 @@ fn format_lag(description: &GroupDescription) -> String {
     if description.positions.is_empty() {
         return "no committed offsets".to_owned();
     }
-    if description
-        .positions
-        .iter()
-        .all(|position| position.lag_records.is_none())
-    {
-        return "lag unknown (the partitions are unavailable)".to_owned();
-    }
+    let Some(records) = description.lag_records else {
+        let positions = &description.positions;
+        let unknown = positions
+            .iter()
+            .filter(|position| position.lag_records.is_none());
+        return format!(
+            "lag unknown ({} of {} partitions unavailable)",
+            unknown.count(),
+            positions.len()
+        );
+    };
     let details = &description.details;
-    let mut text = pluralize(description.lag_records as u64, "record", "records") + " behind";
-    if description.lag_records > 0 {
+    let mut text = pluralize(records as u64, "record", "records") + " behind";
+    if records > 0 {
         text.extend(
             details
                 .lag_bytes
@@ -245,13 +250,6 @@ fn format_lag(description: &GroupDescription) -> String {
                     _ => "; not catching up".to_owned(),
                 }),
         );
-    }
-    if description
-        .positions
-        .iter()
-        .any(|position| position.lag_records.is_none())
-    {
-        text += " (some partitions are unavailable)";
     }
     text
 }

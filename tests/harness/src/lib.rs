@@ -16,5 +16,6 @@ pub mod object_store;
 pub mod package_index;
 pub mod power_cut;
 pub mod scratch;
+pub mod threads;
 pub mod wait;
 pub mod zones;

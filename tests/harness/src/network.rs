@@ -164,6 +164,14 @@ impl Network {
         Ok(())
     }
 
+    /// Drops new connections from host `from` to `port` of host `to`. Established ones are unaffected.
+    ///
+    /// # Errors
+    /// See [`Network::block`].
+    pub fn block_new_connections(&self, from: usize, to: usize, port: u16) -> io::Result<()> {
+        self.drop_packets(from, to, &format!("tcp dport {port} tcp flags syn"))
+    }
+
     fn drop_packets(&self, from: usize, to: usize, selector: &str) -> io::Result<()> {
         let sender = self.hosts[from].address;
         let rule = format!("add rule inet corelog inbound ip saddr {sender} {selector} drop\n");

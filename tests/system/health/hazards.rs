@@ -2,11 +2,14 @@
 
 use std::fs;
 
+use corelog_harness::broker::{Broker, Options};
 use corelog_harness::certificates::Authority;
+use corelog_harness::message_api;
+use corelog_harness::network::Network;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::zones::{BrokerSpec, TestCluster};
 
-use super::{get, wait_for_health, wait_for_metric};
+use super::{TOPIC, get, read_log, start, wait_for_health, wait_for_metric};
 
 #[test]
 fn unusable_files_and_rejected_certificates_degrade_a_working_cluster() {
@@ -80,4 +83,124 @@ fn unusable_files_and_rejected_certificates_degrade_a_working_cluster() {
     install("c", &authority);
     fs::write(zones.secret_file().unwrap(), secret).unwrap();
     wait_for_health(observer, 0, "healthy");
+}
+
+/// Starts a standalone broker with a configuration file.
+fn start_standalone(config: &std::path::Path) -> Broker {
+    Broker::start(Options {
+        cores: 1,
+        is_cluster_member: true,
+        arguments: vec![format!("--config={}", config.display())],
+        ..Options::default()
+    })
+    .unwrap()
+}
+
+#[test]
+fn each_setting_that_would_fail_a_start_is_reported() {
+    let scratch = Scratch::new("hazards").unwrap();
+    let oauth = "oauth_issuer = 'i'\noauth_audience = 'a'\noauth_jwks";
+    let cases = [
+        ("broker_id = 7", "broker_id is now 7"),
+        (
+            "calibration_file = '/absent/calibration'",
+            "/absent/calibration",
+        ),
+        (
+            "initial_operator_password_file = '/absent'",
+            "invalid initial_operator_password_file",
+        ),
+        (&format!("{oauth} = '/absent'"), "failed to load oauth_jwks"),
+        (
+            &format!("{oauth} = 'https://localhost'\noauth_jwks_ca_file = '/absent'"),
+            "failed to load oauth_jwks",
+        ),
+    ];
+    // One broker for each case, so that their checks run at the same time.
+    let config = |index: usize| scratch.path().join(index.to_string());
+    let brokers = Vec::from_iter(cases.iter().enumerate().map(|(index, (text, _))| {
+        fs::write(config(index), "").unwrap();
+        let broker = start_standalone(&config(index));
+        fs::write(config(index), text).unwrap();
+        broker
+    }));
+    for (broker, (_, problem)) in brokers.iter().zip(cases) {
+        wait_for_health(broker, 3, problem);
+    }
+
+    // The store is checked in every round only after a failure.
+    fs::write(
+        config(0),
+        "object_store_url = 's3://bucket'\nobject_store_options_file = '/absent'",
+    )
+    .unwrap();
+    fs::write(config(1), "").unwrap();
+    fs::write(brokers[1].data_directory().join("corelog.identity"), "x").unwrap();
+    wait_for_health(&brokers[0], 3, "failed to configure the object store");
+    wait_for_health(&brokers[1], 3, "identity");
+}
+
+#[test]
+fn deleted_log_file_is_reported_until_it_is_restored_or_obsolete() {
+    let broker = Broker::start(Options::default()).unwrap();
+    let mut http = broker.http().unwrap();
+    message_api::create_topic(&mut http, TOPIC, 1).unwrap();
+    message_api::publish(&mut http, TOPIC, &[("key", "value")]).unwrap();
+    let [segment] = &broker.segments().unwrap()[..] else {
+        panic!("expected one segment");
+    };
+    let state = segment.with_file_name("state");
+    let expect_missing = |path: &std::path::Path| {
+        let file = path.strip_prefix(broker.data_directory()).unwrap();
+        wait_for_health(&broker, 3, &format!("start needs: {}", file.display()));
+    };
+    let moved = broker.data_directory().join("moved");
+    fs::rename(&state, &moved).unwrap();
+    fs::remove_file(segment).unwrap();
+    expect_missing(&state);
+    fs::rename(&moved, &state).unwrap();
+    expect_missing(segment);
+    broker
+        .http()
+        .unwrap()
+        .request("DELETE", "/v1/topics/orders", b"")
+        .unwrap();
+    wait_for_health(&broker, 0, "healthy");
+    assert!(read_log(&broker).contains("a file was deleted"));
+}
+
+#[test]
+#[ignore = "requires root"]
+fn core_port_that_admits_no_new_connections_is_reported() {
+    let network = Network::new(3).unwrap();
+    let (zones, _) = start(|index, spec| {
+        spec.host = Some(network.hosts()[index].clone());
+        spec.cores = 2;
+    });
+    let port = zones.control_ports[2] + 2;
+    network.block_new_connections(1, 2, port).unwrap();
+    let problem = format!("broker 2 cannot reconnect to broker 3: port {port} of core 1");
+    wait_for_health(&zones.brokers[0], 3, &problem);
+    network.heal().unwrap();
+    wait_for_health(&zones.brokers[0], 0, "healthy");
+}
+
+#[test]
+fn settings_that_differ_between_brokers_degrade_the_cluster() {
+    let mut specs = ["a", "b", "c"].map(BrokerSpec::in_zone);
+    let flag = "--peer-round-trip-ms";
+    specs[2].arguments.extend([flag, "5"].map(String::from));
+    let mut zones = TestCluster::start_brokers(specs.into()).unwrap();
+    for observer in &zones.brokers {
+        wait_for_health(
+            observer,
+            3,
+            "broker 3 differs from brokers [1, 2] in peer_round_trip_ms",
+        );
+    }
+    wait_for_metric(&zones.brokers[0], "corelog_cluster_restart_hazards", 1);
+    zones.brokers[2].kill9().unwrap();
+    zones.brokers[2].set_argument(flag, "0");
+    zones.brokers[2].restart().unwrap();
+    wait_for_health(&zones.brokers[0], 0, "healthy");
 }

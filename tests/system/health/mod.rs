@@ -170,10 +170,46 @@ fn usage_is_unknown_without_a_quorum() {
                 .is_some_and(|known| known.keys().eq(["partitions"]))
         },
     );
+    wait::for_state(
+        || cli(&[&zones.brokers[0]], "cluster status").1,
+        |status| status["brokers"][1].get("leader_count") == Some(&Value::Null),
+    );
     zones.start_stopped().unwrap();
     wait::for_state(
         || usage(&zones.brokers[0]),
         |usage| usage["ingress_messages_per_s"]["used"] == 0,
+    );
+}
+
+#[test]
+fn group_lag_is_unknown_while_a_partition_is_unavailable() {
+    let mut zones = TestCluster::start().unwrap();
+    // With two replicas, the surviving one has a high watermark that no leader confirms.
+    zones.create_topic_with_replicas(TOPIC, 3, 2).unwrap();
+    let commit = json!({ "topic": TOPIC, "offsets": [{ "partition": 0, "offset": 0 }] });
+    let has_series = |broker: &Broker| {
+        get(broker, "/metrics")
+            .1
+            .contains("corelog_group_lag_records{")
+    };
+    let coordinator = wait::for_value("the lag is reported", || {
+        zones.brokers[0]
+            .http()
+            .ok()?
+            .post("/v1/groups/g/offsets:commit", &commit)
+            .ok()?;
+        zones.brokers.iter().position(has_series)
+    });
+    zones.brokers[(coordinator + 1) % 3].kill9().unwrap();
+    let survivor = &zones.brokers[coordinator];
+    wait::until("the series is gone", || !has_series(survivor));
+    wait::for_state(
+        || cli(&[survivor], "group describe g").1,
+        |group| {
+            ["lag_records", "lag_bytes"]
+                .iter()
+                .all(|total| group.get(total) == Some(&Value::Null))
+        },
     );
 }
 
@@ -320,7 +356,7 @@ fn running_follower_that_cannot_replicate_is_out_of_sync() {
     baseline.assert_alerts(
         &zones.brokers,
         &["PartitionsUnderReplicated"],
-        &["PartitionsLeaderless"],
+        &["PartitionsLeaderless", "RestartWouldFail"],
     );
     network.heal().unwrap();
     wait_for_in_sync(&zones.brokers[other], &[0, 1, 2]);

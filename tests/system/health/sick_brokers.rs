@@ -1,11 +1,14 @@
-//! Brokers that keep running with a hung disk or a lossy network. The fault matrix covers stalls.
+//! Brokers that keep running with a hung or slow disk, a stalled core or a lossy network. The fault matrix stalls a whole process.
+
+use std::thread;
+use std::time::Duration;
 
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::loop_disk::LoopDisk;
 use corelog_harness::network::Network;
-use corelog_harness::wait;
 use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{BrokerSpec, TestCluster, metadata};
+use corelog_harness::{threads, wait};
 
 use super::{TOPIC, cli, get, wait_for_metric, wait_until_healthy};
 use crate::is_long;
@@ -39,7 +42,6 @@ fn wait_for_problem(broker: &Broker, path: &str, status: u16, problem: &str) {
 fn wait_for_demotion(zones: &TestCluster, cause: &str) {
     let problem = format!("broker 1 is demoted: {cause}");
     wait_for_problem(&zones.brokers[1], "/v1/cluster/health", 200, &problem);
-    wait_for_problem(&zones.brokers[0], "/health/ready", 503, &problem);
     wait_for_metric(&zones.brokers[0], "corelog_broker_sick", 1);
     wait::until("the other brokers lead", || {
         metadata(&zones.addresses()[1..]).is_some_and(|cluster| {
@@ -59,6 +61,8 @@ fn other_zones_take_over_from_a_controller_with_a_hung_disk() {
 
     let freeze = disk.freeze().unwrap();
     wait_for_demotion(&zones, "its disk does not complete writes");
+    let problem = "broker 1 is demoted: its disk does not complete writes";
+    wait_for_problem(&zones.brokers[0], "/health/ready", 503, problem);
     wait::until("the broker withholds its stale metadata", || {
         metadata(&zones.addresses()[..1]).is_none()
     });
@@ -121,4 +125,54 @@ fn broker_that_loses_packets_is_demoted() {
     network.heal().unwrap();
     load.check();
     wait_until_healthy(&zones);
+}
+
+/// Repeats `fault` until broker 1 is demoted but ready, and then waits for its recovery.
+fn check_slow_broker(zones: &TestCluster, load: Load, cause: &str, fault: impl Fn()) {
+    thread::scope(|scope| {
+        let checks = scope.spawn(|| {
+            wait_for_demotion(zones, cause);
+            wait::until("the demoted broker is ready", || {
+                zones.brokers[0].is_ready()
+            });
+            load.wait_for_progress();
+        });
+        while !checks.is_finished() {
+            fault();
+        }
+    });
+    load.check();
+    wait_until_healthy(zones);
+}
+
+#[test]
+#[ignore = "requires root, loop devices"]
+fn broker_with_a_slow_disk_is_demoted_and_stays_ready() {
+    if !is_long() {
+        return;
+    }
+    let disk = LoopDisk::mount().unwrap();
+    let mut specs = ["a", "b", "c"].map(BrokerSpec::in_zone);
+    specs[0].data_directory = Some(disk.path().join("data"));
+    let (zones, load) = start(specs);
+    check_slow_broker(&zones, load, "its disk has been slow", || {
+        let _freeze = disk.freeze().unwrap();
+        thread::sleep(Duration::from_millis(800));
+    });
+}
+
+#[test]
+#[ignore = "requires root"]
+fn broker_with_one_stalled_core_is_demoted_and_stays_ready() {
+    if !is_long() {
+        return;
+    }
+    let mut specs = ["a", "b", "c"].map(BrokerSpec::in_zone);
+    specs[0].cores = 2;
+    let (zones, load) = start(specs);
+    let process_id = zones.brokers[0].process_id().unwrap();
+    check_slow_broker(&zones, load, "its cores have been stalling", || {
+        threads::stall(process_id, "core-1", Duration::from_millis(700)).unwrap();
+        thread::sleep(Duration::from_millis(100));
+    });
 }

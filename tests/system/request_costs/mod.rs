@@ -166,7 +166,7 @@ impl Fixture {
     pub fn start_cluster(setup: Setup) -> Self {
         let directory = Scratch::new("corelog-costs").unwrap();
         let path = directory.path().join("counters");
-        let mut secured = setup.flag("--memory-bytes-per-core", BUDGET_BYTES).start();
+        let mut secured = Self::start_brokers(setup);
         let broker = &mut secured.cluster.brokers[0];
         broker.stop().unwrap();
         broker.set_argument("--cost-file", path.to_str().unwrap());
@@ -181,7 +181,7 @@ impl Fixture {
         let directory = Scratch::new("corelog-costs").unwrap();
         let paths =
             ["counters", "counters-2", "counters-3"].map(|name| directory.path().join(name));
-        let mut secured = setup.flag("--memory-bytes-per-core", BUDGET_BYTES).start();
+        let mut secured = Self::start_brokers(setup);
         for (index, path) in paths.iter().enumerate() {
             let broker = &mut secured.cluster.brokers[index];
             broker.stop().unwrap();
@@ -198,6 +198,14 @@ impl Fixture {
             counters: paths.map(|path| open(path).unwrap()).into(),
             ..Self::populate(secured, directory)
         }
+    }
+
+    /// After a handover, the coordinators would return to a restarted broker in the middle of a test.
+    fn start_brokers(setup: Setup) -> Secured {
+        setup
+            .flag("--memory-bytes-per-core", BUDGET_BYTES)
+            .flag("--shutdown-handover-ms", "0")
+            .start()
     }
 
     fn populate(secured: Secured, directory: Scratch) -> Self {

@@ -184,7 +184,7 @@ fn recovery_can_be_repeated_after_a_power_cut() {
     let survivor = &mut zones.brokers[0];
     survivor.kill9().unwrap();
     let directory = survivor.data_directory();
-    let is_long = std::env::var_os("CORELOG_LONG").is_some();
+    let is_long = crate::is_long();
     for syncs in (1..).step_by(if is_long { 1 } else { 7 }) {
         // Each round covers the directory with a copy of it.
         let options = power_cut::Options {

@@ -1,12 +1,17 @@
 //! Controlled shutdown and `cluster drain`.
 
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use corelog_client::core::{ConsumerSettings, ProducerSettings, StartAt};
+use corelog_client::tokio::{Client, Consumer, Producer};
+use corelog_client::transport::ClientSettings;
 use corelog_harness::broker::{Broker, binary};
-use corelog_harness::wait;
 use corelog_harness::zones::load::{Load, batch};
 use corelog_harness::zones::{TestCluster, leader};
+use corelog_harness::{http, wait};
+use corelog_steps::native_client::{publish_to, results, sorted};
 use corelog_wire::{ErrorCode, PartitionProduceData, ProduceRequest, TopicProduceData};
 use serde_json::json;
 
@@ -60,7 +65,14 @@ fn stopping_controller_hands_over_everything_and_gets_its_leaders_back() {
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
     load.wait_for_progress();
     let index = zones.controller_index().unwrap();
+    let mut idle = zones.brokers[index].kafka().unwrap();
+    idle.init_producer().unwrap();
     assert!(zones.brokers[index].stop().unwrap().success());
+    // A client that does not read from an idle connection must not lose a request to it.
+    let idle = idle.into_socket().unwrap();
+    wait::until("the connection is reset", || {
+        idle.take_error().unwrap().is_some()
+    });
     let log = zones.brokers[index].log_tail();
     assert!(log.contains("handover complete"), "{log}");
     load.wait_for_progress();
@@ -137,4 +149,99 @@ fn broker_without_a_quorum_stops() {
     assert!(zones.brokers[0].stop().unwrap().success());
     let log = zones.brokers[0].log_tail();
     assert!(log.contains("handover abandoned: no controller"), "{log}");
+}
+
+/// The number of messages in one request.
+const STEP: u32 = 14;
+
+/// Calls `publish` with consecutive ranges of numbers until `is_done`, and checks that the topic has each once and in order.
+fn publish_and_check(
+    address: &str,
+    topic: &str,
+    is_done: &AtomicBool,
+    mut publish: impl AsyncFnMut(&Producer, std::ops::Range<u32>),
+) {
+    crate::runtimes::on_tokio(async {
+        let connect = async || {
+            Client::connect(address, ClientSettings::default())
+                .await
+                .unwrap()
+        };
+        let producer = Producer::start(connect().await, ProducerSettings::default());
+        let mut count = 0;
+        while !is_done.load(Ordering::Relaxed) {
+            publish(&producer, count..count + STEP).await;
+            count += STEP;
+        }
+        let mut consumer = Consumer::new(connect().await, ConsumerSettings::default());
+        consumer
+            .assign_topic(topic, StartAt::Earliest)
+            .await
+            .unwrap();
+        let stored = results(&mut consumer, count as usize).await;
+        assert!(
+            stored.values().all(|numbers| numbers.is_sorted()),
+            "{topic}"
+        );
+        assert_eq!(sorted(stored), Vec::from_iter(0..count), "{topic}");
+    });
+}
+
+/// Publishes the numbers with seven keys, in a transaction if it has an id.
+fn post(http: &mut http::Connection, topic: &str, id: Option<u32>, numbers: std::ops::Range<u32>) {
+    let message = |number: u32| json!({ "message_key": (number % 7).to_string(), "payload": number.to_string() });
+    let mut messages = Vec::from_iter(numbers.map(message));
+    let mut path = format!("/v1/topics/{topic}/messages:publish");
+    if let Some(id) = id {
+        path = format!("/v1/transactions/worker-{id}");
+        messages
+            .iter_mut()
+            .for_each(|message| message["topic"] = topic.into());
+    }
+    let body = json!({ "messages": messages }).to_string();
+    let outcome = http
+        .request("POST", &path, body.as_bytes())
+        .unwrap()
+        .json()
+        .unwrap();
+    assert!(
+        outcome["outcome"] == "committed" || outcome["failed"] == 0,
+        "{outcome}"
+    );
+}
+
+#[test]
+fn drain_and_stop_fail_repeat_and_reorder_no_message() {
+    let mut zones = TestCluster::start().unwrap();
+    for topic in ["native", "http", "atomic"] {
+        zones.create_topic(topic, 3).unwrap();
+    }
+    let (address, is_done) = (&zones.brokers[0].kafka_address(), &AtomicBool::new(false));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            publish_and_check(address, "native", is_done, async |producer, numbers| {
+                publish_to("native", producer, numbers).await
+            })
+        });
+        for topic in ["http", "atomic"] {
+            let mut http = zones.brokers[0].http().unwrap();
+            scope.spawn(move || {
+                publish_and_check(address, topic, is_done, async |_, numbers| {
+                    // Several ids involve the coordinators of all brokers.
+                    let id = (topic == "atomic").then_some(numbers.start / STEP % 8);
+                    post(&mut http, topic, id, numbers)
+                })
+            });
+        }
+        let operations = scope.spawn(|| {
+            for index in 0..3 {
+                cluster_command(&zones, "drain", index);
+                cluster_command(&zones, "undrain", index);
+            }
+            assert!(zones.brokers[1].stop().unwrap().success());
+        });
+        let result = operations.join();
+        is_done.store(true, Ordering::Relaxed);
+        result.unwrap();
+    });
 }

@@ -12,6 +12,8 @@ fn start(zones: &[&'static str]) -> TestCluster {
     let specs = zones.iter().copied().map(BrokerSpec::in_zone);
     let cluster = TestCluster::start_brokers(specs.collect()).unwrap();
     cluster.wait_fully_replicated().unwrap();
+    // An overloaded machine can starve one broker. It would then take no vote until its demotion ends.
+    run(&cluster, "config set demote_sick_brokers=false");
     cluster
 }
 

@@ -258,7 +258,8 @@ impl Cluster {
                 .content
             {
                 let mut brokers = status.brokers.iter();
-                has_handed_over.set(brokers.any(|own| own.id == broker && own.leader_count == 0));
+                has_handed_over
+                    .set(brokers.any(|own| own.id == broker && own.leader_count == Some(0)));
             }
             Ok(self
                 .local

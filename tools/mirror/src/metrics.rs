@@ -33,6 +33,8 @@ struct Lag {
     records: i64,
     bytes: i64,
     seconds: i64,
+    /// Whether the leader of a partition has not responded.
+    is_partial: bool,
 }
 
 #[derive(Debug, Default)]
@@ -184,6 +186,7 @@ impl Metrics {
                     seen.push_back(Observation { offset, seen_at });
                 }
                 seen.retain(|observation| Some(observation.offset) > status.target_offset);
+                lag.is_partial |= status.records.is_none();
                 lag.records += status.records.unwrap_or(0);
                 lag.bytes += status.bytes.unwrap_or(0);
                 lag.seconds = lag.seconds.max(seen.front().map_or(0, |observation| {
@@ -210,9 +213,22 @@ impl Metrics {
         }
         for (name, lag) in lags {
             let labels = [("topic", name.to_owned())];
-            self.lag_records.get_or_create(&labels).set(lag.records);
-            self.lag_bytes.get_or_create(&labels).set(lag.bytes);
-            self.lag_seconds.get_or_create(&labels).set(lag.seconds);
+            for (gauge, value, is_known) in [
+                (&self.lag_records, lag.records, !lag.is_partial),
+                (&self.lag_bytes, lag.bytes, !lag.is_partial),
+                // The alert on the age must also fire while a partition is unavailable.
+                (
+                    &self.lag_seconds,
+                    lag.seconds,
+                    !lag.is_partial || lag.seconds > 0,
+                ),
+            ] {
+                if is_known {
+                    gauge.get_or_create(&labels).set(value);
+                } else {
+                    gauge.remove(&labels);
+                }
+            }
             // An alert on an increase needs the initial zero.
             self.skipped.get_or_create(&labels).inc_by(0);
         }
@@ -236,5 +252,40 @@ mod tests {
             !names.is_empty() && names.iter().all(|name| reference.contains(name)),
             "{names:?}"
         );
+    }
+
+    #[test]
+    fn lag_is_omitted_while_a_partition_is_unavailable() {
+        use crate::cluster::{Partition, Role, Topic};
+
+        let metrics = super::Metrics::default();
+        let available = Partition {
+            leader: String::new(),
+            log: Default::default(),
+        };
+        for second in [Some(available.clone()), None] {
+            let topic = || Topic {
+                id: Default::default(),
+                role: Role::Primary,
+                settings: Default::default(),
+                slot_version: 0,
+                slot_map: Default::default(),
+                key_placement: 0,
+                partitions: vec![Some(available.clone()), second.clone()],
+            };
+            let (source, target) = (topic(), topic());
+            let pairs = [("t".into(), crate::Pair { source, target })].into();
+            metrics.observe(&crate::Plan { round: 0, pairs });
+            for gauge in [
+                &metrics.lag_records,
+                &metrics.lag_bytes,
+                &metrics.lag_seconds,
+            ] {
+                assert_eq!(
+                    gauge.get(&[("topic", "t".into())]).is_some(),
+                    second.is_some()
+                );
+            }
+        }
     }
 }

@@ -531,7 +531,6 @@ impl PartitionQueue {
         self.earliest_deadline_ms
     }
 
-    /// The index of the first batch that awaits a retry.
     /// Ends the backoff once the metadata confirms a hint, because the new leader has not rejected anything.
     pub fn confirm_hint(&mut self, leader: impl FnOnce(i32) -> Option<i32>) {
         if self.hinted_leader.is_some() && self.hinted_leader == leader(self.partition) {
@@ -539,6 +538,7 @@ impl PartitionQueue {
         }
     }
 
+    /// The index of the first batch that awaits a retry.
     fn first_waiting(&self) -> Option<usize> {
         let waiting = |batch: &ClosedBatch| batch.state == BatchState::Waiting;
         self.in_flight.iter().position(waiting)

@@ -149,6 +149,23 @@ impl Log {
         self.store.has_found_segments
     }
 
+    /// The files whose absence would fail the next recovery, in order. A file is listed only after it has been created, and no
+    /// longer once its removal can start. A log that is not ready lists none.
+    pub fn required_files(&self) -> impl Iterator<Item = LogFile> {
+        let Store {
+            status, segments, ..
+        } = &self.store;
+        let is_stable = status.is_ready() && status.is_initialized() && self.removal.is_none();
+        let bases = segments.iter().map(|segment| segment.base());
+        let created = bases.filter(|base| {
+            segments
+                .appender(*base)
+                .is_none_or(SegmentAppender::is_created)
+        });
+        let files = core::iter::once(LogFile::State).chain(created.map(LogFile::Segment));
+        is_stable.then_some(files).into_iter().flatten()
+    }
+
     /// The partition.
     pub fn partition(&self) -> PartitionId {
         self.store.io.partition()

@@ -84,7 +84,11 @@ pub fn crash_at_every_step(
             let mut done = 0;
             while done < steps && !harness.disk.pending.is_empty() {
                 let index = rng.below(harness.disk.pending.len() as u64) as usize;
+                let required = Vec::from_iter(harness.log.required_files());
                 harness.complete(index);
+                for file in required.into_iter().chain(harness.log.required_files()) {
+                    assert!(harness.disk.file(file).is_some(), "{file:?} is missing");
+                }
                 done += 1;
             }
             let reported = std::mem::take(&mut harness.progress);

@@ -165,6 +165,8 @@ impl Image {
                 _ => self.change_topic(*topic, *expected, settings, added),
             },
             MetadataRecord::RebalanceChanged { from, to } => Ok(self.change_rebalance(*from, *to)),
+            MetadataRecord::PartitionPinned(id) => Ok(self.pin_partition(*id)),
+            MetadataRecord::PartitionsUnpinned => Ok(self.unpin_partitions()),
             MetadataRecord::ReplicationRequested { topic, factor } => {
                 Ok(self.request_replication(*topic, *factor))
             }
@@ -282,6 +284,7 @@ impl Image {
         let id = registered.broker;
         registered.feature_levels.check(id, self.feature_level)?;
         let full = self.brokers.len() >= BROKERS_MAX;
+        let zones = self.zone_count();
         if let Some(partition) = self.find_zone_conflict(&registered.zone, id) {
             return Err(ApplyError::ZoneConflict(id, partition));
         }
@@ -316,11 +319,10 @@ impl Image {
                     leader_count: 0,
                     replicas_per_core: alloc::vec![0; usize::from(registered.cores)],
                 };
-                let zones = self.zone_count();
                 self.brokers.insert(id, broker);
-                self.follow_new_zone(zones);
             }
         }
+        self.follow_new_zone(zones);
         Ok(Applied::Broker(id))
     }
 
@@ -477,6 +479,7 @@ impl Image {
                 .map_err(ApplyError::Tenant)?;
         }
         let topic = Topic {
+            former_default_retention_ms: None,
             id,
             tenant: created.tenant.clone(),
             name: created.name.clone(),
@@ -552,6 +555,7 @@ impl Image {
         let topic = self.topics.remove(&id);
         let topic = topic.ok_or(ApplyError::UnknownTopic(id))?;
         self.replication_targets.remove(&id);
+        self.early_topics.remove(&id);
         if topic
             .partitions
             .iter()
@@ -763,6 +767,7 @@ impl Image {
                 loss_epoch: None,
                 replicas: assignment.replicas.iter().map(Replica::voter).collect(),
                 former_cores: Box::default(),
+                pinned: false,
                 remote: None,
             }
         };

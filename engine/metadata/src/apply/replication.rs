@@ -2,19 +2,39 @@
 
 use alloc::vec::Vec;
 
-use corelog_base::ids::TopicId;
+use corelog_base::ids::{PartitionId, TopicId};
 
 use super::Applied;
 use crate::image::{Image, RebalanceState};
-use crate::{ClusterSetting, FeatureLevel, REPLICAS_MAX, Setting};
+use crate::{FeatureLevel, REPLICAS_MAX};
 
-/// Topics follow new zones up to the default replication factor.
-const FOLLOWED_ZONES_MAX: usize = 3;
+/// The fewest replicas that tolerate the loss of one. With two, a publish needs both.
+const FAULT_TOLERANT_REPLICAS: usize = 3;
 
 impl Image {
     pub(super) fn change_rebalance(&mut self, from: RebalanceState, to: RebalanceState) -> Applied {
         if self.rebalance == from {
             self.rebalance = to;
+        }
+        Applied::Nothing
+    }
+
+    pub(super) fn pin_partition(&mut self, id: PartitionId) -> Applied {
+        if let Some(topic) = self.topics.get_mut(&id.topic)
+            && let Some(partition) = topic.partitions.get_mut(id.partition.0 as usize)
+        {
+            partition.pinned = true;
+        }
+        Applied::Nothing
+    }
+
+    pub(super) fn unpin_partitions(&mut self) -> Applied {
+        for partition in self
+            .topics
+            .values_mut()
+            .flat_map(|topic| &mut topic.partitions)
+        {
+            partition.pinned = false;
         }
         Applied::Nothing
     }
@@ -35,28 +55,31 @@ impl Image {
         Applied::Nothing
     }
 
-    /// Requests a replica in a new zone for the topics that span all `previous` zones, because they could not have had more.
+    pub(crate) fn mark_early_topics(&mut self) {
+        let early = self
+            .topics()
+            .filter(|topic| !topic.internal && topic.min_replication_factor() == 1);
+        self.early_topics = early.map(|topic| topic.id).collect();
+    }
+
+    /// Requests three replicas, once a third zone joins, for the topics that could not have had more than they have.
+    /// A second zone adds none, because that would make the topics less available.
     pub(super) fn follow_new_zone(&mut self, previous: usize) {
         let zones = self.zone_count();
-        let default = self
-            .config()
-            .get::<usize>(ClusterSetting::DefaultReplicationFactor);
-        let zones_max = default
-            .filter(|factor| *factor > 0)
-            .unwrap_or(FOLLOWED_ZONES_MAX)
-            .min(FOLLOWED_ZONES_MAX);
-        if self.feature_level < FeatureLevel::OPERATIONS || zones <= previous || zones > zones_max {
+        if self.feature_level < FeatureLevel::OPERATIONS || zones <= previous {
+            return;
+        }
+        if previous == 1 {
+            self.mark_early_topics();
+        }
+        if zones != FAULT_TOLERANT_REPLICAS {
             return;
         }
         let limited = self.topics().filter(|topic| {
-            let settings = &topic.settings;
-            let wants_one_disk = settings.explicit.contains(Setting::Durability)
-                && settings.durability.min_replicas() == 1;
-            let requested = self.replication_targets.get(&topic.id);
-            let factor = requested.map_or(topic.min_replication_factor(), |factor| {
-                usize::from(*factor)
-            });
-            !topic.internal && !wants_one_disk && factor == previous
+            let requested = self.replication_target(topic.id);
+            let factor = requested.map_or(topic.min_replication_factor(), usize::from);
+            let is_early = factor == 1 && self.early_topics.contains(&topic.id);
+            (factor == previous || is_early) && self.expects_replicas(topic, zones)
         });
         let targets = Vec::from_iter(limited.map(|topic| (topic.id, zones as u8)));
         self.replication_targets.extend(targets);

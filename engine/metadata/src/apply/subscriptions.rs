@@ -38,6 +38,7 @@ impl Image {
         }
         self.check_assignments(id, &created.partitions, 0)?;
         let topic = Topic {
+            former_default_retention_ms: None,
             id,
             tenant: source.tenant.clone(),
             name,

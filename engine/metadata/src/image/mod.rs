@@ -76,6 +76,9 @@ pub struct Image {
     pub(crate) rebalance: RebalanceState,
     #[cbor(n(11), skip_if = "BTreeMap::is_empty")]
     pub(crate) replication_targets: BTreeMap<TopicId, u8>,
+    /// The topics that had one replica when the second zone joined, or may have had.
+    #[cbor(n(12), skip_if = "BTreeSet::is_empty")]
+    pub(crate) early_topics: BTreeSet<TopicId>,
 }
 
 /// The latest epoch of each producer of one tenant whose epoch was bumped.
@@ -207,6 +210,9 @@ pub struct Topic {
     /// [`FeatureLevel::HARDENING`](crate::FeatureLevel::HARDENING). It orders the topic's descriptions in the object store.
     #[n(10)]
     pub revision: Option<u64>,
+    /// For a topic from before [`FeatureLevel::OPERATIONS`](crate::FeatureLevel::OPERATIONS), the default of `retention.ms` at that time.
+    #[n(11)]
+    pub former_default_retention_ms: Option<u64>,
 }
 
 /// A checksum of a topic's id, partition count and settings. Like an HTTP ETag, it makes a change
@@ -255,6 +261,9 @@ pub struct Partition {
     /// The remote tier, once the partition has been tiered.
     #[n(7)]
     pub remote: Option<Box<RemoteLog>>,
+    /// Whether an operator has placed the replicas, so that automatic rebalancing leaves them.
+    #[cbor(n(8), skip_if = "encoding::is_false")]
+    pub pinned: bool,
 }
 
 /// The core on which a broker had a replica.

@@ -6,6 +6,7 @@ use corelog_base::ids::TopicId;
 use minicbor::{Decode, Encode};
 
 use super::{Image, Partition, Topic};
+use crate::{ClusterSetting, Setting};
 
 /// Whether the controller is moving replicas to even out the brokers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -38,6 +39,31 @@ impl Image {
     pub fn zone_count(&self) -> usize {
         let brokers = self.brokers.values().filter(|broker| !broker.draining);
         BTreeSet::from_iter(brokers.map(|broker| &broker.zone)).len()
+    }
+
+    /// The topics that have one replica because they predate the other zones. If those joined before feature level 13, this
+    /// includes every topic that had one replica at the upgrade.
+    pub fn unreplicated_topics(&self) -> impl Iterator<Item = &Topic> {
+        let has_other_zones = self.zone_count() > 1;
+        let early = self.early_topics.iter().filter_map(|id| self.topic(*id));
+        early.filter(move |topic| {
+            has_other_zones
+                && topic.min_replication_factor() == 1
+                && self.expects_replicas(topic, 2)
+        })
+    }
+
+    /// Whether the topic is a user's, and neither its durability nor the cluster's default asks for fewer than `count` replicas.
+    pub(crate) fn expects_replicas(&self, topic: &Topic, count: usize) -> bool {
+        let settings = &topic.settings;
+        let wants_one_disk = settings.explicit.contains(Setting::Durability)
+            && settings.durability.min_replicas() == 1;
+        let default = self
+            .config()
+            .get::<usize>(ClusterSetting::DefaultReplicationFactor);
+        !topic.internal
+            && !wants_one_disk
+            && default.is_none_or(|factor| factor == 0 || factor >= count)
     }
 
     /// The replication factor to which a topic is being raised.

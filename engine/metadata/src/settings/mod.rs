@@ -588,6 +588,27 @@ impl TopicSettings {
         list_items(policies.unwrap_or("delete")).any(|listed| listed == policy)
     }
 
+    /// The age at which a segment rolls, and by how much it may roll earlier, in milliseconds.
+    ///
+    /// Only whole segments expire, so the default `segment.ms` would keep the records of a slow partition for a week beyond a
+    /// shorter retention. Such a topic rolls after an eighth of its retention, with a jitter that spreads its partitions.
+    pub fn roll_and_jitter_ms(&self) -> (u64, u64) {
+        const AGE_MS_MIN: u64 = 60 * 60 * 1_000;
+        let is_default =
+            self.segment_ms == RETENTION_MS_DEFAULT && !self.explicit.contains(Setting::SegmentMs);
+        let retention_ms = self
+            .retention()
+            .ms
+            .filter(|ms| is_default && *ms < self.segment_ms);
+        match retention_ms.map(|ms| AGE_MS_MIN.max(ms / 8)) {
+            Some(age_ms) if age_ms < self.roll_ms() => (age_ms, age_ms / 4),
+            _ => (
+                self.roll_ms(),
+                self.integer(Setting::SegmentJitterMs) as u64,
+            ),
+        }
+    }
+
     /// The age in milliseconds at which a segment rolls, which `max.compaction.lag.ms` can lower.
     pub fn roll_ms(&self) -> u64 {
         let lag_ms = self

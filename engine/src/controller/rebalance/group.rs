@@ -20,7 +20,7 @@ use crate::ids::{BrokerId, PartitionId, TopicId};
 type Vector = [f64; 3];
 
 /// Deviations are relative to the mean share, but at least to these amounts, so that a nearly empty or idle cluster is even.
-const SCALE_MIN: Vector = [1.0, 64e6, 5e6];
+pub(super) const SCALE_MIN: Vector = [1.0, 64e6, 5e6];
 
 /// The replicas that a step examines, evenly spaced by size.
 const SAMPLES: usize = 32;

@@ -7,8 +7,10 @@
 //! 1. A move starts only in [`RebalanceState::Running`], and stays within its zone and pool.
 //! 2. A plan is based on reports of all live brokers, and is not made while a broker may be restarting.
 //! 3. An automatic rebalance starts only after a lasting imbalance, during which the brokers did not change.
+//! 4. No move of a pinned partition starts or is withdrawn. Only a rebalance that an operator starts removes the pins.
 
 mod group;
+mod imbalance_cache;
 mod planner;
 mod report;
 mod run;
@@ -18,18 +20,19 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
+pub(super) use self::imbalance_cache::ImbalanceCache;
 pub use self::planner::RebalancePlanner;
-use self::planner::{PartitionUsage, is_gone, participants};
+use self::planner::{PartitionUsage, Pins, is_gone, participants};
 pub use self::report::{RebalancePlan, RebalanceProgress, ReplicaMove, Usage, UsageChange};
 use self::run::Run;
-use super::Controller;
 use super::admin::not_controller;
 use super::decisions::Decisions;
 use super::view::View;
+use super::{AdminCommand, Controller};
 use crate::ids::BrokerId;
 use crate::invariants::Checker;
 use crate::load::{ClusterSizes, WINDOW_MS};
-use crate::metadata::{FeatureLevel, Image, MetadataRecord, RebalanceState};
+use crate::metadata::{Applied, FeatureLevel, Image, MetadataRecord, RebalanceState};
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::time::Monotonic;
 
@@ -47,7 +50,7 @@ const PROGRESS_INTERVAL_MS: u64 = 1_000;
 /// The interval between size reports grows by a millisecond per this many partitions.
 const PARTITIONS_PER_INTERVAL_MS: u64 = 5;
 
-/// The record that changes the state to `to`.
+/// The records with which an operator changes the state to `to`.
 pub(super) fn change_state(
     image: &Image,
     to: RebalanceState,
@@ -55,10 +58,25 @@ pub(super) fn change_state(
     let supported = image.require_feature_level(FeatureLevel::OPERATIONS);
     supported
         .map_err(|error| DetailedRejection::new(Rejection::InvalidRequest, error.to_string()))?;
-    Ok(vec![MetadataRecord::RebalanceChanged {
-        from: image.rebalance(),
-        to,
-    }])
+    let unpin = (to == RebalanceState::Running).then_some(MetadataRecord::PartitionsUnpinned);
+    let from = image.rebalance();
+    Ok(unpin
+        .into_iter()
+        .chain([MetadataRecord::RebalanceChanged { from, to }])
+        .collect())
+}
+
+/// The record that pins the partition whose replicas `command` places, unless it is pinned already.
+pub(super) fn missing_pin(image: &Image, command: &AdminCommand) -> Option<MetadataRecord> {
+    let (AdminCommand::MoveReplica { partition, .. }
+    | AdminCommand::AddReplica { partition, .. }
+    | AdminCommand::Reassign { partition, .. }) = command
+    else {
+        return None;
+    };
+    let is_missing =
+        image.feature_level() >= FeatureLevel::OPERATIONS && !image.partition(*partition)?.pinned;
+    is_missing.then_some(MetadataRecord::PartitionPinned(*partition))
 }
 
 /// A live broker without a report.
@@ -75,6 +93,7 @@ pub(super) struct Rebalancer {
     /// Whether they have been even, or have had a plan.
     has_settled: bool,
     uneven_since: Option<Monotonic>,
+    imbalance: ImbalanceCache,
     /// Whether the current rebalance has a plan for `brokers`.
     is_planned: bool,
     /// An unfinished plan. Outside a rebalance, it only decides whether one starts.
@@ -98,7 +117,12 @@ impl Rebalancer {
         self.next_pass
     }
 
+    pub(super) fn on_metadata(&mut self, applied: &Applied) {
+        self.imbalance.on_metadata(applied);
+    }
+
     pub(super) fn on_state_changed(&mut self, state: RebalanceState, now: Monotonic) {
+        self.imbalance.clear();
         self.planner = None;
         self.is_planned = false;
         self.uneven_since = None;
@@ -129,6 +153,7 @@ impl Rebalancer {
         let brokers = participants(view);
         if brokers != self.brokers {
             self.brokers = brokers;
+            self.imbalance.clear();
             self.has_settled = false;
             self.is_planned = false;
             self.uneven_since = None;
@@ -140,7 +165,7 @@ impl Rebalancer {
                     self.run.adopt(&usage, view);
                 }
                 self.run.clear_waiting();
-                self.planner = Some(RebalancePlanner::new(sizes, &usage, view));
+                self.planner = Some(RebalancePlanner::new(sizes, &usage, Pins::Keep, view));
                 self.is_planned = true;
                 self.has_settled = true;
             }
@@ -160,8 +185,12 @@ impl Rebalancer {
             self.uneven_since = None;
             return;
         }
-        let usage = PartitionUsage::new(sizes, view);
-        if !RebalancePlanner::new(sizes, &usage, view).finds_imbalance() {
+        let model =
+            || RebalancePlanner::new(sizes, &PartitionUsage::new(sizes, view), Pins::Keep, view);
+        if !self
+            .imbalance
+            .get_or_evaluate(sizes, view.image, || model().finds_imbalance())
+        {
             self.uneven_since = None;
             self.has_settled = true;
             return;
@@ -173,8 +202,7 @@ impl Rebalancer {
         };
         let since = *self.uneven_since.get_or_insert(view.now);
         if view.now.ms_since(since) >= view.settings.balance_after_ms.saturating_mul(factor) {
-            self.planner
-                .get_or_insert_with(|| RebalancePlanner::new(sizes, &usage, view));
+            self.planner.get_or_insert_with(model);
         }
     }
 
@@ -227,6 +255,7 @@ impl Rebalancer {
         if has_more {
             self.planner = Some(planner);
         } else {
+            self.imbalance.dismiss();
             self.uneven_since = None;
             self.has_settled = true;
         }
@@ -290,9 +319,14 @@ impl Controller {
             );
             return Err(DetailedRejection::new(Rejection::RequestTimedOut, detail));
         }
+        let pins = match self.image.rebalance() {
+            RebalanceState::Running => Pins::Keep,
+            RebalanceState::Idle | RebalanceState::Cancelled => Pins::Ignore,
+        };
         Ok(RebalancePlanner::new(
             sizes,
             &PartitionUsage::new(sizes, &view),
+            pins,
             &view,
         ))
     }

@@ -87,9 +87,18 @@ pub(super) fn participants(view: &View<'_>) -> BTreeSet<BrokerId> {
     brokers.filter(|id| view.accepts_replicas(*id)).collect()
 }
 
+/// Whether a plan leaves pinned partitions where they are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Pins {
+    #[default]
+    Keep,
+    Ignore,
+}
+
 /// A model of the cluster, which yields the moves that even it out. It borrows nothing, so it can run in portions or on another thread.
 #[derive(Debug, Default)]
 pub struct RebalancePlanner {
+    pins: Pins,
     groups: Vec<Group>,
     /// The groups before this one have no more moves.
     current: usize,
@@ -100,8 +109,16 @@ pub struct RebalancePlanner {
 
 impl RebalancePlanner {
     /// Moves in progress count as finished.
-    pub(super) fn new(sizes: &ClusterSizes, usage: &PartitionUsage, view: &View<'_>) -> Self {
-        let mut planner = Self::default();
+    pub(super) fn new(
+        sizes: &ClusterSizes,
+        usage: &PartitionUsage,
+        pins: Pins,
+        view: &View<'_>,
+    ) -> Self {
+        let mut planner = Self {
+            pins,
+            ..Self::default()
+        };
         for id in participants(view) {
             let rate = view
                 .image
@@ -123,7 +140,7 @@ impl RebalancePlanner {
         planner
     }
 
-    /// Adds a group for each zone and pool. An internal topic is spread by count alone, which `internal_topics` maintains.
+    /// Adds a group for each zone and pool. An internal topic is spread by count alone, so that all brokers share the coordinators.
     fn add_groups(
         &mut self,
         topics: &[&Topic],
@@ -164,7 +181,9 @@ impl RebalancePlanner {
             {
                 if let Some(member) = members.get_mut(&replica.broker) {
                     let is_leader = partition.leader == replica.broker;
-                    let may_move = replica.votes.established && !replica.marked_lost;
+                    let may_move = replica.votes.established
+                        && !replica.marked_lost
+                        && (self.pins == Pins::Ignore || !partition.pinned);
                     member.add(
                         Candidate {
                             partition: id,

@@ -266,7 +266,7 @@ fn start<'a>(
         .iter()
         .map(|replica| replica.broker)
         .chain([to]);
-    if brokers.clone().any(|broker| is_gone(broker, view)) {
+    if partition.pinned || brokers.clone().any(|broker| is_gone(broker, view)) {
         return Outcome::GivenUp;
     }
     if !view.is_settled(partition)
@@ -301,7 +301,11 @@ impl ActiveMove {
         let ReplicaMove {
             partition: id, to, ..
         } = self.planned;
-        let Some(partition) = view.image.partition(id) else {
+        let Some(partition) = view
+            .image
+            .partition(id)
+            .filter(|partition| !partition.pinned)
+        else {
             return Outcome::GivenUp;
         };
         let Some(replica) = partition.replica_on(to) else {

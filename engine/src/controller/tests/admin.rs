@@ -133,6 +133,24 @@ fn cordoned_broker_gets_no_replicas_or_leaders() {
 }
 
 #[test]
+fn decommission_is_accepted_while_a_replica_moves_to_the_only_destination() {
+    let mut world = World::new(&["a", "b", "c", "c"]);
+    let partition = world.create_topic("orders", &[&[1, 2, 3]])[0];
+    world.run(100);
+    let (from, to) = (BrokerId(3), BrokerId(4));
+    let moved = world.submit(AdminCommand::MoveReplica {
+        partition,
+        from,
+        to,
+    });
+    world.run_until(1_000, |world| world.responses.contains_key(&moved));
+    assert_eq!(world.partition(partition).replicas.len(), 4);
+    let command = world.submit(AdminCommand::Decommission(from));
+    world.run_until(30_000, |world| world.image.replicas_on(from).count() == 0);
+    assert_eq!(world.responses[&command], Ok(()));
+}
+
+#[test]
 fn decommission_moves_all_replicas() {
     let mut world = World::new(&["a", "b", "c", "c"]);
     let orders: Vec<&[i32]> = vec![&[1, 2, 3], &[3, 1, 2], &[3], &[2, 4, 1], &[2, 3]];

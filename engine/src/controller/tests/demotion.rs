@@ -20,12 +20,18 @@ struct Cluster {
     histories: BTreeMap<BrokerId, VitalsHistory>,
     full_disks: Vec<u32>,
     failed_probes: Vec<u32>,
+    /// Running brokers whose reports do not arrive.
+    silent: Vec<u32>,
     lossy_link: Option<[u32; 2]>,
 }
 
 impl Cluster {
     fn new(brokers_per_zone: usize) -> Self {
-        let mut world = World::new(&["a", "b", "c"].repeat(brokers_per_zone));
+        Self::in_zones(&["a", "b", "c"].repeat(brokers_per_zone))
+    }
+
+    fn in_zones(zones: &[&str]) -> Self {
+        let mut world = World::new(zones);
         world.tick_ms = 20;
         let partition = world.create_topic("orders", &[&[1, 2, 3]])[0];
         world.run(2_000);
@@ -35,6 +41,7 @@ impl Cluster {
             histories: BTreeMap::new(),
             full_disks: Vec::new(),
             failed_probes: Vec::new(),
+            silent: Vec::new(),
             lossy_link: None,
         }
     }
@@ -102,6 +109,7 @@ impl Cluster {
                     .record(probe, level, &sample),
             );
         }
+        reports.retain(|id, _| !self.silent.contains(&id.0));
         reports
     }
 
@@ -252,4 +260,19 @@ fn disk_is_not_compared_with_unmeasured_ones() {
     let mut cluster = Cluster::new(1);
     cluster.failed_probes = vec![2, 3];
     assert_eq!(cluster.run(20, &[(1, SlowDisk)]), []);
+}
+
+#[test]
+fn hung_disk_loses_its_leaders_while_another_zone_is_silent_unmeasured_or_down() {
+    let (mut silent, mut unmeasured) = (Cluster::new(1), Cluster::new(1));
+    silent.silent = vec![3];
+    assert_eq!(silent.run(10, &[(1, SlowDisk)]), []);
+    unmeasured.failed_probes = vec![3];
+    let mut down = Cluster::in_zones(&["a", "b", "c", "d"]);
+    assert_eq!(down.run(8, &[(4, HungDisk)]), [(4, HungDisk)]);
+    down.world.kill(4, false);
+    for mut cluster in [silent, unmeasured, down] {
+        assert_eq!(cluster.run(8, &[(1, HungDisk)]), [(1, HungDisk)]);
+        assert!(cluster.leader() > Some(1));
+    }
 }

@@ -176,3 +176,21 @@ fn lost_handover_request_is_repeated() {
     world.drop_messages();
     world.run_until(500, |world| world.leader(partition) == Some(to));
 }
+
+#[test]
+fn failed_returns_back_off() {
+    let mut world = cluster(1);
+    world.tick_ms = 20;
+    drain(&mut world, 1, true);
+    world.run(1_000);
+    world.isolated.insert(BrokerId(1));
+    drain(&mut world, 1, false);
+    let [early, late] = [(); 2].map(|()| {
+        let before = world.requests.len();
+        world.run(25_000);
+        world.requests.len() - before
+    });
+    assert!(late > 0 && 2 * late <= early, "{early}, then {late}");
+    world.isolated.clear();
+    world.run_until(22_000, |world| counts(world) == [1, 1, 1]);
+}

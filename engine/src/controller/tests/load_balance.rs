@@ -8,7 +8,6 @@ use crate::controller::{ControllerEvent, TopicDefaults, TopicRequest, create_top
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, PartitionId};
 use crate::load::{BrokerLoad, ClusterLoad, FollowerLoad, ReplicaLoad, ReportedRole};
-use crate::metadata::{FeatureLevel, FeatureRange, MetadataRecord};
 use crate::partition::protocol::ControlRequest;
 use crate::tenant::DEFAULT_TENANT;
 
@@ -213,12 +212,11 @@ fn saturated_broker_gets_no_further_leaders() {
 }
 
 /// Reports `load` for each replica of `ids`, on the core that the image assigns, for `seconds`.
-fn report_replicas(world: &mut World, ids: &[PartitionId], spare_bytes: u64, seconds: u64) {
+fn report_replicas(world: &mut World, ids: &[PartitionId], seconds: u64) {
     for _ in 0..seconds / 5 {
         let reports = world.running.keys().map(|&broker| {
             let mut report = BrokerLoad {
                 cores: [0; 2].into(),
-                spare_bytes,
                 ..BrokerLoad::default()
             };
             for &partition in ids {
@@ -257,43 +255,14 @@ fn follower_moves_off_a_busy_core_while_all_replicas_are_up() {
         busy.map(|id| world.partition(id).replicas[0].core.0),
         [0, 0]
     );
-    report_replicas(&mut world, &ids[..2], 0, 90);
-    report_replicas(&mut world, &busy[..1], 0, 90);
-    report_replicas(&mut world, &busy, 0, 50);
+    report_replicas(&mut world, &ids[..2], 90);
+    report_replicas(&mut world, &busy[..1], 90);
+    report_replicas(&mut world, &busy, 50);
     assert_eq!(moves(&world), 0);
     // Three brokers could move one, but a partition has one move at a time.
-    report_replicas(&mut world, &busy, 0, 25);
+    report_replicas(&mut world, &busy, 25);
     assert_eq!(moves(&world), 2);
     world.kill(2, true);
-    report_replicas(&mut world, &busy, 0, 150);
+    report_replicas(&mut world, &busy, 150);
     assert_eq!(moves(&world), 2);
-}
-
-#[test]
-fn followers_move_to_an_idle_broker_of_their_zone_that_has_space() {
-    // From the next level, a rebalance makes these moves.
-    let max = FeatureLevel(FeatureLevel::OPERATIONS.0 - 1);
-    let mut world = World::new(&[]);
-    for (id, zone) in (1..).zip(["a", "b", "c", "c"]) {
-        world
-            .start_build(
-                BrokerId(id),
-                zone,
-                FeatureRange {
-                    max,
-                    ..FeatureRange::SUPPORTED
-                },
-            )
-            .unwrap();
-    }
-    let ids = world.create_topic("orders", &[&[1, 2, 3], &[2, 1, 3], &[1, 2, 3], &[2, 1, 3]]);
-    let copies =
-        |world: &World| world.count(|record| matches!(record, MetadataRecord::ReplicaAdded { .. }));
-    world.tick_ms = 500;
-    report_replicas(&mut world, &ids, MB, 700);
-    report_replicas(&mut world, &ids, 10 * MB, 550);
-    assert_eq!(copies(&world), 0);
-    report_replicas(&mut world, &ids, 10 * MB, 1_500);
-    let replicas = |id| world.image.broker(BrokerId(id)).unwrap().replica_count();
-    assert_eq!((copies(&world), replicas(3), replicas(4)), (2, 2, 2));
 }

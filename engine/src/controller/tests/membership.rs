@@ -4,7 +4,7 @@ use super::three_brokers;
 use super::world::World;
 use crate::controller::{ControllerEvent, TopicDefaults, ensure_offsets_topic};
 use crate::ids::BrokerId;
-use crate::load::BrokerLoad;
+use crate::load::{DiskSpace, LogSizes};
 use crate::metadata::VoterSet;
 
 #[test]
@@ -38,21 +38,26 @@ fn coordinators_spread_over_all_brokers() {
         world.start_in_zone(BrokerId(broker), zone);
         world.run(1_000);
     }
-    let report_space = |world: &mut World, full: u32| {
-        let report = |id| BrokerLoad {
-            spare_bytes: u64::from(id != full) << 30,
-            ..BrokerLoad::default()
+    let run = |world: &mut World, full: u32, seconds: u64| {
+        let report = |id| LogSizes {
+            disk: DiskSpace {
+                capacity_bytes: 1 << 40,
+                spare_bytes: u64::from(id != full) << 30,
+            },
+            ..LogSizes::default()
         };
-        world.step(
-            0,
-            ControllerEvent::Load((1..=9).map(|id| (BrokerId(id), report(id))).collect()),
-        );
+        for _ in 0..seconds / 10 {
+            world.step(
+                0,
+                ControllerEvent::LogSizes((1..=9).map(|id| (BrokerId(id), report(id))).collect()),
+            );
+            world.run(10_000);
+        }
     };
-    report_space(&mut world, 7);
-    world.run(200_000);
+    world.tick_ms = 20;
+    run(&mut world, 7, 200);
     assert_eq!(world.image.broker(BrokerId(7)).unwrap().replica_count(), 0);
-    report_space(&mut world, 0);
-    world.run(400_000);
+    run(&mut world, 0, 800);
     for (id, broker) in world.image.brokers() {
         assert_eq!(broker.replica_count(), 6, "broker {id}");
         assert!(

@@ -6,10 +6,14 @@ use alloc::{format, vec};
 
 use super::scale::{cluster, create};
 use super::world::World;
+use crate::controller::rebalance::ImbalanceCache;
 use crate::controller::{AdminCommand, ControllerEvent, RebalancePlan, Usage};
 use crate::ids::{BrokerId, PartitionId, TopicId};
 use crate::load::{ClusterSizes, DiskSpace, LogSize, LogSizes};
-use crate::metadata::{Applied, ClusterConfigChange, Durability, MetadataRecord, RebalanceState};
+use crate::metadata::{
+    Applied, ClusterConfigChange, Durability, FeatureLevel, FeatureRange, MetadataRecord,
+    RebalanceState,
+};
 use crate::partition::CopyThrottle;
 use crate::partition::protocol::copy_pacer::CopyPacer;
 use crate::time::Monotonic;
@@ -110,6 +114,25 @@ fn counts(world: &World) -> Vec<u32> {
 
 fn copies(world: &World) -> usize {
     world.count(|record| matches!(record, MetadataRecord::ReplicaAdded { .. }))
+}
+
+fn unreplicated(world: &World) -> Vec<TopicId> {
+    world
+        .image
+        .unreplicated_topics()
+        .map(|topic| topic.id)
+        .collect()
+}
+
+fn reassign(world: &mut World, partition: PartitionId, brokers: [u32; 3]) {
+    let replicas = brokers.map(BrokerId).into();
+    assert!(command(
+        world,
+        AdminCommand::Reassign {
+            partition,
+            replicas
+        }
+    ));
 }
 
 fn amounts(usage: Usage) -> [u64; 3] {
@@ -377,14 +400,18 @@ fn settings_disable_automatic_moves_and_change_the_replacement_delay() {
 }
 
 #[test]
-fn topics_follow_new_zones_unless_they_ask_for_one_disk() {
+fn topics_follow_the_third_zone_unless_they_ask_for_one_disk() {
     let world = &mut World::new(&["a"]);
     let [early, scratch] =
         ["early", "scratch"].map(|name| world.create_topic(name, &[&[1], &[1]])[0].topic);
     set_topic_config(world, scratch, "corelog.durability", "one-disk");
     world.start_in_zone(BrokerId(2), "b");
     let single = world.create_topic("single", &[&[1]])[0].topic;
+    let double = world.create_topic("double", &[&[1, 2]])[0].topic;
+    world.run(5_000);
+    assert_eq!((copies(world), unreplicated(world)), (0, vec![early]));
     world.start_in_zone(BrokerId(3), "c");
+    assert_eq!(world.image.replication_target(double), Some(3));
     let settle = |world: &mut World| {
         world.run_until(30_000, |world| {
             world.image.replication_targets().next().is_none()
@@ -398,6 +425,7 @@ fn topics_follow_new_zones_unless_they_ask_for_one_disk() {
         })
     };
     assert_eq!(settle(world), [(3, true), (1, false), (1, false)]);
+    assert_eq!(unreplicated(world), []);
     for (topic, factor, is_valid) in [
         (early, 2, false),
         (single, 4, false),
@@ -487,4 +515,134 @@ fn pacer_sustains_its_rate_with_coarse_timers() {
             "{sent} bytes at {rate}"
         );
     }
+}
+
+#[test]
+fn upgrade_reports_topics_with_one_replica_and_copies_nothing() {
+    let world = &mut World::new(&[]);
+    let level = FeatureLevel::OPERATIONS;
+    let earlier = FeatureRange {
+        max: FeatureLevel(level.0 - 1),
+        ..FeatureRange::SUPPORTED
+    };
+    world.start_build(BrokerId(1), "a", earlier).unwrap();
+    let [topic, scratch] =
+        ["early", "scratch"].map(|name| world.create_topic(name, &[&[1]])[0].topic);
+    world.start_build(BrokerId(2), "b", earlier).unwrap();
+    world.start_build(BrokerId(3), "c", earlier).unwrap();
+    (1..=3).for_each(|id| world.start(id));
+    world.append(vec![MetadataRecord::FeatureLevel { level }]);
+    world.create_topic("single", &[&[1]]);
+    world.run(5_000);
+    assert_eq!(
+        (copies(world), unreplicated(world)),
+        (0, vec![topic, scratch])
+    );
+
+    set_topic_config(world, scratch, "corelog.durability", "one-disk");
+    assert!(command(
+        world,
+        AdminCommand::RaiseReplication { topic, factor: 3 }
+    ));
+    world.run_until(30_000, |world| unreplicated(world).is_empty());
+}
+
+#[test]
+fn reassigned_partitions_stay_until_an_operator_starts_a_rebalance() {
+    let world = &mut cluster(4, 2);
+    world.changed = None;
+    // Half of the partitions are already where the operator wants them.
+    let ids = world.create_topic("orders", &[&[1, 2, 3][..], &[4, 2, 3]].repeat(3));
+    world.run(500);
+    for id in ids {
+        reassign(world, id, [4, 2, 3]);
+    }
+    world.set_active(0, false);
+    world.set_active(0, true);
+    run(world, UNIFORM, 70);
+    assert_eq!((counts(world), copies(world)), (vec![0, 6, 6, 6], 3));
+
+    assert_eq!(plan(world, &sizes(world, UNIFORM)).moves.len(), 3);
+    assert!(command(world, AdminCommand::Rebalance));
+    finish(world, UNIFORM);
+    assert_eq!(counts(world), [3, 6, 6, 3]);
+}
+
+#[test]
+fn cancel_on_a_new_controller_keeps_the_moves_of_an_operator() {
+    let world = &mut cluster(4, 2);
+    let id = world.create_topic("orders", &[&[1, 2, 3]])[0];
+    world.run(500);
+    world.is_scripted = true;
+    assert!(command(world, AdminCommand::Rebalance));
+    reassign(world, id, [4, 2, 3]);
+    world.set_active(0, false);
+    world.set_active(0, true);
+    assert!(command(world, AdminCommand::CancelRebalance));
+    run(world, UNIFORM, 3);
+    assert_eq!(counts(world), [1; 4]);
+}
+
+#[test]
+fn model_is_built_again_only_after_a_change() {
+    let world = &mut cluster(4, 2);
+    let ids = world.create_topic("orders", &[&[1, 2, 3][..], &[4, 2, 3]].repeat(100));
+    let cache = &mut ImbalanceCache::default();
+    let builds = |cache: &mut ImbalanceCache, workload: Workload| {
+        let mut is_built = false;
+        assert!(
+            cache.get_or_evaluate(&sizes(world, workload), &world.image, || {
+                is_built = true;
+                true
+            })
+        );
+        is_built
+    };
+    assert!(builds(cache, UNIFORM));
+    assert!(!builds(cache, UNIFORM));
+    cache.on_metadata(&Applied::RemoteLog(ids[0]));
+    assert!(!builds(cache, |_| (150 * MB, MB * 3 / 2)));
+    cache.on_metadata(&Applied::Replicas(ids[0]));
+    assert!(builds(cache, UNIFORM));
+    assert!(builds(cache, |id| (
+        100 * MB,
+        MB + u64::from(id.partition.0 % 2) * MB / 10
+    )));
+}
+
+#[test]
+fn stalled_copy_takes_no_share_and_a_failed_voter_lifts_the_limit() {
+    let world = &mut World::new(&["a", "b", "c", "c", "c"]);
+    let ids = world.create_topic("orders", &[&[1, 2, 3], &[1, 2, 3]]);
+    world.run(200);
+    world.is_scripted = true;
+    set_config(world, None, "replica_copy_bytes_per_s", 1_600);
+    reassign(world, ids[0], [1, 2, 4]);
+    reassign(world, ids[1], [1, 2, 5]);
+    let (mut image, mut applied) = (world.image.clone(), world.records.len());
+    let mut throttle = CopyThrottle::new(&image);
+    let mut rate = |world: &mut World| {
+        world.run(2_000);
+        for record in &world.records[applied..] {
+            throttle.on_metadata(&image.apply(record).unwrap(), &image);
+        }
+        applied = world.records.len();
+        throttle.rate(ids[0], world.log_on(ids[0], 4), &image, Monotonic(0))
+    };
+    assert_eq!(rate(world), Some(800));
+    world.kill(5, true);
+    assert_eq!(rate(world), Some(1_600));
+    world.start(5);
+    assert_eq!(rate(world), Some(800));
+
+    world.kill(2, true);
+    assert_eq!(rate(world), None);
+    world.start(2);
+    let (broker, incarnation) = (BrokerId(2), world.running[&BrokerId(2)]);
+    world.append(vec![MetadataRecord::BrokerStopping {
+        broker,
+        incarnation,
+    }]);
+    world.kill(2, true);
+    assert_eq!(rate(world), Some(800));
 }

@@ -176,3 +176,20 @@ fn polls_of_30_brokers_carry_the_degraded_partitions_only_once() {
     assert!(matches!(first, (..5_000_000, 19)), "{first:?}");
     assert!(matches!(second, (..1_000, 0)), "{second:?}");
 }
+
+#[test]
+fn pages_list_each_required_file_once() {
+    let mut cluster = Cluster::new();
+    cluster.create_topic(crate::ids::TopicId([77; 16]), "second", &[1, 2, 3]);
+    cluster.advance_ms(5_000);
+    let core = cluster.core(1);
+    let all = core.required_files(None, usize::MAX).files;
+    assert!(all.len() >= 4, "{all:?}");
+    for limit in 1..=4 {
+        let pages = std::iter::successors(Some(core.required_files(None, limit)), |page| {
+            assert!(page.files.len() <= limit);
+            Some(core.required_files(Some(page.next?), limit))
+        });
+        assert_eq!(Vec::from_iter(pages.flat_map(|page| page.files)), all);
+    }
+}

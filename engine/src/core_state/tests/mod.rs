@@ -29,6 +29,7 @@ mod cache_eviction;
 mod regions;
 mod replication;
 mod resets;
+mod retention;
 mod shutdown;
 mod payloads;
 mod tiering;

@@ -9,6 +9,7 @@ use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, headers};
 use super::harness::{BILLS, Broker, ORDERS, partition, publish_request};
 use crate::batch_validation::{BatchValidator, Progress, PublishRules, VerifiedBatches};
 use crate::ids::{Offset, PartitionId, ProducerId, TenantId};
+use crate::metadata::{ClusterConfigChange, MetadataRecord};
 use crate::objects::{OpenUpload, PayloadRef, catalog_for, payload_path};
 use crate::operation::PartitionOperation;
 use crate::rejection::Rejection;
@@ -411,4 +412,28 @@ fn publishes_keep_their_order_through_verification_and_pins() {
             other => panic!("{other:?}"),
         }
     }
+}
+
+#[test]
+fn lower_grace_period_waits_for_the_urls_that_were_issued() {
+    let configure = |broker: &mut Broker, name: &str, value: &str| {
+        broker.commit(MetadataRecord::ClusterConfigChanged(ClusterConfigChange {
+            values: std::vec![(name.into(), Some(value.into()))],
+            ..ClusterConfigChange::default()
+        }));
+    };
+    let mut broker = broker();
+    configure(&mut broker, "object_grace_ms", "3600000");
+    configure(&mut broker, "object_url_ttl_ms", "1000");
+    let upload = open(&mut broker, 1);
+    let path = put(&mut broker, &upload);
+    publish(&mut broker, LOG, &upload).unwrap();
+    configure(&mut broker, "object_url_ttl_ms", "60000");
+    broker.call(Request::DeleteRecords(LOG, None)).unwrap();
+    configure(&mut broker, "object_url_ttl_ms", "1000");
+    configure(&mut broker, "object_grace_ms", "2000");
+    broker.advance_ms(59_000);
+    assert!(broker.objects.contains_key(&path));
+    broker.advance_ms(30_000);
+    assert!(broker.objects.is_empty());
 }

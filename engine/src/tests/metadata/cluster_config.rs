@@ -175,7 +175,9 @@ fn topic_from_before_the_upgrade_keeps_its_retention() {
         (true, "segment.ms=60000", 7 * DAY_MS),
         (false, "retention.ms", 7 * DAY_MS),
         (false, "retention.ms=5", 5),
-        (false, "retention.ms", DAY_MS),
+        (false, "retention.ms", 7 * DAY_MS),
+        (false, "retention.ms=2592000000", 30 * DAY_MS),
+        (true, "segment.ms=60000", 7 * DAY_MS),
     ] {
         assert_eq!(
             alter(&mut image, old, replaces, text).retention_ms,
@@ -183,6 +185,12 @@ fn topic_from_before_the_upgrade_keeps_its_retention() {
             "{text}"
         );
     }
+    set(&mut image, None, "default_retention_ms=9").unwrap();
+    alter(&mut image, old, false, "retention.ms=5");
+    assert_eq!(
+        alter(&mut image, old, false, "retention.ms").retention_ms,
+        Some(9)
+    );
 }
 
 #[test]

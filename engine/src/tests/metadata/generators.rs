@@ -184,6 +184,9 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
         }),
         1 => (broker(), any::<bool>()).prop_map(|(broker, drained)| MetadataRecord::BrokerDrained { broker, drained }),
         1 => (broker(), any::<[u8; 16]>()).prop_map(|(broker, id)| MetadataRecord::BrokerStopping { broker, incarnation: IncarnationId(id) }),
+        1 => (partition_id(), any::<bool>()).prop_map(|(id, pins)| {
+            if pins { MetadataRecord::PartitionPinned(id) } else { MetadataRecord::PartitionsUnpinned }
+        }),
         1 => (partition_id(), 0..4_u8, 0..3).prop_map(|(PartitionId { topic, .. }, factor, kind)| match kind {
             0 => MetadataRecord::ReplicationRequested { topic, factor },
             1 => MetadataRecord::ReplicationReached { topic, factor },

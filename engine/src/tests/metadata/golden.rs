@@ -585,6 +585,20 @@ fn rebalance_records() -> (Vec<Image>, Vec<MetadataRecord>) {
     (vec![image], records)
 }
 
+/// A pinned partition.
+fn pin_records() -> (Vec<Image>, Vec<MetadataRecord>) {
+    let mut image = Image::new();
+    apply_all(&mut image, &initial_records()[..5]);
+    *image.fields_for_tests().feature_level = FeatureLevel::OPERATIONS;
+    let (id, _) = image.partitions().next().unwrap();
+    let records = vec![
+        MetadataRecord::PartitionsUnpinned,
+        MetadataRecord::PartitionPinned(id),
+    ];
+    apply_all(&mut image, &records);
+    (vec![image], records)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -624,6 +638,7 @@ fn stored_form_is_stable() {
         (vec![placement_image], placement_records),
         (vec![operation_image], operation_records),
         rebalance_records(),
+        pin_records(),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

@@ -281,9 +281,18 @@ fn unavailable_partition_reports_its_error() {
         stats: Err(Rejection::StorageError),
         ..lag(Some(1), None)
     };
-    let body = describe(&[down]);
+    let body = describe(&[down, lag(Some(150), Some(9_000))]);
     assert_eq!(body["partitions"][0]["error"]["type"], "storage_error");
     assert_eq!(body["partitions"][0]["committed_offset"], 1);
+    assert_eq!(body["partitions"][1]["lag_records"], 50);
+    for total in ["lag_records", "lag_bytes", "lag_ms", "catch_up_ms"] {
+        assert_eq!(body.get(total), Some(&Value::Null), "{total}");
+    }
+}
+
+#[test]
+fn partition_without_lag_does_not_hide_an_unknown_age() {
+    let body = describe(&[lag(Some(150), None), lag(Some(200), None)]);
     assert_eq!(body["lag_ms"], Value::Null);
 }
 

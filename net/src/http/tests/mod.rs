@@ -3,6 +3,7 @@
 
 mod fetch;
 mod group;
+mod health;
 mod messages;
 mod openapi;
 mod operations;

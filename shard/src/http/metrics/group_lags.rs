@@ -182,6 +182,7 @@ fn percent(used: u64, limit: Option<u64>) -> u64 {
 pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreReport)]) -> GroupLags {
     let local = cores.iter().flat_map(|(_, core)| &core.partitions);
     let mut logs: Logs = local.map(|(id, log)| (*id, Ok(*log))).collect();
+    service.lag().retain_current(&mut logs);
     // Retries for one offline partition would use up the time of all other groups.
     let service = &service.with_routing(Routing::ClusterWithoutRetries);
     let (mut collected, mut observed) = (Vec::<Series>::new(), Vec::new());
@@ -273,7 +274,7 @@ fn select_groups(mut groups: Vec<(TenantId, String)>) -> Vec<(TenantId, String)>
         .collect()
 }
 
-/// Queries the leaders of partitions without a local replica, once per partition and scrape.
+/// Queries the leaders of partitions without a current local replica, once per partition and scrape.
 async fn describe_remote_logs(service: &Service, positions: &Positions, logs: &mut Logs) {
     let missing = Vec::from_iter(
         positions
