@@ -11,7 +11,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
-use super::replica_sets::{can_host_successor, is_obsolete, place_successor};
+use super::replica_sets::{can_host_successor, is_obsolete, is_optional_copy, place_successor};
 use super::view::{LeaderCounts, View};
 use super::work_queue::WorkQueue;
 use super::{
@@ -500,7 +500,11 @@ fn decommission(
                     && !other.retiring
                     && view.accepts_replicas(other.broker)
             });
-            replica.broker == broker && must_move && !replica.retiring && !is_moving
+            replica.broker == broker
+                && must_move
+                && !replica.retiring
+                && !is_moving
+                && !is_optional_copy(partition, replica, view)
         });
         hosted.map(move |replica| (id, partition, replica))
     });

@@ -25,7 +25,8 @@ use super::view::View;
 use super::work_queue::Requeue;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
-    ElectionStarted, FeatureLevel, MetadataRecord, Partition, Replica, VoterSet, commit_quorum,
+    ElectionStarted, FeatureLevel, MetadataRecord, Partition, Replica, VoterSet, Votes,
+    commit_quorum,
 };
 use crate::mutations::{Rule, holds};
 
@@ -276,6 +277,15 @@ pub(super) fn is_obsolete(partition: &Partition, replica: &Replica, view: &View<
     !replica.votes.any() && (replica.retiring || voters.any(is_displaced_by))
 }
 
+/// Whether the replica is a learner that would replace a voter which can stay.
+pub(super) fn is_optional_copy(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
+    let source = replica.replaces.and_then(|log| partition.replica_of(log));
+    let can_stay = |source: &Replica| {
+        source.votes == Votes::ALL && !source.marked_lost && !view.needs_successor(source)
+    };
+    !replica.votes.any() && source.is_some_and(can_stay)
+}
+
 /// Whether an unsafe recovery left this replica on a dead broker. It is replaced without waiting for that broker.
 fn is_abandoned(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
     partition.loss_epoch.is_some()
@@ -297,7 +307,11 @@ fn replace_replica<'a>(
     if is_voter && out.learners_left == 0 && !is_urgent {
         return None;
     }
-    let broker = place_successor(id, partition, replica, view, out)?;
+    let Some(broker) = place_successor(id, partition, replica, view, out) else {
+        let is_withdrawn =
+            view.is_draining(replica.broker) && is_optional_copy(partition, replica, view);
+        return is_withdrawn.then(|| vec![removal_record(id, replica)]);
+    };
     let added = MetadataRecord::ReplicaAdded {
         partition: id,
         replica: out.assign_replica(view, id, broker)?,

@@ -240,10 +240,11 @@ pub fn create_dead_letter_topic(
             source.settings.integer(Setting::MinInsyncReplicas),
         ),
     ];
+    let partitions_max = DEAD_LETTER_PARTITIONS_MAX.min(defaults.limits.partitions_per_topic_max);
     let request = TopicRequest {
         tenant: source.tenant.clone(),
         name: policy.dead_letter_topic,
-        partitions: source.partition_count().min(DEAD_LETTER_PARTITIONS_MAX) as i32,
+        partitions: source.partition_count().min(partitions_max) as i32,
         replication_factor: replication_factor(source) as i16,
         configs: configs
             .map(|(setting, value)| (setting.name().to_string(), Some(value.to_string())))

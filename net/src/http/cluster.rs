@@ -95,9 +95,7 @@ fn decommission_waits(image: &Image, view: &ClusterView, id: BrokerId) -> Vec<St
         waits.push(describe_remaining_replicas(image, view, id));
     }
     if view.voters.contains(&id) {
-        waits.push(String::from(
-            "another running broker to take over its controller vote",
-        ));
+        waits.push(describe_vote_wait(image, view));
     } else if view.is_changing_members {
         waits.push(String::from("the new controller voters to be committed"));
     }
@@ -108,6 +106,20 @@ fn decommission_waits(image: &Image, view: &ClusterView, id: BrokerId) -> Vec<St
         waits.push(String::from("another broker to become the controller"));
     }
     waits
+}
+
+fn describe_vote_wait(image: &Image, view: &ClusterView) -> String {
+    let wait = "another running broker to take over its controller vote";
+    let mut spares = image
+        .brokers()
+        .filter(|(id, broker)| !view.voters.contains(id) && !broker.draining);
+    match spares.find(|(_, broker)| broker.drained || broker.demotion.is_some()) {
+        Some((id, broker)) if broker.drained => {
+            format!("{wait} (broker {id} is drained; run `corelog cluster undrain {id}`)")
+        }
+        Some((id, _)) => format!("{wait} (broker {id} is demoted; see `corelog cluster health`)"),
+        None => wait.into(),
+    }
 }
 
 fn describe_remaining_replicas(image: &Image, view: &ClusterView, broker: BrokerId) -> String {

@@ -42,7 +42,7 @@ pub(super) fn wait(brokers: &AdminClient, id: u32, output: &Output) -> Result<()
                 output.note(&match status.voters[..] {
                     [] => format!("broker {id} has no replicas, but this version keeps its vote until it stops; shut down one broker at a time"),
                     [only] => format!("{}; broker {only} is now the only controller voter", describe(id, &waits)),
-                    _ => describe(id, &waits),
+                    _ => format!("{}; the controller has {} voters", describe(id, &waits), status.voters.len()),
                 });
                 return Ok(());
             }

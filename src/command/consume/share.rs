@@ -1,6 +1,6 @@
 //! `consume --share`: prints or processes messages as a worker of a share group.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io::{self, BufWriter, Write};
 
 use clap::Args;
@@ -93,10 +93,7 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
     client.topic(arguments.topic()).await?;
 
     // Writes are asynchronous, so that leases are extended while the reader is slow.
-    let (format, stdout) = (
-        arguments.record_format(output),
-        Mutex::new(tokio::io::stdout()),
-    );
+    let (format, printer) = (arguments.record_format(output), Printer::new());
     let (payloads, downloads) = (client.payloads(), Semaphore::new(DOWNLOADS_MAX));
     let process = async |message: &Message| {
         let (mut spool, mut permit) = (None, None);
@@ -129,15 +126,14 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
             let result = exec::run(command, group, message, spool, output).await;
             return result.map_err(|error| Failure::io("failed to run the --exec command", &error));
         }
-        let mut stdout = stdout.lock().await;
         if let Some(spool) = spool {
+            let _stdout = printer.stdout.lock().await;
             print_spooled(format.clone(), message.clone(), spool).await?;
             return Ok(Ok(()));
         }
         let mut line = Vec::new();
         format.write(&mut line, &message.into())?;
-        stdout.write_all(&line).await?;
-        stdout.flush().await?;
+        printer.print(&line).await?;
         Ok(Ok(()))
     };
     let failure = OnceCell::new();
@@ -184,6 +180,50 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
         ));
     }
     failure.into_inner().map_or(Ok(()), Err)
+}
+
+/// Prints the lines of concurrent handlers with one write. If they finished one by one, each would cause its own fetch.
+struct Printer {
+    stdout: Mutex<tokio::io::Stdout>,
+    /// The lines that are not known to be printed.
+    pending: RefCell<Vec<u8>>,
+    printed_bytes: Cell<usize>,
+}
+
+impl Printer {
+    /// A line waits outside the buffer while it has this many bytes.
+    const PENDING_BYTES_MAX: usize = 256 << 10;
+
+    fn new() -> Self {
+        Self {
+            stdout: Mutex::new(tokio::io::stdout()),
+            pending: RefCell::default(),
+            printed_bytes: Cell::new(0),
+        }
+    }
+
+    /// Returns once the line is flushed.
+    async fn print(&self, line: &[u8]) -> io::Result<()> {
+        while self.pending.borrow().len() >= Self::PENDING_BYTES_MAX {
+            self.flush().await?;
+        }
+        self.pending.borrow_mut().extend_from_slice(line);
+        self.flush().await
+    }
+
+    async fn flush(&self) -> io::Result<()> {
+        let end = self.printed_bytes.get() + self.pending.borrow().len();
+        let mut stdout = self.stdout.lock().await;
+        if self.printed_bytes.get() < end {
+            // The lines stay pending, because this handler may fail or be canceled while others rely on it.
+            let lines = self.pending.borrow().clone();
+            stdout.write_all(&lines).await?;
+            stdout.flush().await?;
+            self.pending.borrow_mut().drain(..lines.len());
+            self.printed_bytes.update(|bytes| bytes + lines.len());
+        }
+        Ok(())
+    }
 }
 
 /// Prints on another thread. Its lock on standard output keeps the record whole even if the lease is lost.

@@ -151,6 +151,27 @@ fn decommission_is_accepted_while_a_replica_moves_to_the_only_destination() {
 }
 
 #[test]
+fn decommission_withdraws_a_move_to_the_broker() {
+    let mut world = World::new(&["a", "b", "c", "c"]);
+    let partition = world.create_topic("orders", &[&[1, 2, 3]])[0];
+    world.run(500);
+    // The learner never catches up.
+    world.is_scripted = true;
+    let (from, to) = (BrokerId(3), BrokerId(4));
+    let moved = world.submit(AdminCommand::MoveReplica {
+        partition,
+        from,
+        to,
+    });
+    world.run_until(1_000, |world| world.responses.contains_key(&moved));
+    assert_eq!(world.partition(partition).replicas.len(), 4);
+    let command = world.submit(AdminCommand::Decommission(to));
+    world.run_until(30_000, |world| world.image.replicas_on(to).count() == 0);
+    assert_eq!(world.responses[&command], Ok(()));
+    assert_eq!(world.partition(partition).replicas.len(), 3);
+}
+
+#[test]
 fn decommission_moves_all_replicas() {
     let mut world = World::new(&["a", "b", "c", "c"]);
     let orders: Vec<&[i32]> = vec![&[1, 2, 3], &[3, 1, 2], &[3], &[2, 4, 1], &[2, 3]];

@@ -471,6 +471,19 @@ fn delivery_metadata_requires_its_feature_level() {
 }
 
 #[test]
+fn dead_letter_topic_obeys_a_lowered_partition_limit() {
+    let (mut shop, _) = Shop::new();
+    let source = shop.topic("wide", 6);
+    let retry = shop.subscribe("billing", source).unwrap();
+    let mut defaults = TopicDefaults::default();
+    defaults.limits.partitions_per_topic_max = 4;
+    let plan = create_dead_letter_topic(&shop.image, retry, &defaults, &mut shop.ids);
+    shop.commit(plan).unwrap();
+    let topic = shop.image.topic_named("shop", "wide.billing.dlq").unwrap();
+    assert_eq!(topic.partition_count(), 4);
+}
+
+#[test]
 fn dead_letter_topic_cannot_be_compacted() {
     let (mut shop, orders) = Shop::new();
     let compact = |shop: &mut Shop, topic| shop.change(topic, "cleanup.policy=compact", None);
