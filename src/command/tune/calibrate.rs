@@ -83,8 +83,10 @@ pub fn run(arguments: &CalibrateArguments, output: &Output) -> Result<(), Failur
         trials_left(&calibration.serve.trials)
     };
     let runs = trials as f64 + grid.runs_left(&calibration.cells);
+    let warm_ups = grid.workloads.iter().map(|load| setup.warm_up_s(load));
+    let warm_up_s = warm_ups.sum::<u64>() as f64 / grid.workloads.len() as f64;
     let expected_s =
-        runs * (1.5 * setup.run_s as f64 + RUN_SETUP_S) + trials as f64 * BROKER_STARTUP_S;
+        runs * (warm_up_s + setup.run_s as f64 + RUN_SETUP_S) + trials as f64 * BROKER_STARTUP_S;
     output.note(&format!(
         "estimated time: {:.0} minutes; press Ctrl-C to stop, and rerun the command to resume from {}",
         (expected_s / 60.0).ceil(),

@@ -16,8 +16,6 @@ use crate::connect;
 use crate::publish::{self, PublishOptions, Rate};
 use crate::report::PublishReport;
 
-/// Minimum warm-up, in seconds.
-const WARM_UP_S_MIN: u64 = 1;
 /// Warm-up as a multiple of the latency target. An unsustainable rate must fall behind by more than
 /// the target before measurement starts, which takes 20 times the target if the rate is 5% too
 /// high.
@@ -33,6 +31,7 @@ pub struct Measurement<'a> {
     setup: &'a Setup,
     stop: StopRequest,
     bar: ProgressBar,
+    /// The warm-up that the latency target requires, in seconds.
     warm_up_s: u64,
     /// The durability guarantee of an acknowledgment. Empty until the first run completes.
     pub durability: String,
@@ -74,7 +73,7 @@ impl<'a> Measurement<'a> {
             setup,
             stop: stop.clone(),
             bar: bar.clone(),
-            warm_up_s: WARM_UP_S_MIN.max(setup.run_s / 2),
+            warm_up_s: 0,
             durability: String::new(),
         })
     }
@@ -175,7 +174,7 @@ impl<'a> Measurement<'a> {
             keys: workload.keys,
             rate,
             seconds: self.setup.run_s,
-            warm_up_seconds: self.warm_up_s,
+            warm_up_seconds: self.warm_up_s.max(self.setup.warm_up_s(workload)),
             idempotent: true,
             generators: self.setup.generators.clone(),
             broker_pid,

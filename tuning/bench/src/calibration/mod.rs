@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use corelog_cluster::TemporaryClusterOptions;
 use corelog_tools::{Error, StopRequest};
-use corelog_tuning::calibration::{Calibration, Cell, Trial};
+use corelog_tuning::calibration::{Calibration, Cell, Trial, Workload};
 use corelog_tuning::search::settings::{TRIAL_WORKLOAD, next_trial, select_settings};
 use corelog_tuning::search::{Grid, best_run};
 use corelog_tuning::validation::{MeasuredRates, ValidationCase, ValidationResult, evaluate};
@@ -22,6 +22,11 @@ use crate::publish::Rate;
 
 /// Average number of runs per search.
 const RUNS_PER_SEARCH: u32 = 4;
+/// Minimum warm-up, in seconds.
+const WARM_UP_S_MIN: u64 = 1;
+/// That minimum for workloads with many keys. Their records first fill the journal, and a shorter run of small records
+/// would end before the broker has to write them to their segments.
+const JOURNAL_WARM_UP_S_MIN: u64 = 3;
 
 /// The brokers to measure.
 #[derive(Clone, Debug)]
@@ -41,6 +46,18 @@ pub struct Setup {
     pub generators: Generators,
     /// The measured part of a run, in seconds. The warm-up takes at least half as long.
     pub run_s: u64,
+}
+
+impl Setup {
+    /// The warm-up of a run, in seconds. A high latency target extends it.
+    pub fn warm_up_s(&self, workload: &Workload) -> u64 {
+        let min = if workload.has_many_keys() {
+            JOURNAL_WARM_UP_S_MIN
+        } else {
+            WARM_UP_S_MIN
+        };
+        min.max(self.run_s / 2)
+    }
 }
 
 /// State shared by the two phases of a calibration: tuning settings and measuring workloads.

@@ -59,6 +59,7 @@ pub(super) async fn append(sample: &Sample, directory: &Path) -> io::Result<CpuU
     }
     let removal = DiskRequest::RemoveDirectory {
         partition: PARTITION,
+        keeps_files: false,
     };
     log.disk.perform(removal).await.map_err(disk_error)?;
     Ok(cost)
