@@ -15,6 +15,8 @@ const CODE_USAGE: u8 = 2;
 pub struct Failure {
     pub message: String,
     pub code: u8,
+    /// Whether no broker is listening or ready, which a later attempt may find changed.
+    pub is_unreachable: bool,
 }
 
 impl Failure {
@@ -23,22 +25,31 @@ impl Failure {
         Self {
             message: message.into(),
             code: CODE_FAILED,
+            is_unreachable: false,
         }
     }
 
     /// An invalid command line or configuration (exit code 2).
     pub fn usage(message: impl Into<String>) -> Self {
         Self {
-            message: message.into(),
             code: CODE_USAGE,
+            ..Self::new(message)
         }
     }
 
     /// A signal interrupted the command before it completed (exit code 130).
     pub fn interrupted(message: impl Into<String>) -> Self {
         Self {
-            message: message.into(),
             code: CODE_INTERRUPTED,
+            ..Self::new(message)
+        }
+    }
+
+    /// Sets [`Self::is_unreachable`].
+    pub fn unreachable_if(self, is_unreachable: bool) -> Self {
+        Self {
+            is_unreachable,
+            ..self
         }
     }
 
@@ -79,8 +90,8 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Self {
-                message: String::new(),
                 code: 0,
+                ..Self::new("")
             };
         }
         Self::io("failed to write to standard output", &error)

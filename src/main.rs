@@ -90,7 +90,7 @@ enum Command {
     #[command(subcommand)]
     Quota(command::quota::QuotaCommand),
     /// Show the user, role and tenant of the configured credentials.
-    Whoami(command::http_client::ConnectionArguments),
+    Whoami(command::user::WhoamiArguments),
     /// Read segment files, or accept their loss, without a broker.
     #[command(subcommand)]
     Log(command::log::LogCommand),
@@ -168,7 +168,7 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::User(command) => command::user::run(&command, output),
         Command::Acl(command) => command::acl::run(&command, output),
         Command::Quota(command) => command::quota::run(&command, output),
-        Command::Whoami(connection) => command::user::whoami(&connection, output),
+        Command::Whoami(arguments) => command::user::whoami(&arguments, output),
         Command::Log(command) => command::log::run(&command, output),
         Command::Canary(arguments) => command::canary::run(&arguments, output),
         Command::Bench(command) => command::bench::run(&command, output),

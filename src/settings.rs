@@ -149,6 +149,8 @@ settings! {
     external_advertised_host: String = String::new(), "CORELOG_EXTERNAL_ADVERTISED_HOST", "start";
     /// Port advertised on the external listener; 0 for the port of `external_kafka_listen`.
     external_advertised_port: u16 = 0, "CORELOG_EXTERNAL_ADVERTISED_PORT", "start";
+    /// Port of the external host that leads to `http_listen`; 0 to give external clients the internal HTTP address.
+    external_http_advertised_port: u16 = 0, "CORELOG_EXTERNAL_HTTP_ADVERTISED_PORT", "start";
     /// Listen address for other brokers; empty for a standalone broker. The following ports are
     /// also used, one per core.
     peer_listen: String = String::new(), "CORELOG_PEER_LISTEN", "start";

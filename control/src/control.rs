@@ -487,6 +487,14 @@ impl Control {
         self.commit(Change::Record(Box::new(record))).await
     }
 
+    /// Checks that `records` would keep the metadata within `metadata_bytes_max`, and stores nothing.
+    ///
+    /// # Errors
+    /// [`ControlError::Rejected`] if they would not; otherwise see [`ControlError`].
+    pub async fn check_size(&self, records: Vec<MetadataRecord>) -> Result<(), ControlError> {
+        self.commit(Change::SizeCheck(records)).await.map(drop)
+    }
+
     async fn commit(&self, change: Change) -> Result<AppliedIndex, ControlError> {
         let (response_tx, response_rx) = oneshot::channel();
         let proposal = PendingProposal {

@@ -71,3 +71,13 @@ pub use rpc::{QuorumDescription, QuorumMember};
 pub use state_machine::{AppliedIndex, AppliedRecord, Subscription};
 pub use stored_state::StoredState;
 pub use stream::ControlTls;
+
+/// Whether the bytes are a valid request, a valid response, and a valid log entry with index 0.
+#[doc(hidden)]
+pub fn decode_for_tests(bytes: &[u8]) -> [bool; 3] {
+    [
+        rpc::decode::<rpc::Request>(bytes).is_ok(),
+        rpc::decode::<rpc::Response>(bytes).is_ok(),
+        entry_codec::decode(0, bytes).is_ok(),
+    ]
+}

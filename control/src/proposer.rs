@@ -47,6 +47,8 @@ pub(crate) enum Change {
     Decision(Decision),
     /// A record whose preconditions need to be checked only when it is applied.
     Record(Box<MetadataRecord>),
+    /// Records that are only compared with the limit on the size of the image.
+    SizeCheck(Vec<MetadataRecord>),
 }
 
 /// A queued change and the channel for its result.
@@ -139,16 +141,15 @@ impl Proposer {
             (Change::Record(record), Some((image, _))) => {
                 batch.add_records(&[*record], image, &mut self.size_limit)
             }
+            (Change::SizeCheck(records), speculative) => {
+                // Sharing the image and its measurement keeps a series of checks from encoding it each time.
+                let image = speculate(speculative, &self.shared, &mut self.size_limit, batch);
+                let bytes = records.iter().map(|record| record.encode().len()).sum();
+                let checked = self.size_limit.check(image, &records, bytes);
+                checked.map(drop).map_err(ControlError::Rejected)
+            }
             (Change::Decision(decision), speculative) => {
-                let (image, _) = speculative.get_or_insert_with(|| {
-                    self.size_limit.invalidate();
-                    self.shared.clone_image()
-                });
-                // The state machine reports the records that it rejects.
-                batch
-                    .unapplied
-                    .drain(..)
-                    .for_each(|record| drop(image.apply(&record)));
+                let image = speculate(speculative, &self.shared, &mut self.size_limit, batch);
                 let records = decision(image).map_err(ControlError::Rejected);
                 records.and_then(|records| batch.add_records(&records, image, &mut self.size_limit))
             }
@@ -246,6 +247,24 @@ impl Proposer {
         }
         Err(ControlError::Unreachable("no controller is elected".into()))
     }
+}
+
+/// Returns the speculative image with all records of `batch`. Copies the applied image if there is none.
+fn speculate<'a>(
+    speculative: &'a mut Option<(Image, AppliedIndex)>,
+    shared: &Shared,
+    size_limit: &mut SizeLimit,
+    batch: &mut Batch,
+) -> &'a mut Image {
+    let (image, _) = speculative.get_or_insert_with(|| {
+        size_limit.invalidate();
+        shared.clone_image()
+    });
+    // The state machine reports the records that it rejects.
+    for record in batch.unapplied.drain(..) {
+        drop(image.apply(&record));
+    }
+    image
 }
 
 /// The error message for a proposal that times out on the leader.

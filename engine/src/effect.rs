@@ -11,6 +11,7 @@ use crate::log::IssuedRequest;
 use crate::metadata::MetadataRecord;
 use crate::partition::protocol::{ControlRequest, PeerBody, PeerMessage, ReplicaReport};
 use crate::request::{Change, Request, RequestId, RequestResult, Response, WatcherId};
+use crate::share::ShareAction;
 use crate::store::{StoreId, StoreRequest, StoreResult};
 use crate::time::Wall;
 
@@ -91,11 +92,15 @@ impl Event {
         )
     }
 
-    /// Whether the event can share a step with others: it is a publish or a message from another replica.
+    /// Whether the event can share a step with others: it is a publish, a settlement, a lease request or a message from another replica.
     pub fn is_groupable(&self) -> bool {
         match self {
             Self::Peer(message) => !matches!(message.body, PeerBody::Link(_)),
-            Self::Request { request, .. } => matches!(request, Request::Publish(_)),
+            Self::Request { request, .. } => match request {
+                Request::Publish(_) | Request::Share(_, ShareAction::Settle(_)) => true,
+                Request::ShareFetch(fetch) => fetch.lease.is_some(),
+                _ => false,
+            },
             _ => false,
         }
     }

@@ -87,13 +87,14 @@ impl LagHistory {
     }
 }
 
-/// The time until a lag reaches zero, in milliseconds, or `None` if it is not known to shrink.
-pub fn catch_up_ms(records: u64, net_records_per_s: Option<f64>) -> Option<u64> {
+/// The time until only the `paused` records of a lag remain, in milliseconds, or `None` if it is not known to shrink.
+pub fn catch_up_ms(records: u64, paused: u64, net_records_per_s: Option<f64>) -> Option<u64> {
     match records {
         0 => Some(0),
+        _ if paused >= records => None,
         _ => net_records_per_s
             .filter(|rate| *rate > 0.0)
-            .map(|rate| (records as f64 * 1_000.0 / rate) as u64),
+            .map(|rate| ((records - paused) as f64 * 1_000.0 / rate) as u64),
     }
 }
 
@@ -135,10 +136,15 @@ mod tests {
             );
         }
         assert_eq!(
-            [(900, 10.0), (760, -2.0), (0, -2.0)]
-                .map(|(records, rate)| catch_up_ms(records, Some(rate))),
+            [(900, 10.0), (760, -2.0), (0, -2.0)].map(|(records, rate)| catch_up_ms(
+                records,
+                0,
+                Some(rate)
+            )),
             [Some(90_000), None, Some(0)]
         );
+        assert_eq!(catch_up_ms(900, 800, Some(10.0)), Some(10_000));
+        assert_eq!(catch_up_ms(900, 900, Some(10.0)), None);
     }
 
     #[test]

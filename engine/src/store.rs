@@ -30,6 +30,13 @@ pub enum StoreRequest {
         /// The positions to read.
         range: Range<u64>,
     },
+    /// Reads an object and compares it with its expected content. For a part, that would occupy a core for milliseconds.
+    Compare {
+        /// The object.
+        path: String,
+        /// The pieces of the expected content, in order.
+        parts: Vec<Bytes>,
+    },
     /// Returns the size of an object.
     Head {
         /// The object.
@@ -58,6 +65,11 @@ pub enum StoreResponse {
     Done,
     /// Response to `Get`.
     Data(Bytes),
+    /// Response to `Compare`.
+    Compared {
+        /// Whether the object has exactly the expected content.
+        is_equal: bool,
+    },
     /// Response to `Head`: the size in bytes.
     Size(u64),
     /// Response to `List`.

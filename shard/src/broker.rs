@@ -86,6 +86,8 @@ pub struct BrokerOptions {
     pub kafka: ListenerAddress,
     /// A second Kafka listener, for clients in another network.
     pub external_kafka: Option<ListenerAddress>,
+    /// The port of the advertised host of `external_kafka` that leads to the HTTP listener.
+    pub external_http_port: Option<u16>,
     /// The HTTP listener. Port 0 selects a free port.
     pub http: ListenerAddress,
     /// The files of the web console, which the HTTP listener serves.
@@ -189,6 +191,7 @@ impl BrokerOptions {
             machine_share: MachineShare::WHOLE,
             kafka: ListenerAddress::loopback(9092),
             external_kafka: None,
+            external_http_port: None,
             http: ListenerAddress::loopback(8080),
             console: ConsoleFiles::default(),
             schema_registry: None,
@@ -986,6 +989,14 @@ fn build_api_settings(
         drives: directory.members().drives.clone().into(),
         broker: BrokerId(options.broker),
         zone: options.zone.clone(),
+        external_http: options
+            .external_kafka
+            .as_ref()
+            .zip(options.external_http_port)
+            .map(|(listener, port)| {
+                let host = listener.advertised.host.clone();
+                Endpoint { host, port }.to_string()
+            }),
         external_port: options
             .external_kafka
             .as_ref()

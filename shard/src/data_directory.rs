@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use corelog_engine::broker::DeletionRecovery;
 use corelog_engine::controller::last_replicas;
-use corelog_engine::disk::CONTROL_NAME;
+use corelog_engine::disk::{CONTROL_NAME, REMOVED_NAME};
 use corelog_engine::drive::DriveIndex;
 use corelog_engine::ids::{BrokerId, ClusterId, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::log::LogFloors;
@@ -54,9 +54,6 @@ const TOPICS_NAME: &str = "topics";
 
 /// The directory of deletion markers: empty files named by topic ID.
 const DELETING_NAME: &str = "deleting";
-
-/// The directory where logs that are no longer assigned to this broker await deletion.
-const REMOVED_NAME: &str = "removed";
 
 /// Maximum size of the identity file, in bytes.
 const IDENTITY_BYTES_MAX: u64 = 4096;
@@ -419,25 +416,27 @@ pub fn move_unassigned_logs(
     Ok(count)
 }
 
-/// Deletes the logs that [`move_unassigned_logs`] moved, except those for which `is_needed` holds. Returns the remaining directories.
+/// Deletes the logs in `removed/`, except those for which `is_needed` holds. Returns the remaining directories.
 ///
 /// # Errors
-/// File system errors. The next start deletes the rest.
+/// File system errors. The next call deletes the rest.
 pub fn delete_unassigned_logs(
     root: &Path,
     is_needed: impl Fn(PartitionId) -> bool,
 ) -> io::Result<Vec<PathBuf>> {
     let removed = root.join(REMOVED_NAME);
     let mut retained = Vec::new();
-    for name in list_names(&removed)? {
-        match parse_log_name(&name).map(&is_needed) {
+    let names = list_names(&removed)?;
+    for name in &names {
+        match parse_log_name(name).map(&is_needed) {
             Some(true) => retained.push(removed.join(name)),
             Some(false) => fs::remove_dir_all(removed.join(name))?,
             None => {}
         }
     }
-    if retained.is_empty() {
-        ignore_not_found(fs::remove_dir_all(removed))?;
+    if retained.is_empty() && !names.is_empty() {
+        // This fails if a core has added a log since the listing.
+        let _ = fs::remove_dir(removed);
     }
     Ok(retained)
 }

@@ -9,14 +9,17 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::{Path, PathBuf};
 
 use corelog_engine::disk::{
-    DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, Preallocation, directory_path,
+    DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, Preallocation, REMOVED_NAME,
+    directory_path,
 };
 use corelog_engine::ids::{PartitionId, Position};
 use corelog_engine::limits::EXTEND_BYTES_MAX;
 use corelog_runtime::buffer::BUFFER_BYTES_MAX;
 use corelog_runtime::directory::TEMP_SUFFIX;
 use corelog_runtime::directory_sync::Directories;
-use corelog_runtime::{BLOCK_BYTES, DirectBuffer, DirectFile, SyncMode, directory, yield_now};
+use corelog_runtime::{
+    BLOCK_BYTES, DirectBuffer, DirectFile, SyncMode, clock, directory, yield_now,
+};
 
 use crate::disk_queue::DiskOperation;
 
@@ -171,9 +174,12 @@ impl Disk {
                 self.release(&partition);
                 Ok(DiskReply::Done)
             }
-            DiskRequest::RemoveDirectory { partition } => {
+            DiskRequest::RemoveDirectory {
+                partition,
+                keeps_files,
+            } => {
                 self.release(&partition);
-                to_disk_result(directory::remove_all(&self.partition_directory(&partition)).await)
+                to_disk_result(self.remove_directory(partition, keeps_files).await)
             }
         }
     }
@@ -281,8 +287,12 @@ impl Disk {
         parts: &[bytes::Bytes],
     ) -> io::Result<()> {
         let file = self.file(id).await?;
-        file.write_at_durable(DirectBuffer::from_parts(parts), position.get())
-            .await
+        let buffer = DirectBuffer::from_parts(parts);
+        match id.file {
+            // Each write extends the file, so a sync would make publishes wait for a commit of the file system's journal.
+            LogFile::StagedSegment(_) => file.write_at(buffer, position.get()).await,
+            _ => file.write_at_durable(buffer, position.get()).await,
+        }
     }
 
     async fn extend(
@@ -326,10 +336,29 @@ impl Disk {
     async fn rename(&self, from: FileId, file: LogFile) -> io::Result<()> {
         let to = FileId { file, ..from };
         let paths = [from, to].map(|id| self.root.join(id.path()));
+        // Otherwise this thread would close the last descriptor of the replaced file, and block while its blocks are freed.
+        self.evict_file(&to);
         let result = directory::rename(&paths[0], &paths[1]).await;
         self.evict_file(&from);
         self.evict_file(&to);
         result
+    }
+
+    async fn remove_directory(&self, id: PartitionId, keeps_files: bool) -> io::Result<()> {
+        let path = self.partition_directory(&id);
+        if !keeps_files {
+            return directory::remove_all(&path).await;
+        }
+        match directory::sync(&path).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return directory::sync_removal(&path).await;
+            }
+            result => result?,
+        }
+        let removed = self.root.join(REMOVED_NAME);
+        directory::create_all(&removed).await?;
+        let name = format!("{}-{}-{}", id.topic, id.partition, clock::wall().0);
+        directory::rename(&path, &removed.join(name)).await
     }
 
     async fn remove(&self, partition: PartitionId, files: &[LogFile]) -> io::Result<()> {
@@ -404,5 +433,45 @@ fn disk_error(error: &io::Error) -> DiskError {
         io::ErrorKind::NotFound => DiskError::Missing,
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskError::Full,
         _ => DiskError::Failed(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use corelog_engine::ids::{Offset, PartitionIndex, TopicId};
+    use corelog_runtime::{CoreOptions, run_core};
+    use futures_lite::future::zip;
+
+    use super::*;
+
+    #[test]
+    fn replaced_segment_is_closed_before_the_rename() {
+        let test = || async {
+            let root = std::env::temp_dir().join(format!("corelog-rename-{}", std::process::id()));
+            std::fs::create_dir_all(&root).unwrap();
+            let disk = Disk::new(&root, 8);
+            let partition = PartitionId {
+                topic: TopicId([1; 16]),
+                partition: PartitionIndex(0),
+            };
+            let [old, staged] = [
+                LogFile::Segment(Offset::ZERO),
+                LogFile::StagedSegment(Offset::ZERO),
+            ]
+            .map(|file| FileId { partition, file });
+            for id in [old, staged] {
+                disk.create(id, 0).await.unwrap();
+            }
+            let is_open = async { disk.open.borrow().by_id.contains_key(&old) };
+            let (renamed, was_open) = zip(disk.rename(staged, old.file), is_open).await;
+            std::fs::remove_dir_all(&root).unwrap();
+            renamed.unwrap();
+            assert!(!was_open);
+        };
+        run_core(CoreOptions::default(), test)
+            .unwrap()
+            .join()
+            .unwrap();
     }
 }

@@ -14,10 +14,12 @@
 //!    window (`shared_disk_window_bytes`). A tenant that has used its share starts a chunk only while
 //!    less than a window is in flight. The backlog therefore waits here, where it is ordered by
 //!    weight, and not in the device. The limit of one large read then applies per tenant.
+//! 6. At most [`CREATIONS_IN_FLIGHT_MAX`] new logs create their first file at once. The later steps of
+//!    those logs and the writes of other topics would otherwise wait behind thousands of creations.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_engine::disk::{DiskRequest, OperationId, Preallocation};
+use corelog_engine::disk::{DiskRequest, LogFile, OperationId, Preallocation};
 use corelog_engine::fairness::{Contention, FairQueue, QueueUsage, Share};
 use corelog_engine::ids::TenantId;
 use corelog_engine::time::Monotonic;
@@ -29,6 +31,8 @@ pub const IN_FLIGHT_MAX: usize = 128;
 const BACKGROUND_IN_FLIGHT_MAX: usize = IN_FLIGHT_MAX / 2;
 /// Maximum directory removals in flight: half of the blocking pool's threads.
 const REMOVALS_IN_FLIGHT_MAX: usize = 4;
+/// Maximum creations of state files in flight. They share the sync of their topic's directory.
+const CREATIONS_IN_FLIGHT_MAX: usize = IN_FLIGHT_MAX / 4;
 /// Maximum large reads in flight.
 const LARGE_READS_IN_FLIGHT_MAX: usize = 1;
 /// Minimum size of a large read, in bytes.
@@ -107,6 +111,8 @@ pub enum IoClass {
     Foreground,
     /// Catch-up reads.
     LargeRead,
+    /// The creation of the state file, which is the first step of a new log.
+    Creation,
     /// Directory removals. Each occupies a blocking thread, which creating and opening files also
     /// need.
     Removal,
@@ -142,6 +148,7 @@ impl DiskOperation {
             // Appends that reach the new range stall until it is allocated.
             DiskRequest::Extend { .. } => IoClass::Foreground,
             DiskRequest::RemoveDirectory { .. } => IoClass::Removal,
+            DiskRequest::Create { file, .. } if file.file == LogFile::State => IoClass::Creation,
             _ if self.background => IoClass::Background,
             DiskRequest::Read { length_bytes, .. } if length_bytes >= LARGE_READ_BYTES => {
                 IoClass::LargeRead
@@ -161,12 +168,13 @@ struct ClassQueue {
 /// The disk scheduler of one core.
 #[derive(Debug)]
 pub struct DiskQueue {
-    /// Foreground operations and started large reads.
+    /// Foreground operations, and started large reads and creations.
     ready: FairQueue<DiskOperation>,
     /// At most one read per tenant.
     large_reads: ClassQueue,
     /// The further reads of each tenant that has one in `large_reads`.
     later_reads: BTreeMap<TenantId, VecDeque<DiskOperation>>,
+    creations: ClassQueue,
     removals: ClassQueue,
     background: ClassQueue,
     in_flight: usize,
@@ -188,6 +196,7 @@ impl DiskQueue {
             ready: FairQueue::new((CREDIT_WINDOWS * window_bytes) as u64),
             large_reads: ClassQueue::default(),
             later_reads: BTreeMap::new(),
+            creations: ClassQueue::default(),
             removals: ClassQueue::default(),
             background: ClassQueue::default(),
             in_flight: 0,
@@ -217,6 +226,7 @@ impl DiskQueue {
                     self.large_reads.waiting.push_back(tenant, work);
                 }
             },
+            IoClass::Creation => self.creations.waiting.push_back(tenant, work),
             IoClass::Removal => self.removals.waiting.push_back(tenant, work),
             IoClass::Background => self.background.waiting.push_back(tenant, work),
         }
@@ -253,6 +263,9 @@ impl DiskQueue {
             && let Some(work) = self.large_reads.start_next(large_reads_max)
         {
             self.foreground_remaining = self.foreground_in_flight;
+            self.ready.push_back(work.share.tenant, work);
+        }
+        while let Some(work) = self.creations.start_next(CREATIONS_IN_FLIGHT_MAX) {
             self.ready.push_back(work.share.tenant, work);
         }
         let started = self.start_ready().or_else(|| self.start_background())?;
@@ -327,6 +340,7 @@ impl DiskQueue {
                     None => drop(self.later_reads.remove(&chunk.tenant)),
                 }
             }
+            IoClass::Creation => self.creations.started -= 1,
             IoClass::Removal => self.removals.started -= 1,
             IoClass::Background => self.background.started -= 1,
         }
@@ -338,7 +352,12 @@ impl DiskQueue {
 
     /// Returns the numbers of in-flight and queued operations.
     pub fn depths(&self) -> QueueDepths {
-        let queues = [&self.large_reads, &self.removals, &self.background];
+        let queues = [
+            &self.large_reads,
+            &self.creations,
+            &self.removals,
+            &self.background,
+        ];
         let waiting: usize = queues.iter().map(|queue| queue.waiting.len()).sum();
         let later: usize = self.later_reads.values().map(VecDeque::len).sum();
         QueueDepths {
@@ -376,6 +395,10 @@ impl DiskQueue {
             self.large_reads.started + self.large_reads.waiting.len(),
             self.later_reads.len(),
             "invariant 5: each tenant with large reads must have exactly one scheduled"
+        );
+        debug_assert!(
+            self.creations.started <= CREATIONS_IN_FLIGHT_MAX,
+            "invariant 6: too many creations in flight"
         );
     }
 }

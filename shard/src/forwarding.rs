@@ -23,10 +23,11 @@ use corelog_control::handshake::ConnectionKind;
 use corelog_engine::fairness::SharedLimit;
 use corelog_engine::ids::{CoreIndex, TenantId};
 use corelog_engine::metadata::FeatureLevel;
+use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::tenant::Principal;
-use corelog_net::peer::forward::{self, ForwardedRequest, ForwardedResponse, MirrorFence};
+use corelog_net::peer::forward::{self, ForwardedRequest, ForwardedResponse};
 use corelog_runtime::channel::{
     LocalReply, LocalReplyReceiver, Receiver, Sender, bounded, local_reply,
 };

@@ -374,6 +374,11 @@ fn copy_frame(received: &mut BytesMut, length: usize) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+
+    use corelog_runtime::test_clock::TestClock;
+    use corelog_runtime::{CoreOptions, run_core};
+
     use super::*;
 
     #[test]
@@ -384,5 +389,33 @@ mod tests {
         assert_eq!(frame, "first");
         assert_eq!(received, ", second");
         assert_eq!(frame.try_into_mut().unwrap().capacity(), 5);
+    }
+
+    #[test]
+    fn idle_link_closes_its_connection() -> io::Result<()> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let (address, clock) = (listener.local_addr()?, TestClock::start());
+        let (started, has_started) = std::sync::mpsc::channel();
+        let (finish, finished) = corelog_runtime::channel::reply::<()>();
+        let link = move || async move {
+            let queue = RefCell::new(SendQueue::new());
+            let stream = Connector::default().connect(address, IDLE_TIMEOUT).await?;
+            // This task runs once the link waits for a message.
+            spawn_local(async move { started.send(()) }).detach();
+            let error = send_messages(&stream, &queue).await;
+            drop(stream);
+            // The exit of the core would close the connection in any case.
+            let _ = finished.await;
+            io::Result::Ok(error.kind())
+        };
+        let core = clock.enter(|| run_core(CoreOptions::default(), link))?;
+        has_started.recv().map_err(io::Error::other)?;
+        let (mut peer, _) = listener.accept()?;
+        clock.jump(IDLE_TIMEOUT);
+        peer.set_read_timeout(Some(IDLE_TIMEOUT))?;
+        assert_eq!(peer.read(&mut [0])?, 0);
+        drop(finish);
+        assert_eq!(core.join()??, io::ErrorKind::TimedOut);
+        Ok(())
     }
 }

@@ -24,6 +24,7 @@ use corelog_engine::lag::LagSeries;
 use corelog_engine::load::{BrokerLoad, LogSizes, Traffic};
 use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::{Image, MetadataRecord, TopicTag};
+use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::quota::{QuotaView, Rate, TokenGrant, TokenRequest, UsageTable};
 use corelog_engine::rejection::DetailedRejection;
@@ -79,6 +80,8 @@ pub enum ToCore {
         reply: Reply<RequestResult>,
         /// The tenant whose share of the core the request uses.
         share: Share,
+        /// The condition of a mirror's write.
+        fence: Option<Box<MirrorFence>>,
     },
     /// The publishes of one request for the partitions that this core owns.
     Publishes {
@@ -364,6 +367,8 @@ pub enum ToSupport {
     PaceChange((TenantId, Role), Reply<Result<(), DetailedRejection>>),
     /// Commits a change, which may be empty. Replied to once every core has applied it and all earlier ones.
     Propose(Proposal, Reply<Result<(), DetailedRejection>>),
+    /// Checks the records of a dry run against `metadata_bytes_max`.
+    CheckSize(Vec<MetadataRecord>, Reply<Result<(), DetailedRejection>>),
     /// Creates a topic. Replied to once every core has applied the change.
     CreateTopic(TopicRequest, Reply<TopicResult>),
     /// Alters a topic. Replied to once every core has applied the change.

@@ -61,9 +61,13 @@ pub(crate) fn open(
         return Ok(None);
     };
     let is_in_use = is_in_use(image);
+    let mut logs = image
+        .partitions()
+        .filter_map(|(_, partition)| partition.remote.as_deref());
     let store = Store::open(StoreOptions {
         prefix: prefix.clone(),
         is_in_use,
+        has_segments: logs.any(|log| log.manifest.is_some()),
         ..options
     })?;
     // A broker must start even if its disk is full or the store is down.

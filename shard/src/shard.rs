@@ -25,9 +25,11 @@ use corelog_engine::intake::Intake;
 use corelog_engine::lag::LagHistory;
 use corelog_engine::metadata::{DemotionCause, FeatureLevel, Image, MetadataRecord};
 use corelog_engine::partition::Replica;
+use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::partition::protocol::PeerMessage;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{Fetch, Request, RequestId, RequestResult};
+use corelog_engine::share::ShareAction;
 use corelog_engine::time::{Monotonic, Now};
 use corelog_net::peer::drives::DriveCommand;
 use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
@@ -59,6 +61,7 @@ mod proposals;
 mod routing;
 
 mod reports;
+mod settlements;
 mod share_watches;
 mod store_requests;
 mod tenant_inboxes;
@@ -110,6 +113,8 @@ pub struct Shard {
     responders: RefCell<HashMap<RequestId, Responder<RequestResult>, ahash::RandomState>>,
     next_id: Cell<u64>,
     intake: RefCell<Intake<Recipient>>,
+    /// The settlements that wait for a fetch.
+    settlements: RefCell<Vec<Event>>,
     watchers: watchers::Watchers,
     sessions: fetches::Sessions,
     pub(crate) share_watches: Rc<share_watches::ShareWatches>,
@@ -172,6 +177,7 @@ impl Shard {
             ))),
             next_id: Cell::new(0),
             intake: RefCell::new(Intake::new(settings.commit_window_us)),
+            settlements: RefCell::default(),
             watchers: Default::default(),
             sessions: Default::default(),
             share_watches: Rc::default(),
@@ -275,6 +281,10 @@ impl Shard {
 
     /// Passes an event to the engine and executes the resulting effects.
     pub fn step(self: &Rc<Self>, event: Event) {
+        if self.joins_settlements(&event) {
+            return self.step_all(self.settlements.take().into_iter().chain([event]));
+        }
+        self.release_settlements();
         if event.follows_publishes() {
             self.flush_intake();
         }
@@ -362,7 +372,13 @@ impl Shard {
         request: Request,
         responder: Responder<RequestResult>,
         share: Share,
+        fence: Option<&MirrorFence>,
     ) {
+        if let Some(fence) = fence
+            && let Err(rejection) = self.image(|image| fence.check(image))
+        {
+            return responder.send(Err(rejection));
+        }
         match request {
             Request::Publish(publish) => self.collect(
                 vec![publish],
@@ -382,6 +398,10 @@ impl Shard {
                     ..
                 },
             ) => self.start_session_fetch(id, session, fetch, responder),
+            request @ Request::Share(_, ShareAction::Settle(_)) => {
+                self.responders.borrow_mut().insert(id, responder);
+                self.hold_settlement(Event::Request { id, request }, share);
+            }
             request => {
                 self.responders.borrow_mut().insert(id, responder);
                 self.step(Event::Request { id, request });
@@ -428,7 +448,14 @@ impl Shard {
                 request,
                 reply,
                 share,
-            } => self.submit(id, request, Responder::Remote(reply), share),
+                fence,
+            } => self.submit(
+                id,
+                request,
+                Responder::Remote(reply),
+                share,
+                fence.as_deref(),
+            ),
             ToCore::Publishes {
                 publishes,
                 reply,

@@ -662,6 +662,9 @@ impl Support {
             ToSupport::Propose(proposal, reply) => {
                 let _ = reply.send(self.propose(proposal).await);
             }
+            ToSupport::CheckSize(records, reply) => {
+                let _ = reply.send(self.control.check_size(records).await.map_err(to_rejection));
+            }
             ToSupport::CreateTopic(request, reply) => {
                 let _ = reply.send(self.create_topic(request).await);
             }
@@ -769,9 +772,15 @@ impl Support {
             let has_changes = !records.is_empty();
             Ok((records, (plan, has_changes)))
         });
-        let (index, (plan, has_changes)) = result.await.map_err(to_rejection)?;
+        let (index, (mut plan, has_changes)) = result.await.map_err(to_rejection)?;
         if has_changes {
             self.wait_until_applied(index).await;
+        } else {
+            let withheld = std::mem::take(&mut plan.withheld);
+            self.control
+                .check_size(withheld)
+                .await
+                .map_err(to_rejection)?;
         }
         Ok(plan)
     }

@@ -284,6 +284,8 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             machine_share: arguments.machine_share.unwrap_or(MachineShare::WHOLE),
             kafka: settings.kafka_listener()?,
             external_kafka: settings.external_listener()?,
+            external_http_port: Some(settings.external_http_advertised_port)
+                .filter(|port| *port != 0),
             http: settings.http_listener()?,
             schema_registry: settings.schema_registry()?,
             console: if settings.console {

@@ -139,6 +139,7 @@ fn check_verdict(summary: &Summary, allow_uncovered: bool) -> Result<(), Failure
     Err(Failure {
         message,
         code: CODE_INCOMPLETE,
+        is_unreachable: false,
     })
 }
 

@@ -18,8 +18,8 @@ use crate::signals::runtime;
 
 /// Timeout for looking up a broker's HTTP address, in milliseconds.
 const DISCOVERY_TIMEOUT_MS: u64 = 1_000;
-/// The same timeout if a TLS handshake or a login is needed.
-const SECURE_DISCOVERY_TIMEOUT_MS: u64 = 5_000;
+/// The same timeout if a TLS handshake or a login is needed, or if no broker has responded in time.
+const SLOW_DISCOVERY_TIMEOUT_MS: u64 = 5_000;
 /// The broker setting that holds the advertised HTTP address.
 const HTTP_ADDRESS_SETTING: &str = "corelog.http";
 /// The resource type of a broker in DescribeConfigs.
@@ -117,35 +117,37 @@ impl HttpAddress {
 pub async fn fetch_http_addresses(bootstrap: &Bootstrap) -> Result<Vec<String>, Failure> {
     let brokers = bootstrap.connect().await?.metadata().brokers().clone();
     let mut settings = bootstrap.client_settings()?;
-    settings.connect_timeout_ms = match (&settings.tls, &settings.credentials) {
-        (None, None) => DISCOVERY_TIMEOUT_MS,
-        _ => SECURE_DISCOVERY_TIMEOUT_MS,
+    let timeouts_ms: &[u64] = match (&settings.tls, &settings.credentials) {
+        (None, None) => &[DISCOVERY_TIMEOUT_MS, SLOW_DISCOVERY_TIMEOUT_MS],
+        _ => &[SLOW_DISCOVERY_TIMEOUT_MS],
     };
-    settings.request_timeout_ms = settings.connect_timeout_ms;
     for address in brokers.values() {
         bootstrap
             .profile()?
             .check_destination(&address.host_port())?;
     }
-    // Query the brokers concurrently, because some may be down.
-    let lookups = brokers.iter().map(|(id, address)| {
-        tokio::spawn(fetch_http_address(
-            *id,
-            address.host_port(),
-            settings.clone(),
-        ))
-    });
-    let mut addresses = Vec::new();
-    for lookup in lookups.collect::<Vec<_>>() {
-        addresses.extend(lookup.await.ok().flatten());
+    for &timeout_ms in timeouts_ms {
+        (settings.connect_timeout_ms, settings.request_timeout_ms) = (timeout_ms, timeout_ms);
+        // Query the brokers concurrently, because some may be down.
+        let lookups = brokers.iter().map(|(id, address)| {
+            tokio::spawn(fetch_http_address(
+                *id,
+                address.host_port(),
+                settings.clone(),
+            ))
+        });
+        let mut addresses = Vec::new();
+        for lookup in lookups.collect::<Vec<_>>() {
+            addresses.extend(lookup.await.ok().flatten());
+        }
+        if !addresses.is_empty() {
+            return Ok(addresses);
+        }
     }
-    if addresses.is_empty() {
-        Err(Failure::new(
-            "no broker responded at its advertised Kafka address; pass an HTTP address with --http HOST:PORT",
-        ))
-    } else {
-        Ok(addresses)
-    }
+    Err(Failure::new(
+        "no broker responded at its advertised Kafka address; pass an HTTP address with --http HOST:PORT",
+    )
+    .unreachable_if(true))
 }
 
 /// Fetches the HTTP address that a broker advertises, the only broker setting that needs no ACL.
@@ -250,8 +252,13 @@ fn no_usable_broker(failures: &[BrokerFailure], uses_tls: bool) -> Failure {
             format!("{}: {}", failure.address, explain_problem(problem))
         }
     });
+    let is_unreachable = failures.iter().all(|failure| match &failure.cause {
+        FailureCause::Io(error) => super::is_unreachable(error),
+        FailureCause::Problem(problem) => problem.kind == "not_ready",
+    });
     Failure::new(format!(
         "no broker is available over HTTP ({}); {remedy}{tls_hint}",
         Vec::from_iter(causes).join(", ")
     ))
+    .unreachable_if(is_unreachable)
 }

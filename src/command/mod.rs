@@ -97,7 +97,14 @@ impl Bootstrap {
     pub async fn connect_with(&self, settings: ClientSettings) -> Result<Client, Failure> {
         let profile = self.profile()?;
         let connected = Client::connect(&self.addresses()?, settings).await;
-        connected.map_err(|error| explain_connect_error(profile, &error, self.unreachable_remedy))
+        connected.map_err(|error| {
+            let is_unreachable = match &error {
+                ClientError::Connect { error, .. } => is_unreachable(error),
+                error => matches!(error, ClientError::Timeout { .. }),
+            };
+            explain_connect_error(profile, &error, self.unreachable_remedy)
+                .unreachable_if(is_unreachable)
+        })
     }
 
     /// The validated addresses, separated by commas.
@@ -110,6 +117,14 @@ impl Bootstrap {
             .try_for_each(|address| profile.check_destination(address))?;
         Ok(addresses.join(","))
     }
+}
+
+/// Whether nothing answers at an address, as opposed to a broker that rejects the client's settings.
+fn is_unreachable(error: &std::io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::ConnectionRefused | ErrorKind::HostUnreachable | ErrorKind::TimedOut
+    )
 }
 
 /// Adds the likely remedy. A Kafka broker reports missing TLS or credentials only by disconnecting.

@@ -1,5 +1,6 @@
 //! `publish`: publishes each argument or input line as a record, or a whole file as one record.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -30,6 +31,8 @@ use crate::units::{BYTES, MILLISECONDS, counted, parse_duration_ms, parse_time_m
 const READ_BYTES: usize = 256 << 10;
 /// Interval between signal checks while waiting for acknowledgments.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time without progress of an upload before printing a notice.
+const UPLOAD_NOTICE_DELAY: Duration = Duration::from_secs(5);
 /// Time to wait for acknowledgments before printing a notice.
 const DRAIN_NOTICE_DELAY: Duration = Duration::from_secs(3);
 /// Time to wait for acknowledgments after a shutdown request.
@@ -246,7 +249,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     };
     let read = async {
         if let Some(path) = &arguments.payload_file {
-            return publisher.publish_file(path).await;
+            return publisher.publish_file(path, output).await;
         }
         if messages.is_empty() {
             return publisher.read_lines(&mut source).await;
@@ -420,7 +423,7 @@ struct Publisher<'a> {
 }
 
 impl Publisher<'_> {
-    async fn publish_file(&mut self, path: &Path) -> Result<(), Failure> {
+    async fn publish_file(&mut self, path: &Path, output: &Output) -> Result<(), Failure> {
         let owned = path.to_owned();
         let file = spawn_blocking(move || open_payload(&owned)).await;
         let file = file.unwrap_or_else(|error| Err(error.into()));
@@ -431,7 +434,13 @@ impl Publisher<'_> {
             ..self.template
         };
         let mut bytes = 0;
+        // A retry starts at zero, and makes progress only once it gets further than the earlier attempts.
+        let (mut sent_max, progressed_at) = (0, Cell::new(Instant::now()));
         let on_progress = |sent, size| {
+            if sent > sent_max {
+                sent_max = sent;
+                progressed_at.set(Instant::now());
+            }
             if std::mem::replace(&mut bytes, size) == 0 {
                 // The rate excludes the time spent on the digest.
                 self.bar.reset();
@@ -439,7 +448,19 @@ impl Publisher<'_> {
             self.bar.set_length(size);
             self.bar.set_position(sent);
         };
-        let enqueued = on_sink!(self.sink, enqueue_from(&record, file, on_progress));
+        let report_stall = async {
+            while progressed_at.get().elapsed() < UPLOAD_NOTICE_DELAY {
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+            }
+            let notice = "waiting for the upload: the brokers or the object store have not accepted the payload yet \
+                          (see `corelog cluster health` and the brokers' logs); press Ctrl-C to abort";
+            self.bar.suspend(|| output.note(notice));
+            std::future::pending().await
+        };
+        let enqueued = tokio::select! {
+            enqueued = async { on_sink!(self.sink, enqueue_from(&record, file, on_progress)) } => enqueued,
+            never = report_stall => never,
+        };
         let delivery = enqueued
             .map_err(|error| Failure::new(format!("{}: {}", path.display(), error.failure())))?;
         self.deliveries.push_back(delivery);

@@ -200,6 +200,8 @@ enum Encoding {
     Raw,
     /// JSON if the bytes were decoded with a schema, and otherwise like `Raw`.
     Decoded,
+    /// Like `Decoded`, with escapes for control characters and for bytes that are not UTF-8.
+    Escaped,
     Hex,
     Base64,
 }
@@ -208,7 +210,9 @@ impl Encoding {
     /// Chooses between the bytes of a field and their JSON.
     fn select<'a>(self, bytes: Option<&'a [u8]>, decoded: Option<&'a Decoded>) -> Option<&'a [u8]> {
         match (self, decoded) {
-            (Self::Decoded, Some(Decoded { json: Ok(json), .. })) => Some(json.as_bytes()),
+            (Self::Decoded | Self::Escaped, Some(Decoded { json: Ok(json), .. })) => {
+                Some(json.as_bytes())
+            }
             _ => bytes,
         }
     }
@@ -217,10 +221,23 @@ impl Encoding {
         let bytes = bytes.unwrap_or_default();
         match self {
             Self::Raw | Self::Decoded => out.write_all(bytes),
+            Self::Escaped => write_escaped(out, bytes),
             Self::Hex => bytes.iter().try_for_each(|byte| write!(out, "{byte:02x}")),
             Self::Base64 => out.write_all(BASE64_STANDARD.encode(bytes).as_bytes()),
         }
     }
+}
+
+fn write_escaped(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
+    for chunk in bytes.utf8_chunks() {
+        for piece in chunk.valid().split_inclusive(char::is_control) {
+            let text = piece.trim_end_matches(char::is_control);
+            let control = &piece.as_bytes()[text.len()..];
+            write!(out, "{text}{}", control.escape_ascii())?;
+        }
+        write!(out, "{}", chunk.invalid().escape_ascii())?;
+    }
+    Ok(())
 }
 
 impl RecordFormat {
@@ -246,6 +263,16 @@ impl RecordFormat {
         Self::new([key.unwrap_or_default(), value].concat())
     }
 
+    /// The key, a tab and the value on one line that is safe for a terminal.
+    pub fn escaped_lines() -> Self {
+        Self::new(vec![
+            Part::Key(Encoding::Escaped),
+            Part::Text("\t".into()),
+            Part::Value(Encoding::Escaped),
+            Part::Text("\n".into()),
+        ])
+    }
+
     /// Whether the format contains the value. Otherwise a stored payload need not be downloaded.
     pub fn has_value(&self) -> bool {
         (self.parts.iter()).any(|part| matches!(part, Part::Value(_) | Part::Json))
@@ -253,12 +280,22 @@ impl RecordFormat {
 
     /// Whether the format shows a key that has a schema as JSON.
     pub fn decodes_key(&self) -> bool {
-        (self.parts.iter()).any(|part| matches!(part, Part::Key(Encoding::Decoded) | Part::Json))
+        (self.parts.iter()).any(|part| {
+            matches!(
+                part,
+                Part::Key(Encoding::Decoded | Encoding::Escaped) | Part::Json
+            )
+        })
     }
 
     /// Whether the format shows a value that has a schema as JSON.
     pub fn decodes_value(&self) -> bool {
-        (self.parts.iter()).any(|part| matches!(part, Part::Value(Encoding::Decoded) | Part::Json))
+        (self.parts.iter()).any(|part| {
+            matches!(
+                part,
+                Part::Value(Encoding::Decoded | Encoding::Escaped) | Part::Json
+            )
+        })
     }
 
     /// Writes a record. A null key or value has the size -1.
@@ -484,6 +521,13 @@ fn json_field(name: &str, bytes: Option<&[u8]>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_control_characters_and_invalid_bytes_are_escaped() {
+        let mut out = Vec::new();
+        assert!(write_escaped(&mut out, b"\0\x1b[2J\"\xc3\xa9\"\xff\xc2\x9b\n").is_ok());
+        assert_eq!(out, r#"\x00\x1b[2J"é"\xff\xc2\x9b\n"#.as_bytes());
+    }
 
     #[test]
     fn non_utf8_bytes_are_printed_as_base64() {

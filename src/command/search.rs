@@ -128,7 +128,7 @@ pub fn run(arguments: &SearchArguments, output: &Output) -> Result<(), Failure> 
         output,
         stop: stop_on_signal()?,
         has_prefix: chosen.is_none(),
-        format: chosen.unwrap_or_else(|| RecordFormat::lines(Some("\t"))),
+        format: chosen.unwrap_or_else(RecordFormat::escaped_lines),
         decoder: SchemaDecoder::new(client.clone()),
         printed: 0,
     };

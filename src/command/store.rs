@@ -1,9 +1,9 @@
-//! `store check|list|restore`.
+//! `store check|list|restore|abort-restore`.
 
 use clap::{Args, Subcommand};
 use corelog_api::store::{
-    self, FindingKind, RestoredTopic, StoreCheckRequest, StoreFinding, StoreProgress,
-    StoreRestoreRequest, StoredTopic,
+    self, AbortRestoreRequest, FindingKind, RestoredTopic, StoreCheckRequest, StoreFinding,
+    StoreProgress, StoreRestoreRequest, StoredTopic,
 };
 use corelog_api::{Operation, Verbatim};
 use corelog_client::admin::AdminClient;
@@ -25,6 +25,17 @@ pub enum StoreCommand {
     List(ConnectionArguments),
     /// Copy a tiered topic of another cluster into this one. Repeat the command to resume.
     Restore(RestoreArguments),
+    /// Give up an unfinished restore, and delete its copies.
+    AbortRestore(AbortArguments),
+}
+
+/// Arguments of `abort-restore`.
+#[derive(Args, Debug)]
+pub struct AbortArguments {
+    /// The id of the unfinished restore, from `corelog store list`.
+    id: String,
+    #[command(flatten)]
+    connection: ConnectionArguments,
 }
 
 /// Arguments of `check`.
@@ -97,13 +108,16 @@ pub fn run(command: &StoreCommand, output: &Output) -> Result<(), Failure> {
     match command {
         StoreCommand::Check(arguments) => check(arguments, output),
         StoreCommand::Restore(arguments) => restore(arguments, output),
+        StoreCommand::AbortRestore(arguments) => abort_restore(arguments, output),
         StoreCommand::List(connection) => {
             output.list(&stored_topics(&connection.discover()?, output)?, |topics| {
                 let row = |topic: &Verbatim<StoredTopic>| {
-                    let updated_at_ms = u64::try_from(topic.updated_at_ms);
+                    let updated_at_ms = u64::try_from(topic.updated_at_ms)
+                        .ok()
+                        .filter(|time_ms| *time_ms > 0);
                     let own = if topic.is_own_cluster { " (this)" } else { "" };
                     [
-                        cell(qualified_name(topic)),
+                        cell(listed_name(topic)),
                         cell(topic.partitions),
                         cell(size_text(topic.bytes)),
                         updated_at_ms.map_or(cell(""), time_cell),
@@ -185,6 +199,26 @@ fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure>
             counted(summary.objects, "object"),
             size_text(summary.bytes)
         )
+    })
+}
+
+fn abort_restore(arguments: &AbortArguments, output: &Output) -> Result<(), Failure> {
+    let (brokers, id) = (arguments.connection.discover()?, &arguments.id);
+    let topics = brokers.list(store::list_topics())?;
+    if !topics
+        .iter()
+        .any(|topic| topic.is_unfinished_restore && topic.topic_id == *id)
+    {
+        return Err(Failure::new(format!(
+            "no unfinished restore has the id {id}; see `corelog store list`"
+        )));
+    }
+    let request = AbortRestoreRequest {
+        topic_id: id.clone(),
+    };
+    brokers.call(&store::abort_restore(&request))?;
+    output.result(&request, |_| {
+        format!("aborted restore {id}; the brokers delete its copies in the background")
     })
 }
 
@@ -279,6 +313,16 @@ fn format_finding(finding: &StoreFinding) -> String {
     match topic {
         Some(topic) => format!("{kind}: {path} of topic {topic}: {detail}"),
         None => format!("{kind}: {path}: {detail}"),
+    }
+}
+
+fn listed_name(topic: &StoredTopic) -> String {
+    if !topic.is_unfinished_restore {
+        qualified_name(topic)
+    } else if topic.name.is_empty() {
+        String::from("(unfinished restore)")
+    } else {
+        format!("{} (unfinished restore)", qualified_name(topic))
     }
 }
 

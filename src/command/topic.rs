@@ -11,7 +11,7 @@ use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
 use corelog_client::wire::ErrorCode;
 use serde::Serialize;
 
-use super::http_client::HttpAddress;
+use super::http_client::{ConnectionArguments, HttpAddress};
 use super::topic_changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records};
 use super::{Bootstrap, consume, publish};
 use crate::failure::Failure;
@@ -34,6 +34,8 @@ pub enum TopicCommand {
     List(ListArguments),
     /// Show partitions, leaders, in-sync replicas, offsets, hot keys and settings of a topic.
     Describe(DescribeArguments),
+    /// Show the local and tiered size of each topic.
+    Usage(ConnectionArguments),
     /// Change the settings of a topic or add partitions.
     Alter(AlterArguments),
     /// Delete the oldest records of a topic, regardless of its retention.
@@ -191,6 +193,7 @@ pub fn run(command: &TopicCommand, output: &Output) -> Result<(), Failure> {
         TopicCommand::Create(arguments) => runtime()?.block_on(create(arguments, output)),
         TopicCommand::List(arguments) => runtime()?.block_on(list(arguments, output)),
         TopicCommand::Describe(arguments) => runtime()?.block_on(describe(arguments, output)),
+        TopicCommand::Usage(connection) => usage(connection, output),
         TopicCommand::Alter(arguments) => runtime()?.block_on(alter(arguments, output)),
         TopicCommand::DeleteRecords(arguments) => {
             runtime()?.block_on(delete_records(arguments, output))
@@ -247,6 +250,21 @@ async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure>
             ["TOPIC", "PARTITIONS"],
             rows.map(|listing| [cell(&listing.topic), cell(listing.partitions)]),
         )
+    })
+}
+
+fn usage(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
+    let topics = connection.discover()?.list(topics::list_usage())?;
+    output.list(&topics, |topics| {
+        let rows = topics.iter().map(|topic| {
+            [
+                cell(&topic.name),
+                cell(ByteSize(topic.log_bytes)),
+                cell(ByteSize(topic.remote_bytes)),
+                cell(topic.unavailable_partitions),
+            ]
+        });
+        Table::new(["TOPIC", "LOCAL", "TIERED", "UNAVAILABLE PARTITIONS"], rows)
     })
 }
 

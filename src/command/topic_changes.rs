@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use corelog_api::topics::{self, ChangeTopicRequest, TopicDescription};
+use corelog_client::admin::AdminClient;
 use serde::Serialize;
 
 use super::http_client::HttpAddress;
@@ -11,7 +12,9 @@ use super::{Bootstrap, check_partition};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Table, cell};
-use crate::units::parse_setting;
+use crate::units::{format_duration_ms, parse_setting};
+
+const RETENTION: &str = "retention.ms";
 
 /// Arguments of `alter`.
 #[derive(Args, Debug)]
@@ -118,7 +121,24 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
     let describe = || brokers.call(&topics::describe(topic));
     let had_unchecked_records =
         !request.settings.is_empty() && describe().is_ok_and(has_unchecked_records);
+    let retention = request.settings.get(RETENTION);
+    let previous_retention_ms = retention.and_then(|_| retention_ms(&brokers, topic));
     let changed = brokers.call(&topics::change(topic, &request))?;
+    let new_retention_ms = retention.and_then(|value| match value {
+        Some(value) => parse_retention(value),
+        None => retention_ms(&brokers, topic),
+    });
+    // The broker knows a delay only once a group has read the message, so any stored message may have one.
+    if let Some((previous_ms, new_ms)) = previous_retention_ms.zip(new_retention_ms)
+        && new_ms < previous_ms
+        && describe().is_ok_and(|topic| has_records(&topic))
+    {
+        output.note(&format!(
+            "the shorter retention also applies to the stored messages of {topic}; any with a delay of more than {} can be \
+             deleted before their delivery (docs/semantics.md#delays-and-retention)",
+            format_duration_ms(new_ms)
+        ));
+    }
     if had_unchecked_records && describe().is_ok_and(is_partitioner_undecided) {
         output.note(&format!(
             "the existing records of {topic} were not checked, so the next keys choose its partitioner; name that of its producers \
@@ -164,13 +184,33 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
     })
 }
 
+/// The retention in effect, unless the principal may not read it.
+fn retention_ms(brokers: &AdminClient, topic: &str) -> Option<u64> {
+    let settings = brokers
+        .call(&topics::describe_settings(topic))
+        .ok()?
+        .settings;
+    let setting = settings.iter().find(|setting| setting.name == RETENTION)?;
+    parse_retention(&setting.value)
+}
+
+/// A negative retention is unlimited.
+fn parse_retention(value: &str) -> Option<u64> {
+    let retention_ms: i64 = value.parse().ok()?;
+    Some(retention_ms.try_into().unwrap_or(u64::MAX))
+}
+
 /// Whether the topic has records and does not check their keys against a partitioner.
 fn has_unchecked_records(topic: TopicDescription<'_>) -> bool {
+    topic.placement.is_none() && has_records(&topic)
+}
+
+fn has_records(topic: &TopicDescription<'_>) -> bool {
     let mut logs = topic
         .partition_states
         .iter()
         .filter_map(|partition| partition.log.as_ref());
-    topic.placement.is_none() && logs.any(|log| log.high_watermark > log.log_start_offset)
+    logs.any(|log| log.high_watermark > log.log_start_offset)
 }
 
 /// Whether the next keys choose among several partitioners.

@@ -1,11 +1,13 @@
 //! `transaction list|describe|abort`.
 
 use clap::{Args, Subcommand};
+use corelog_api::transactions;
 use corelog_client::tokio::Client;
 use corelog_client::transport::OpenTransaction;
 use serde_json::{Value, json};
 
 use super::Bootstrap;
+use super::http_client::HttpAddress;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
@@ -34,6 +36,8 @@ pub struct ListArguments {
     hanging: bool,
     #[command(flatten)]
     bootstrap: Bootstrap,
+    #[command(flatten)]
+    address: HttpAddress,
 }
 
 /// Arguments of `describe`.
@@ -67,6 +71,8 @@ pub struct AbortArguments {
     first_offset: Option<i64>,
     #[command(flatten)]
     bootstrap: Bootstrap,
+    #[command(flatten)]
+    address: HttpAddress,
 }
 
 /// Runs the command.
@@ -90,11 +96,11 @@ async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure>
     }
     let mut rows = Vec::new();
     for topic in topics(&mut client, arguments).await? {
-        let open = client.open_transactions(&topic).await?;
-        let shown = open
-            .iter()
-            .filter(|transaction| !arguments.hanging || transaction.id.is_none());
-        rows.extend(shown.map(open_row));
+        let mut open = client.open_transactions(&topic).await?;
+        if arguments.hanging {
+            open = select_hanging(open, &arguments.address, &arguments.bootstrap).await?;
+        }
+        rows.extend(open.iter().map(open_row));
     }
     output.list(&rows, |rows| {
         let fields = [
@@ -107,6 +113,33 @@ async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure>
         ];
         Table::of_fields(fields, rows)
     })
+}
+
+/// Selects the hanging transactions among those of one topic. In the Kafka protocol, a transaction also lacks its id if the
+/// user may not describe that, or if its coordinator has no leader.
+async fn select_hanging(
+    mut open: Vec<OpenTransaction>,
+    address: &HttpAddress,
+    bootstrap: &Bootstrap,
+) -> Result<Vec<OpenTransaction>, Failure> {
+    open.retain(|transaction| transaction.id.is_none());
+    if open.is_empty() {
+        return Ok(open);
+    }
+    let (brokers, mut hanging) = (address.discover(bootstrap).await?, Vec::new());
+    for candidates in open.chunk_by(|left, right| left.partition == right.partition) {
+        let operation =
+            transactions::list_open(&candidates[0].topic, candidates[0].partition.unsigned_abs());
+        let listed = brokers.call(&operation)?.transactions;
+        let is_hanging = |candidate: &&OpenTransaction| {
+            let offset = candidate.first_offset.unsigned_abs();
+            listed
+                .iter()
+                .any(|transaction| transaction.is_hanging() && transaction.first_offset == offset)
+        };
+        hanging.extend(candidates.iter().filter(is_hanging).cloned());
+    }
+    Ok(hanging)
 }
 
 async fn topics(client: &mut Client, arguments: &ListArguments) -> Result<Vec<String>, Failure> {
@@ -204,6 +237,12 @@ async fn abort(arguments: &AbortArguments, output: &Output) -> Result<(), Failur
              `corelog transaction abort {id}`"
         )));
     }
+    let hanging = select_hanging(vec![open], &arguments.address, &arguments.bootstrap);
+    let Some(open) = hanging.await?.pop() else {
+        return Err(Failure::new(format!(
+            "the transaction at {name} is not hanging; wait for its timeout, or ask an admin to abort its transactional id"
+        )));
+    };
     client.abort_hanging_transaction(&open).await?;
     output.result(&open_row(&open), |_| {
         format!("aborted the transaction at {name}")

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use corelog_api::users::{self, ChangeUserRequest, CreateUserRequest, Role, User};
+use corelog_api::users::{self, ChangeUserRequest, CreateUserRequest, PermissionQuery, Role, User};
 use corelog_api::{Field, Verbatim, tenants};
 use serde_json::json;
 
@@ -137,14 +137,50 @@ pub struct NameArguments {
     connection: ConnectionArguments,
 }
 
+/// Arguments of `whoami`.
+#[derive(Args, Debug)]
+pub struct WhoamiArguments {
+    /// Show the operations that your role and ACLs allow.
+    #[arg(long)]
+    permissions: bool,
+    /// Include the operations on this topic.
+    #[arg(long, requires = "permissions")]
+    topic: Option<String>,
+    /// Include the operations on this group.
+    #[arg(long, requires = "permissions")]
+    group: Option<String>,
+    #[command(flatten)]
+    connection: ConnectionArguments,
+}
+
 /// Runs `whoami`.
-pub fn whoami(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
-    let identity = connection.discover()?.call(&users::whoami())?;
+pub fn whoami(arguments: &WhoamiArguments, output: &Output) -> Result<(), Failure> {
+    if arguments.permissions {
+        return permissions(arguments, output);
+    }
+    let identity = arguments.connection.discover()?.call(&users::whoami())?;
     output.result(&identity, |identity| {
         format!(
             "{} (role {}, tenant {})",
             identity.user, identity.role, identity.tenant
         )
+    })
+}
+
+fn permissions(arguments: &WhoamiArguments, output: &Output) -> Result<(), Failure> {
+    let query = PermissionQuery {
+        topic: arguments.topic.clone(),
+        group: arguments.group.clone(),
+    };
+    let brokers = arguments.connection.discover()?;
+    output.result(&brokers.call(&users::permissions(&query))?, |allowed| {
+        let mut rows = vec![("cluster", &allowed.cluster), ("tenant", &allowed.tenant)];
+        rows.extend(query.topic.is_some().then_some(("topic", &allowed.topic)));
+        rows.extend(query.group.is_some().then_some(("group", &allowed.group)));
+        let rows = rows
+            .into_iter()
+            .map(|(resource, operations)| [cell(resource), cell(comma_separated(operations))]);
+        Table::new(["RESOURCE", "OPERATIONS"], rows).to_string()
     })
 }
 

@@ -1,5 +1,6 @@
 //! `dev --zones`: runs a local cluster with one broker process per zone.
 
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -99,7 +100,8 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
         while !stop.is_requested() {
             for exited in cluster.take_exited()? {
                 let BrokerInfo { id, zone, .. } = exited.info;
-                let restart_command = exited.restart_command;
+                let restart_command =
+                    affinity_prefix().unwrap_or_default() + &exited.restart_command;
                 let (running, total) = (cluster.count_running(), usize::from(arguments.zones));
                 let impact = if running * 2 > total {
                     String::from("the remaining brokers are still serving")
@@ -138,8 +140,24 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
         output
             .note("stopping: the brokers are closing their logs; send a second signal to exit immediately");
     }
+    for BrokerInfo { id, zone, .. } in cluster.restarted_manually() {
+        output.note(&format!(
+            "broker {id} (zone {zone}) keeps running; stop it in the terminal where you restarted it"
+        ));
+    }
     cluster.shutdown();
     result
+}
+
+/// The words that give a command the CPU affinity of this process, unless it may use all CPUs.
+fn affinity_prefix() -> Option<String> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let allowed = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?
+        .trim();
+    let online = fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
+    (allowed != online.trim()).then(|| format!("taskset --cpu-list {allowed} "))
 }
 
 /// Inspects the directory of a cluster, and fails if one of its brokers could not open its data.

@@ -40,9 +40,9 @@ impl Settings {
         let listen = setting("external_kafka_listen", &self.external_kafka_listen);
         let host = setting("external_advertised_host", &self.external_advertised_host);
         match (listen.value, host.value, self.external_advertised_port) {
-            ("", "", 0) => Ok(None),
+            ("", "", 0) if self.external_http_advertised_port == 0 => Ok(None),
             ("", ..) => Err(Failure::usage(
-                "external_advertised_host and external_advertised_port require external_kafka_listen",
+                "external_advertised_host, external_advertised_port and external_http_advertised_port require external_kafka_listen",
             )),
             (.., port) => Ok(Some(ListenerAddress {
                 bind: self.resolve_for_clients(listen)?,

@@ -6,15 +6,17 @@ use corelog_fixture::Broker;
 use corelog_harness::wait;
 use corelog_steps::message;
 use corelog_wire::{
-    AlterConfigsRequest, AlterConfigsResource, DescribeConfigsRequest, DescribeConfigsResource,
-    ErrorCode, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource,
-    IncrementalAlterableConfig, MetadataRequest, MetadataRequestTopic, WireString,
+    AlterConfigsRequest, AlterConfigsResource, CreatableTopic, CreateTopicsRequest,
+    DescribeConfigsRequest, DescribeConfigsResource, ErrorCode, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource, IncrementalAlterableConfig, MetadataRequest,
+    MetadataRequestTopic, WireString,
 };
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
 
 const BROKER_RESOURCE: i8 = 4;
+const GROUP_RESOURCE: i8 = 32;
 const SOURCE_BROKER: i8 = 2;
 const SOURCE_CLUSTER: i8 = 3;
 const SOURCE_STARTUP: i8 = 4;
@@ -134,6 +136,54 @@ fn stored_value_overrides_the_startup_value_until_it_is_reset() {
         });
         broker.kafka().unwrap().request(&reset, 2).unwrap();
         assert_eq!(partitions_of_new_topic(&broker, topic), partitions);
+    }
+}
+
+#[test]
+fn dry_runs_observe_the_limit_on_the_metadata() {
+    let fixture = Fixture::standalone();
+    let ballast = json!({ "leader.replication.throttled.replicas": "0:1,".repeat(7_000) + "0:2" });
+    for name in ["first", "second", "third"] {
+        fixture.create_topic(name, 1, ballast.clone());
+    }
+    let topic = CreatableTopic {
+        name: "new".into(),
+        num_partitions: 1,
+        replication_factor: 1,
+        ..CreatableTopic::default()
+    };
+    let creation = message!(CreateTopicsRequest {
+        topics: [topic],
+        validate_only: true
+    });
+    let config = message!(IncrementalAlterableConfig {
+        name: "share.auto.offset.reset",
+        value: WireString::from("earliest")
+    });
+    let group = message!(IncrementalAlterConfigsResource {
+        resource_type: GROUP_RESOURCE,
+        resource_name: "workers",
+        configs: [config]
+    });
+    let alteration = message!(IncrementalAlterConfigsRequest {
+        resources: [group],
+        validate_only: true
+    });
+    let growth = json!({ "partitions": 2, "validate_only": true });
+
+    let mut kafka = fixture.broker().kafka().unwrap();
+    for (limit, expected) in [
+        ("1000000", ErrorCode::NONE),
+        ("65536", ErrorCode::POLICY_VIOLATION),
+    ] {
+        set(&fixture, &json!({ "metadata_bytes_max": limit }));
+        let created = kafka.request(&creation, 5).unwrap();
+        assert_eq!(created.topics[0].error_code, expected);
+        let altered = kafka.request(&alteration, 1).unwrap();
+        assert_eq!(altered.responses[0].error_code, expected);
+        let (status, body) = fixture.request("PATCH", "/v1/topics/first", &growth);
+        assert_eq!(status == 200, expected == ErrorCode::NONE, "{body}");
+        assert_eq!(fixture.get("/v1/topics/first")["partitions"], 1);
     }
 }
 

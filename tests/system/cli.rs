@@ -5,9 +5,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use corelog_cluster::BrokerProcess;
 use corelog_harness::broker::{Broker, Options, binary, free_ports};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
+use rustix::process::{Pid, Signal, kill_process};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 use serde_json::Value;
 
 /// Runs commands against a test broker.
@@ -591,6 +594,7 @@ fn local_cluster_recovers_from_interrupted_first_start() {
     let scratch = Scratch::new("dev-zones").unwrap();
     let directory = scratch.path().join("data");
     let ports: [u16; 6] = free_ports().unwrap();
+    let log = directory.join("zone-b.log");
     let start = |kafka: u16, http: u16| {
         let arguments =
             format!("dev --zones 3 --json --kafka-port {kafka} --http-port {http} --data-dir");
@@ -607,8 +611,9 @@ fn local_cluster_recovers_from_interrupted_first_start() {
     }
     first.kill().unwrap();
     first.wait().unwrap();
+    std::fs::write(&log, "the earlier run\n").unwrap();
     // The orphaned brokers stop on their own, but hold their ports until they exit.
-    let (cluster, line) = loop {
+    let (mut cluster, line) = loop {
         let mut cluster = start(ports[0], ports[3]);
         let mut line = String::new();
         let printed = cluster.stdout.as_mut().unwrap();
@@ -630,8 +635,99 @@ fn local_cluster_recovers_from_interrupted_first_start() {
     };
     let info: Value = serde_json::from_str(&line).unwrap();
     assert_eq!(info["brokers"].as_array().unwrap().len(), 3, "{info}");
+    assert!(
+        std::fs::read_to_string(log)
+            .unwrap()
+            .contains("the earlier run")
+    );
+
+    // The restart command repeats the CPU affinity, and the broker that it starts is listed at the end.
+    let cpu = sched_getcpu();
+    let mut only_cpu = CpuSet::new();
+    only_cpu.set(cpu);
+    sched_setaffinity(Some(Pid::from_child(&cluster)), &only_cpu).unwrap();
+    let victim = &info["brokers"][2];
+    let pid = Pid::from_raw(victim["pid"].as_i64().unwrap() as i32).unwrap();
+    kill_process(pid, Signal::KILL).unwrap();
+    let mut notes = stderr_lines(&mut cluster);
+    let note = notes.find(|line| line.contains("To restart it")).unwrap();
+    let note: Value = serde_json::from_str(&note).unwrap();
+    let restart = note["note"].as_str().unwrap().lines().last().unwrap();
+    if sched_getaffinity(None).unwrap().count() > 1 {
+        assert!(
+            restart.contains(&format!("taskset --cpu-list {cpu} ")),
+            "{restart}"
+        );
+    }
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("exec {restart}")]);
+    let mut restarted = BrokerProcess::new(scratch.path().join("restarted.log"));
+    restarted.spawn(command).unwrap();
+    let is_listening = || std::net::TcpStream::connect(victim["http"].as_str().unwrap()).is_ok();
+    restarted.wait_until_ready(is_listening).unwrap();
     let output = interrupt(cluster);
     assert!(output.status.success(), "{output:?}");
+    assert!(notes.any(|line| line.contains("broker 3 (zone c) keeps running")));
+}
+
+fn stderr_lines(child: &mut Child) -> impl Iterator<Item = String> + use<> {
+    BufReader::new(child.stderr.take().unwrap())
+        .lines()
+        .map(Result::unwrap)
+}
+
+#[test]
+fn cluster_wait_starts_before_the_broker() {
+    let mut shell = Shell::start();
+    shell.broker.kill9().unwrap();
+    let waiting = ["CORELOG_HTTP", "CORELOG_BOOTSTRAP"].map(|unused| {
+        let mut child = shell
+            .command("cluster wait")
+            .env_remove(unused)
+            .spawn()
+            .unwrap();
+        let mut notes = stderr_lines(&mut child);
+        let first = notes.next().unwrap();
+        assert!(first.contains("waiting: "), "{first}");
+        (child, notes)
+    });
+    shell.broker.restart().unwrap();
+    for (mut child, notes) in waiting {
+        let status = wait::for_value("the command exits", || child.try_wait().unwrap());
+        assert!(status.success(), "{:?}", Vec::from_iter(notes));
+    }
+}
+
+#[test]
+fn lowering_the_retention_of_stored_messages_warns() {
+    let shell = Shell::start();
+    let warns = |change: &str| {
+        let output = shell.try_run(&format!("topic alter t {change}"), "");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("deleted before their delivery")
+    };
+    shell.run("topic create t", "");
+    assert!(!warns("-c retention.ms=12h"));
+    shell.run("publish t --delay 10h", "later\n");
+    assert!(warns("-c retention.ms=1h --dry-run"));
+    assert!(!warns("-c retention.ms=-1"));
+    assert!(warns("--delete-config retention.ms"));
+}
+
+#[test]
+fn usage_permissions_and_control_characters_are_printed() {
+    let shell = Shell::start();
+    shell.run("topic create t", "");
+    shell.run("publish t", "\x1b[2J\n");
+    assert!(shell.run("search t", "").ends_with("\t\\x1b[2J\n"));
+    assert_eq!(shell.run("search t -f %v", ""), "\x1b[2J");
+    assert!(shell.run_json("topic usage")[0]["log_bytes"].as_u64() > Some(0));
+    let permissions = shell.run("whoami --permissions --topic t", "");
+    let last = permissions.lines().last().unwrap();
+    assert!(
+        last.starts_with("topic") && last.contains("write"),
+        "{permissions}"
+    );
 }
 
 #[test]

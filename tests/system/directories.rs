@@ -327,6 +327,21 @@ fn populate_config(broker: &Broker) {
     }
 }
 
+/// Asserts that an object quota can be set only from feature level 4, but can be removed at any level with quotas.
+fn assert_object_quotas_are_gated(broker: &Broker) {
+    let level = broker.counter("corelog_cluster_feature_level").unwrap();
+    for (limit, level_min) in [(json!(1_u64 << 40), 4), (Value::Null, 2)] {
+        let change = json!({ "payload_bytes": limit }).to_string();
+        let mut http = broker.http().unwrap();
+        let response = http.request("PATCH", "/v1/tenants/default/quotas", change.as_bytes());
+        assert_eq!(
+            response.unwrap().status == 200,
+            level >= level_min,
+            "{change} at level {level}"
+        );
+    }
+}
+
 /// Asserts that restarts have kept the stored settings and the feature level, and then finalizes the upgrade.
 fn assert_config_and_finalize(broker: &Broker, manifest: &Manifest) {
     let metric = |name| broker.counter(name).unwrap();
@@ -513,6 +528,22 @@ fn populate_share_group(broker: &Broker) {
     });
 }
 
+/// Asserts that a skip can name an offset only from feature level 14. This one names the wrong message.
+fn assert_skip_offsets_are_gated(broker: &Broker) {
+    let status = corelog_harness::zones::cluster_status(broker).unwrap();
+    let expected = match status["feature_level"].as_u64().unwrap() {
+        ..14 => "works without an offset",
+        _ => "nothing was skipped",
+    };
+    let skip = || {
+        let body = br#"{"topic": "jobs", "message_key": "a", "offset": 1}"#;
+        let mut http = broker.http().unwrap();
+        let response = http.request("POST", "/v1/groups/workers/keys:skip", body);
+        response.unwrap().json().unwrap().to_string()
+    };
+    wait::for_state(skip, |problem| problem.contains(expected));
+}
+
 /// Asserts that the key is still paused, and resumes in order after a redrive.
 fn assert_share_group(broker: &Broker) {
     let mut http = broker.http().unwrap();
@@ -615,6 +646,9 @@ fn assert_opens(data: &Path, manifest: &Manifest) {
             _ => assert!(broker.stop().unwrap().success()),
         }
         broker.restart().unwrap();
+    }
+    if manifest.has_share_group {
+        assert_skip_offsets_are_gated(&broker);
     }
     assert_accepts_writes(&broker, manifest);
     if manifest.has_share_group {
@@ -727,6 +761,7 @@ fn assert_accepts_writes(broker: &Broker, manifest: &Manifest) {
     message_api::create_topic(&mut http, "gone", 1).unwrap();
     assert_eq!(kafka.fetch("gone", 0, 0).unwrap().high_watermark, 0);
     message_api::publish(&mut http, "empty", &[("key", "not any more")]).unwrap();
+    assert_object_quotas_are_gated(broker);
     assert_config_and_finalize(broker, manifest);
     // This requires the current feature level.
     http.post("/v1/tenants", &json!({ "name": "new" })).unwrap();

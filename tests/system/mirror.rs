@@ -11,11 +11,12 @@ use corelog_harness::{http, wait};
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::transactions::create_sparse_topic;
 use corelog_steps::kafka::transactions::Producer;
-use corelog_steps::security::OPERATOR;
+use corelog_steps::security::{OPERATOR, batch};
 use corelog_wire::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
-    DescribeMirrorRequest, ErrorCode, ListGroupsRequest, OffsetCommitRequest,
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    DescribeMirrorRequest, ErrorCode, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource, IncrementalAlterableConfig, ListGroupsRequest,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use serde_json::{Value, json};
 
@@ -635,6 +636,88 @@ fn interrupted_switchover_is_completed_once_the_dead_letters_are_stored() {
 }
 
 #[test]
+fn switchover_that_is_killed_while_its_target_is_frozen_can_be_repeated() {
+    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    east.create_topic("orders", 1, json!({}));
+    let _mirror = start(&east, &west);
+    wait_until_copied(&east, &west);
+    let wait_until_frozen = |fixture: &Fixture| {
+        wait::for_state(
+            || fixture.get("/v1/topics/orders").to_string(),
+            |description| description.contains(&"0".repeat(32)),
+        );
+    };
+    let limit_promotions = |bytes: &str| {
+        let change = json!({ "settings": { "max.message.bytes": bytes } });
+        west.call("PATCH", "/v1/topics/corelog-promotions", &change);
+    };
+
+    // An open transaction holds up the switchover until the target can no longer store its promotion.
+    let mut producer = Producer::new(&east.cluster.addresses(), "payer", 0);
+    producer.run("init add write");
+    let mut switchover = command("switchover * --timeout 10m", Some(&east), &west);
+    let switchover = Running(switchover.spawn().unwrap());
+    wait_until_frozen(&east);
+    limit_promotions("100");
+    producer.run("commit");
+    wait_until_frozen(&west);
+    drop(switchover);
+    for fixture in [&east, &west] {
+        assert!(publish_error(fixture, "orders").contains("topic_read_only"));
+    }
+
+    limit_promotions("100000");
+    let commit = json!({ "topic": "orders", "offsets": [{ "partition": 0, "offset": 1 }] });
+    east.post("/v1/groups/billing/offsets:commit", commit);
+    succeed("switchover *", Some(&east), &west);
+    assert_eq!(committed(&west, "billing"), 1);
+    assert_eq!(status(&west, &east)[0]["state"], "mirroring");
+    assert_eq!(read(&west, "orders", 1), read(&east, "orders", 1));
+    west.publish("orders", &[("a", "new")]);
+}
+
+/// The responses of a lagging partition arrive together, and have more payloads than a broker accepts in one append.
+/// Needs `CORELOG_LONG=1`.
+#[test]
+fn backlog_with_payloads_in_consecutive_responses_is_copied() {
+    if !crate::is_long() {
+        return;
+    }
+    let (source, target) = (Fixture::standalone(), Fixture::standalone());
+    source.create_topic("videos", 1, json!({ "corelog.inline.max.bytes": "1024" }));
+    let (mut http, mut kafka) = (
+        source.broker().http().unwrap(),
+        source.broker().kafka().unwrap(),
+    );
+    // Ordinary records come first, so that the mirror has many fetches in flight when it reaches the payloads.
+    for round in 0..24 {
+        kafka.produce("videos", 0, batch(100, 9_000)).unwrap();
+        for index in (0..9).filter(|_| round >= 16) {
+            let path = "/v1/topics/videos/messages:publish";
+            let header = "content-type: application/octet-stream\r\n";
+            let payload = format!("{round}-{index} ").repeat(500);
+            let response = http.request_with("POST", path, header, payload.as_bytes());
+            assert_eq!(response.unwrap().status, 200);
+        }
+    }
+    let (_mirror, log) = start_logged(&source, &target);
+    wait_until_copied(&source, &target);
+    let messages = fs::read_to_string(log).unwrap();
+    assert!(!messages.contains("INVALID_RECORD"), "{messages}");
+    let [original, copy] = [&source, &target].map(|fixture| {
+        let mut command = Command::new(binary().unwrap());
+        command.args("consume videos --from earliest --exit-at-end --format %o:%v -b".split(' '));
+        let output = command
+            .arg(fixture.broker().kafka_address())
+            .output()
+            .unwrap();
+        assert!(output.status.success());
+        output.stdout
+    });
+    assert!(original == copy && copy.ends_with(b"23-8 "));
+}
+
+#[test]
 fn mirror_stops_if_the_source_loses_copied_records() {
     let (mut source, target) = (Fixture::standalone(), Fixture::standalone());
     source.create_topic("orders", 1, json!({}));
@@ -846,6 +929,36 @@ fn write_offsets(
     }
 }
 
+/// Sets `share.auto.offset.reset` of the group `workers` like a mirror of `source`, and waits for the response `expected`.
+#[track_caller]
+fn write_setting(fixture: &Fixture, source: &str, value: Option<&str>, expected: ErrorCode) {
+    let request = IncrementalAlterConfigsRequest {
+        resources: vec![IncrementalAlterConfigsResource {
+            resource_type: 32,
+            resource_name: "workers".into(),
+            configs: vec![IncrementalAlterableConfig {
+                name: "share.auto.offset.reset".into(),
+                config_operation: value.is_none().into(),
+                value: value.map(Into::into),
+            }],
+        }],
+        validate_only: false,
+        mirror_source: source.into(),
+        mirror_topic: "orders".into(),
+    };
+    wait::for_state(
+        || {
+            fixture
+                .broker()
+                .kafka()
+                .unwrap()
+                .request(&request, 1)
+                .unwrap()
+        },
+        |response| response.responses[0].error_code == expected,
+    );
+}
+
 #[test]
 fn promoted_topic_rejects_the_group_offsets_of_a_mirror() {
     let (east, mut west) = (Fixture::standalone(), Fixture::zones());
@@ -858,6 +971,7 @@ fn promoted_topic_rejects_the_group_offsets_of_a_mirror() {
     let (source, frozen) = (source_id(&east), "0".repeat(32));
     let offsets = |west: &Fixture| ["billing", "workers"].map(|group| committed(west, group));
     write_offsets(&west, &source, 3, 1, ErrorCode::NONE);
+    write_setting(&west, &source, None, ErrorCode::NONE);
     write_offsets(&west, &frozen, 3, 0, ErrorCode::INVALID_REQUEST);
     wait::for_state(|| offsets(&west), |offsets| *offsets == [1, 1]);
 
@@ -865,6 +979,7 @@ fn promoted_topic_rejects_the_group_offsets_of_a_mirror() {
     succeed("switchover orders", Some(&east), &west);
     for stale in [&source, &frozen] {
         write_offsets(&west, stale, 3, 1, ErrorCode::INVALID_REQUEST);
+        write_setting(&west, stale, Some("earliest"), ErrorCode::INVALID_REQUEST);
     }
     wait::for_state(|| offsets(&west), |offsets| *offsets == [2, 2]);
 
@@ -928,6 +1043,11 @@ fn switchover_copies_groups_completely_or_fails() {
     let deletion = json!({ "offsets": [{ "partition": 0, "offset": 2 }] });
     east.post("/v1/topics/jobs/messages:delete", deletion);
     wait_for_failure("jobs", "group reminders has a delayed or failed message");
+    // The command fails before it freezes the source, instead of waiting for its timeout.
+    let mut switchover = command("switchover jobs --timeout 1h", Some(&east), &west);
+    let mut switchover = Running(switchover.spawn().unwrap());
+    let exit = wait::for_value("the switchover ends", || switchover.0.try_wait().unwrap());
+    assert_eq!(exit.code(), Some(1));
 
     // The group has no committed offset yet.
     let mut producer = Producer::new(&east.cluster.addresses(), "payer", 0);

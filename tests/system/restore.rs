@@ -321,6 +321,52 @@ fn incomplete_restore_keeps_its_payloads_and_resumes() {
 }
 
 #[test]
+fn unfinished_restore_is_listed_and_aborted() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    drop(create_source(arguments.clone()));
+    let originals = files(directory);
+    let target = start(arguments, &[]);
+    let source = succeed(&target, "list").remove(0);
+    let mut request = json!({
+        "cluster_id": source["cluster_id"],
+        "topic_id": source["topic_id"],
+        "tenant": "default",
+        "name": "events",
+    });
+    while files_named(directory, "/payloads/").len() < 2 {
+        request["page_token"] =
+            target.post("/v1/store:restore", request.clone())["next_page_token"].take();
+    }
+    let mut listed = succeed(&target, "list");
+    listed.retain(|topic| topic["is_unfinished_restore"] == true);
+    assert_eq!(listed.len(), 1);
+
+    // A step is rejected until the grace period has passed.
+    let set_grace = |value: Value| {
+        let change = json!({ "settings": { "object_grace_ms": value } });
+        target.call("PATCH", "/v1/cluster/config", &change);
+    };
+    set_grace(json!("3600000"));
+    succeed(
+        &target,
+        &format!("abort-restore {}", listed[0]["topic_id"].as_str().unwrap()),
+    );
+    let (_, problem) = target.request("POST", "/v1/store:restore", &request);
+    assert!(problem.to_string().contains("was aborted"), "{problem}");
+    set_grace(Value::Null);
+    wait::for_state(|| files(directory), |paths| *paths == originals);
+
+    succeed(&target, "restore events");
+    let abort = json!({ "topic_id": target.get(TOPIC)["id"] });
+    assert_eq!(
+        target.request("POST", "/v1/store/restores:abort", &abort).0,
+        400
+    );
+    succeed(&target, "check --deep");
+}
+
+#[test]
 fn restore_rejects_settings_that_would_delete_its_records() {
     let directory = Scratch::new("corelog-restore").unwrap();
     let mut body = write_expired_topic(directory.path());
@@ -673,6 +719,13 @@ fn check_reports_missing_corrupt_and_orphaned_objects() {
         ("orphan", &unknown_topic),
     ]);
     check("check --deep", &expected);
+
+    fs::remove_file(&payload).unwrap();
+    let report = json!(store(&source, "check events").0).to_string();
+    assert!(
+        report.contains("partition 0 of default/events refers to it within offsets 30 to 329"),
+        "{report}"
+    );
 }
 
 #[test]

@@ -226,7 +226,7 @@ fn wait_for_cutover(fixture: &Fixture, topic: &str) {
     });
 }
 
-/// Moves the records of each of `partitions` to the remote tier. Then calls `verify` for a restored copy of the topic and
+/// Moves the only record of each of `partitions` to the remote tier. Then calls `verify` for a restored copy of the topic and
 /// for a mirror, each in a cluster of its own.
 fn restore_and_mirror(
     source: &Fixture,
@@ -235,8 +235,7 @@ fn restore_and_mirror(
     partitions: usize,
     verify: impl Fn(&Fixture),
 ) {
-    // A publish that times out is repeated, so a partition can have its record twice.
-    let has_record = |state: &Value| state["high_watermark"].as_u64() > Some(0);
+    let has_record = |state: &Value| state["high_watermark"] == 1;
     let change = json!({ "settings": { "local.retention.ms": "1" } });
     source.call("PATCH", &format!("/v1/topics/{topic}"), &change);
     wait_for_partitions(source, topic, partitions, |state| {
@@ -304,9 +303,14 @@ fn topic_with_the_most_partitions_is_restored_and_mirrored() {
         state["high_watermark"] == 0
     });
     wait_for_cutover(&source, "wide");
-    let message = |index: usize| json!({ "partition": index, "payload": index.to_string() });
+    let message =
+        |index: usize| json!({ "partition": index, "sequence": 0, "payload": index.to_string() });
+    // A publish that times out is repeated, so it must be idempotent.
+    let mut publish = source.post("/v1/producers", json!({}));
     for messages in Vec::from_iter((0..partitions).map(message)).chunks(100) {
-        source.publish_json("wide", json!(messages));
+        publish["messages"] = json!(messages);
+        let response = source.post("/v1/topics/wide/messages:publish", publish.clone());
+        assert_eq!(response["failed"], 0, "{response}");
     }
 
     let ranges = |fixture: &Fixture| fixture.get("/v1/topics/wide")["slots"]["ranges"].take();

@@ -124,11 +124,25 @@ impl AdminClient {
         operation: Operation<L>,
     ) -> impl Iterator<Item = Result<Verbatim<L>, AdminError>> {
         let first = operation.verbatim();
-        let mut next = Some(first.clone());
+        self.follow_pages(first.clone(), move |page| {
+            Some(
+                first
+                    .clone()
+                    .with_parameter("page_token", page.next_page_token()?),
+            )
+        })
+    }
+
+    /// Sends `first`, and then the request that `next_after` derives from each response, until there is none or one fails.
+    fn follow_pages<T>(
+        &self,
+        first: Operation<T>,
+        mut next_after: impl FnMut(&T) -> Option<Operation<T>>,
+    ) -> impl Iterator<Item = Result<T, AdminError>> {
+        let mut next = Some(first);
         std::iter::from_fn(move || {
             let page = self.call(&next.take()?);
-            let token = page.as_ref().ok().and_then(|page| page.next_page_token());
-            next = token.map(|token| first.clone().with_parameter("page_token", token));
+            next = page.as_ref().ok().and_then(&mut next_after);
             Some(page)
         })
     }
@@ -139,15 +153,11 @@ impl AdminClient {
     pub fn search(
         &self,
         topic: &str,
-        request: SearchRequest,
+        mut request: SearchRequest,
     ) -> impl Iterator<Item = Result<SearchPage, AdminError>> {
-        let mut next = Some(request);
-        std::iter::from_fn(move || {
-            let mut request = next.take()?;
-            let page = self.call(&search(topic, &request));
-            request.cursor = page.as_ref().ok().and_then(|page| page.next_cursor.clone());
-            next = request.cursor.is_some().then_some(request);
-            Some(page)
+        self.follow_pages(search(topic, &request), move |page| {
+            request.cursor = Some(page.next_cursor.clone()?);
+            Some(search(topic, &request))
         })
     }
 
@@ -155,15 +165,11 @@ impl AdminClient {
     pub fn trace(
         &self,
         topic: &str,
-        request: TraceRequest,
+        mut request: TraceRequest,
     ) -> impl Iterator<Item = Result<TracePage, AdminError>> {
-        let mut next = Some(request);
-        std::iter::from_fn(move || {
-            let mut request = next.take()?;
-            let page = self.call(&trace(topic, &request));
-            request.cursor = page.as_ref().ok().and_then(|page| page.next_cursor.clone());
-            next = request.cursor.is_some().then_some(request);
-            Some(page)
+        self.follow_pages(trace(topic, &request), move |page| {
+            request.cursor = Some(page.next_cursor.clone()?);
+            Some(trace(topic, &request))
         })
     }
 

@@ -330,7 +330,7 @@ impl<R: Runtime> Client<R> {
                 resource_name: name.into(),
                 configs: configs.collect(),
             }],
-            validate_only: false,
+            ..IncrementalAlterConfigsRequest::default()
         };
         let response = self.call(&request).await?;
         let outcome = response.responses.first();

@@ -97,7 +97,10 @@ function PausedKeys({ group, topic, mayChange, onRedrive }) {
     </div>
   `;
   const state = ({ waits_for, retry_at_ms, error_class }) => {
-    if (waits_for) return `held for partition ${waits_for.partition}, offset ${format.offset(waits_for.offset)}`;
+    if (waits_for) {
+      const delay = retry_at_ms === null ? "" : `, delayed until ${format.clock(Number(retry_at_ms))}`;
+      return `held for partition ${waits_for.partition}, offset ${format.offset(waits_for.offset)}${delay}`;
+    }
     if (!error_class) return `delayed until ${format.clock(Number(retry_at_ms))}`;
     return retry_at_ms === null ? "dead-lettered" : `retry at ${format.clock(Number(retry_at_ms))}`;
   };

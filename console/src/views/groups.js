@@ -17,7 +17,7 @@ import {
 import * as format from "../format.js";
 import { link, usePoll } from "../state.js";
 
-/** Finding the groups of a topic takes one request for each group of the tenant. */
+/** Finding the groups of a topic lists all groups of the tenant. */
 const READERS_INTERVAL_MS = 60_000;
 /** A Kafka consumer commits every five seconds by default, so a younger lag has no meaningful trend. */
 const COMMIT_INTERVAL_MS = 5_000;
@@ -48,10 +48,13 @@ export const GroupLink = ({ group, tab = "lag", length }) =>
 export function useReaders() {
   async function load(signal) {
     const groups = await list("v1/groups", "groups", signal);
-    const names = groups.slice(0, DESCRIBED_MAX).map(({ group }) => group);
-    const topics = await loadEach(names, async (name) => topicsOf(await describeGroup(name, signal)), signal);
-    const examined = groups.filter(({ group }) => topics.get(group)?.data);
-    const pairs = examined.flatMap((group) => topics.get(group.group).data.map((topic) => ({ ...group, topic })));
+    // The list omits long lists of topics, and the assignments of members that have not committed.
+    const unclear = groups.filter(({ topics, state }) => !topics || (topics.length === 0 && state !== "Empty"));
+    const names = unclear.slice(0, DESCRIBED_MAX).map(({ group }) => group);
+    const described = await loadEach(names, async (name) => topicsOf(await describeGroup(name, signal)), signal);
+    const knownTopics = ({ group, topics }) => described.get(group)?.data ?? topics;
+    const examined = groups.filter(knownTopics);
+    const pairs = examined.flatMap((group) => knownTopics(group).map((topic) => ({ ...group, topic })));
     return { byTopic: Map.groupBy(pairs, ({ topic }) => topic), omitted: groups.length - examined.length };
   }
   return usePoll(load, [], READERS_INTERVAL_MS);

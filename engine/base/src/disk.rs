@@ -137,6 +137,9 @@ pub const JOURNALS_NAME: &str = "journal";
 /// The directory of the metadata store and the journal markers, relative to the data directory.
 pub const CONTROL_NAME: &str = "control";
 
+/// The directory where former replicas await deletion, relative to the data directory. Each is named `TOPIC_ID-PARTITION-NUMBER`.
+pub const REMOVED_NAME: &str = "removed";
+
 /// The extension of a [`LogFile::JournalMarker`], which is named after its core.
 pub const JOURNAL_MARKER_EXTENSION: &str = "journal-marker";
 
@@ -227,7 +230,8 @@ pub enum DiskRequest {
         /// The number of bytes to read.
         length_bytes: usize,
     },
-    /// Writes to a file. Returns [`DiskReply::Done`] once the data is on stable storage.
+    /// Writes to a file. Returns [`DiskReply::Done`] once the data is on stable storage. For a
+    /// [`LogFile::StagedSegment`], only the [`DiskRequest::Truncate`] that completes it guarantees that.
     Write {
         /// The file.
         file: FileId,
@@ -255,7 +259,7 @@ pub enum DiskRequest {
         /// The file.
         file: FileId,
     },
-    /// Durably truncates a file. Returns [`DiskReply::Done`].
+    /// Truncates a file, and makes its data and size durable. Returns [`DiskReply::Done`].
     Truncate {
         /// The file.
         file: FileId,
@@ -289,6 +293,8 @@ pub enum DiskRequest {
     RemoveDirectory {
         /// The partition.
         partition: PartitionId,
+        /// Atomically moves the directory to [`REMOVED_NAME`] instead.
+        keeps_files: bool,
     },
     /// Closes the files of a stopped log, so that another core can open it. The journal first cancels its records
     /// of the partition. Returns [`DiskReply::Done`].
@@ -312,7 +318,7 @@ impl DiskRequest {
             | Self::Remove { partition, .. }
             | Self::Release { partition }
             | Self::Yield { partition }
-            | Self::RemoveDirectory { partition } => *partition,
+            | Self::RemoveDirectory { partition, .. } => *partition,
             Self::Create { file, .. }
             | Self::Read { file, .. }
             | Self::Write { file, .. }

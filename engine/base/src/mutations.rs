@@ -58,6 +58,14 @@ pub enum Rule {
     MatchedHighWatermark,
     /// The producer table is truncated with the log. If broken, it keeps truncated batches.
     ProducersTruncated,
+    /// A truncation below the checkpoint first stores the producers of the deleted segments. If
+    /// broken, they are only in memory until the next checkpoint.
+    SnapshotBeforeTruncation,
+    /// An unknown producer starts above sequence zero only with a batch that it has resent. If
+    /// broken, the first batch to arrive is stored.
+    FirstBatchResent,
+    /// A leader adopts the highest log start offset of its election. If broken, it keeps its own.
+    LogStartAdopted,
     /// An epoch is led once, by one broker incarnation. If broken, a restarted leader resumes its
     /// epoch.
     LeadershipOnce,
@@ -263,7 +271,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 113] = [
+    pub const ALL: [Self; 116] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -282,6 +290,9 @@ impl Rule {
         Self::OwnBatch,
         Self::MatchedHighWatermark,
         Self::ProducersTruncated,
+        Self::SnapshotBeforeTruncation,
+        Self::FirstBatchResent,
+        Self::LogStartAdopted,
         Self::LeadershipOnce,
         Self::StaleEntriesRemoved,
         Self::EntriesInOrder,

@@ -21,6 +21,9 @@ pub struct EndMarker {
 }
 
 impl EndMarker {
+    /// The size of the batch of a marker with a serial number, in bytes.
+    pub const BATCH_BYTES: usize = 86;
+
     /// Encodes the marker as a batch. Returns `None` if the timestamp is below -1.
     pub fn to_batch(
         self,

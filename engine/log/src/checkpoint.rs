@@ -172,9 +172,9 @@ impl Checkpointer {
         store.obsolete.extend(unreferenced);
     }
 
-    /// Rewinds the checkpoint to the first segment, without a producer snapshot. The old snapshot
+    /// Rewinds the checkpoint to the first segment, whose snapshot is durable if `has_snapshot`. The old snapshot
     /// is queued for removal, and the caller must ensure that the state is durable first.
-    pub fn rewind(&mut self, store: &mut Store) {
+    pub fn rewind(&mut self, has_snapshot: bool, store: &mut Store) {
         assert!(self.is_idle(), "rewind during a checkpoint");
         let old = store.state.latest().checkpoint;
         store.obsolete.extend(old.snapshot_file());
@@ -182,7 +182,10 @@ impl Checkpointer {
         self.is_snapshot_lost |= old.has_snapshot;
         self.is_requested = true;
         let first = store.segments.first_base().unwrap_or(old.segment);
-        let checkpoint = Checkpoint::start_of(first, store.segments.last_append_ms());
+        let checkpoint = Checkpoint {
+            has_snapshot,
+            ..Checkpoint::start_of(first, store.segments.last_append_ms())
+        };
         store.state.set_checkpoint(checkpoint, false);
         store.state.barrier();
     }

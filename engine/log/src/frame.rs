@@ -29,7 +29,7 @@ pub(super) enum FrameError {
     Blank,
     /// The frame is malformed, for the given reason.
     Invalid(String),
-    /// A newer build wrote it.
+    /// The frame is intact, but this build cannot read its version.
     UnsupportedVersion(String),
 }
 

@@ -229,9 +229,12 @@ impl LogIo {
         self.submit(queue, task, DiskRequest::Remove { partition, files });
     }
 
-    pub fn remove_directory(&mut self, queue: &mut dyn DiskQueue, task: Task) {
-        let partition = self.partition;
-        self.submit(queue, task, DiskRequest::RemoveDirectory { partition });
+    pub fn remove_directory(&mut self, queue: &mut dyn DiskQueue, task: Task, keeps_files: bool) {
+        let request = DiskRequest::RemoveDirectory {
+            partition: self.partition,
+            keeps_files,
+        };
+        self.submit(queue, task, request);
     }
 
     /// Whether the task of any request in flight matches `predicate`.

@@ -15,7 +15,8 @@ impl Removal {
         if io.is_idle() && !io.is_backing_off() && store.status.phase() != LogPhase::Removed {
             match self {
                 Self::State => io.remove(queue, task, alloc::vec![LogFile::State]),
-                Self::Directory => io.remove_directory(queue, task),
+                Self::Directory => io.remove_directory(queue, task, false),
+                Self::SetAside => io.remove_directory(queue, task, true),
             }
         }
     }
@@ -26,7 +27,7 @@ impl Removal {
             (Self::State, Ok(_)) => return Some(Self::Directory),
             // The directory does not exist.
             (Self::State, Err(error)) if error.is_missing_file() => return Some(Self::Directory),
-            (Self::Directory, Ok(_)) => {
+            (Self::Directory | Self::SetAside, Ok(_)) => {
                 store.status.enter(LogPhase::Removed);
                 store.status.report(LogProgress::Removed);
             }

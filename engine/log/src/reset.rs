@@ -107,7 +107,7 @@ impl Reset {
                 if store.state.latest().checkpoint.snapshot_file() == Some(file) {
                     // The old log must stop referencing the file before it is overwritten.
                     // Otherwise a crash would combine the old batches with the new producer table.
-                    checkpointer.rewind(store);
+                    checkpointer.rewind(false, store);
                     store.obsolete.keep(file);
                 } else {
                     let content = encode_producers(base, &self.snapshot);

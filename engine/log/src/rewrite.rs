@@ -1,7 +1,7 @@
 //! Replaces a run of closed segments with one segment that covers the same offsets. Compaction and
 //! the repair of a compacted log supply its batches.
 //!
-//! 1. Write the batches to a staged segment.
+//! 1. Write the batches to a staged segment, and truncate it to their length, which also syncs it.
 //! 2. Write its staged seal, which names the offsets. This is the commit point.
 //! 3. Wait for the reads of the old segments, and rename the staged segment to the first of them.
 //! 4. Remove the other segments, rename the seal, and write the indexes.

@@ -182,7 +182,7 @@ impl Compacted {
 pub(super) struct DurableState {
     pub partition: PartitionId,
     pub log_id: LogId,
-    /// The broker incarnation that created the log. Zero before version 3.
+    /// The broker incarnation that created the log. Zero if it is unknown.
     pub creator: IncarnationId,
     /// The clean-shutdown mark: the log was stopped at its checkpoint and has not been modified
     /// since.
@@ -198,7 +198,7 @@ pub(super) struct DurableState {
     /// Target of a truncation in progress, which recovery completes after a crash.
     pub truncate_to: Option<Offset>,
     /// A reset to `start` is in progress, which recovery completes after a crash. Only this file
-    /// and the checkpoint's producer snapshot are valid. Since version 2.
+    /// and the checkpoint's producer snapshot are valid.
     pub resetting: bool,
     pub history: Vec<EpochStart>,
     /// Set once the log may contain a batch that compaction has changed. Only in version 4.
@@ -380,6 +380,14 @@ impl DurableState {
     /// Decodes one slot into its sequence number and state.
     pub fn decode(slot: &[u8]) -> Result<(u64, Self), FrameError> {
         let (version, body) = frame::decode_versioned(&FORMAT, slot)?;
+        // Earlier versions exist only in data directories of version 1, which no broker opens.
+        if version < UNCOMPACTED_FORMAT.version {
+            let reason = format!(
+                "{}: format version {version} is no longer supported",
+                FORMAT.name
+            );
+            return Err(FrameError::UnsupportedVersion(reason));
+        }
         Self::decode_body(version, Fields(body))
             .map_err(|reason| FrameError::Invalid(format!("{}: {reason}", FORMAT.name)))
     }
@@ -392,10 +400,7 @@ impl DurableState {
                 partition: PartitionIndex(body.u32("partition")?),
             },
             log_id: LogId(body.take("log id")?),
-            creator: match version {
-                1 | 2 => IncarnationId::ZERO,
-                _ => IncarnationId(body.take("creator")?),
-            },
+            creator: IncarnationId(body.take("creator")?),
             clean: body.flag("clean-shutdown mark")?,
             promised: body.epoch("promised epoch")?,
             checkpoint: Checkpoint {
@@ -417,7 +422,7 @@ impl DurableState {
                 u64::MAX => None,
                 offset => Some(Offset(at_most("truncation target", offset, OFFSET_MAX)?)),
             },
-            resetting: version >= 2 && body.flag("reset flag")?,
+            resetting: body.flag("reset flag")?,
             history: Vec::new(),
             compacted: None,
         };

@@ -54,6 +54,8 @@ pub(super) enum Removal {
     State,
     /// Remove the directory.
     Directory,
+    /// Move the directory away with all its files.
+    SetAside,
 }
 
 /// The purpose of one request in flight.
@@ -95,7 +97,7 @@ pub enum Task {
     Swap,
     /// Yield between the steps of a compaction pass.
     RewriteYield,
-    /// Remove or shorten files for a truncation or reset.
+    /// Remove or shorten files for a truncation or reset, or write the producer snapshot of a truncation.
     Truncate,
     /// Write the producer snapshot of a reset.
     ResetSnapshot,

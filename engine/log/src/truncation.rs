@@ -7,8 +7,9 @@
 //! 4. Clear the intent. If a crash occurs first, recovery completes the truncation.
 //!
 //! A producer snapshot above the target covers removed batches. In that case the checkpoint is
-//! rewound to the oldest segment, without a snapshot, and recovery rebuilds the producer table from
-//! the remaining batches.
+//! rewound to the oldest segment, and recovery rebuilds the producer table from the remaining
+//! batches. A snapshot of that offset has the producers of the deleted segments. It is written
+//! before step 2, and the log fails if there is no space for it.
 //!
 //! A crash before step 2 is durable leaves the old log. After that, the removed batches may still
 //! be on disk with valid checksums, and the intent stops the recovery scan before them.
@@ -18,13 +19,16 @@
 
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use corelog_base::disk::LogFile;
 use corelog_base::ids::Offset;
 use corelog_base::invariants::invariant_eq;
+use corelog_base::mutations::{Rule, holds};
 
 use super::checkpoint::Checkpointer;
 use super::cursor::Cursor;
 use super::reader::Reader;
+use super::seal::encode_producers;
 use super::segment_set::Swap;
 use super::store::Store;
 use super::task::Task;
@@ -46,6 +50,9 @@ pub(super) enum TruncationStatus {
 pub(super) struct Truncation {
     /// Target of a further truncation that was requested during this one.
     next: Option<Offset>,
+    /// The producer table at the base of the first segment. Empty if there are no producers.
+    snapshot: Bytes,
+    is_snapshot_issued: bool,
     step: Step,
 }
 
@@ -67,8 +74,17 @@ enum Step {
 
 impl Truncation {
     /// Starts removing the batch that contains `to`, and all later batches.
-    pub fn start(to: Offset, reader: &mut Reader, store: &mut Store) -> Self {
-        let step = if store.segments.swap != Swap::None {
+    pub fn start(to: Offset, snapshot: Bytes, reader: &mut Reader, store: &mut Store) -> Self {
+        Self {
+            next: None,
+            snapshot,
+            is_snapshot_issued: false,
+            step: Self::first_step(to, reader, store),
+        }
+    }
+
+    fn first_step(to: Offset, reader: &mut Reader, store: &mut Store) -> Step {
+        if store.segments.swap != Swap::None {
             Step::Deferred(to)
         } else if to < store.segments.durable_end() {
             reader.locate(to, store);
@@ -76,8 +92,29 @@ impl Truncation {
         } else {
             let batch = store.segments.staged().find(|batch| to < batch.end_offset);
             Step::Draining(batch.expect("truncation past the log end").start)
-        };
-        Self { next: None, step }
+        }
+    }
+
+    /// Whether the snapshot must be written before the log is truncated to `end`.
+    fn needs_snapshot(&self, end: Offset, store: &Store) -> bool {
+        store.state.latest().checkpoint.offset > end
+            && !self.snapshot.is_empty()
+            && !self.is_snapshot_issued
+            && holds(Rule::SnapshotBeforeTruncation)
+    }
+
+    fn write_snapshot(&mut self, store: &mut Store, queue: &mut dyn DiskQueue) {
+        store.state.mark_dirty();
+        if store.state.allows_changes() {
+            let base = store.segments.first_base().expect("log has no segment");
+            let (file, content) = (
+                LogFile::Producers(base),
+                encode_producers(base, &self.snapshot),
+            );
+            store.obsolete.keep(file);
+            store.io.replace(queue, Task::Truncate, file, content);
+            self.is_snapshot_issued = true;
+        }
     }
 
     /// Requests a further truncation, which is reported together with this one.
@@ -106,13 +143,16 @@ impl Truncation {
         let (end, has_file) = (active.end(), active.is_created());
         match self.step {
             Step::Deferred(to) => {
-                self.step = Self::start(to, reader, store).step;
+                self.step = Self::first_step(to, reader, store);
                 return self.advance(reader, checkpointer, store, queue);
+            }
+            Step::Draining(to) if self.needs_snapshot(to.offset, store) => {
+                self.write_snapshot(store, queue)
             }
             Step::Draining(to) => {
                 let obsolete = store.segments.truncate(to);
                 if store.state.latest().checkpoint.offset > to.offset {
-                    checkpointer.rewind(store);
+                    checkpointer.rewind(self.is_snapshot_issued, store);
                 }
                 self.step = Step::WritingIntent(store.state.begin_truncation(to.offset), obsolete);
                 return TruncationStatus::Discarded(to);
@@ -133,8 +173,8 @@ impl Truncation {
                 self.step = Step::ClearingIntent(store.state.clear_intent());
             }
             Step::ClearingIntent(version) if store.state.is_durable(version) => {
-                if let Some(to) = self.next.filter(|to| *to < end.offset) {
-                    *self = Self::start(to, reader, store);
+                if let Some(to) = self.next.take().filter(|to| *to < end.offset) {
+                    self.step = Self::first_step(to, reader, store);
                     return self.advance(reader, checkpointer, store, queue);
                 }
                 store.status.report(LogProgress::Truncated(end.offset));

@@ -58,6 +58,9 @@ impl FeatureLevel {
 
     /// The zone of the coordinators, and the removal of single pins.
     pub const DRIVES: Self = Self(14);
+
+    /// The level of version 0.1.0.
+    pub const RELEASE_0_1: Self = Self(15);
 }
 
 impl Default for FeatureLevel {
@@ -87,6 +90,6 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::DRIVES,
+        max: FeatureLevel::RELEASE_0_1,
     };
 }

@@ -303,6 +303,9 @@ pub enum MetadataRecord {
     /// Creates a topic whose records are already in the remote tier.
     #[n(82)]
     TopicRestored(#[n(0)] Box<TopicRestored>),
+    /// Gives up the restore that would create this topic. Its copies are deleted like the objects of a deleted topic.
+    #[n(135)]
+    RestoreAborted(#[n(0)] TopicId),
     /// Starts a cutover.
     #[n(90)]
     SlotsMoved(#[n(0)] Box<SlotsMoved>),
@@ -657,6 +660,9 @@ pub struct LeaderAssigned {
     /// it sends any promise or acknowledgment.
     #[n(5)]
     pub without_promises: bool,
+    /// The log start offset that the leader must adopt, if another voter has deleted more records.
+    #[n(6)]
+    pub log_start: Option<Offset>,
 }
 
 /// An operator forces a partition to continue without a quorum, possibly losing records.
@@ -738,6 +744,7 @@ impl MetadataRecord {
             | Self::BrokerDrained { .. } => FeatureLevel::OPERATIONS,
             Self::GroupConfigChanged(change) => change.min_feature_level(),
             Self::ClusterConfigChanged(change) => change.min_feature_level(),
+            Self::RestoreAborted(_) => FeatureLevel::RELEASE_0_1,
             Self::PartitionUnpinned(_) => FeatureLevel::DRIVES,
             Self::RebalanceChanged { .. }
             | Self::PartitionPinned(_)
@@ -747,6 +754,11 @@ impl MetadataRecord {
             Self::LogInitialized {
                 proposer: Some(_), ..
             } => FeatureLevel::DRIVES,
+            Self::LeadersAssigned(leaders)
+                if leaders.iter().any(|leader| leader.log_start.is_some()) =>
+            {
+                FeatureLevel::RELEASE_0_1
+            }
             Self::CoreMoved(_) => FeatureLevel::CORE_MOVES,
             Self::SlotsMirrored(_) => FeatureLevel::MIRRORS,
             Self::CutoverRecorded { .. } => FeatureLevel::SCALE,

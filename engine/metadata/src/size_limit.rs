@@ -56,6 +56,21 @@ impl SizeLimit {
         records: &[MetadataRecord],
         record_bytes: usize,
     ) -> Result<(), DetailedRejection> {
+        let growth = self.check(image, records, record_bytes)?;
+        self.added_bytes = self.added_bytes.saturating_add(growth);
+        Ok(())
+    }
+
+    /// Returns the most bytes that `records` would add, without accounting for them.
+    ///
+    /// # Errors
+    /// As [`SizeLimit::admit`].
+    pub fn check(
+        &mut self,
+        image: &Image,
+        records: &[MetadataRecord],
+        record_bytes: usize,
+    ) -> Result<usize, DetailedRejection> {
         let partitions = records.iter().map(|record| added_partitions(image, record));
         let growth = record_bytes + PARTITION_BYTES * partitions.sum::<usize>();
         if records.iter().any(|record| is_limited(image, record)) {
@@ -70,8 +85,7 @@ impl SizeLimit {
                 return Err(DetailedRejection::new(Rejection::PolicyViolation, detail));
             }
         }
-        self.added_bytes = self.added_bytes.saturating_add(growth);
-        Ok(())
+        Ok(growth)
     }
 
     /// The size of the image, which is exact unless it certainly has room for `growth` (invariant 2).

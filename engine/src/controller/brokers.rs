@@ -6,6 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::retry_logs::source_of;
+use crate::disk::DiskLevel;
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, Producer,
     ProducerEpoch, TenantId,
@@ -162,20 +163,25 @@ pub fn accept_loss(image: &Image, broker: BrokerId, loss: &AcceptedLoss) -> Vec<
     records
 }
 
-/// Whether a log on `broker` that is marked as lost may still be the best remaining copy of its partition: it has not
-/// been replaced yet, and fewer than two other voters are up.
-pub fn may_be_last_replica(image: &Image, id: PartitionId, broker: BrokerId) -> bool {
-    let replicas = || {
-        image
-            .partition(id)
-            .into_iter()
-            .flat_map(|info| &info.replicas)
+/// Whether `broker` keeps the files of a former replica, on a drive with the level `disk`.
+///
+/// A lost log is kept until it has been replaced, because the other replicas may have lost more. Its successor may need
+/// the space, so a drive that is low keeps it only while the partition lacks a leader or two other voters that are up.
+pub fn keeps_former_replica(
+    image: &Image,
+    id: PartitionId,
+    broker: BrokerId,
+    disk: DiskLevel,
+) -> bool {
+    let Some(partition) = image.partition(id) else {
+        return false;
     };
     let is_up = |broker| image.broker(broker).is_some_and(|info| !info.fenced);
-    let intact = replicas().filter(|replica| {
+    let intact = partition.replicas.iter().filter(|replica| {
         replica.votes.established && !replica.marked_lost && is_up(replica.broker)
     });
-    replicas().any(|replica| replica.broker == broker && replica.marked_lost) && intact.count() < 2
+    let is_at_risk = intact.count() < 2 || image.active_leader(partition).is_none();
+    partition.has_lost_replica_on(broker) && (disk == DiskLevel::Normal || is_at_risk)
 }
 
 fn check_start(start: &BrokerStart) -> Result<(), DetailedRejection> {

@@ -7,6 +7,7 @@
 //! 2. An election starts only if fence quorums are live. Otherwise it could not complete and would
 //!    only fence healthy followers.
 //! 3. Failed elections of a partition are retried with exponential backoff.
+//! 4. A leader starts its log at or above the log start offset of every member of those quorums.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -19,6 +20,7 @@ use super::work_queue::Requeue;
 use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{ElectionStarted, LeaderAssigned, Partition, Replica};
 use crate::mutations::{Rule, holds};
+use crate::partition::protocol::Promised;
 
 /// Number of consecutive elections before the backoff applies.
 const ATTEMPTS_WITHOUT_BACKOFF: u32 = 3;
@@ -243,7 +245,33 @@ impl PartitionReconciler {
                 self.tie_breaker(id, candidate, view, out),
             )
         })?;
-        leader_assignment(id, best, self.epoch, view)
+        Some(LeaderAssigned {
+            log_start: self.missed_log_start(partition, best, view),
+            ..leader_assignment(id, best, self.epoch, view)?
+        })
+    }
+
+    /// The highest log start offset of the promises, if it is above that of `leader`.
+    fn missed_log_start(
+        &self,
+        partition: &Partition,
+        leader: &Replica,
+        view: &View<'_>,
+    ) -> Option<Offset> {
+        let own = self.valid_promise(leader, view)?;
+        // An unsafe recovery reuses offsets, so those of a log from before it can denote newer records.
+        let shares_offsets = |other: &&Promised| {
+            other.history_epoch >= partition.loss_epoch || other.history_epoch == own.history_epoch
+        };
+        let highest = partition
+            .replicas
+            .iter()
+            .filter_map(|replica| self.valid_promise(replica, view))
+            .filter(shares_offsets)
+            .filter_map(|promise| promise.log_start)
+            .max()?
+            .min(own.durable_end);
+        (highest > own.log_start.unwrap_or_default()).then_some(highest)
     }
 
     /// Whether the promise of an available voter is outstanding.
@@ -312,5 +340,6 @@ fn leader_assignment(
         log_id: replica.log_id,
         incarnation: view.live_incarnation(replica.broker)?,
         without_promises: false,
+        log_start: None,
     })
 }

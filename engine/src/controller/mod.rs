@@ -73,7 +73,7 @@ use crate::invariants::{CheckSchedule, Checker};
 
 pub use brokers::{
     AcceptedLoss, BrokerStart, accept_loss, bump_producer_epoch, grant_producer_ids,
-    initialize_log, last_replicas, mark_replicas_lost, may_be_last_replica, missing_replicas,
+    initialize_log, keeps_former_replica, last_replicas, mark_replicas_lost, missing_replicas,
     start_broker,
 };
 pub use config::{ConfigDescription, StartupConfig, change_config, finalize_upgrade};
@@ -85,7 +85,9 @@ pub use rebalance::{
     ModelBuilder, RebalancePlan, RebalancePlanner, RebalanceProgress, ReplicaMove, Usage,
     UsageChange,
 };
-pub use restores::{RestoreOutcome, RestoreRequest, restore_topic, restored_id_prefix};
+pub use restores::{
+    RestoreOutcome, RestoreRequest, abort_restore, restore_topic, restored_id_prefix,
+};
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
 pub use subscriptions::{

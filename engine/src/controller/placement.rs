@@ -23,6 +23,10 @@ use crate::rejection::{DetailedRejection, Rejection};
 /// leader stays on its core, whereas the load may be temporary.
 const CORE_SKEW_REPLICAS: u32 = 8;
 
+/// A tenant with more partitions is placed by the counts of all tenants. It already has replicas everywhere, and visiting them
+/// for each new topic would take quadratic time.
+const COUNTED_PARTITIONS_MAX: usize = 4_096;
+
 /// Replica counts per broker and core, updated with each placement.
 #[derive(Debug)]
 pub(super) struct BrokerLoads<'a> {
@@ -46,8 +50,8 @@ struct TenantLoad {
 impl TenantLoad {
     fn count(image: &Image, tenant: &str) -> Self {
         let mut load = Self::default();
-        // Visiting every partition for each new topic would take quadratic time.
-        if !image.has_several_tenants() {
+        let partitions = || image.topics_of(tenant).flat_map(|topic| &topic.partitions);
+        if !image.has_several_tenants() || partitions().nth(COUNTED_PARTITIONS_MAX).is_some() {
             for (id, broker) in image.brokers() {
                 let nonzero = |count: u32| (count > 0).then_some((id, count));
                 load.replicas.extend(nonzero(broker.replica_count()));
@@ -62,7 +66,7 @@ impl TenantLoad {
             }
             return load;
         }
-        for partition in image.topics_of(tenant).flat_map(|topic| &topic.partitions) {
+        for partition in partitions() {
             *load.leaders.entry(partition.leader).or_default() += 1;
             for replica in partition
                 .replicas
@@ -396,5 +400,36 @@ impl<'a> BrokerLoads<'a> {
         *load.new_core_replicas.entry(core.0.into()).or_default() += 1;
         tenant.add_replica(broker, core);
         Ok(core)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::TopicRequest;
+    use crate::tenant::DEFAULT_TENANT;
+    use crate::tests::metadata::tenants::create_tenant;
+    use crate::tests::metadata::{
+        BROKER, apply_all, create, image_with_broker, request, sequential_ids,
+    };
+
+    #[test]
+    fn partitions_of_a_large_tenant_are_not_counted() {
+        let (mut image, ids) = (image_with_broker(2), &mut sequential_ids());
+        apply_all(&mut image, &[create_tenant("shop").into()]);
+        let small = TopicRequest {
+            tenant: "shop".into(),
+            ..request("small", 3)
+        };
+        create(&mut image, &small, ids);
+        create(
+            &mut image,
+            &request("large", COUNTED_PARTITIONS_MAX as i32 + 1),
+            ids,
+        );
+        let replicas = |tenant| TenantLoad::count(&image, tenant).replicas[&BROKER];
+        assert_eq!(replicas("shop"), 3);
+        let all = image.broker(BROKER).map(|broker| broker.replica_count());
+        assert_eq!(Some(replicas(DEFAULT_TENANT)), all);
     }
 }

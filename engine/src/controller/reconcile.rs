@@ -92,10 +92,10 @@ pub(super) struct PartitionReconciler {
     /// Whether the current leader can no longer lead its epoch.
     has_resigned: bool,
     /// Whether the current leader has asked for a transfer, whose target is not chosen yet.
-    wants_handover: bool,
+    pub(super) wants_handover: bool,
     /// Followers that have caught up with the current leader, with the time of the last report.
     pub(super) caught_up: BTreeMap<LogId, Monotonic>,
-    /// The time reserved for the election that completes a move.
+    /// The time reserved for the election that completes a move or a repair.
     pub(super) promotion_at: Option<Monotonic>,
     /// The requested target of a leadership transfer.
     pub(super) handover_target: Option<LogId>,

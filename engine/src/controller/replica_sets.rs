@@ -21,6 +21,7 @@ use alloc::vec::Vec;
 use super::decisions::Decisions;
 use super::leader_zones::ZoneMove;
 use super::pools::{Pool, PoolFit};
+use super::promotion_pace::Spacing;
 use super::reconcile::PartitionReconciler;
 use super::view::View;
 use super::work_queue::Requeue;
@@ -189,15 +190,13 @@ impl PartitionReconciler {
         out: &mut Decisions<'a>,
     ) -> Option<Requeue> {
         let voters = self.changed_voters(id, partition, view)?;
-        // Repairs and leadership transfers do not wait, and neither does a partition without records.
-        let mut replicas = partition.replicas.iter();
-        let is_routine_move = voters.len() == partition.voters(VoterSet::Established).count()
-            && replicas.all(|replica| self.is_available(replica, view));
-        if is_routine_move && leader.initialized && self.handover_target.is_none() {
+        // Leadership transfers do not wait, and neither does a partition without records.
+        let may_wait = leader.initialized && self.handover_target.is_none() && !self.wants_handover;
+        if may_wait && let Some(spacing) = self.spacing(partition, &voters, view) {
             let brokers = partition.replicas.iter().filter_map(|replica| {
                 Some((replica.broker, view.image.broker(replica.broker)?.cores()))
             });
-            let reserve = || out.promotions.reserve(brokers, view.now);
+            let reserve = || out.promotions.reserve(brokers, spacing, view.now);
             let promotion_at = *self.promotion_at.get_or_insert_with(reserve);
             if view.now < promotion_at {
                 return Some(Requeue::At(promotion_at));
@@ -211,6 +210,22 @@ impl PartitionReconciler {
             self.handover_target = Some(successor.log_id);
         }
         None
+    }
+
+    /// The pace of the election of `voters`. Only the exchange of a voter waits, and only while the partition can commit
+    /// and all its brokers are up.
+    fn spacing(&self, partition: &Partition, voters: &[LogId], view: &View<'_>) -> Option<Spacing> {
+        let replicas = || partition.replicas.iter();
+        if voters.len() != partition.voters(VoterSet::Established).count()
+            || !self.may_commit(partition, VoterSet::Established, view)
+            || !replicas().all(|replica| view.is_live(replica.broker))
+        {
+            None
+        } else if replicas().all(|replica| self.is_intact(replica)) {
+            Some(Spacing::MOVE)
+        } else {
+            Some(Spacing::REPAIR)
+        }
     }
 
     /// The records that remove the next obsolete replica or add the next successor.

@@ -1,7 +1,7 @@
 //! Creates a topic whose records are already in the object store.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use siphasher::sip::SipHasher24;
@@ -168,6 +168,23 @@ pub fn restore_topic(
         return Ok(Vec::new());
     }
     Ok(records)
+}
+
+/// Returns the record that gives up the restore of the topic `id`.
+///
+/// # Errors
+/// [`Rejection::InvalidRequest`] if the topic exists, or if the feature level is too low.
+pub fn abort_restore(image: &Image, id: TopicId) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    let invalid = |detail: String| DetailedRejection::new(Rejection::InvalidRequest, detail);
+    let supported = image.require_feature_level(FeatureLevel::RELEASE_0_1);
+    supported.map_err(|error| invalid(error.to_string()))?;
+    match image.topic(id) {
+        Some(topic) => Err(invalid(format!(
+            "the restore has created topic {}; delete that instead",
+            topic.name
+        ))),
+        None => Ok(alloc::vec![MetadataRecord::RestoreAborted(id)]),
+    }
 }
 
 fn check_settings(request: &RestoreRequest, outcome: &RestoreOutcome) -> Result<(), String> {

@@ -131,48 +131,52 @@ pub fn change_topic(
         partitions as usize,
     )?;
     check_segment_settings(&topic.tenant, &settings, &defaults.topic)?;
+    // A record is also proposed if it appears to change nothing: `image` may be stale, which only applying it reveals.
     let mut records = Vec::new();
-    // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.
-    if !change.validate_only {
-        let (mut expected, settings) = (topic.tag(), settings.clone());
-        let slots = change
-            .mirrored
-            .as_ref()
-            .and_then(|mirrored| mirrored.slots.as_deref());
-        // The record with the slot map has no settings.
-        if slots.is_some() && settings != topic.settings {
-            records.push(MetadataRecord::TopicChanged {
-                topic: change.topic,
-                expected,
-                settings: settings.clone(),
-                added: Vec::new(),
-            });
-            expected = TopicTag::compute(topic.id, topic.partition_count(), &settings);
-        }
-        records.push(match (table, slots) {
-            (None, Some(map)) => MetadataRecord::SlotsMirrored(Box::new(SlotsMirrored {
-                topic: change.topic,
-                expected,
-                added,
-                map: map.clone(),
-            })),
-            (None, None) => MetadataRecord::TopicChanged {
-                topic: change.topic,
-                expected,
-                settings,
-                added,
-            },
-            (Some(table), _) => MetadataRecord::SlotsMoved(Box::new(SlotsMoved {
-                topic: change.topic,
-                expected,
-                settings,
-                added,
-                table,
-            })),
+    let mut expected = topic.tag();
+    let slots = change
+        .mirrored
+        .as_ref()
+        .and_then(|mirrored| mirrored.slots.as_deref());
+    // The record with the slot map has no settings.
+    if slots.is_some() && settings != topic.settings {
+        records.push(MetadataRecord::TopicChanged {
+            topic: change.topic,
+            expected,
+            settings: settings.clone(),
+            added: Vec::new(),
         });
+        expected = TopicTag::compute(topic.id, topic.partition_count(), &settings);
     }
+    records.push(match (table, slots) {
+        (None, Some(map)) => MetadataRecord::SlotsMirrored(Box::new(SlotsMirrored {
+            topic: change.topic,
+            expected,
+            added,
+            map: map.clone(),
+        })),
+        (None, None) => MetadataRecord::TopicChanged {
+            topic: change.topic,
+            expected,
+            settings: settings.clone(),
+            added,
+        },
+        (Some(table), _) => MetadataRecord::SlotsMoved(Box::new(SlotsMoved {
+            topic: change.topic,
+            expected,
+            settings: settings.clone(),
+            added,
+            table,
+        })),
+    });
+    let (records, withheld) = if change.validate_only {
+        (Vec::new(), records)
+    } else {
+        (records, Vec::new())
+    };
     Ok(TopicPlan {
         records,
+        withheld,
         topic: change.topic,
         partitions,
         replication_factor: replication_factor(topic) as u16,

@@ -128,6 +128,8 @@ pub struct TopicRequest {
 pub struct TopicPlan {
     /// The records to commit. Empty for a validate-only request.
     pub records: Vec<MetadataRecord>,
+    /// The records that a validate-only request would have committed. The caller checks their size.
+    pub withheld: Vec<MetadataRecord>,
     /// The topic id.
     pub topic: TopicId,
     /// The partition count.
@@ -218,17 +220,15 @@ pub fn create_topic(
     let topic = TopicId(random_id());
     let partitions = placement.place(&mut loads, random_id)?;
     defaults.limits.check_partitions(partitions.len() as u32)?;
-    let plan = TopicPlan {
+    let mut plan = TopicPlan {
         records: Vec::new(),
+        withheld: Vec::new(),
         topic,
         partitions: partitions.len() as u32,
         replication_factor: replication_factor as u16,
         partitioner,
         settings: settings.clone(),
     };
-    if request.validate_only {
-        return Ok(plan);
-    }
     let created = MetadataRecord::TopicCreated(TopicCreated {
         topic,
         tenant: request.tenant.clone(),
@@ -243,10 +243,12 @@ pub fn create_topic(
         settings,
         partitions,
     });
-    Ok(TopicPlan {
-        records: alloc::vec![created],
-        ..plan
-    })
+    if request.validate_only {
+        plan.withheld.push(created);
+    } else {
+        plan.records.push(created);
+    }
+    Ok(plan)
 }
 
 /// Returns the record that deletes a topic and the subscriptions to it.

@@ -128,7 +128,7 @@ impl Subsystems {
         self.finish_step(first_log_effect, cx);
     }
 
-    /// Handles publishes and peer messages. Each replica that they affect advances once, after the last of them.
+    /// Handles events that can share a step. Each replica that they affect advances once, after the last of them.
     pub fn step_all(&mut self, events: impl Iterator<Item = Event>, cx: &mut CoreContext) {
         let first_log_effect = cx.disk_without_poll().effects.len();
         let mut peer_messages = 0_usize;
@@ -143,6 +143,10 @@ impl Subsystems {
             }
             self.on_event(event, cx);
             self.deliver_events(cx);
+            // The messages that a settlement releases must go to waiting fetches before a later one sees them.
+            while self.shares.advance_next(&mut self.partitions, cx) {
+                self.deliver_events(cx);
+            }
         }
         self.finish_step(first_log_effect, cx);
     }

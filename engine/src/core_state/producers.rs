@@ -4,10 +4,11 @@ use crate::admission::{RequestClass, admit};
 use crate::context::Context;
 use crate::disk::DiskLevel;
 use crate::drive::DriveState;
-use crate::ids::{LeaderEpoch, PartitionId, ProducerId, Sequence};
+use crate::ids::{PartitionId, ProducerId, Sequence};
 use crate::invariants::Checker;
 use crate::limits::{PRODUCERS_PER_PARTITION_MAX, REJECTED_BATCHES_PER_CORE_MAX};
 use crate::metadata::Image;
+use crate::mutations::{Rule, holds};
 use crate::partition::{Partitions, Replica, Waiter};
 use crate::producer::{
     BatchStart, ProducerBudget, ProducerLimits, ProducerMemory, RejectedBatches,
@@ -115,11 +116,14 @@ impl ProducerAdmission {
             {
                 return Err(start.out_of_order(None));
             }
+            // An earlier batch may have gone to another broker, even if that one has never led the partition.
             if is_new
                 && start.sequence != Sequence::ZERO
-                && may_have_changed_leader(&cx.env.image, id)
-                && !self.rejected.contains(id, start.producer, cx.now)
+                && cx.env.image.brokers().nth(1).is_some()
+                && !self.rejected.is_resent(id, start, cx.now)
+                && holds(Rule::FirstBatchResent)
             {
+                self.rejected.await_resend(id, start, cx.now);
                 return Err(Rejection::NotLeader);
             }
             if !self.rejected.is_empty() {
@@ -272,12 +276,4 @@ impl ProducerAdmission {
     pub fn check_invariants(&self, checker: &mut Checker) {
         self.budget.check_invariants(checker);
     }
-}
-
-/// Whether another broker may have led the partition, and so may have received a producer's first batch.
-fn may_have_changed_leader(image: &Image, id: PartitionId) -> bool {
-    image.brokers().nth(1).is_some()
-        && image
-            .partition(id)
-            .is_some_and(|partition| partition.leader_epoch > LeaderEpoch::ZERO)
 }

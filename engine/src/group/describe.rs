@@ -2,10 +2,13 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::iter::successors;
+use core::ops::Bound::{Excluded, Unbounded};
 
+use super::offsets::topic_range;
 use super::state::Group;
 use crate::group::request::{GroupDescription, GroupListing, GroupState, MemberDescription};
-use crate::ids::Generation;
+use crate::ids::{Generation, TopicId};
 use crate::metadata::GroupType;
 
 /// The description of a group that does not exist.
@@ -33,7 +36,19 @@ impl Group {
                 .incremental
                 .as_ref()
                 .map_or(GroupType::Classic, |group| group.group_type()),
+            topics: self.listed_topics(),
         }
+    }
+
+    fn listed_topics(&self) -> Option<Vec<TopicId>> {
+        let first = self.offsets.keys().next().map(|partition| partition.topic);
+        let topics = successors(first, |topic| {
+            let later = (Excluded(*topic_range(*topic).end()), Unbounded);
+            let (partition, _) = self.offsets.range(later).next()?;
+            Some(partition.topic)
+        });
+        let topics = Vec::from_iter(topics.take(GroupListing::TOPICS_MAX + 1));
+        (topics.len() <= GroupListing::TOPICS_MAX).then_some(topics)
     }
 
     /// Describes the group, with each member's metadata for the chosen protocol.

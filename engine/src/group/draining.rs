@@ -74,7 +74,8 @@ impl Group {
                 }
                 let withheld = known.unwrap_or_else(|| self.find_unassigned(image));
                 let is_released = withheld.iter().any(|(id, indexes)| {
-                    image.topic(*id).is_some_and(|topic| {
+                    // The group's leader may have assigned the partitions of a recreated topic.
+                    image.topic(*id).is_none_or(|topic| {
                         let undrained = self.positions().undrained(topic);
                         let mut known = indexes.range(..topic.partition_count());
                         known.any(|index| !undrained.contains(index))
@@ -160,16 +161,17 @@ impl Group {
             };
             let mut has_changed = false;
             for (name, indexes) in &mut topics {
-                let Some(topic) = self
-                    .topic(name, image)
-                    .filter(|topic| topic.keeps_key_order())
-                else {
+                let Some(topic) = self.topic(name, image) else {
                     continue;
                 };
-                let undrained = by_topic
-                    .entry(topic.id)
-                    .or_insert_with(|| self.positions().undrained(topic));
-                // The group's leader may have newer metadata than this core.
+                let undrained = by_topic.entry(topic.id).or_insert_with(|| {
+                    if topic.keeps_key_order() {
+                        self.positions().undrained(topic)
+                    } else {
+                        BTreeSet::new()
+                    }
+                });
+                // The group's leader may have newer metadata than this core, in which the topic also keeps key order.
                 let unknown = topic.partition_count()..TOPIC_PARTITIONS_MAX;
                 for index in indexes.extract_if(.., |index| {
                     unknown.contains(index) || undrained.contains(index)
@@ -197,15 +199,27 @@ impl Group {
                     .or_insert_with(|| added.collect());
             }
         });
+        // That coordinator may not have known the partitions after the last assigned one. This one may not know them yet
+        // either, so the range includes the next partition that the topic can get.
+        let mut trailing = BTreeMap::new();
         for member in self.consumers() {
             for (name, indexes) in decode_assignment(&member.assignment).unwrap_or_default().0 {
-                let topic = self.topic(&name, image);
-                if let Some(unassigned) = topic.and_then(|topic| unassigned.get_mut(&topic.id)) {
+                let Some((topic, last)) = self.topic(&name, image).zip(indexes.iter().max()) else {
+                    continue;
+                };
+                let range = trailing
+                    .entry(topic.id)
+                    .or_insert(0..topic.partition_count() + 1);
+                range.start = range.start.max(last.saturating_add(1));
+                if let Some(unassigned) = unassigned.get_mut(&topic.id) {
                     indexes
                         .iter()
                         .for_each(|index| _ = unassigned.remove(index));
                 }
             }
+        }
+        for (topic, range) in trailing {
+            unassigned.entry(topic).or_default().extend(range);
         }
         unassigned.retain(|_, indexes| !indexes.is_empty());
         unassigned

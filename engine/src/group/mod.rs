@@ -565,6 +565,7 @@ impl Coordinator {
             }
             let listing = group.list();
             bytes += size_of_val(&listing) + listing.group.len() + listing.protocol_type.len();
+            bytes += listing.topics.as_deref().map_or(0, size_of_val);
             listed.push(listing);
         }
         GroupResponse::Listed(listed)

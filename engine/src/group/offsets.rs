@@ -41,7 +41,9 @@ impl Group {
         if let Some(fence) = &commit.fence {
             self.renew_session(&fence.member_id, ctx.now.monotonic);
         }
-        self.note_standalone_use(ctx);
+        if !commit.is_reset {
+            self.note_standalone_use(ctx);
+        }
         let mut capacity = self.remaining_offset_capacity(ctx);
         let mut offsets = Vec::new();
         let mut results = Vec::with_capacity(commit.offsets.len());

@@ -12,7 +12,8 @@ use minicbor::{Decode, Encode};
 use super::{GroupProgress, MemberDetails, MemberHeartbeat, MemberStatus};
 use crate::encoding::byte_strings;
 use crate::ids::{
-    Generation, GroupOffset, LeaderEpoch, PartitionId, Producer, TenantId, TransactionSerial,
+    Generation, GroupOffset, LeaderEpoch, PartitionId, Producer, TenantId, TopicId,
+    TransactionSerial,
 };
 use crate::metadata::{FeatureLevel, GroupType};
 use crate::producer::{Marker, TransactionRef};
@@ -218,6 +219,9 @@ pub struct Commit {
     /// The offsets to commit.
     #[n(1)]
     pub offsets: Vec<OffsetToCommit>,
+    /// Whether this is an offset reset, which is no sign of a running consumer. Earlier versions ignore it.
+    #[cbor(n(2), skip_if = "crate::encoding::is_false")]
+    pub is_reset: bool,
 }
 
 impl Commit {
@@ -519,4 +523,12 @@ pub struct GroupListing {
     /// The group type.
     #[cbor(n(3), skip_if = "GroupType::is_classic")]
     pub group_type: GroupType,
+    /// The topics with committed offsets. `None` if they exceed [`Self::TOPICS_MAX`], or the coordinator runs an earlier version.
+    #[n(4)]
+    pub topics: Option<Vec<TopicId>>,
+}
+
+impl GroupListing {
+    /// Maximum number of topics that a listing names for one group.
+    pub const TOPICS_MAX: usize = 16;
 }

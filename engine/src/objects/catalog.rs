@@ -269,6 +269,7 @@ impl Catalog {
     }
 
     fn list(&self, after: Option<ObjectId>) -> Vec<ObjectInfo> {
+        const LISTED_PINS_MAX: usize = 4;
         let describe = |(id, object): (ObjectId, &Object)| ObjectInfo {
             id,
             tenant: object.tenant,
@@ -276,6 +277,14 @@ impl Catalog {
             size: object.size,
             sha256: object.sha256,
             state: object.state,
+            references: Some(
+                object
+                    .pins
+                    .iter()
+                    .filter_map(|pin| Some((pin.partition, pin.offsets?)))
+                    .take(LISTED_PINS_MAX)
+                    .collect(),
+            ),
         };
         let objects = self.table.after(after).take(PATHS_MAX);
         objects.map(describe).collect()

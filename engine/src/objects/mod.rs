@@ -101,3 +101,12 @@ mod object_id {
         minicbor::bytes::decode(decoder, cx).map(ObjectId)
     }
 }
+
+/// Replays a batch of the catalog's log into an empty state with room for one object.
+#[doc(hidden)]
+pub fn replay_for_tests(
+    header: &corelog_batch::BatchHeader,
+    batch: &[u8],
+) -> Result<(), alloc::string::String> {
+    table::Table::new(1).replay(header, batch)
+}

@@ -2,7 +2,8 @@
 //!
 //! Creating a log takes several syncs and a metadata record. The first leader of a partition in a
 //! large topic therefore serves its empty log from memory. It *starts*, which means that it creates
-//! its files and contacts its followers, at the first write, handover or cutover, or when its turn in the core's queue comes.
+//! its files and contacts its followers, at the first write, handover, cutover or change of its replicas, or when its
+//! turn in the core's queue comes.
 //!
 //! Invariants:
 //! 1. Only the leader of epoch zero is deferred, so no other leader has committed a record.
@@ -101,7 +102,7 @@ impl Replica {
             && partition
                 .replicas
                 .iter()
-                .all(|replica| !replica.initialized)
+                .all(|replica| !replica.initialized && replica.votes.any() && !replica.retiring)
     }
 
     /// Creates the files of a new leader's log, or queues their creation.
@@ -113,6 +114,14 @@ impl Replica {
                 cx.deferred.queue.push_back(id);
             }
             None => self.store.log.initialize(cx.disk(id)),
+        }
+    }
+
+    /// Starts a deferred leader that has a learner or a retiring voter. The change waits for the leader's reports, and
+    /// meanwhile counts toward the cluster's limit of concurrent moves.
+    pub(super) fn start_if_replicas_change(&mut self, cx: &mut Context) {
+        if self.is_deferred() && !self.may_defer(cx.env) {
+            self.start_if_deferred(cx);
         }
     }
 

@@ -3,9 +3,7 @@
 //! Invariants:
 //! 1. Only the leader accepts a deletion, and only for committed records.
 //! 2. The response is sent once the new log start offset is durable on the leader, on every live
-//!    voter and on at least a quorum, so the next leader does not restore the records. A voter that
-//!    was down learns the offset from the first message it receives. If it is elected before that,
-//!    it serves the records again (`docs/limits.md`).
+//!    voter and on at least a quorum, so the next election passes it on to its leader.
 //! 3. A tiered partition records the offset in the metadata first.
 
 use alloc::vec::Vec;
@@ -25,7 +23,7 @@ struct PendingDeletion {
     id: RequestId,
     start: Offset,
     deadline: Monotonic,
-    /// A follower that responds to a message sent at or after this time has the new log start
+    /// A follower that acknowledges a message sent at or after this time has the new log start
     /// offset. Set once the offset is durable locally.
     announced_at: Option<Monotonic>,
 }
@@ -90,10 +88,11 @@ impl Deletions {
             let mut followers = role.followers().iter();
             let voters_responded = |since| match role.leader() {
                 Some(leader) => {
-                    leader.has_quorum_contact_since(since)
-                        && followers.all(|follower| {
-                            follower.has_responded_since(since) || is_exempt(follower)
-                        })
+                    let has_stored = |follower: &FollowerProgress| {
+                        follower.has_stored_start(deletion.start, since)
+                    };
+                    leader.has_quorum(has_stored)
+                        && followers.all(|follower| has_stored(follower) || is_exempt(follower))
                 }
                 None => matches!(role, Role::Unreplicated),
             };

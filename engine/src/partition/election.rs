@@ -12,7 +12,7 @@ use super::{PartitionEvent, Replica, Role};
 use crate::context::{Context, Environment};
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::log::{DiskQueue, LogPhase};
-use crate::metadata::{Leadership, Partition};
+use crate::metadata::{FeatureLevel, Leadership, Partition};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 
@@ -189,12 +189,14 @@ impl Replica {
         } else {
             Offset::ZERO
         };
+        let reports_start = env.image.feature_level() >= FeatureLevel::RELEASE_0_1;
         // Report a newer promise too, because only an election above it can succeed.
         (promised >= epoch).then_some(Promised {
             epoch: promised,
             incarnation: env.settings.incarnation,
             history_epoch,
             durable_end,
+            log_start: reports_start.then_some(self.store.log.start()),
         })
     }
 
@@ -204,6 +206,15 @@ impl Replica {
         let partition = self.store.metadata(cx.env);
         let (epoch, now) = (partition.leader_epoch, cx.now);
         let is_only_voter = partition.has_sole_voter_on(cx.env.settings.broker);
+        // The replica has missed a deletion, and must not serve those records again.
+        let start = partition
+            .elected_log_start
+            .unwrap_or_default()
+            .min(self.store.log.durable_end());
+        if self.store.log.start() < start && holds(Rule::LogStartAdopted) {
+            self.store.advance_log_start(start, cx);
+            return false;
+        }
         let queue = cx.disk(self.store.partition);
         let has_led = self.leadership_epochs.last_led >= Some(epoch) && holds(Rule::LeadershipOnce);
         let (promised, log) = (self.store.log.promised(), &self.store.log);

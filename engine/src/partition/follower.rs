@@ -259,8 +259,7 @@ impl FollowerState {
                     store.send(from, diverge(None, Offset::ZERO), cx);
                 }
                 (Step::Truncate(_), _) => {
-                    store.log.truncate(to, cx.disk(id));
-                    store.truncate_memory_state(to, cx.memory);
+                    store.truncate(to, cx);
                     self.on_truncated(to);
                     self.queue.push_front(message);
                 }
@@ -287,6 +286,9 @@ impl FollowerState {
             }
         }
         store.commit_matched(self.leader_high_watermark, self.match_offset, self.epoch);
+        // The records may have become durable only after the message that deleted them.
+        let deletable = store.committed().min(self.match_offset);
+        store.advance_log_start(self.leader_log_start.min(deletable), cx);
         store.notify_cached(cached_bytes, cx);
     }
 

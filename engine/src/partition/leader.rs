@@ -175,10 +175,12 @@ impl LeaderState {
 
     /// Whether a quorum, including the leader, responded to a message sent at or after `earliest`.
     pub fn has_quorum_contact_since(&self, earliest: Monotonic) -> bool {
-        let responded = self
-            .voting()
-            .filter(|follower| follower.has_responded_since(earliest));
-        responded.count() + 1 >= self.quorum
+        self.has_quorum(|follower| follower.has_responded_since(earliest))
+    }
+
+    /// Whether the leader and the voting followers that meet `condition` form a quorum.
+    pub(super) fn has_quorum(&self, condition: impl Fn(&FollowerProgress) -> bool) -> bool {
+        self.voting().filter(|follower| condition(follower)).count() + 1 >= self.quorum
     }
 
     /// Whether a quorum, including the leader, has been in contact within the lease.
@@ -276,6 +278,10 @@ impl LeaderState {
         let Some(quorum_end) = quorum_end.filter(|_| !is_fenced) else {
             return false;
         };
+        // Once the epoch is established, only its voters can pass the log start on to the next leader.
+        if !self.is_entry_committed && quorum_end < store.log.start() {
+            return false;
+        }
         let has_advanced = quorum_end > committed || !self.is_entry_committed;
         if has_advanced || committed == end || self.was_all_committed {
             self.committed_at = now;

@@ -54,8 +54,7 @@ impl Replica {
                         follower.on_truncated(end);
                     }
                 }
-                // The log now has no producer snapshot. Until one is written, a crash loses the
-                // producers whose records have all been deleted.
+                // Until the next checkpoint, a recovery may have to scan the whole log.
                 self.store.checkpoint_if_due(cx);
             }
             LogProgress::Reset(start) => {

@@ -9,14 +9,36 @@
 //!    therefore store each record once.
 //! 3. [`Rejection::TopicReadOnly`] means that no attempt to publish the batch is stored in this log.
 
+use alloc::vec::Vec;
+
 use minicbor::{Decode, Encode};
 
 use super::Replica;
 use crate::batch_validation::{MIRRORED_SPAN_MAX, VerifiedBatches};
 use crate::ids::TopicId;
+use crate::metadata::Image;
 use crate::partition::operation::PartitionDescription;
 use crate::producer::SequenceCheck;
 use crate::rejection::Rejection;
+
+/// Topics, each with the `corelog.mirror.source` that it must have for a mirror's write to a group to be accepted.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct MirrorFence(#[n(0)] pub Vec<(TopicId, TopicId)>);
+
+impl MirrorFence {
+    /// Checks the fence against the image with which the write is handled.
+    ///
+    /// # Errors
+    /// [`Rejection::MirrorConflict`] if a topic has another source, has none or does not exist.
+    pub fn check(&self, image: &Image) -> Result<(), Rejection> {
+        let Self(topics) = self;
+        let source = |topic: TopicId| image.topic(topic)?.settings.mirror_source();
+        let holds = topics
+            .iter()
+            .all(|(topic, expected)| source(*topic) == Some(*expected));
+        holds.then_some(()).ok_or(Rejection::MirrorConflict)
+    }
+}
 
 /// The offsets of a partition, with the source that its leader had applied when it read them.
 #[derive(Clone, Copy, Debug, Encode, Decode)]

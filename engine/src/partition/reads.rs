@@ -296,7 +296,7 @@ impl Replica {
         let since = store.start_confirmable_at();
         let mut followers = self.role.followers().iter();
         if followers.all(|follower| {
-            follower.match_offset() >= Some(start) && follower.has_responded_since(since)
+            follower.match_offset() >= Some(start) && follower.has_stored_start(start, since)
         }) {
             start
         } else {

@@ -470,6 +470,14 @@ impl Store {
         self.is_marked_corrupt = true;
     }
 
+    /// Starts to remove the batch that contains `to`, and all later ones.
+    pub(super) fn truncate(&mut self, to: Offset, cx: &mut Context) {
+        let producers_at =
+            |offset| encode_producers(&self.producers.as_of(offset), SnapshotFormat::Replicated);
+        self.log.truncate(to, producers_at, cx.disk(self.partition));
+        self.truncate_memory_state(to, cx.memory);
+    }
+
     /// Truncates in-memory state to the new log `end`, which may be rounded down to a batch
     /// boundary.
     pub(super) fn truncate_memory_state(&mut self, end: Offset, memory: &mut Memory) {

@@ -5,7 +5,8 @@
 //! creates a replacement once the old directory is removed. The only replica of a partition is
 //! never discarded; if its files are missing, it reports that, so that an operator can restart it empty.
 //! A log that fails recovery and still has segments is reported first, and discarded
-//! once it is marked lost, because the other replicas may have lost the same file.
+//! once it is marked lost, because the other replicas may have lost the same file. For the same reason, the files of a
+//! log that is marked lost are only set aside. The broker deletes them once the replica has been replaced.
 //!
 //! Invariants:
 //! 1. A partition has at most one replica on a core, which is either open or being removed.
@@ -22,7 +23,7 @@ mod locations;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::{Bound, RangeInclusive};
 
@@ -60,8 +61,9 @@ pub(crate) struct Partitions {
     removing: BTreeMap<PartitionId, Box<Replica>>,
     /// Logs that lost durable state and are not yet marked lost in the metadata.
     lost_logs: BTreeMap<PartitionId, LogId>,
-    /// The replicas in `removing` whose removal waits until the metadata marks them lost.
-    retained: BTreeSet<PartitionId>,
+    /// The replicas in `removing` whose removal waits until the metadata marks them lost. Each has the cause of its
+    /// failure, until that has been reported as a loss of data.
+    retained: BTreeMap<PartitionId, Option<String>>,
     /// The open replicas that are the only voter of their partition, and have no segments left.
     missing: BTreeSet<PartitionId>,
     failed_logs: FailedLogs,
@@ -88,7 +90,7 @@ impl Partitions {
             recovering: BTreeSet::new(),
             removing: BTreeMap::new(),
             lost_logs: BTreeMap::new(),
-            retained: BTreeSet::new(),
+            retained: BTreeMap::new(),
             missing: BTreeSet::new(),
             failed_logs: FailedLogs::default(),
             activity: Activity::default(),
@@ -326,7 +328,12 @@ impl Partitions {
                 None => {}
             },
             Applied::Elections(changed) => changed.iter().for_each(|id| self.reconcile(*id, cx)),
-            Applied::Replicas(id) => self.reconcile(*id, cx),
+            Applied::Replicas(id) => {
+                self.reconcile(*id, cx);
+                if let Some(replica) = self.get_mut(*id) {
+                    replica.start_if_replicas_change(cx);
+                }
+            }
             Applied::RemoteLog(id) => {
                 if let Some(replica) = self.get_mut(*id) {
                     replica.store.refresh_tiering(cx.env);
@@ -389,7 +396,7 @@ impl Partitions {
             replica.store.log.remove(cx.disk(id));
             self.removing.insert(id, replica);
         }
-        while let Some(&id) = self.retained.range(partitions_of(topic)).next() {
+        while let Some((&id, _)) = self.retained.range(partitions_of(topic)).next() {
             self.discard_retained(id, cx);
         }
         self.to_open.retain(|id| id.topic != topic);
@@ -441,7 +448,10 @@ impl Partitions {
                 if let Some(log_id) = self.offline.remove(&id) {
                     return self.set_offline(id, log_id, cx);
                 }
-                if self.retained.contains(&id) {
+                if let Some(cause) = self.retained.get_mut(&id) {
+                    if let Some(cause) = cause.take_if(|_| is_last_voter(id, cx.env)) {
+                        report_data_loss(id, cause, cx);
+                    }
                     cx.scheduler.mark_dirty(id);
                 }
                 self.queue_replacement(id, cx.env)
@@ -564,11 +574,10 @@ impl Partitions {
         }
         report_failure(id, error, cx);
         if is_last_copy {
-            cx.counters.last_replicas_damaged += 1;
-            cx.report(Report::DataLost(id, error.to_string()));
+            report_data_loss(id, error.to_string(), cx);
         }
         if is_replaceable && has_remains {
-            return self.retain_lost(id, cx);
+            return self.retain_lost(id, error, cx);
         }
         if is_replaceable && !replica.store.is_marked_corrupt() {
             // Recovery does not detect corruption at a truncation point, so reopening would hit it
@@ -591,26 +600,26 @@ impl Partitions {
     }
 
     /// Like [`Partitions::discard_lost`], but keeps the files for now. Every recovery of them fails.
-    fn retain_lost(&mut self, id: PartitionId, cx: &mut Context) {
+    fn retain_lost(&mut self, id: PartitionId, error: &LogError, cx: &mut Context) {
         let replica = self.close(id, Rejection::NotLeader, cx);
         self.lost_logs.insert(id, replica.log().log_id());
         cx.counters.replicas_lost += 1;
         self.removing.insert(id, replica);
-        self.retained.insert(id);
+        self.retained.insert(id, Some(error.to_string()));
         cx.scheduler.mark_dirty(id);
     }
 
     fn discard_retained(&mut self, id: PartitionId, cx: &mut Context) {
-        if self.retained.remove(&id)
+        if self.retained.remove(&id).is_some()
             && let Some(replica) = self.removing.get_mut(&id)
         {
-            replica.store.log.discard(cx.disk(id));
+            discard_log(replica, cx);
         }
     }
 
     fn discard(&mut self, id: PartitionId, cx: &mut Context) {
         let mut replica = self.close(id, Rejection::NotLeader, cx);
-        replica.store.log.discard(cx.disk(id));
+        discard_log(&mut replica, cx);
         self.removing.insert(id, replica);
     }
 
@@ -634,7 +643,7 @@ impl Partitions {
         if !is_in_metadata(id, log_id, cx.env) {
             self.lost_logs.remove(&id);
             self.discard_retained(id, cx);
-        } else if !self.removing.contains_key(&id) || self.retained.contains(&id) {
+        } else if !self.removing.contains_key(&id) || self.retained.contains_key(&id) {
             // The log cannot reappear: its removal is durable, or its recovery fails again.
             let report = ReplicaReport::LogLost { log_id };
             cx.emit(PartitionEffect::ReportToController(id, log_id, report));
@@ -835,7 +844,7 @@ impl Partitions {
         {
             invariant!(3, self.get(*id).is_some(), "partition {id} is not open");
         }
-        for id in &self.retained {
+        for id in self.retained.keys() {
             invariant!(
                 3,
                 self.removing.contains_key(id),
@@ -857,6 +866,27 @@ fn is_in_metadata(id: PartitionId, log_id: LogId, env: &Environment) -> bool {
         .partition(id)
         .and_then(|partition| partition.replica_of(log_id));
     replica.is_some_and(|replica| !replica.marked_lost)
+}
+
+fn is_last_voter(id: PartitionId, env: &Environment) -> bool {
+    let partition = env.image.partition(id);
+    partition.is_some_and(|partition| !partition.has_voter_besides(env.settings.broker))
+}
+
+/// Frees the directory of a closed replica. After a restart, a successor can find the files of the lost log there.
+fn discard_log(replica: &mut Replica, cx: &mut Context) {
+    let (id, broker) = (replica.partition(), cx.env.settings.broker);
+    let partition = cx.env.image.partition(id);
+    if partition.is_some_and(|partition| partition.has_lost_replica_on(broker)) {
+        replica.store.log.set_aside(cx.disk(id));
+    } else {
+        replica.store.log.discard(cx.disk(id));
+    }
+}
+
+fn report_data_loss(id: PartitionId, cause: String, cx: &mut Context) {
+    cx.counters.last_replicas_damaged += 1;
+    cx.report(Report::DataLost(id, cause));
 }
 
 fn report_failure(id: PartitionId, error: &LogError, cx: &mut Context) {

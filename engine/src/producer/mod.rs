@@ -330,7 +330,10 @@ impl ProducerTable {
         };
         table.producers.retain(|_, state| {
             state.truncate(offset);
-            !state.batches.is_empty()
+            // All tracked batches may be uncommitted, and the producer then continues after the older ones.
+            let ends_earlier =
+                |older: OlderBatches| (Offset(1)..=offset).contains(&older.end_offset);
+            !state.batches.is_empty() || state.older.is_some_and(ends_earlier)
         });
         table.reindex();
         table
@@ -726,6 +729,17 @@ mod tests {
             SequenceCheck::UnknownProducer
         );
         assert!(table.as_of(Offset(0)).is_empty());
+    }
+
+    #[test]
+    fn as_of_keeps_a_producer_whose_tracked_batches_are_all_later() {
+        let mut table = ProducerTable::default();
+        for sequence in 0..6 {
+            append(&mut table, &batch(7, 0, sequence, 1), sequence as u64);
+        }
+        let earlier = table.as_of(Offset(1));
+        assert_eq!(earlier.check(&batch(7, 0, 1, 1)), SequenceCheck::Next);
+        assert_eq!(earlier.check(&batch(7, 0, 2, 1)), SequenceCheck::Gap);
     }
 
     #[test]

@@ -7,13 +7,17 @@
 //! batches as out of order, so the producer resends them in order.
 //!
 //! Only retriable errors are recorded, because after any other error the producer continues without
-//! the batch. The state is local to the process, and a new leader starts without it. After a leader
-//! change, an unknown producer that does not start at sequence zero is therefore rejected once. It
-//! then resends its oldest unacknowledged batch, which may have gone to the previous leader.
+//! the batch. The state is local to the process, and the earlier batch may have gone to another
+//! broker. In a cluster, an unknown producer that does not start at sequence zero is therefore
+//! rejected once. Kafka clients resend their oldest unacknowledged batch first, so a batch that
+//! arrives again has no predecessor.
+//!
+//! Requiring sequence zero, as Kafka does for an empty partition (KAFKA-15591), would stop the
+//! producers that have expired or whose topic was recreated: librdkafka treats that error as fatal.
 //!
 //! Invariants:
 //! 1. The number of entries never exceeds the capacity. At capacity, the oldest rejection is
-//!    evicted.
+//!    evicted, except those that await a resend. While all of them do, no entry is added.
 //! 2. A producer that abandons a batch is blocked for at most [`REJECTION_TTL_MS`]. A conforming
 //!    producer bumps its epoch in that case, which unblocks it immediately.
 
@@ -30,6 +34,10 @@ use crate::time::Monotonic;
 /// How long a rejected batch is tracked, in milliseconds. Equals the default `delivery.timeout.ms`
 /// of Kafka producers.
 pub const REJECTION_TTL_MS: u64 = 120_000;
+
+/// How long a batch that must be resent is protected from eviction, in milliseconds. Producers that
+/// take turns could otherwise evict each other's entries forever.
+const RESEND_WAIT_MS: u64 = 5_000;
 
 /// Sequences wrap, so half of the sequence space counts as ahead of a given sequence and half as
 /// behind it.
@@ -68,6 +76,7 @@ struct RejectedBatch {
     /// The earliest rejected sequence.
     sequence: Sequence,
     rejected_at: Monotonic,
+    protected_until: Monotonic,
 }
 
 /// The earliest rejected batch of each producer and partition. `P` is the caller's partition key.
@@ -98,6 +107,7 @@ impl<P: Ord + Clone> RejectedBatches<P> {
         let key = (partition, start.producer.id);
         let existing = self.entries.get(&key);
         let is_new = existing.is_none();
+        let protected_until = existing.map(|existing| existing.protected_until);
         let keep_existing = existing.is_some_and(|existing| {
             !existing.is_expired(now)
                 && (existing.epoch > start.producer.epoch
@@ -108,13 +118,26 @@ impl<P: Ord + Clone> RejectedBatches<P> {
         }
         if is_new && self.entries.len() >= self.count_max {
             self.evict(now);
+            if self.entries.len() >= self.count_max {
+                return;
+            }
         }
         let rejected = RejectedBatch {
             epoch: start.producer.epoch,
             sequence: start.sequence,
             rejected_at: now,
+            protected_until: protected_until.unwrap_or_default(),
         };
         self.entries.insert(key, rejected);
+    }
+
+    /// Records a batch that is accepted only when it [is resent](Self::is_resent). Other rejections
+    /// are not protected from eviction, because producers that keep failing would occupy every entry.
+    pub fn await_resend(&mut self, partition: P, start: BatchStart, now: Monotonic) {
+        self.record(partition.clone(), start, now);
+        if let Some(rejected) = self.entries.get_mut(&(partition, start.producer.id)) {
+            rejected.protected_until = now.plus_ms(RESEND_WAIT_MS);
+        }
     }
 
     /// Whether an earlier batch of the same producer was rejected and has not been accepted since.
@@ -127,11 +150,14 @@ impl<P: Ord + Clone> RejectedBatches<P> {
         })
     }
 
-    /// Whether a batch of the producer was rejected and none has been accepted since.
-    pub fn contains(&self, partition: P, producer: Producer, now: Monotonic) -> bool {
-        let rejected = self.entries.get(&(partition, producer.id));
-        rejected
-            .is_some_and(|rejected| !rejected.is_expired(now) && rejected.epoch >= producer.epoch)
+    /// Whether this batch is the producer's earliest rejected one.
+    pub fn is_resent(&self, partition: P, start: BatchStart, now: Monotonic) -> bool {
+        let rejected = self.entries.get(&(partition, start.producer.id));
+        rejected.is_some_and(|rejected| {
+            !rejected.is_expired(now)
+                && rejected.epoch == start.producer.epoch
+                && rejected.sequence == start.sequence
+        })
     }
 
     /// Removes a producer's entry after a batch that was not blocked has been accepted.
@@ -144,6 +170,7 @@ impl<P: Ord + Clone> RejectedBatches<P> {
         let oldest = self
             .entries
             .iter()
+            .filter(|(_, rejected)| rejected.protected_until <= now)
             .min_by_key(|(_, rejected)| rejected.rejected_at);
         if let Some(key) = oldest.map(|(key, _)| key.clone())
             && self.entries.len() >= self.count_max
@@ -308,6 +335,40 @@ mod tests {
         // An expired entry is replaced when a later batch is rejected.
         rejected.record('p', start(7, 0, 500), NOW.plus_ms(2 * REJECTION_TTL_MS));
         assert!(!rejected.has_earlier('p', start(7, 0, 500), NOW.plus_ms(2 * REJECTION_TTL_MS)));
+    }
+
+    #[test]
+    fn producers_beyond_the_capacity_are_admitted_in_turn() {
+        let mut rejected = RejectedBatches::new(2);
+        let mut waiting = alloc::vec::Vec::from_iter((0..5).map(|id| start(id, 0, 9)));
+        for round in 0..4 {
+            let now = NOW.plus_ms(100 * round);
+            waiting.retain(|batch| {
+                let is_admitted = rejected.is_resent('p', *batch, now);
+                if is_admitted {
+                    rejected.remove('p', batch.producer.id);
+                } else {
+                    rejected.await_resend('p', *batch, now);
+                }
+                !is_admitted
+            });
+        }
+        assert_eq!(waiting, []);
+    }
+
+    #[test]
+    fn producers_that_keep_failing_do_not_block_a_resend() {
+        let (mut rejected, first) = (RejectedBatches::new(2), start(7, 0, 9));
+        for id in 0..4 {
+            rejected.record('q', start(id, 0, 0), NOW);
+        }
+        rejected.await_resend('p', first, NOW);
+        rejected.record('p', first, NOW);
+        let later = NOW.plus_ms(100);
+        for id in 0..4 {
+            rejected.record('q', start(id, 0, 0), later);
+        }
+        assert!(rejected.is_resent('p', first, later));
     }
 
     #[test]

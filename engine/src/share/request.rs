@@ -361,6 +361,7 @@ pub struct ConsumerFailure {
 
 /// The response to a [`ShareAction`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(clippy::large_enum_variant, reason = "a `Response` holds it in a box")]
 pub enum ShareResponse {
     /// Response to `Settle`, with one result per settlement, and to `DeadLetter`.
     #[n(0)]
@@ -472,6 +473,9 @@ pub struct ShareStatus {
     /// With [`Stall::Draining`], the source and the cutover offset that the partition waits for.
     #[n(16)]
     pub waits_for: Option<SourcePosition>,
+    /// A lower bound of the unfinished messages of `paused_keys`. Only [`ShareAction::Describe`] counts them.
+    #[cbor(n(17), default)]
+    pub paused_messages: u64,
 }
 
 /// Sums of the fields of the same names in [`RedriveProgress`].

@@ -27,6 +27,9 @@ use crate::store::{PATHS_MAX, StoreError, StoreId, StoreRequest, StoreResponse, 
 /// A job is abandoned after this many consecutive failures of a write.
 const WRITE_ATTEMPTS_MAX: u32 = 3;
 
+/// An upload that is behind reaches its rate limit with this many reads per second.
+const CATCH_UP_READS_PER_S: u64 = 100;
+
 /// What a job does once its writes are verified.
 #[derive(Debug)]
 pub(super) enum Stage {
@@ -158,10 +161,9 @@ impl Job {
                 }
                 self.request(
                     if self.is_written {
-                        // The additional byte detects an object that is too long.
-                        StoreRequest::Get {
+                        StoreRequest::Compare {
                             path,
-                            range: 0..bytes as u64 + 1,
+                            parts: parts.clone(),
                         }
                     } else {
                         StoreRequest::Put {
@@ -209,10 +211,15 @@ impl Job {
                 } else {
                     let cache_bytes = settings.store.cache_bytes.min(settings.memory_bytes / 4);
                     let block_bytes = settings.store.block_bytes.min(cache_bytes / 16).max(1);
-                    match replica
-                        .store
-                        .read(unread, upload.block_bytes(block_bytes), cx)
-                    {
+                    // On a saturated disk, small reads would not keep up with the producers.
+                    let is_behind = replica.log().closed_from(unread.end).bytes > 0;
+                    let bytes_min = match settings.store.upload_bytes_per_s {
+                        _ if !is_behind => 0,
+                        0 => usize::MAX,
+                        rate => (rate / CATCH_UP_READS_PER_S) as usize,
+                    };
+                    let bytes = upload.plan_read(block_bytes, bytes_min);
+                    match replica.store.read(unread, bytes, cx) {
                         ReadStatus::Ready(chunks) => {
                             self.on_read(Some((chunks, &*replica)), pacer, cx)
                         }
@@ -311,7 +318,7 @@ impl Job {
         self.wait = None;
         if let Some((name, parts)) = self.writes.front() {
             let is_verified = match &result {
-                Ok(StoreResponse::Data(bytes)) => is_equal(bytes, parts),
+                Ok(StoreResponse::Compared { is_equal }) => *is_equal,
                 _ => !holds(Rule::UploadVerified),
             };
             if is_verified {
@@ -369,11 +376,4 @@ pub(super) fn retention(
 
 fn total_bytes(parts: &[Bytes]) -> usize {
     parts.iter().map(Bytes::len).sum()
-}
-
-fn is_equal(bytes: &[u8], parts: &[Bytes]) -> bool {
-    let rest = parts
-        .iter()
-        .try_fold(bytes, |rest, part| rest.strip_prefix(&part[..]));
-    rest.is_some_and(<[u8]>::is_empty)
 }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::format::{BatchSet, Block, Extent, Kind, ObjectName, SegmentIndex, encode};
+use super::format::{Block, Extent, Kind, ObjectName, SegmentIndex, encode};
 use crate::ids::{LeaderEpoch, Offset, ProducerId};
 use crate::log::BatchChunks;
 use crate::producer::batch_producer;
@@ -13,6 +13,12 @@ use crate::producer::batch_producer;
 /// A block may be as large as the preceding ones divided by this number. Whatever the configured block size, the largest
 /// segment then has fewer than 40,000 blocks, and its index fits in the cache.
 const BLOCK_GROWTH_DIVISOR: u64 = 1_024;
+
+/// The usual size of a read, in bytes. Publishes wait while the disk performs it and while the core computes its checksums.
+const READ_BYTES: usize = 256 << 10;
+
+/// A read has room for this many batches, because the incomplete one at its end is read again.
+const READ_BATCHES_MIN: usize = 4;
 
 /// An object to create.
 pub(super) type Write = (ObjectName, Vec<Bytes>);
@@ -27,6 +33,12 @@ pub(super) struct Upload {
     part_base: Offset,
     part: Vec<Bytes>,
     part_bytes: usize,
+    /// The size limits of the current block and of the current read, in bytes.
+    block_bytes_max: usize,
+    read_bytes_max: usize,
+    /// The number of batches in the last block, if another read may extend it.
+    open_batches: Option<usize>,
+    last_batch_bytes: usize,
 }
 
 impl Upload {
@@ -39,6 +51,10 @@ impl Upload {
             part_base: segment.base,
             part: Vec::new(),
             part_bytes: 0,
+            block_bytes_max: 0,
+            read_bytes_max: 0,
+            open_batches: None,
+            last_batch_bytes: 0,
         }
     }
 
@@ -47,27 +63,43 @@ impl Upload {
         self.next..self.segment.end
     }
 
-    /// The size limit of the next read, in bytes.
-    pub fn block_bytes(&self, configured: usize) -> usize {
-        configured.max((self.segment.bytes / BLOCK_GROWTH_DIVISOR) as usize)
+    /// Returns the size limit of the next read. It is at least `bytes_min`, unless that exceeds a block.
+    pub fn plan_read(&mut self, block_bytes: usize, bytes_min: usize) -> usize {
+        self.block_bytes_max =
+            block_bytes.max((self.segment.bytes / BLOCK_GROWTH_DIVISOR) as usize);
+        self.read_bytes_max = READ_BYTES
+            .min(self.block_bytes_max.div_ceil(4))
+            .max(self.last_batch_bytes * READ_BATCHES_MIN)
+            .max(bytes_min)
+            .min(self.block_bytes_max);
+        self.read_bytes_max
     }
 
-    /// Adds the result of a read as one block. Returns its size, or `None` if it has no new batch.
+    /// Adds the result of a read to the last block if it fits, and otherwise as a new one. Returns its size, or `None` if
+    /// it has no new batch. The upload cannot continue then.
     pub fn add(
         &mut self,
         chunks: BatchChunks,
         is_aborted: impl Fn(ProducerId, Offset) -> bool,
     ) -> Option<usize> {
-        let mut block = Block {
+        let bytes: usize = chunks.iter().map(Bytes::len).sum();
+        let has_room = |last: &mut Block| {
+            self.open_batches.is_some() && last.bytes as usize + bytes <= self.block_bytes_max
+        };
+        let extended = self.index.blocks.pop_if(has_room);
+        let mut batch_count = extended.and(self.open_batches).unwrap_or(0);
+        let mut aborted = extended.and_then(|block| self.index.aborted.remove(&block.end));
+        let mut block = extended.unwrap_or(Block {
             part_base: self.part_base,
             position: self.part_bytes as u32,
             max_timestamp_ms: -1,
             ..Block::default()
-        };
-        let mut aborted: Option<BatchSet> = None;
-        let batches = chunks.iter().cloned().flat_map(corelog_batch::batches);
-        for (index, batch) in batches.enumerate() {
-            let (header, _) = batch.ok()?;
+        });
+        for batch in chunks.iter().cloned().flat_map(corelog_batch::batches) {
+            let (header, batch) = batch.ok()?;
+            self.last_batch_bytes = batch.len();
+            let index = batch_count;
+            batch_count += 1;
             let first = Offset::from_wire(header.base_offset)?;
             let epoch = LeaderEpoch::from_wire(header.leader_epoch).unwrap_or_default();
             if self.end_epoch() != Some(epoch) {
@@ -87,9 +119,10 @@ impl Upload {
         if block.end <= self.next {
             return None;
         }
-        let bytes: usize = chunks.iter().map(Bytes::len).sum();
-        block.bytes = bytes as u32;
-        block.crc = (chunks.iter()).fold(0, |crc, chunk| crc32c::crc32c_append(crc, chunk));
+        block.bytes += bytes as u32;
+        let is_open = block.bytes as usize + self.read_bytes_max <= self.block_bytes_max;
+        self.open_batches = is_open.then_some(batch_count);
+        block.crc = (chunks.iter()).fold(block.crc, |crc, chunk| crc32c::crc32c_append(crc, chunk));
         self.segment.bytes += bytes as u64;
         self.segment.max_timestamp_ms = self.segment.max_timestamp_ms.max(block.max_timestamp_ms);
         self.next = block.end;
@@ -102,8 +135,11 @@ impl Upload {
         Some(bytes)
     }
 
-    /// Returns the current part if it has at least `bytes_min` bytes or is the last.
-    pub fn take_part(&mut self, bytes_min: usize) -> Option<Write> {
+    /// Returns the current part if it has at least `bytes_min` bytes or is the last. It may grow by half to complete a block.
+    pub fn take_part(&mut self, mut bytes_min: usize) -> Option<Write> {
+        if self.open_batches.is_some() {
+            bytes_min += bytes_min / 2;
+        }
         if self.part.is_empty() || (self.part_bytes < bytes_min && self.next < self.segment.end) {
             return None;
         }
@@ -112,6 +148,7 @@ impl Upload {
             block.part_end = self.next;
         }
         (self.part_base, self.part_bytes) = (self.next, 0);
+        self.open_batches = None;
         let name = self.segment.part_name(self.index.blocks.last()?);
         Some((name, core::mem::take(&mut self.part)))
     }
@@ -130,5 +167,64 @@ impl Upload {
             writes.push((self.segment.name(Kind::Producers), vec![producers]));
         }
         (self.segment, writes)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use corelog_batch::{BatchBuilder, BatchOptions};
+
+    use super::*;
+
+    const BLOCK_BYTES: usize = 1 << 20;
+
+    fn transactional_batch(offset: u64) -> Bytes {
+        let mut builder = BatchBuilder::new(BatchOptions {
+            producer_id: 7,
+            producer_epoch: 0,
+            base_sequence: 0,
+            transactional: true,
+            ..BatchOptions::default()
+        });
+        builder.append(1, None, Some(&[1; 10_000]), &[]).unwrap();
+        let mut batch = builder.build().unwrap();
+        batch[..8].copy_from_slice(&offset.to_be_bytes());
+        batch.freeze()
+    }
+
+    #[test]
+    fn small_reads_form_large_blocks_with_their_checksums_and_aborted_batches() {
+        let batches = Vec::from_iter((0..300).map(transactional_batch));
+        let is_aborted = |offset: u64| offset.is_multiple_of(7);
+        let mut upload = Upload::new(Extent {
+            end: Offset(300),
+            ..Extent::default()
+        });
+        let mut parts = Vec::new();
+        while !upload.unread().is_empty() {
+            let bytes = upload.plan_read(BLOCK_BYTES, 0);
+            assert_eq!(bytes, READ_BYTES);
+            let unread = batches[upload.next.0 as usize..].iter().cloned();
+            let read = unread.take(bytes / batches[0].len()).collect();
+            upload.add(read, |_, offset| is_aborted(offset.0)).unwrap();
+            parts.extend(upload.take_part(3 * BLOCK_BYTES / 2));
+        }
+        assert_eq!((upload.index.blocks.len(), parts.len()), (3, 2));
+        let mut first = 0;
+        for block in &upload.index.blocks {
+            let name = upload.segment.part_name(block);
+            let (_, part) = parts.iter().find(|part| part.0 == name).unwrap();
+            let stored = block.read_from(&part.concat().into()).unwrap();
+            assert!(stored == batches[first as usize..block.end.0 as usize].concat());
+            for (index, offset) in (first..block.end.0).enumerate() {
+                assert_eq!(
+                    upload.index.aborted[&block.end].contains(index),
+                    is_aborted(offset)
+                );
+            }
+            first = block.end.0;
+        }
+        assert_eq!(upload.plan_read(BLOCK_BYTES, usize::MAX), BLOCK_BYTES);
     }
 }

@@ -56,6 +56,15 @@ pub fn coordinator_of(image: &Image, tenant: TenantId, id: &str) -> Option<Parti
     })
 }
 
+/// Replays a batch of the transaction log into an empty state.
+#[doc(hidden)]
+pub fn replay_for_tests(
+    header: &corelog_batch::BatchHeader,
+    batch: &[u8],
+) -> Result<(), alloc::string::String> {
+    journal::Journal::new().replay(header, batch)
+}
+
 /// Whether the producer's successor gets a new id. The last epochs are reserved for fencing.
 pub fn needs_unused_id(producer: Producer) -> bool {
     producer.epoch.get() >= ProducerEpoch::MAX.get() - 2

@@ -107,6 +107,10 @@ pub struct GroupSummary<'a> {
     #[cfg_attr(feature = "openapi", schema(value_type = GroupState))]
     pub state: Open<GroupState>,
     pub protocol_type: Cow<'a, str>,
+    /// The topics in which the group has committed offsets or leased messages. Null if there are more than 16, or if the caller
+    /// may not describe the group.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>, required))]
+    pub topics: Option<Cow<'a, [String]>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -29,6 +29,20 @@ pub fn restore(request: &StoreRestoreRequest) -> Operation<StoreProgress> {
     Operation::post("/v1/store:restore", request)
 }
 
+/// Gives up an unfinished restore, and deletes its copies.
+pub fn abort_restore(request: &AbortRestoreRequest) -> Operation<()> {
+    Operation::post("/v1/store/restores:abort", request)
+}
+
+/// The body of `POST /v1/store/restores:abort`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct AbortRestoreRequest {
+    /// The id of the topic that the restore would create.
+    pub topic_id: String,
+}
+
 /// The body of `POST /v1/store:check`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -151,6 +165,10 @@ pub struct StoredTopic {
     pub cluster_id: String,
     /// Whether that is this cluster.
     pub is_own_cluster: bool,
+    /// Whether the objects are the copies of a running or interrupted restore. Until it has copied a whole partition,
+    /// only the ids are valid.
+    #[serde(default)]
+    pub is_unfinished_restore: bool,
     /// The topic id.
     pub topic_id: String,
     /// The tenant.

@@ -92,3 +92,16 @@ fn names_and_parameters_are_encoded() {
         "/v1/groups/x%2Fy/dead-letters?topic=a%26b&error_class=lease_expired&page_token=1-2"
     );
 }
+
+#[test]
+fn open_transactions_of_an_earlier_broker_are_decoded() {
+    for (members, is_hanging) in [
+        (r#""transactional_id":null"#, true),
+        (r#""transactional_id":"a""#, false),
+        (r#""transactional_id":null,"hanging":false"#, false),
+    ] {
+        let text = format!(r#"{{"first_offset":1,"producer_id":2,"producer_epoch":3,{members}}}"#);
+        let open = serde_json::from_str::<crate::transactions::OpenTransaction<'_>>(&text);
+        assert_eq!(open.ok().map(|open| open.is_hanging()), Some(is_hanging));
+    }
+}

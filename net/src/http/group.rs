@@ -23,7 +23,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupListing, Join, Joined, LeavingMember, MemberFence,
 };
-use corelog_engine::share::ShareStatus;
+use corelog_engine::share::{ShareStatus, Stall};
 use corelog_wire::consumer_protocol::{
     Assignment, Assignor, Subscriber, decode_assignment, decode_subscription, decode_user_data,
     encode_assignment, encode_subscription,
@@ -347,6 +347,17 @@ impl PartitionLag {
         }
     }
 
+    /// The part of the lag that waits for a redrive or a skip.
+    pub fn paused_records(&self) -> u64 {
+        let (Some(share), Ok(stats)) = (&self.share, &self.stats) else {
+            return 0;
+        };
+        if share.stall == Some(Stall::FailedMessage) && share.paused_keys > 0 {
+            return self.records(stats);
+        }
+        share.paused_messages
+    }
+
     /// Counts the records that retention deleted before the group processed them.
     fn expired_records(&self, stats: &LogStats) -> u64 {
         if let Some(share) = &self.share {
@@ -459,6 +470,10 @@ pub fn describe_group_response(
         })
     };
     let lag_records = total(|lag| lag.lag_records);
+    let paused = lags
+        .iter()
+        .map(PartitionLag::paused_records)
+        .fold(0, u64::saturating_add);
     let oldest_ms = partitions
         .iter()
         .filter_map(|partition| partition.lag?.lag_ms)
@@ -478,7 +493,8 @@ pub fn describe_group_response(
         members: members.collect(),
         lag_records,
         net_records_per_s,
-        catch_up_ms: lag_records.and_then(|records| catch_up_ms(records, net_records_per_s)),
+        catch_up_ms: lag_records
+            .and_then(|records| catch_up_ms(records, paused, net_records_per_s)),
         lag_bytes: total(|lag| lag.lag_bytes),
         lag_ms: oldest_ms.filter(|_| lag_records.is_some_and(|records| records == 0 || has_age)),
         partitions,
@@ -487,18 +503,39 @@ pub fn describe_group_response(
     HttpResponse::json(200, &view)
 }
 
+/// A group in a page of groups.
+#[derive(Debug)]
+pub struct GroupEntry {
+    /// What its coordinator has reported.
+    pub listing: GroupListing,
+    /// The names of its topics, if they are known.
+    pub topics: Option<Vec<String>>,
+}
+
+impl GroupEntry {
+    /// The memory of its names, in bytes.
+    pub fn bytes(&self) -> usize {
+        let topics = self.topics.iter().flatten();
+        let topic_bytes: usize = topics.map(|name| size_of::<String>() + name.len()).sum();
+        self.listing.group.len() + self.listing.protocol_type.len() + topic_bytes
+    }
+}
+
 /// Returns 200 with one page of groups in name order, and `next_page_token` if more follow.
-pub fn list_groups_response(groups: &[GroupListing], has_more: bool) -> HttpResponse {
+pub fn list_groups_response(groups: &[GroupEntry], has_more: bool) -> HttpResponse {
     let last = groups.last().filter(|_| has_more);
-    let listed = groups.iter().map(|listing| api::GroupSummary {
-        group: listing.group.as_str().into(),
-        group_type: Some(listing.group_type.to_api()),
-        state: listing.state.to_api(),
-        protocol_type: listing.protocol_type.as_str().into(),
-    });
+    let listed = groups
+        .iter()
+        .map(|GroupEntry { listing, topics }| api::GroupSummary {
+            group: listing.group.as_str().into(),
+            group_type: Some(listing.group_type.to_api()),
+            state: listing.state.to_api(),
+            protocol_type: listing.protocol_type.as_str().into(),
+            topics: topics.as_deref().map(Into::into),
+        });
     let listing = api::GroupList {
         groups: listed.collect(),
-        next_page_token: last.map(|listing| listing.group.as_str().into()),
+        next_page_token: last.map(|entry| entry.listing.group.as_str().into()),
     };
     HttpResponse::json(200, &listing)
 }

@@ -529,6 +529,10 @@ routes! {
     [request::<api::store::StoreCheckRequest>().optional().response::<api::store::StoreProgress>(200)
         .forwarded().errors(&[404])];
 
+    /// Give up an unfinished restore, and delete its copies.
+    abort_restore: POST "/v1/store/restores:abort" => AbortRestore, JSON_BODY,
+    [request::<api::store::AbortRestoreRequest>().no_content().forwarded()];
+
     /// Perform the next step of restoring a topic from the object store.
     restore_topic: POST "/v1/store:restore" => RestoreTopic, JSON_BODY,
     [request::<api::store::StoreRestoreRequest>().response::<api::store::StoreProgress>(200)

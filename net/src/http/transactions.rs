@@ -19,6 +19,7 @@ use super::offsets::{CommitBody, CommitRequest};
 use super::problem::Problem;
 use super::publish_plan::{Entry, PublishContext, PublishPlan, plan_messages};
 use super::response::HttpResponse;
+use crate::operations::transactions::TransactionOwner;
 
 pub use corelog_api::transactions::TransactionPartition;
 
@@ -150,17 +151,19 @@ pub fn outcome_unknown(cause: Rejection) -> Problem {
     problem.with_extension("outcome", &"unknown")
 }
 
-/// The error for an abort in one partition, if the coordinator of `id` knows the transaction.
-pub fn not_hanging(id: &str) -> Problem {
+/// The error for an abort in one partition, if the coordinator of `owner` knows the transaction.
+pub fn not_hanging(owner: &TransactionOwner) -> Problem {
+    let detail = match owner.id() {
+        Some(id) => format!("abort it in all partitions with DELETE /v1/transactions/{id}"),
+        None => "you may not describe its transactional id; wait for its timeout, or ask an admin to abort it".into(),
+    };
     Problem::rejected(Rejection::InvalidTxnState)
         .with_kind(
             "transaction_not_hanging",
             409,
             "the transaction is not hanging",
         )
-        .with_detail(format!(
-            "abort it in all partitions with DELETE /v1/transactions/{id}"
-        ))
+        .with_detail(detail)
 }
 
 /// The error for an abort in one partition, if no open transaction starts at `offset`.
@@ -242,14 +245,22 @@ pub fn describe_transaction_response(
     HttpResponse::json(200, &details)
 }
 
-/// Returns 200 with the open transactions of a partition, each given with its transactional id.
-pub fn open_transactions_response(open: &[(OpenTransaction, Option<String>)]) -> HttpResponse {
-    let transactions = open.iter().map(|(transaction, id)| api::OpenTransaction {
-        first_offset: transaction.first_offset.get(),
-        producer_id: transaction.producer.id.get(),
-        producer_epoch: transaction.producer.epoch.get(),
-        transactional_id: id.as_deref().map(Into::into),
-    });
+/// Returns 200 with the open transactions of a partition, each given with its owner.
+pub fn open_transactions_response(
+    open: &[(OpenTransaction, Option<TransactionOwner>)],
+) -> HttpResponse {
+    let transactions = open
+        .iter()
+        .map(|(transaction, owner)| api::OpenTransaction {
+            first_offset: transaction.first_offset.get(),
+            producer_id: transaction.producer.id.get(),
+            producer_epoch: transaction.producer.epoch.get(),
+            transactional_id: owner
+                .as_ref()
+                .and_then(TransactionOwner::id)
+                .map(Into::into),
+            hanging: Some(owner.is_none()),
+        });
     let transactions = transactions.collect();
     HttpResponse::json(200, &api::OpenTransactionList { transactions })
 }

@@ -53,6 +53,7 @@ impl CommitPlan {
             commit: Commit {
                 fence,
                 offsets: Vec::new(),
+                is_reset: false,
             },
             topics: Vec::with_capacity(request.topics.len()),
         };
@@ -85,6 +86,7 @@ impl CommitPlan {
         Commit {
             fence: self.commit.fence.take(),
             offsets: std::mem::take(&mut self.commit.offsets),
+            is_reset: false,
         }
     }
 

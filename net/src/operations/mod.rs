@@ -6,6 +6,7 @@ pub mod dead_letters;
 pub mod groups;
 pub mod payloads;
 pub mod trace;
+pub mod transactions;
 pub mod schemas;
 
 pub use corelog_api::performance;

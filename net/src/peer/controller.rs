@@ -142,6 +142,7 @@ pub(super) mod tests {
                 incarnation: IncarnationId([5; 16]),
                 history_epoch: Some(LeaderEpoch(3)),
                 durable_end: Offset(6),
+                log_start: None,
             }),
             ReplicaReport::Established { epoch },
             ReplicaReport::Stuck { epoch },

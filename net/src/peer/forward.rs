@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use corelog_engine::encoding;
-use corelog_engine::ids::TopicId;
+use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::tenant::Principal;
 use corelog_engine::time::Monotonic;
@@ -41,10 +41,6 @@ pub enum ForwardedRequest {
         #[n(3)] MirrorFence,
     ),
 }
-
-/// Topics, each with the `corelog.mirror.source` that it must have for a request to be accepted.
-#[derive(Clone, Debug, Encode, Decode)]
-pub struct MirrorFence(#[n(0)] pub Vec<(TopicId, TopicId)>);
 
 /// A response from the partition leader. Responses may arrive in any order.
 #[derive(Debug, Encode, Decode)]

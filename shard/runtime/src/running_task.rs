@@ -37,6 +37,10 @@ pub fn charge_to(share: Share) {
     PAYER.set(Some(share));
 }
 
+pub(super) fn has_time_slice() -> bool {
+    SLICE_END_NS.get().is_some()
+}
+
 pub(super) fn is_yield_due() -> bool {
     SLICE_END_NS
         .get()

@@ -9,6 +9,7 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::net::{Shutdown, SocketAddr};
+use std::ops::Deref;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
@@ -16,11 +17,16 @@ use bytes::{Buf, Bytes, BytesMut};
 use socket2::{SockRef, Socket};
 
 use crate::ring::Operation;
+use crate::running_task;
 use crate::socket::{
     BYTES_PER_YIELD, Connection, PARTS_PER_CALL, SocketOptions, local_address, peer_address,
 };
 use crate::tls::Session;
 use crate::worker::Worker;
+
+/// The limit of one send while several tenants use the core. A system call cannot yield, and one of [`BYTES_PER_YIELD`]
+/// takes several time slices.
+const SLICED_SEND_BYTES: usize = 64 << 10;
 
 /// A TCP connection on this core. Clones are cheap and share the connection. At most one task may
 /// read and one task may write at a time.
@@ -343,18 +349,7 @@ impl Stream {
         context: &mut Context<'_>,
         parts: &[Bytes],
     ) -> Poll<io::Result<usize>> {
-        let mut available = BYTES_PER_YIELD;
-        let slices: Vec<IoSlice<'_>> = parts
-            .iter()
-            .take(PARTS_PER_CALL)
-            .map_while(|part| {
-                let prefix = part
-                    .get(..part.len().min(available))
-                    .filter(|_| available > 0)?;
-                available -= prefix.len();
-                Some(IoSlice::new(prefix))
-            })
-            .collect();
+        let slices = prefix(parts, BYTES_PER_YIELD);
         self.poll_write_slices(context, &slices)
     }
 
@@ -364,12 +359,26 @@ impl Stream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        let sliced = running_task::has_time_slice().then(|| prefix(slices, SLICED_SEND_BYTES));
+        let slices = sliced.as_deref().unwrap_or(slices);
         let slices = slices.get(..PARTS_PER_CALL).unwrap_or(slices);
         if let Some(session) = &self.tls {
             return session.borrow_mut().poll_write(context, slices);
         }
         self.connection.borrow_mut().poll_write(context, slices)
     }
+}
+
+/// The first `bytes` of the parts that one system call can send.
+fn prefix(parts: &[impl Deref<Target = [u8]>], mut bytes: usize) -> Vec<IoSlice<'_>> {
+    let parts = parts.iter().take(PARTS_PER_CALL);
+    parts
+        .map_while(|part| {
+            let prefix = part.get(..part.len().min(bytes)).filter(|_| bytes > 0)?;
+            bytes -= prefix.len();
+            Some(IoSlice::new(prefix))
+        })
+        .collect()
 }
 
 fn unexpected_eof(received: usize, expected: usize) -> io::Error {

@@ -9,7 +9,8 @@
 //! 3. A segment, state file or journal is kept in `lost/` before it is changed.
 //! 4. A dry run changes no data, and reports what the command would. It opens the metadata store as a start does.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -34,7 +35,7 @@ use super::journal::{self, JournalLoss};
 use super::locations::locate_logs;
 use super::metadata_store::{self, StoreFile};
 use super::objects::{DEFAULT_DIRECTORY, missing_directory, store_drive};
-use super::trial::{ExpectedLog, JournalWrites, Trial};
+use super::trial::{ExpectedLog, JournalWrites, Overlay, Trial};
 use super::{
     DELETING_NAME, IDENTITY_NAME, REMOVED_NAME, TOPICS_NAME, create_all, floors, ignore_not_found,
     list_names, parse_partition_index, parse_topic_id, read_identity, recovery, write_durably,
@@ -328,7 +329,7 @@ impl Acceptance<'_> {
         for drive in &members.drives {
             let (root, writes) = (drive.path.as_path(), &writes);
             disks.push(if self.is_dry_run {
-                LogDisk::DryRun(Trial { root, writes })
+                LogDisk::DryRun(Trial { root, writes }, RefCell::default())
             } else {
                 journal::replay_damaged(root, |file| self.preserve(root, file))?;
                 LogDisk::Writable(BlockingDisk::start(root)?)
@@ -623,22 +624,23 @@ fn reject_shared_store(problem: &str, identity: Option<DataDirectoryIdentity>) -
 /// The files of the logs.
 enum LogDisk<'a> {
     Writable(BlockingDisk),
-    DryRun(Trial<'a>),
+    DryRun(Trial<'a>, RefCell<BTreeMap<PartitionId, Overlay>>),
 }
 
 impl LogDisk<'_> {
     fn perform(&self, request: DiskRequest) -> DiskResult {
         match self {
             Self::Writable(disk) => disk.perform(request),
-            Self::DryRun(trial) => trial.perform(request),
+            Self::DryRun(trial, overlays) => {
+                let mut overlays = overlays.borrow_mut();
+                let overlay = overlays.entry(request.partition()).or_default();
+                trial.perform(request, overlay)
+            }
         }
     }
 
     fn recover(&self, log: &ExpectedLog<'_>) -> Result<Offset, LogError> {
-        match self {
-            Self::Writable(disk) => log.open(&mut |request| disk.perform(request)).recover(),
-            Self::DryRun(trial) => trial.recover(log),
-        }
+        log.open(&mut |request| self.perform(request)).recover()
     }
 }
 

@@ -12,8 +12,7 @@ use corelog_batch::{
 };
 use serde::Serialize;
 
-use super::DataDirectory;
-use super::loss::LOST_NAME;
+use super::{DataDirectory, LOST_NAME, REMOVED_NAME};
 
 const READ_BYTES: usize = 8 << 20;
 /// Limit on a batch length read from a file. Exceeds the broker's own limit.
@@ -138,8 +137,10 @@ pub fn find_segments(path: &Path, found: &mut Vec<SegmentFile>) -> io::Result<()
     for entry in fs::read_dir(path).map_err(io_error)? {
         let entry = entry.map_err(io_error)?;
         let kind = entry.file_type().map_err(io_error)?;
-        // The segments that `accept-loss` has replaced are known to be damaged.
-        let is_replaced = entry.file_name() == LOST_NAME && DataDirectory::exists(path);
+        // The segments that `accept-loss` has replaced, and those of lost replicas, are known to be damaged.
+        let name = entry.file_name();
+        let is_replaced =
+            (name == LOST_NAME || name == REMOVED_NAME) && DataDirectory::exists(path);
         let is_log_directory = kind.is_dir() && !is_replaced;
         if is_log_directory || (kind.is_file() && is_segment(&entry.path())) {
             entries.push(entry.path());

@@ -3,7 +3,7 @@
 //! A replay into a replaced segment would leave the original without the journal's records. The trial finds such a
 //! segment while the journal can still be kept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -26,6 +26,44 @@ const THREADS_MAX: usize = 16;
 
 /// The bytes that a replay writes at each position of each segment.
 pub(super) type JournalWrites = BTreeMap<FileId, Vec<(Position, Bytes)>>;
+
+/// The files that a trial has pretended to create, rename or remove.
+#[derive(Default)]
+pub(super) struct Overlay(BTreeMap<FileId, Content>);
+
+#[derive(Clone, Copy)]
+enum Content {
+    Missing,
+    /// This many zero bytes.
+    Zeros(u64),
+    /// That of this file on the disk.
+    Stored(FileId),
+}
+
+impl Overlay {
+    fn content(&self, file: FileId) -> Content {
+        self.0.get(&file).copied().unwrap_or(Content::Stored(file))
+    }
+
+    fn apply(&mut self, request: DiskRequest) {
+        match request {
+            DiskRequest::Create { file, zeroed_bytes } => {
+                self.0.insert(file, Content::Zeros(zeroed_bytes));
+            }
+            DiskRequest::Rename { file, to } => {
+                self.0
+                    .insert(FileId { file: to, ..file }, self.content(file));
+                self.0.insert(file, Content::Missing);
+            }
+            DiskRequest::Remove { partition, files } => {
+                for file in files {
+                    self.0.insert(FileId { partition, file }, Content::Missing);
+                }
+            }
+            _ => {}
+        }
+    }
+}
 
 /// An initialized log, and what the other files of the data directory say about it.
 #[derive(Clone, Copy)]
@@ -112,38 +150,38 @@ impl Trial<'_> {
     }
 
     fn damage(self, log: &ExpectedLog<'_>) -> Option<Corruption> {
-        match self.recover(log) {
+        let mut overlay = Overlay::default();
+        let mut perform = |request| self.perform(request, &mut overlay);
+        match log.open(&mut perform).recover() {
             Err(LogError::Corruption(cause)) => Some(cause),
             // Other errors prove no loss.
             _ => None,
         }
     }
 
-    /// Returns the end offset with which the log would recover.
-    pub fn recover(self, log: &ExpectedLog<'_>) -> Result<Offset, LogError> {
-        let mut perform = |request: DiskRequest| match request {
-            // The recovery would read the result.
-            DiskRequest::Create { .. } | DiskRequest::Rename { .. } => Err(DiskError::Failed(
-                String::from("an interrupted compaction or reset must be completed first"),
-            )),
-            request => self.perform(request),
-        };
-        log.open(&mut perform).recover()
-    }
-
-    /// Performs a read or a listing, and skips any other request.
-    pub fn perform(self, request: DiskRequest) -> DiskResult {
+    /// Performs a read or a listing. Any other request changes at most the `overlay`.
+    pub fn perform(self, request: DiskRequest, overlay: &mut Overlay) -> DiskResult {
         let result = match request {
-            DiskRequest::List { partition } => self.list(partition).map(DiskReply::Files),
+            DiskRequest::List { partition } => self.list(partition, overlay).map(DiskReply::Files),
             DiskRequest::Read {
                 file,
                 position,
                 length_bytes,
             } => {
-                let bytes = self.read(file, position.get(), length_bytes as u64);
+                let (start, length_bytes) = (position.get(), length_bytes as u64);
+                let bytes = match overlay.content(file) {
+                    Content::Missing => Err(io::ErrorKind::NotFound.into()),
+                    Content::Zeros(size) => {
+                        Ok(vec![0; size.saturating_sub(start).min(length_bytes) as usize].into())
+                    }
+                    Content::Stored(stored) => self.read(stored, start, length_bytes),
+                };
                 bytes.map(DiskReply::Bytes)
             }
-            _ => Ok(DiskReply::Done),
+            request => {
+                overlay.apply(request);
+                Ok(DiskReply::Done)
+            }
         };
         result.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => DiskError::Missing,
@@ -161,20 +199,29 @@ impl Trial<'_> {
         ends.fold(stored_bytes, u64::max)
     }
 
-    fn list(self, partition: PartitionId) -> io::Result<Option<Vec<(LogFile, u64)>>> {
+    fn list(
+        self,
+        partition: PartitionId,
+        overlay: &Overlay,
+    ) -> io::Result<Option<Vec<(LogFile, u64)>>> {
         let directory = self.root.join(directory_path(&partition));
         if !directory.try_exists()? {
             return Ok(None);
         }
+        let names = list_names(&directory)?;
+        let stored = names.iter().filter_map(|name| LogFile::from_name(name));
+        let changed = overlay.0.keys().filter(|id| id.partition == partition);
         let mut files = Vec::new();
-        for name in list_names(&directory)? {
-            if let Some(file) = LogFile::from_name(&name) {
-                let stored_bytes = fs::metadata(directory.join(name))?.len();
-                let id = FileId { partition, file };
-                files.push((file, self.size_after_replay(id, stored_bytes)));
+        for file in BTreeSet::from_iter(stored.chain(changed.map(|id| id.file))) {
+            match overlay.content(FileId { partition, file }) {
+                Content::Missing => {}
+                Content::Zeros(size) => files.push((file, size)),
+                Content::Stored(id) => {
+                    let stored_bytes = fs::metadata(self.root.join(id.path()))?.len();
+                    files.push((file, self.size_after_replay(id, stored_bytes)));
+                }
             }
         }
-        files.sort();
         Ok(Some(files))
     }
 

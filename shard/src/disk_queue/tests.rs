@@ -122,7 +122,10 @@ fn topic_deletion_does_not_block_preallocation() {
     let partition = work(0, true).request.partition();
     for operation in 0..100 {
         let mut removal = work(operation, true);
-        removal.request = DiskRequest::RemoveDirectory { partition };
+        removal.request = DiskRequest::RemoveDirectory {
+            partition,
+            keeps_files: false,
+        };
         queue.push(removal, NOW);
     }
     assert_eq!(started(&mut queue).len(), REMOVALS_IN_FLIGHT_MAX);
@@ -139,6 +142,27 @@ fn topic_deletion_does_not_block_preallocation() {
     queue.push(growth, NOW);
     queue.push(work(1_001, true), NOW);
     assert_eq!(started(&mut queue), [1_000, 1_001]);
+}
+
+#[test]
+fn new_logs_take_turns_and_do_not_block_writes() {
+    let mut queue = DiskQueue::new(WINDOW);
+    for operation in 0..1_000 {
+        let mut creation = work(operation, false);
+        creation.request = DiskRequest::Create {
+            file: FileId {
+                partition: creation.request.partition(),
+                file: LogFile::State,
+            },
+            zeroed_bytes: 0,
+        };
+        queue.push(creation, NOW);
+    }
+    assert_eq!(started(&mut queue).len(), CREATIONS_IN_FLIGHT_MAX);
+    queue.push(work(1_000, false), NOW);
+    assert_eq!(started(&mut queue), [1_000]);
+    queue.finish(chunk(IoClass::Creation), None);
+    assert_eq!(started(&mut queue), [CREATIONS_IN_FLIGHT_MAX as u64]);
 }
 
 #[test]

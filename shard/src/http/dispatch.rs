@@ -325,6 +325,7 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::ChangeCluster => cluster::change(context).await,
         Route::ListStoredTopics(page) => boxed(|| store::list(context, page)).await,
         Route::CheckStore => boxed(|| store::check(context)).await,
+        Route::AbortRestore => boxed(|| store::abort_restore(context)).await,
         Route::RestoreTopic => boxed(|| store::restore(context)).await,
         Route::OpenApi => Ok(openapi_response()),
         Route::Options { allow } => Ok(options_response(allow)),

@@ -10,7 +10,7 @@ use corelog_engine::operation::{Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupListing, GroupState, Joined, LeavingMember, MemberFence, Sync};
 use corelog_net::http::group::{
-    HeartbeatBody, JoinBody, JoiningClient, LeaveBody, WithheldView, assign_as_leader,
+    GroupEntry, HeartbeatBody, JoinBody, JoiningClient, LeaveBody, WithheldView, assign_as_leader,
     describe_group_response, join_response, list_groups_response, subscribed_topics, withheld_view,
 };
 use corelog_net::http::group_settings::{ChangeGroupSettingsBody, group_settings_response};
@@ -179,10 +179,11 @@ pub(super) async fn leave(
 
 /// Lists one page of groups in name order.
 pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
-    let mut builder = PageBuilder::new(page.size, |listed: &GroupListing| {
-        listed.group.len() + listed.protocol_type.len()
-    });
-    let visit = async |listed: GroupListing| builder.offer(listed.group.clone(), listed);
+    let mut builder = PageBuilder::new(page.size, GroupEntry::bytes);
+    let visit = async |listing: GroupListing| {
+        let topics = context.service.groups().listed_topics(&listing);
+        builder.offer(listing.group.clone(), GroupEntry { listing, topics })
+    };
     let after = page.after.as_deref().unwrap_or_default();
     context.service.groups().list(after, visit).await?;
     let (has_more, listed) = (builder.has_more(), builder.into_entries());

@@ -35,6 +35,7 @@ pub(super) async fn commit(
     let mut commit = Commit {
         fence: request.fence.clone(),
         offsets: Vec::new(),
+        is_reset: false,
     };
     let mut partitions = Vec::with_capacity(request.offsets.len());
     for entry in &request.offsets {
@@ -202,6 +203,7 @@ async fn commit_targets(
     let commit = Commit {
         fence: None,
         offsets: targets.iter().map(to_store).collect(),
+        is_reset: true,
     };
     let stored = context.service.offsets().reset(group, commit).await;
     match stored {

@@ -37,7 +37,7 @@ pub(super) fn origin(context: &RequestContext) -> String {
         .filter(is_valid)
     {
         Some(host) => format!("{}://{host}", if is_tls { "https" } else { "http" }),
-        None => context.service.payloads().http_origin(is_tls),
+        None => context.service.payloads().http_origin(is_tls, None),
     }
 }
 

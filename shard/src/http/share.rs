@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::ids::{Offset, PartitionId, TopicId};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{GroupType, OffsetQuery};
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::GroupState;
 use corelog_engine::share::{
-    Contract, DescribeShare, LeaseRequest, Leased, LeasedRange, ListPaused, Outcome, Receipt, Skip,
+    Contract, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage, LeaseRequest, Leased,
+    LeasedRange, ListPaused, Outcome, PausedKey, Receipt, Skip, SourcePosition, Stage,
     SubscriptionKind,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
@@ -256,7 +257,43 @@ pub(super) async fn list_paused(
         partition.0 += u32::from(next.is_none());
         offset = next.unwrap_or(Offset::ZERO);
     }
+    if service.share_groups().can_inspect() {
+        add_delivery_times(context, topic, &mut entries).await?;
+    }
     Ok(paused_response(&entries, size))
+}
+
+/// Sets `retry_at_ms` of the keys that are held for a delayed message, which its own partition need not list.
+async fn add_delivery_times(
+    context: &RequestContext,
+    topic: TopicId,
+    entries: &mut [(PartitionIndex, PausedKey)],
+) -> Result<(), Rejection> {
+    let mut by_source: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (_, held) in entries {
+        if let Some(SourcePosition { partition, offset }) = held.waits_for {
+            let log = PartitionId { topic, partition };
+            by_source.entry(log).or_default().push((offset, held));
+        }
+    }
+    let now_ms = context.shard.now().wall.0;
+    for (log, mut keys) in by_source {
+        for keys in keys.chunks_mut(INSPECTED_MAX) {
+            let awaited = keys
+                .iter()
+                .map(|&(offset, _)| InspectedMessage { offset, key: None });
+            let request = Inspect(awaited.collect());
+            let inspections = context.service.share_groups().call(log, request).await?;
+            for ((_, held), inspection) in keys.iter_mut().zip(inspections) {
+                if let Stage::Delayed(due_ms) = inspection.stage
+                    && due_ms > now_ms
+                {
+                    held.retry_at_ms = Some(due_ms);
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Gives up the failed message that blocks a key or a partition.

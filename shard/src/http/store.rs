@@ -58,6 +58,17 @@ pub(super) async fn restore(context: &mut RequestContext) -> Result<HttpResponse
     Ok(progress_response(progress))
 }
 
+/// `POST /v1/store/restores:abort`.
+pub(super) async fn abort_restore(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+    let body: json::AbortRestoreRequest = context.read_json().await?.parse()?;
+    context
+        .service
+        .object_store()
+        .abort_restore(&body.topic_id)
+        .await?;
+    Ok(HttpResponse::no_content())
+}
+
 fn topic_view(topic: StoredTopic) -> json::StoredTopic {
     let (contents, error) = match topic.contents {
         Ok(contents) => (contents, None),
@@ -66,6 +77,7 @@ fn topic_view(topic: StoredTopic) -> json::StoredTopic {
     json::StoredTopic {
         cluster_id: topic.cluster_id,
         is_own_cluster: topic.is_own_cluster,
+        is_unfinished_restore: topic.is_unfinished_restore,
         topic_id: topic.topic_id,
         tenant: contents.tenant,
         name: contents.name,

@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. A transaction is validated and permitted completely before it fences an earlier one.
 //! 2. The commit is requested only after every batch and offset has been stored.
-//! 3. A transaction that fails, or whose client disconnects, is aborted without waiting for its timeout.
+//! 3. No transaction waits for its timeout. It continues if its client disconnects, and is aborted if it fails or its
+//!    handler is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +25,7 @@ use corelog_net::http::transactions::{
     open_transactions_response, outcome_unknown, transaction_response,
 };
 use corelog_net::http::{HttpResponse, Page, PageBuilder, Problem, PublishPlan};
+use corelog_net::operations::transactions::TransactionOwner;
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_runtime::{clock, sleep, spawn_local};
 
@@ -167,6 +169,7 @@ async fn check_commit(
     let mut commit = Commit {
         fence: request.fence.clone(),
         offsets: Vec::with_capacity(request.offsets.len()),
+        is_reset: false,
     };
     for entry in &request.offsets {
         consume_budget().await;
@@ -384,7 +387,7 @@ pub(super) async fn abort_hanging(
                 .abort(partition, hanging.producer)
                 .await?
         }
-        Some((_, Some(id))) => return Err(not_hanging(&id)),
+        Some((_, Some(owner))) => return Err(not_hanging(&owner)),
         None => return Err(no_open_transaction(offset)),
     }
     Ok(HttpResponse::no_content())
@@ -394,7 +397,7 @@ pub(super) async fn abort_hanging(
 async fn open_transactions(
     service: &Service,
     partition: PartitionId,
-) -> Result<Vec<(OpenTransaction, Option<String>)>, Problem> {
+) -> Result<Vec<(OpenTransaction, Option<TransactionOwner>)>, Problem> {
     let mut open = service
         .partitions()
         .call(DescribeOpenTransactions(partition))
@@ -402,19 +405,8 @@ async fn open_transactions(
     if open.is_empty() {
         return Ok(Vec::new());
     }
-    let filter = TransactionFilter {
-        producers: Some(BTreeSet::from_iter(
-            open.iter().map(|transaction| transaction.producer.id),
-        )),
-        ..TransactionFilter::default()
-    };
-    let mut owners = BTreeMap::new();
-    for listed in service.transactions().list(filter, async |_| {}).await? {
-        let described = service.transactions().describe(&listed.id).await?;
-        if (described.participants.iter()).any(|participant| participant.partition == partition) {
-            owners.insert(listed.producer.id, listed.id);
-        }
-    }
+    let producers = BTreeSet::from_iter(open.iter().map(|transaction| transaction.producer.id));
+    let owners = service.transactions().owners(partition, &producers).await?;
     // A transaction that has ended meanwhile must not be reported as hanging.
     let remaining = service
         .partitions()

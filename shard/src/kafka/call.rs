@@ -212,6 +212,14 @@ impl fmt::Display for Disconnect {
 }
 
 impl Call {
+    /// The broker's external HTTP address, if it has one and the client uses the external listener.
+    pub fn external_http(&self) -> Option<String> {
+        let address = self.shard.settings().external_http.as_ref();
+        address
+            .filter(|_| self.addressing == Addressing::External)
+            .cloned()
+    }
+
     /// The id under which group coordinators know this client.
     pub fn reader(&self, client_id: Option<WireString>) -> ReaderId {
         let host = format!("/{}", self.peer.ip());

@@ -185,7 +185,10 @@ fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescript
         .filter_map(|(name, listener)| Some(format!("{name}://{}", advertised(listener)?)))
         .collect::<Vec<_>>()
         .join(",");
-    let http = advertised("http").unwrap_or_default();
+    let http = call
+        .external_http()
+        .or_else(|| advertised("http"))
+        .unwrap_or_default();
     vec![
         broker_setting(
             "broker.id",
@@ -270,6 +273,7 @@ pub(super) async fn alter_configs(
         resource_key,
         change,
         validate_only,
+        None,
     );
     AlterConfigsResponse {
         responses: responses.await,
@@ -295,6 +299,10 @@ pub(super) async fn incremental_alter_configs(
         resource_key,
         change,
         validate_only,
+        Some((
+            request.mirror_topic.as_str(),
+            request.mirror_source.as_str(),
+        )),
     );
     IncrementalAlterConfigsResponse {
         responses: responses.await,
@@ -304,12 +312,14 @@ pub(super) async fn incremental_alter_configs(
 
 /// Alters the resources sequentially, each atomically. `resource_key` returns a resource's type and
 /// name, and `change` builds the change. For a group or a broker, only its settings are used.
+/// `fence` is a topic and the mirrored source that it must have for the change of a group.
 async fn alter_each<R>(
     call: &Call,
     resources: &[R],
     resource_key: impl Fn(&R) -> (i8, WireString),
     change: impl Fn(TopicId, &R) -> Result<TopicChange, DetailedRejection>,
     validate_only: bool,
+    fence: Option<(&str, &str)>,
 ) -> Vec<AlterConfigsResourceResponse> {
     let mut responses = Vec::new();
     for (resource, uniqueness) in reject_duplicates(resources, &resource_key) {
@@ -341,8 +351,8 @@ async fn alter_each<R>(
                 call.service
                     .require_group(GroupAccess::AlterConfigs, &name)?;
                 let change = without_lists(change(TopicId::default(), resource)?, "group")?;
-                return call
-                    .service
+                let service = call.service.fenced(Vec::from_iter(fence)).await?;
+                return service
                     .group_settings()
                     .alter(
                         &name,

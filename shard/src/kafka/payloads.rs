@@ -16,7 +16,10 @@ pub(super) async fn open_upload(call: &Call, request: OpenUploadRequest) -> Open
             let detail = "size must not be negative, and sha256 must be 32 bytes long";
             return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
         };
-        let origin = call.service.payloads().http_origin(call.is_tls);
+        let origin = call
+            .service
+            .payloads()
+            .http_origin(call.is_tls, call.external_http());
         call.service
             .payloads()
             .open_upload(&request.topic, size, sha256, &origin)
@@ -53,7 +56,9 @@ pub(super) async fn locate_object(
     let located = async {
         let (reference, origin) = (
             parse_object(&request.object)?,
-            call.service.payloads().http_origin(call.is_tls),
+            call.service
+                .payloads()
+                .http_origin(call.is_tls, call.external_http()),
         );
         call.service
             .payloads()

@@ -324,6 +324,23 @@ impl Meter {
             .update(|recent| recent.saturating_add(bytes as u64));
     }
 
+    /// Admits `bytes` of transaction markers, and waits until the tenant has paid for them. The error is [counted](Self::count).
+    pub async fn charge_markers(&self, bytes: usize) -> Result<(), Rejection> {
+        self.admit_storage()
+            .map_err(|rejection| self.count(rejection))?;
+        let paid = self
+            .prepay(
+                Rate::IngressBytes,
+                |_| bytes as u64,
+                self.wait.get().deadline,
+            )
+            .await;
+        paid.map_err(|rejection| self.count(rejection))?;
+        self.spend(Rate::IngressBytes, bytes as u64);
+        self.charge_stored(bytes);
+        Ok(())
+    }
+
     /// Waits for the token of a new producer id and spends it.
     pub async fn charge_producer_id(&self) -> Result<(), Rejection> {
         let paid = self

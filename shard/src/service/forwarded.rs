@@ -27,8 +27,11 @@ impl Service {
             }
         };
         let allowed = self.authorize_request(&request).map_err(retriable);
-        let allowed = allowed.and_then(|()| self.check_fence());
-        let sent = allowed.map(|()| self.shard.relay(request));
+        let sent = allowed.map(|()| match &self.fence {
+            // Such a request is forwarded directly to its core.
+            Some(fence) => self.shard.send_fenced(self.shard.core(), request, fence),
+            None => self.shard.relay(request),
+        });
         (
             sent.as_ref()
                 .ok()

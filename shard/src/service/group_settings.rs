@@ -9,6 +9,7 @@ use corelog_runtime::tenants::retain_yielding;
 
 use super::Service;
 use super::subscriptions::Subscribed;
+use crate::mesh::ToSupport;
 
 /// The settings of groups.
 #[derive(Clone, Copy)]
@@ -88,7 +89,8 @@ impl GroupSettings<'_> {
             values,
         };
         self.service.refresh_metadata().await?;
-        self.service
+        let records = self
+            .service
             .shard
             .image(|image| controller::change_group_config(image, change.clone()))?;
         let mut resource = format!("group {}/{group:.256}", self.service.principal.tenant);
@@ -115,7 +117,9 @@ impl GroupSettings<'_> {
             }
         }
         if validate_only {
-            return Ok(());
+            self.service.pace_metadata_change().await?;
+            let message = |reply| ToSupport::CheckSize(records, reply);
+            return self.service.shard.call_support(message).await;
         }
         let alteration = self
             .service

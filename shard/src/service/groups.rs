@@ -257,6 +257,30 @@ impl Groups<'_> {
         result
     }
 
+    /// The sorted names of the topics for which a listed group has offsets or retry logs, and that the principal may describe.
+    /// Returns `None` if there are too many, or if the principal may list the group but not describe it.
+    pub fn listed_topics(self, listing: &GroupListing) -> Option<Vec<String>> {
+        let service = self.service;
+        if !service.permits(Action::Group(GroupAccess::Describe, &listing.group)) {
+            return None;
+        }
+        let mut topics = BTreeSet::from_iter(listing.topics.as_ref()?.iter().copied());
+        service.shard.image(|image| {
+            let retry_topics = image.retry_topics_of(&service.principal.tenant, &listing.group);
+            let sources =
+                retry_topics.filter_map(|topic| Some(topic.subscription.as_ref()?.source));
+            topics.extend(sources.take(GroupListing::TOPICS_MAX + 1));
+        });
+        if topics.len() > GroupListing::TOPICS_MAX {
+            return None;
+        }
+        let name =
+            |id| service.catalog(|catalog| Some(catalog.unaudited().topic(id).ok()?.name.clone()));
+        let mut names = Vec::from_iter(topics.into_iter().filter_map(name));
+        names.sort_unstable();
+        Some(names)
+    }
+
     /// The tenant's consumer groups that have retry logs, by coordinator.
     fn subscribed_consumer_groups(self) -> BTreeMap<PartitionId, BTreeSet<String>> {
         let mut groups: BTreeMap<PartitionId, BTreeSet<String>> = BTreeMap::new();
@@ -453,6 +477,7 @@ fn add_expired(
         protocol_type: String::new(),
         state: GroupState::Empty,
         group_type: GroupType::Classic,
+        topics: Some(Vec::new()),
     }));
     part.sort_by(|left, right| left.group.cmp(&right.group));
 }

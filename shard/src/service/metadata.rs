@@ -23,7 +23,14 @@ impl Service {
         plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
     ) -> Result<(), DetailedRejection> {
         self.pace_metadata_change().await?;
-        self.shard.commit_metadata(plan).await
+        let fence = self.fence.as_deref().cloned();
+        let committed = self.shard.commit_metadata(move |image, defaults, level| {
+            if let Some(fence) = &fence {
+                fence.check(image)?;
+            }
+            plan(image, defaults, level)
+        });
+        committed.await
     }
 
     pub(super) fn registry<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {

@@ -3,17 +3,17 @@
 //! A switchover freezes the target, and then writes every offset again with the fence of a frozen topic.
 //!
 //! Invariants:
-//! 1. A fence is checked whenever a request is enqueued: for each attempt, and again by a broker that it is forwarded to.
-//! 2. A fenced operation starts only after all cores of its broker have the current metadata. A write with an older fence is
-//!    therefore either enqueued before it, or rejected.
+//! 1. The core that performs a write checks its fence immediately before. A core's metadata only advances, so it performs no
+//!    write with an older fence after one with a newer fence, however long the sender has stalled.
+//! 2. A change of the metadata is checked against the image from which its records are derived.
 
 use std::rc::Rc;
 
 use corelog_batch::payload::parse_hex;
 use corelog_engine::ids::TopicId;
+use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
-use corelog_net::peer::forward::MirrorFence;
 use corelog_runtime::tenants::consume_budget;
 
 use super::Service;
@@ -58,19 +58,5 @@ impl Service {
             fence: Some(Rc::new(fence)),
             ..self
         }
-    }
-
-    pub(super) fn check_fence(&self) -> Result<(), Rejection> {
-        let Some(fence) = &self.fence else {
-            return Ok(());
-        };
-        let holds = self.shard.image(|image| {
-            let source = |topic: TopicId| image.topic(topic)?.settings.mirror_source();
-            let MirrorFence(topics) = &**fence;
-            topics
-                .iter()
-                .all(|(topic, expected)| source(*topic) == Some(*expected))
-        });
-        holds.then_some(()).ok_or(Rejection::MirrorConflict)
     }
 }

@@ -64,10 +64,10 @@ use std::rc::Rc;
 
 use corelog_batch::payload::ObjectId;
 use corelog_engine::objects;
+use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::Principal;
 use corelog_net::operations::payloads::Grant;
-use corelog_net::peer::forward::MirrorFence;
 use corelog_store::Store;
 
 use crate::quotas::Meter;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use corelog_batch::payload::{PAYLOAD_BYTES_MAX, PayloadRef};
 use corelog_engine::controller;
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::ClusterSetting;
+use corelog_engine::metadata::{ClusterSetting, Image};
 use corelog_engine::objects::{self, FindObject, FinishUpload, OpenUpload, Session};
 use corelog_engine::quota::Rate;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
@@ -67,7 +67,8 @@ pub struct Payloads<'a> {
 impl<'a> Payloads<'a> {
     /// The scheme and the advertised address of this broker's HTTP listener. `is_tls` describes the
     /// connection of the client, which also works for HTTP because the listeners share their TLS settings.
-    pub fn http_origin(self, is_tls: bool) -> String {
+    /// `external` replaces the address.
+    pub fn http_origin(self, is_tls: bool, external: Option<String>) -> String {
         let address = self.service.shard.image(|image| {
             let broker = image.broker(self.service.shard.settings().broker)?;
             broker
@@ -79,7 +80,7 @@ impl<'a> Payloads<'a> {
         format!(
             "{}://{}",
             if is_tls { "https" } else { "http" },
-            address.unwrap_or_default()
+            external.or(address).unwrap_or_default()
         )
     }
 
@@ -209,6 +210,14 @@ impl<'a> Payloads<'a> {
         let encryption = self.service.store()?.encryption().to_owned();
         if size.is_some_and(|size| size > PAYLOAD_BYTES_MAX) {
             return Err(payload_too_large());
+        }
+        let is_tiered = |image: &Image| {
+            image
+                .topic(topic)
+                .is_some_and(|topic| topic.settings.is_tiered())
+        };
+        if self.service.shard.image(is_tiered) {
+            self.service.meter.admit_tiered()?;
         }
         self.create_catalog().await?;
         // A streamed body is charged once it has arrived.

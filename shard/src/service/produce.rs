@@ -337,7 +337,6 @@ impl Produce {
 
     /// Adds a publish to the group of its core.
     async fn enqueue(&mut self, publish: Publish) -> Result<Route, Rejection> {
-        self.service.check_fence()?;
         let owner = self.service.route(publish.partition)?;
         let known = self.unsent.iter().position(|group| group.owner == owner);
         let position = known.unwrap_or_else(|| {

@@ -124,7 +124,7 @@ impl Service {
 
     /// Enqueues an authorized request once.
     pub(super) fn send(&self, partition: PartitionId, request: Request) -> PendingResponse {
-        match self.check_fence().and_then(|()| self.route(partition)) {
+        match self.route(partition) {
             Ok(owner) => self.shard.send_from(self.origin(), owner, request),
             Err(rejection) => PendingResponse::rejected(rejection),
         }

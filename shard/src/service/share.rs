@@ -81,6 +81,12 @@ impl ShareGroups<'_> {
         }
     }
 
+    /// Whether all brokers support [`ShareAction::Inspect`] and [`ShareAction::FindCopies`].
+    pub fn can_inspect(self) -> bool {
+        let shard = &self.service.shard;
+        shard.image(|image| image.feature_level() >= FeatureLevel::DRIVES)
+    }
+
     /// Checks that all brokers support [`ShareAction::SkipAt`].
     pub fn require_skip_offsets(self) -> Result<(), DetailedRejection> {
         let shard = &self.service.shard;

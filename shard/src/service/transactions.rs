@@ -2,15 +2,17 @@
 //!
 //! A transactional batch is published with [`super::Produce::set_transaction`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use corelog_batch::transaction::EndMarker;
 use corelog_engine::admission::RequestClass;
 use corelog_engine::controller;
 use corelog_engine::group::Pattern;
 use corelog_engine::ids::{PartitionId, Producer, ProducerId};
 use corelog_engine::metadata::Image;
 use corelog_engine::operation::PartitionResults;
+use corelog_engine::quota::Rate;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::Commit;
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess, TransactionAccess};
@@ -20,6 +22,7 @@ use corelog_engine::transaction::{
     TransactionDescription, TransactionOperation, TransactionRef, TransactionState,
     TransactionalCommit, WriteMarker,
 };
+use corelog_net::operations::transactions::TransactionOwner;
 use corelog_runtime::tenants::{consume_budget, retain_yielding};
 
 use super::{Routing, Service};
@@ -129,13 +132,31 @@ impl Transactions<'_> {
         let coordinator = self
             .require_coordinator(TransactionAccess::Write, id)
             .await?;
+        // A quota must be paid first, because a repeated request would get the new id for free.
+        let meter = &self.service.meter;
+        let pays_first =
+            meter.is_limited(Rate::ProducerIds) && !self.keeps_producer_id(coordinator, id).await;
+        if pays_first {
+            meter.charge_producer_id().await?;
+        }
+        let unused_id = self.unused_producer_id().await?;
         let init = InitProducer {
             timeout_ms,
             current,
-            unused_id: self.unused_producer_id().await?,
+            unused_id,
             is_exclusive,
         };
-        self.call(coordinator, id, init).await
+        let producer = self.call(coordinator, id, init).await?;
+        if producer.id == unused_id && !pays_first {
+            meter.charge_producer_id().await?;
+        }
+        Ok(producer)
+    }
+
+    /// Whether a transactional id is known to have a producer id with epochs left.
+    async fn keeps_producer_id(self, coordinator: PartitionId, id: &str) -> bool {
+        let described = self.call(coordinator, id, DescribeTransaction).await;
+        described.is_ok_and(|described| !transaction::needs_unused_id(described.producer))
     }
 
     /// The participant that stores the offsets of a group.
@@ -164,8 +185,8 @@ impl Transactions<'_> {
             .count();
         if partitions > 0 {
             self.service.admit(RequestClass::Publish)?;
-            (self.service.meter.admit_storage())
-                .map_err(|rejection| self.service.meter.count(rejection))?;
+            let bytes = partitions * EndMarker::BATCH_BYTES;
+            self.service.meter.charge_markers(bytes).await?;
         }
         let add = AddParticipants {
             producer,
@@ -186,6 +207,7 @@ impl Transactions<'_> {
             .require_coordinator(TransactionAccess::Write, id)
             .await?;
         let unused_id = if protocol == Protocol::V2 && transaction::needs_unused_id(producer) {
+            self.service.meter.charge_producer_id().await?;
             Some(self.unused_producer_id().await?)
         } else {
             None
@@ -275,10 +297,71 @@ impl Transactions<'_> {
         start: Option<&str>,
         mut visit: impl AsyncFnMut(TransactionDescription) -> ControlFlow<()>,
     ) -> Result<(), DetailedRejection> {
+        let now_ms = self.service.shard.now().wall.0;
+        let visit_selected = async |description: TransactionDescription| {
+            if self.may_describe(&description.id)
+                && filter.matches(self.service, &description, now_ms).await
+            {
+                visit(description).await
+            } else {
+                ControlFlow::Continue(())
+            }
+        };
+        self.visit_all(start, visit_selected).await
+    }
+
+    fn may_describe(self, id: &str) -> bool {
+        self.service
+            .permits(Action::Transaction(TransactionAccess::Describe, id))
+    }
+
+    /// The owners of the open transactions that `producers` have in a partition. A transaction without one is hanging, or has ended.
+    ///
+    /// # Errors
+    /// If a coordinator is unavailable.
+    pub async fn owners(
+        self,
+        partition: PartitionId,
+        producers: &BTreeSet<ProducerId>,
+    ) -> Result<BTreeMap<ProducerId, TransactionOwner>, DetailedRejection> {
+        let mut candidates = BTreeMap::new();
+        let collect = async |listed: TransactionDescription| {
+            let is_open = matches!(
+                listed.state,
+                TransactionState::Ongoing | TransactionState::Prepare(_)
+            );
+            if is_open && producers.contains(&listed.producer.id) {
+                candidates.insert(listed.producer.id, listed.id);
+            }
+            ControlFlow::Continue(())
+        };
+        self.visit_all(None, collect).await?;
+        let mut owners = BTreeMap::new();
+        for (producer, id) in candidates {
+            if !self.may_describe(&id) {
+                owners.insert(producer, TransactionOwner::Hidden);
+                continue;
+            }
+            let participants = self.describe(&id).await?.participants;
+            if participants
+                .iter()
+                .any(|participant| participant.partition == partition)
+            {
+                owners.insert(producer, TransactionOwner::Id(id));
+            }
+        }
+        Ok(owners)
+    }
+
+    /// Like [`Self::visit`], but also for the tenant's ids that the principal may not see.
+    async fn visit_all(
+        self,
+        start: Option<&str>,
+        mut visit: impl AsyncFnMut(TransactionDescription) -> ControlFlow<()>,
+    ) -> Result<(), DetailedRejection> {
         let coordinators = self
             .service
             .reachable_coordinators(Image::transactions_topic);
-        let now_ms = self.service.shard.now().wall.0;
         'coordinators: for coordinator in coordinators {
             let mut after = start.map(str::to_owned);
             loop {
@@ -290,12 +373,7 @@ impl Transactions<'_> {
                     .map(|description| description.id.clone());
                 for description in page {
                     consume_budget().await;
-                    if self.service.permits(Action::Transaction(
-                        TransactionAccess::Describe,
-                        &description.id,
-                    )) && filter.matches(self.service, &description, now_ms).await
-                        && visit(description).await.is_break()
-                    {
+                    if visit(description).await.is_break() {
                         continue 'coordinators;
                     }
                 }
@@ -344,7 +422,6 @@ impl Transactions<'_> {
     }
 
     async fn unused_producer_id(self) -> Result<ProducerId, Rejection> {
-        self.service.meter.charge_producer_id().await?;
         let message =
             |reply| ToSupport::InitProducer(self.service.principal.tenant_id, None, reply);
         let producer = self.service.shard.call_support(message).await;

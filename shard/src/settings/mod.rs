@@ -29,6 +29,8 @@ pub struct ApiSettings {
     pub zone: String,
     /// The local port of the external Kafka listener, if there is one.
     pub external_port: Option<u16>,
+    /// The HTTP address for the clients of that listener, as `host:port`.
+    pub external_http: Option<String>,
     /// The data directory.
     pub data_dir: PathBuf,
     /// The drives, by index. There is at least one.

@@ -20,7 +20,7 @@ use corelog_engine::metadata::Image;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_runtime::channel::reply;
 use corelog_runtime::{
-    DrivePools, clock, isolate_drives, sleep, spawn_background, spawn_local, tenants,
+    DrivePools, clock, isolate_drives, sleep, spawn_background, spawn_local, tenants, yield_now,
 };
 use futures_lite::future;
 
@@ -144,13 +144,24 @@ impl Shard {
                         if let Err(DiskError::Full | DiskError::Failed(_)) = result {
                             drive.errors.set(drive.errors.get() + 1);
                         }
-                        shard.step(Event::Disk { operation, result });
+                        // Checking a large read takes several time slices, so it must not run ahead of other tenants.
+                        if chunk.class == IoClass::LargeRead && tenants::record_activity(share) {
+                            shard.start_operations_on(index);
+                            tenants::assign(share);
+                            yield_now().await;
+                            tenants::charge_to(share);
+                        }
+                        if !drive.has_failed.get() {
+                            shard.step(Event::Disk { operation, result });
+                        }
                     }
                 }
             };
             match chunk.class {
                 IoClass::Removal | IoClass::Background => spawn_background(task).detach(),
-                IoClass::Foreground | IoClass::LargeRead => spawn_local(task).detach(),
+                IoClass::Foreground | IoClass::LargeRead | IoClass::Creation => {
+                    spawn_local(task).detach()
+                }
             }
         }
     }

@@ -30,7 +30,7 @@ fn log_report(report: &Report) {
     match report {
         Report::LogStopped(partition, reason) => {
             tracing::error!(%partition, reason, "partition log stopped: it reopens automatically after a disk error; corruption is \
-             repaired from another replica if one exists, and otherwise needs an operator \
+             repaired from another replica if one is intact, and otherwise needs a backup or `log accept-loss --partition` \
              (docs/operations.md)");
         }
         Report::DataLost(..) => {}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use corelog_engine::effect::Event;
 use corelog_engine::fairness::Share;
 use corelog_engine::ids::CoreIndex;
+use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Request, RequestId};
 use corelog_engine::tenant::Principal;
@@ -72,7 +73,17 @@ impl Shard {
 
     /// Sends a request to a core of this broker, unless its inbox is full.
     pub fn send_to_core(self: &Rc<Self>, core: CoreIndex, request: Request) -> PendingResponse {
-        self.send_as(tenants::current(), core, request)
+        self.send_as(tenants::current(), core, request, None)
+    }
+
+    /// Like [`Shard::send_to_core`], but that core rejects the request unless its metadata satisfies `fence`.
+    pub(crate) fn send_fenced(
+        self: &Rc<Self>,
+        core: CoreIndex,
+        request: Request,
+        fence: &MirrorFence,
+    ) -> PendingResponse {
+        self.send_as(tenants::current(), core, request, Some(fence))
     }
 
     fn send_as(
@@ -80,11 +91,12 @@ impl Shard {
         share: Share,
         core: CoreIndex,
         request: Request,
+        fence: Option<&MirrorFence>,
     ) -> PendingResponse {
         let id = self.next_request_id();
         if core == self.context.core {
             let (reply_to, receiver) = local_reply();
-            self.submit(id, request, Responder::Local(reply_to), share);
+            self.submit(id, request, Responder::Local(reply_to), share, fence);
             return self.pending(core, id, ResponseState::Local(receiver));
         }
         let Some(inbox) = self.open_inbox(core) else {
@@ -96,6 +108,7 @@ impl Shard {
             request,
             reply,
             share,
+            fence: fence.cloned().map(Box::new),
         }) {
             Ok(()) => self.pending(core, id, ResponseState::Remote(receiver)),
             Err(SendError::Full(_)) => {
@@ -122,7 +135,7 @@ impl Shard {
         // One connection serves all tenants, but each has its own commit window.
         let share = self.image(|image| image.share_of_topic(first.partition.topic));
         if core == self.core() {
-            return self.send_as(share, core, request);
+            return self.send_as(share, core, request, None);
         }
         let (id, (reply, receiver)) = (self.next_request_id(), reply());
         let message = match request {
@@ -137,6 +150,7 @@ impl Shard {
                 request,
                 reply,
                 share,
+                fence: None,
             },
         };
         if !self.send_in_order(core, message) {
@@ -205,7 +219,10 @@ impl Shard {
                     Err(rejection) => PendingResponse::rejected(rejection),
                 }
             }
-            _ => self.send_to_core(owner.core, request),
+            _ => match origin {
+                Origin::Mirror(_, fence) => self.send_fenced(owner.core, request, fence),
+                Origin::Client(_) | Origin::Broker(_) => self.send_to_core(owner.core, request),
+            },
         }
     }
 

@@ -38,6 +38,9 @@ async fn perform(store: &Store, request: StoreRequest) -> Result<StoreResponse, 
         StoreRequest::Get { path, range } => {
             StoreResponse::Data(store.get_range(&path, range).await?)
         }
+        StoreRequest::Compare { path, parts } => StoreResponse::Compared {
+            is_equal: store.compare(&path, parts).await?,
+        },
         StoreRequest::Head { path } => StoreResponse::Size(store.head(&path).await?),
         StoreRequest::List {
             prefix,

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use corelog_control::ControlError;
 use corelog_engine::broker::{DeletionStep, StepOutcome, is_reassigned};
-use corelog_engine::controller::{delete_topic, may_be_last_replica};
-use corelog_engine::drive::DriveIndex;
+use corelog_engine::controller::{delete_topic, keeps_former_replica};
+use corelog_engine::drive::{DriveIndex, DriveState};
 use corelog_engine::ids::{BrokerId, TopicId};
 use corelog_engine::metadata::{Image, TopicTag};
 use corelog_engine::rejection::DetailedRejection;
@@ -22,6 +22,9 @@ const DELETION_BACKOFF_MIN: Duration = Duration::from_millis(100);
 
 /// The longest such delay.
 const DELETION_BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+/// The time between two checks for former replicas that can be deleted.
+const FORMER_REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A request to delete a topic: the tag that the topic must have, and the response channel.
 pub(super) type DeleteRequest = (Option<TopicTag>, Reply<Result<(), DetailedRejection>>);
@@ -168,28 +171,36 @@ impl Support {
         true
     }
 
-    /// Deletes the logs of former replicas, each once it can no longer be the last copy of its partition.
+    /// Deletes the logs of former replicas, each once it can no longer be the best copy of its partition. Runs until the drive fails.
     pub(super) async fn delete_former_replicas(self: Arc<Self>, drive: DriveIndex) {
+        let (drives, broker) = (&self.options.drives, self.options.start.broker);
+        let (mut kept_count, mut has_failed) = (0, false);
         loop {
-            let support = Arc::clone(&self);
-            let deleted = self.options.drives.run(drive, move |root| {
-                let broker = support.options.start.broker;
-                data_directory::delete_unassigned_logs(root, |id| {
-                    support
-                        .control
-                        .read(|image| may_be_last_replica(image, id, broker))
-                })
-            });
-            match deleted.await.as_deref() {
-                Ok([]) => return,
-                Ok(retained @ [first, ..]) => {
-                    tracing::warn!(logs = retained.len(), first = %first.display(), "keeping outdated logs until their partitions have been replicated again")
-                }
-                Err(error) => {
-                    return tracing::warn!(%error, "failed to delete former replicas; retrying at the next start");
-                }
+            let status = drives.statuses()[drive.get()];
+            if status.state == DriveState::Failed {
+                return;
             }
-            tokio::time::sleep(DELETION_BACKOFF_MAX).await;
+            let control = self.control.clone();
+            let is_needed = move |id| {
+                control.read(|image| keeps_former_replica(image, id, broker, status.level))
+            };
+            let result = drives
+                .run(drive, move |root| {
+                    data_directory::delete_unassigned_logs(root, is_needed)
+                })
+                .await;
+            match &result {
+                Ok(kept) => {
+                    if kept.len() > kept_count {
+                        tracing::warn!(logs = kept.len(), first = %kept[0].display(), "keeping outdated logs until their partitions have been replicated again");
+                    }
+                    kept_count = kept.len();
+                }
+                Err(_) if has_failed => {}
+                Err(error) => tracing::warn!(%error, "failed to delete former replicas; retrying"),
+            }
+            has_failed = result.is_err();
+            tokio::time::sleep(FORMER_REPLICAS_INTERVAL).await;
         }
     }
 }

@@ -87,7 +87,18 @@ fn log_event(image: &Image, record: &MetadataRecord, applied: Applied) {
             }
         }
         Applied::Replicas(id) => {
-            if let Some((name, partition)) = named_partition(image, id) {
+            let Some((name, partition)) = named_partition(image, id) else {
+                return;
+            };
+            if let MetadataRecord::CoreMoved(moved) = record
+                && let Some(replica) = partition
+                    .replicas
+                    .iter()
+                    .find(|replica| replica.log_id == moved.log_id)
+            {
+                let (broker, core) = (replica.broker, replica.core);
+                tracing::info!("replica of {name} on broker {broker} moved to core {core}");
+            } else {
                 let replicas = partition
                     .replicas
                     .iter()

@@ -19,6 +19,7 @@ mod listing;
 mod directory;
 mod presigning;
 mod client;
+mod marker;
 mod probe;
 mod store;
 mod transfer;

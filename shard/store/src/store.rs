@@ -10,13 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use object_store::{ObjectStoreExt, PutPayload};
 use tokio::runtime::{Handle, Runtime};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::client::Client;
 use crate::listing::Page;
 use crate::options::Entries;
-use crate::{Error, ObjectInfo, Operation, StoreCounters, StoreOptions, directory, probe};
+use crate::{Error, ObjectInfo, Operation, StoreCounters, StoreOptions, directory, marker, probe};
 
 /// Maximum concurrent requests of [`Store::get_range`] and [`Store::head`].
 const READS_MAX: usize = 64;
@@ -39,6 +39,9 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between cleanups of a directory store.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
+/// Interval between attempts to find the objects of the cluster and to write the marker.
+const MARKER_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
 /// A handle to an object store. Clones share the threads, which stop when the last clone is dropped.
 ///
 /// Dropping a future cancels its operation, but a write that was already sent may still be applied.
@@ -56,6 +59,8 @@ pub(crate) struct Shared {
     options: StoreOptions,
     client: watch::Sender<Arc<Client>>,
     encryption: String,
+    /// Set once the URL is known to lead to the objects of the cluster.
+    located: OnceCell<()>,
     pub counters: StoreCounters,
     reads: Semaphore,
     writes: Semaphore,
@@ -125,7 +130,10 @@ impl Store {
         if let Some(directory) = client.object_directory() {
             runtime.spawn(clean_up_periodically(directory));
         }
+        let is_bucket = client.directory.is_none();
+        let must_locate = is_bucket && options.has_segments;
         let shared = Arc::new(Shared {
+            located: OnceCell::new_with((!must_locate).then_some(())),
             options,
             encryption: client.encryption.clone(),
             client: watch::Sender::new(client),
@@ -135,6 +143,9 @@ impl Store {
             uploads: Semaphore::new(UPLOADS_MAX),
             downloads: Semaphore::new(DOWNLOADS_MAX),
         });
+        if is_bucket {
+            runtime.spawn(write_marker(Arc::clone(&shared)));
+        }
         if shared.options.options_file.is_some() {
             runtime.spawn(reload_periodically(Arc::clone(&shared), entries));
         }
@@ -311,7 +322,7 @@ impl Store {
         sign: impl FnOnce(Arc<Client>, object_store::path::Path) -> F,
     ) -> Option<T> {
         let client = self.client();
-        if !client.has_passed_probe.load(Ordering::Relaxed) {
+        if !client.has_passed_probe.load(Ordering::Relaxed) || !self.shared.located.initialized() {
             return None;
         }
         let (path, timeout) = (client.locate(path).ok()?, self.shared.options.timeout);
@@ -320,7 +331,10 @@ impl Store {
         Task(self.handle.spawn(task)).join().await.ok().flatten()
     }
 
-    async fn request<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 'static>(
+    pub(crate) async fn request<
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    >(
         &self,
         operation: Operation,
         send: impl FnOnce(Arc<Client>) -> F + Send + 'static,
@@ -353,7 +367,21 @@ impl Shared {
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         self.counters.record_request(operation);
+        let request = async {
+            self.located
+                .get_or_try_init(|| Box::pin(self.locate()))
+                .await?;
+            request.await
+        };
         self.supervise(operation, request).await
+    }
+
+    async fn locate(&self) -> Result<(), Error> {
+        if marker::finds_cluster(&self.client()).await? {
+            Ok(())
+        } else {
+            Err(marker::wrong_location(&self.options))
+        }
     }
 
     /// Applies the timeout to one step of an operation, and counts and logs its failure.
@@ -375,6 +403,18 @@ impl Shared {
             tracing::warn!(?operation, reason, "object store request failed");
         }
         result
+    }
+}
+
+/// Each failure is logged and counted, so a wrong URL or wrong credentials show before the first upload.
+async fn write_marker(shared: Arc<Shared>) {
+    loop {
+        let client = shared.client();
+        let write = Box::pin(marker::write(&client, &shared.options));
+        if shared.perform(Operation::Put, write).await.is_ok() {
+            return;
+        }
+        tokio::time::sleep(MARKER_RETRY_INTERVAL).await;
     }
 }
 

@@ -155,3 +155,15 @@ fn invalid_options_are_rejected_without_revealing_secrets() {
         assert!(!message.contains("hunter2"), "{message}");
     }
 }
+
+#[tokio::test]
+async fn comparison_detects_any_difference() {
+    let (store, _directory) = open("comparison");
+    let start = Bytes::from(vec![7; 300_000]);
+    let ending_with = |end: &'static str| vec![start.clone(), Bytes::new(), Bytes::from(end)];
+    store.put("a", ending_with("bc")).await.unwrap();
+    for end in ["bc", "bd", "b", "bcd"] {
+        assert_eq!(store.compare("a", ending_with(end)).await, Ok(end == "bc"));
+    }
+    assert_eq!(store.compare("b", Vec::new()).await, Err(Error::NotFound));
+}

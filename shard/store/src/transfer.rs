@@ -77,6 +77,37 @@ impl Store {
         }
     }
 
+    /// Reads an object and returns whether it is the concatenation of `parts`. It is compared on the store's threads.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if the object does not exist.
+    pub async fn compare(&self, path: &str, parts: Vec<Bytes>) -> Result<bool, Error> {
+        let (shared, path) = (Arc::clone(&self.shared), String::from(path));
+        self.request(Operation::Get, |client| async move {
+            let expected_size: usize = parts.iter().map(Bytes::len).sum();
+            let (size, response) = client.get(&path, None).await?;
+            let Some(response) = response.filter(|_| size == expected_size as u64) else {
+                return Ok(false);
+            };
+            let (mut body, mut chunk) = (body_of(response, client), Bytes::new());
+            for mut part in parts {
+                while !part.is_empty() {
+                    if chunk.is_empty() {
+                        let ended = || Error::unavailable("the response ended early");
+                        chunk = body.try_next().await?.ok_or_else(ended)?;
+                        shared.counters.record_read(chunk.len());
+                    }
+                    let length = part.len().min(chunk.len());
+                    if part.split_to(length) != chunk.split_to(length) {
+                        return Ok(false);
+                    }
+                }
+            }
+            Ok(true)
+        })
+        .await
+    }
+
     /// Reads an object and returns its SHA-256 hash, which is computed on the store's threads.
     ///
     /// # Errors

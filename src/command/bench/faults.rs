@@ -118,6 +118,7 @@ pub fn run(arguments: &FaultsArguments, output: &Output) -> Result<(), Failure> 
             Some(reason) => Err(Failure {
                 message: format!("{reason}; raise --soak"),
                 code: CODE_INCOMPLETE,
+                is_unreachable: false,
             }),
             None => printed,
         },

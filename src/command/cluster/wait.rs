@@ -26,24 +26,42 @@ const LAG_METRIC: &str = "corelog_follower_lag_records";
 
 /// Waits until all brokers are up and all replicas are in sync.
 pub(super) fn wait(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
+    let mut last_problem = String::new();
+    let mut report = |problem: String| {
+        if problem != last_problem {
+            output.note(&format!("waiting: {problem}"));
+            last_problem = problem;
+        }
+    };
+    let status = loop {
+        match poll_until_healthy(connection, &mut report) {
+            Err(failure) if failure.is_unreachable => report(failure.message),
+            result => break result?,
+        }
+        thread::sleep(POLL_INTERVAL);
+    };
+    output.result(&status, |_| {
+        String::from("all brokers are up and all replicas are in sync")
+    })
+}
+
+fn poll_until_healthy(
+    connection: &ConnectionArguments,
+    mut report: impl FnMut(String),
+) -> Result<Cluster, Failure> {
     let brokers = connection.discover()?;
-    let (mut healthy_polls, mut last_problem) = (0, String::new());
+    let mut healthy_polls = 0;
     loop {
         let status = status(&brokers)?;
         match first_problem(&status).or_else(|| replication_lag_problem(&brokers, &status)) {
             None => healthy_polls += 1,
             Some(problem) => {
                 healthy_polls = 0;
-                if problem != last_problem {
-                    output.note(&format!("waiting: {problem}"));
-                    last_problem = problem;
-                }
+                report(problem);
             }
         }
         if healthy_polls == HEALTHY_POLLS_REQUIRED {
-            return output.result(&status, |_| {
-                String::from("all brokers are up and all replicas are in sync")
-            });
+            return Ok(status);
         }
         thread::sleep(POLL_INTERVAL);
     }

@@ -10,7 +10,7 @@ use crate::command::topic_changes::changed_settings;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Cell, Severity, Table, bytes_text, cell, error_cell, time_cell};
-use crate::units::parse_setting;
+use crate::units::{format_time, parse_setting};
 
 /// A group and one of its topics.
 #[derive(Args, Debug)]
@@ -88,10 +88,10 @@ fn paused_row(entry: &PausedKey) -> [Cell; 8] {
         (None, Some(at_ms)) => time_cell(at_ms),
         (None, None) => cell("dead-lettered").with_severity(Severity::Bad),
     };
-    let error = if entry.waits_for.is_none() && entry.attempts == 0 {
-        cell("(delayed)")
-    } else {
-        error_cell(&entry.error)
+    let error = match (&entry.waits_for, entry.retry_at_ms) {
+        (Some(_), Some(at_ms)) => cell(format!("(delayed until {})", format_time(at_ms / 1_000))),
+        (None, _) if entry.attempts == 0 => cell("(delayed)"),
+        _ => error_cell(&entry.error),
     };
     [
         cell(bytes_text(key, entry.message_key_base64.as_deref())),

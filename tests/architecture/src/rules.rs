@@ -193,6 +193,10 @@ pub fn check_restricted_apis(files: &[SourceFile], rules: &[ApiRestriction]) -> 
     {
         let code = without_tests(&code_only(&file.text));
         for rule in rules.iter().filter(|rule| applies(rule, &file.path)) {
+            // One search of the file is much cheaper than one for each line.
+            if !rule.patterns.iter().any(|word| code.contains(word)) {
+                continue;
+            }
             for (index, line) in code.lines().enumerate() {
                 if let Some(word) = rule.patterns.iter().find(|word| has_word(line, word)) {
                     let location = match rule.allowed {

@@ -279,7 +279,14 @@ fn commit(harness: &mut Harness, group: &str, fence: Option<MemberFence>, offset
         metadata: "note".to_owned(),
     };
     let offsets = vec![offset];
-    harness.request(group, GroupAction::Commit(Commit { fence, offsets }));
+    harness.request(
+        group,
+        GroupAction::Commit(Commit {
+            fence,
+            offsets,
+            is_reset: false,
+        }),
+    );
 }
 
 /// Metadata with the topic `t`.

@@ -7,16 +7,26 @@ use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::metadata::TopicTag;
 use corelog_engine::time::Wall;
 use corelog_net::http::acls::{CreateAclsBody, DeleteAclsBody};
+use corelog_net::http::dead_letters::DeadLetterBody;
 use corelog_net::http::deletion::DeleteMessagesBody;
-use corelog_net::http::fetch::FetchBody;
+use corelog_net::http::fetch::{FetchBody, ReadBody};
 use corelog_net::http::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
+use corelog_net::http::group_settings::ChangeGroupSettingsBody;
 use corelog_net::http::offsets::CommitBody;
+use corelog_net::http::paused::SkipBody;
+use corelog_net::http::payloads::{Direction, DownloadBody, UploadBody, UrlSigner};
 use corelog_net::http::producers::ProducerBody;
 use corelog_net::http::publish::PublishBody;
+use corelog_net::http::redrives::RedriveBody;
 use corelog_net::http::reset::ResetBody;
+use corelog_net::http::search::SearchBody;
+use corelog_net::http::share::{AckBody, ExtendBody, NackBody};
 use corelog_net::http::single_message::MessageFormat;
-use corelog_net::http::tenants::{ChangeTenantBody, CreateTenantBody};
+use corelog_net::http::store::{CheckBody, RestoreBody};
+use corelog_net::http::tenants::{ChangeTenantBody, CreateTenantBody, QuotasBody};
 use corelog_net::http::topics::{ChangeTopicBody, CreateTopicBody, expected_tag};
+use corelog_net::http::trace::TraceBody;
+use corelog_net::http::transactions::TransactionBody;
 use corelog_net::http::users::{ChangeUserBody, CreateUserBody};
 use corelog_net::http::{
     Problem, PublishContext, RequestHead, check_head, parse_body, plan_publish, route,
@@ -130,6 +140,14 @@ pub(super) const TARGETS: &[Target] = &[
         memory_limits: BODY_LIMITS,
     },
     Target {
+        name: "http_message_operations",
+        run: message_operations,
+        samples: || OPERATION_SAMPLES.map(Vec::from).into(),
+        dictionary: JSON_TOKENS,
+        repair: None,
+        memory_limits: BODY_LIMITS,
+    },
+    Target {
         name: "consumer_protocol",
         run: consumer_protocol,
         samples: protocol_samples,
@@ -160,6 +178,7 @@ fn routes(bytes: &[u8]) {
     let mut lines = text.splitn(3, '\n');
     let method = lines.next().unwrap_or_default();
     let path = lines.next().unwrap_or_default();
+    check_rejection(&UrlSigner::new(b"key").verify(path, Direction::Download, 0));
     let routed = route(method, path, lines.next());
     check_rejection(&routed);
     if let Ok(route) = routed {
@@ -228,12 +247,46 @@ fn bodies(bytes: &[u8]) {
 fn registry_change(body: &[u8]) {
     check_rejection(&parse_body::<CreateTenantBody>(body).and_then(|body| body.settings()));
     check_rejection(&parse_body::<ChangeTenantBody>(body).and_then(|body| body.patch()));
+    check_rejection(&parse_body::<QuotasBody>(body).and_then(|body| body.patch()));
+    check_rejection(&parse_body::<ChangeGroupSettingsBody>(body));
+    check_rejection(&parse_body::<CheckBody>(body));
+    check_rejection(&parse_body::<RestoreBody>(body));
     check_rejection(&parse_body::<CreateUserBody>(body));
     check_rejection(&parse_body::<ChangeUserBody>(body));
     check_rejection(&parse_body::<DeleteAclsBody>(body).map(DeleteAclsBody::into_filters));
     for acl in parse_body(body).map_or(Vec::new(), CreateAclsBody::into_acls) {
         check_rejection(&acl.validate().map_err(Problem::from));
     }
+}
+
+const OPERATION_SAMPLES: [&str; 11] = [
+    r#"{"positions":[{"partition":0,"offset":7}],"isolation":"read_committed","filter":{"text":"a"}}"#,
+    r#"{"filter":{"message_key":"k","headers":[{"name":"n","value":"v"}],"from_ms":1,"to_ms":2},"partitions":[0],"max_lateness_ms":5,"cursor":"h4gAAAAAAAAAAPYAhAABAgMAAAA"}"#,
+    r#"{"message_id":"m","all_partitions":true,"from_ms":1}"#,
+    r#"{"receipts":["AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"]}"#,
+    r#"{"receipts":["AAAA"],"error":"e","delay_ms":5}"#,
+    r#"{"receipts":["AAAA"],"lease_ms":30000}"#,
+    r#"{"topic":"a","message_key":"k","partition":1,"offset":7}"#,
+    r#"{"topic":"a","partition":1,"offset":7,"error":"e","member_id":"m","generation":1}"#,
+    r#"{"topic":"a","rate_per_s":5,"dry_run":true,"shadow_group":"s"}"#,
+    r#"{"messages":[{"topic":"a","payload":"b"}],"group":"g","offsets":[{"topic":"a","partition":0,"offset":1}]}"#,
+    r#"{"size":5,"sha256":"0000000000000000000000000000000000000000000000000000000000000000"}"#,
+];
+
+/// Validates the input as each body of reads, searches, share groups, transactions and payloads.
+fn message_operations(body: &[u8]) {
+    check_rejection(&parse_body::<ReadBody>(body).and_then(|read| read.validate("a")));
+    check_rejection(&parse_body(body).and_then(SearchBody::validate));
+    check_rejection(&parse_body(body).and_then(TraceBody::validate));
+    check_rejection(&parse_body(body).and_then(AckBody::validate));
+    check_rejection(&parse_body(body).and_then(NackBody::validate));
+    check_rejection(&parse_body(body).and_then(ExtendBody::validate));
+    check_rejection(&parse_body(body).and_then(DeadLetterBody::validate));
+    check_rejection(&parse_body(body).and_then(RedriveBody::validate));
+    check_rejection(&parse_body(body).and_then(TransactionBody::validate));
+    check_rejection(&parse_body::<SkipBody<'_>>(body).and_then(|skip| skip.target(3)));
+    check_rejection(&parse_body::<UploadBody>(body).and_then(|upload| upload.validate()));
+    check_rejection(&parse_body::<DownloadBody>(body));
 }
 
 /// Every message must be rejected or appear in exactly one batch, and every batch must be valid.
@@ -329,6 +382,7 @@ fn route_samples() -> Vec<Vec<u8>> {
         "POST\n/v1/groups/g/offsets:reset",
         "POST\n/v1/groups/g/members:join",
         "GET\n/v1/groups\npage_size=1",
+        "GET\n/v1/groups/g/dead-letters\ntopic=a&from_ms=1&page_token=0-1",
         "GET\n/health/ready",
         "GET\n/metrics",
         "PUT\n/v1/nothing/at/all/there",

@@ -4,7 +4,7 @@
 //! inputs. The fuzzer needs no compiler instrumentation. It mutates the seeds (bit flips, lengths
 //! of 0, -1 and 2^31-1, truncation, splicing, repetition), fixes checksums if the target supports
 //! that, and keeps inputs that reach new coverage ([`record_coverage`]). `tests/fuzz` runs the same
-//! targets under libFuzzer for long manual runs.
+//! targets under libFuzzer.
 //!
 //! Invariants of every target:
 //! 1. The target terminates without panicking on any input.
@@ -22,6 +22,7 @@ mod consumer_groups;
 pub mod disk;
 mod failure;
 mod http;
+mod journal;
 mod kafka;
 mod log_disk;
 mod log_scenarios;
@@ -33,6 +34,7 @@ mod recovery;
 #[path = "../../../engine/log/src/tests/rng.rs"]
 pub mod rng;
 pub mod runner;
+mod state_logs;
 
 use std::cell::Cell;
 use std::collections::hash_map::DefaultHasher;
@@ -84,7 +86,7 @@ impl MemoryLimits {
 
 /// All targets, in the order in which they run.
 pub fn targets() -> Vec<Target> {
-    let groups: [&[Target]; 9] = [
+    let groups: [&[Target]; 11] = [
         batches::TARGETS,
         kafka::TARGETS,
         http::TARGETS,
@@ -93,6 +95,8 @@ pub fn targets() -> Vec<Target> {
         objects::TARGETS,
         peer::TARGETS,
         consumer_groups::TARGETS,
+        state_logs::TARGETS,
+        journal::TARGETS,
         recovery::TARGETS,
     ];
     groups.concat()

@@ -96,7 +96,7 @@ fn start_offset_advanced() -> Files {
 fn killed_during_truncation() -> Files {
     let mut log = LogHarness::open(killed_after_checkpoint(), true);
     let to = Offset(log.log.end().get() - 30);
-    log.call(|log, _, queue| log.truncate(to, queue));
+    log.call(|log, _, queue| log.truncate(to, |_| Default::default(), queue));
     log.run_at_most(4);
     log.disk.files
 }

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use corelog_batch::{BatchHeader, Codec};
-use corelog_engine::ids::{BrokerId, ClusterId, LeaderEpoch, Offset};
-use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
+use corelog_engine::ids::{BrokerId, ClusterId, DriveId, LeaderEpoch, Offset};
+use corelog_engine::metadata::identity_file::{DataDirectoryIdentity, DriveList, DriveMember};
 use corelog_engine::metadata::{FeatureRange, Image, MetadataRecord};
 use corelog_engine::producer::{ProducerTable, SnapshotFormat};
 
@@ -38,7 +38,7 @@ pub(super) const TARGETS: &[Target] = &[
     Target {
         name: "identity",
         run: identity,
-        samples: || vec![identity_sample()],
+        samples: || vec![identity_sample(), drive_list_sample()],
         dictionary: &[],
         repair: Some(|bytes| repair_frame(bytes, MAGIC_BYTES)),
         memory_limits: MemoryLimits::DEFAULT,
@@ -88,7 +88,12 @@ fn snapshot(bytes: &[u8]) {
     }
 }
 
+/// Decodes the input as a list of drives and as an identity file.
 fn identity(bytes: &[u8]) {
+    if let Ok(list) = DriveList::decode(bytes) {
+        record_coverage(list.members.len());
+        assert_eq!(DriveList::decode(&list.encode()), Ok(list));
+    }
     let decoded = DataDirectoryIdentity::decode(bytes);
     record_result(&decoded);
     if let Ok(identity) = decoded {
@@ -149,6 +154,22 @@ fn identity_sample() -> Vec<u8> {
         store: None,
     };
     identity.encode()
+}
+
+fn drive_list_sample() -> Vec<u8> {
+    let member = DriveMember {
+        id: DriveId([4; 16]),
+        path: "/data".to_owned(),
+        is_failed: false,
+        is_draining: true,
+        is_released: false,
+    };
+    let list = DriveList {
+        drive: member.id,
+        generation: 1,
+        members: vec![member],
+    };
+    list.encode()
 }
 
 /// Every kind of record, and the history that they form together.

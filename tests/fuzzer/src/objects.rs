@@ -10,7 +10,7 @@ use super::batches::upload_id;
 use super::metadata::{IMAGE_LIMITS, MAGIC_BYTES, repair_frame};
 use super::{MemoryLimits, Target, record_coverage, record_result};
 
-const PARTITION: PartitionId = PartitionId {
+pub(super) const PARTITION: PartitionId = PartitionId {
     topic: TopicId::ZERO,
     partition: PartitionIndex::ZERO,
 };

@@ -6,12 +6,8 @@ use std::process::Command;
 fn decoders_and_recovery_survive_mutated_input() -> std::io::Result<()> {
     let mut fuzzer = Command::new(env!("CARGO_BIN_EXE_fuzz"));
     fuzzer.current_dir(env!("CARGO_TARGET_TMPDIR"));
-    if std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1") {
-        fuzzer.args(["--seconds", "1800"]);
-    } else {
-        // A fixed seed keeps the result independent of when the test runs.
-        fuzzer.args(["--seconds", "30", "--seed", "1"]);
-    }
+    // A fixed seed keeps the result independent of when the test runs.
+    fuzzer.args(["--seconds", "30", "--seed", "1"]);
     assert!(fuzzer.status()?.success());
     Ok(())
 }

@@ -31,9 +31,10 @@ fn reset_is_refused_with_members_and_warns_of_other_consumers() {
             .contains("overwrites the reset")
     );
     fixture.cluster.clock.jump(Duration::from_secs(301));
-    // Neither a description nor a preview counts as a consumer.
+    // A description, a preview and a reset do not count as a consumer.
     fixture.get("/v1/groups/standalone");
     assert_eq!(warning("standalone", true), None);
+    assert_eq!(warning("standalone", false), None);
     assert_eq!(warning("standalone", true), None);
     fixture.post(
         "/v1/groups/standalone/messages:fetch",

@@ -1,10 +1,15 @@
 //! Transactions, isolation levels and tombstones over HTTP.
 
-use corelog_client::core::ProducerSettings;
-use corelog_client::tokio::{Client, TransactionalProducer};
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::Instant;
+
+use corelog_client::core::{Isolation, ProducerSettings};
+use corelog_client::tokio::{Client, Tokio, TransactionalProducer};
 use corelog_client::transport::{ClientSettings, GroupOffsets, TransactionSettings};
+use corelog_harness::wait;
 use corelog_steps::http::transactions::{A, PARTITION, fetch_committed, payloads, start};
-use corelog_steps::native_client::transactions::leave_open;
+use corelog_steps::native_client::transactions::{leave_open, read_all};
 use serde_json::{Value, json};
 
 use super::Fixture;
@@ -141,4 +146,64 @@ fn fetch_waits_for_stable_offsets() {
     });
     let fetched = fetch_committed(&mut fixture, json!({ "max_wait_ms": 60_000 }));
     assert_eq!(payloads(&fetched), json!(["b"]));
+}
+
+#[test]
+fn transaction_of_a_disconnected_client_ends_before_its_timeout() {
+    let mut fixture: Fixture = start();
+    fixture.post(A, Value::Null);
+    let messages = json!([{ "topic": "orders", "payload": "unconfirmed" }]);
+    let body = json!({ "timeout_ms": 3_600_000, "messages": messages }).to_string();
+    let address = fixture.broker.http_address();
+    let request = format!(
+        "POST {A} HTTP/1.1\r\nhost: {address}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.write_all(request.as_bytes()).unwrap();
+    drop(stream);
+    wait::until("the transaction ends", || {
+        fixture.get(A)["state"] == "CompleteCommit"
+    });
+    let fetched = fetch_committed(&mut fixture, json!({}));
+    assert_eq!(payloads(&fetched), json!(["unconfirmed"]));
+}
+
+#[test]
+fn commit_that_is_fenced_after_its_writes_has_an_unknown_outcome() {
+    let mut fixture: Fixture = start();
+    fixture.post(A, Value::Null);
+    let mut successor = fixture.broker.http().unwrap();
+    let body = json!({ "messages": [{ "topic": "orders", "payload": "1" }] });
+    let (mut committed, mut attempt) = (0, 0);
+    // The successor starts at varying times, until it arrives between the write and the commit.
+    let response = wait::for_value("an outcome is unknown", || {
+        let started = Instant::now();
+        fixture.post(A, body.clone());
+        attempt += 1;
+        let delay = started.elapsed() * (attempt % 16) / 16;
+        let response = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                std::thread::sleep(delay);
+                successor.request("POST", A, b"{}").unwrap();
+            });
+            fixture.send("POST", A, &body)
+        });
+        committed += 1 + usize::from(response.status == 200);
+        Some(response).filter(|response| response.json().unwrap()["outcome"] == "unknown")
+    });
+    assert_eq!(
+        (response.status, response.header("retry-after")),
+        (504, None)
+    );
+    assert_eq!(response.json().unwrap()["type"], "outcome_unknown");
+
+    assert_eq!(fixture.post(A, Value::Null)["outcome"], "empty");
+    let address = fixture.broker.kafka_address();
+    let visible = on_tokio(read_all::<Tokio>(
+        &address,
+        "orders",
+        Isolation::ReadCommitted,
+    ));
+    assert_eq!(visible.len(), committed);
 }

@@ -51,7 +51,7 @@ fn alter_incrementally(
                 value: value.map(Into::into),
             }],
         }],
-        validate_only: false,
+        ..IncrementalAlterConfigsRequest::default()
     };
     let mut response = kafka.request(&request, 1).unwrap();
     response.responses.remove(0).error_code

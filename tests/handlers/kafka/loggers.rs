@@ -39,7 +39,7 @@ fn alter(kafka: &mut Connection, broker: &str, logger: &str, level: Option<&str>
                 value: level.map(Into::into),
             }],
         }],
-        validate_only: false,
+        ..IncrementalAlterConfigsRequest::default()
     };
     kafka.request(&request, 1).unwrap().responses[0].error_code
 }

@@ -105,7 +105,7 @@ fn startup_settings_of_a_broker_are_read_only() {
                 value: Some("1".into()),
             }],
         }],
-        validate_only: false,
+        ..IncrementalAlterConfigsRequest::default()
     };
     let replacement = AlterConfigsRequest {
         resources: vec![AlterConfigsResource {

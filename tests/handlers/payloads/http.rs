@@ -1,8 +1,9 @@
 //! Uploads, downloads and their errors.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::time::Duration;
 
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_harness::wait;
@@ -228,5 +229,28 @@ fn cluster_without_a_store_names_the_setting() {
     ] {
         assert_eq!(error(&response), "object_store_not_configured");
         assert!(String::from_utf8_lossy(&response.body).contains("object_store_url"));
+    }
+}
+
+#[test]
+fn reader_that_stalls_is_disconnected() {
+    let fixture = Fixture::start(Setup::standalone());
+    // The payload exceeds the buffers of both sockets.
+    let body = sample(24 << 20, 1);
+    success(&fixture.publish_raw("videos", &body));
+    let message = fixture.message("videos", 0);
+    let (address, path) = split_url(&message["payload_ref"]["url"]);
+    let (mut socket, mut status) = (TcpStream::connect(address).unwrap(), [0; 12]);
+    socket.set_read_timeout(Some(wait::TIMEOUT)).unwrap();
+    write!(socket, "GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").unwrap();
+    socket.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    wait::until("the download is aborted", || {
+        fixture.secured.cluster.clock.jump(Duration::from_secs(60));
+        fixture.counter(TRANSFERS, &["download", "aborted"]) == 1
+    });
+    match socket.read_to_end(&mut Vec::new()) {
+        Ok(bytes) => assert!(bytes < body.len()),
+        Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),
     }
 }

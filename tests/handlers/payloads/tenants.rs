@@ -178,5 +178,12 @@ fn quota_of_tiered_bytes_rejects_only_publishes_to_tiered_topics() {
         Some(fixture.publish_raw("tiered", b"x")).filter(|response| response.status != 200)
     });
     assert_eq!(error(&rejected), "quota_exceeded");
+    let open = json!({ "size": 1, "sha256": sha256(b"x") });
+    let rejected = wait::for_value("the quota rejects a session", || {
+        Some(fixture.post("topics/tiered/uploads", open.clone()))
+            .filter(|response| response.status != 201)
+    });
+    assert!(String::from_utf8_lossy(&rejected.body).contains("tiered_bytes"));
+    fixture.open("videos", &body);
     success(&fixture.publish_raw("videos", &body));
 }

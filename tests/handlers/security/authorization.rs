@@ -219,13 +219,20 @@ fn revoke_during_fetches(secured: &Secured, publishes: bool) {
     );
     thread::scope(|scope| {
         let fetch = scope.spawn(|| {
-            kafka
-                .request(&fetch_request("orders", 0, 300_000), 12)
-                .unwrap()
+            wait::for_value("the fetch ends for another reason than a failover", || {
+                let response = kafka
+                    .request(&fetch_request("orders", 0, 300_000), 12)
+                    .unwrap();
+                Some(response.responses[0].partitions[0].error_code)
+                    .filter(|error| !error.is_retriable())
+            })
         });
         let poll = scope.spawn(|| {
             let body = json!({ "topic": "orders", "max_wait_ms": 300_000, "positions": [{ "partition": 0, "offset": 0 }] });
-            http.request("POST", "/v1/groups/g/messages:fetch", body.to_string().as_bytes()).unwrap()
+            wait::for_value("the poll ends for another reason than a failover", || {
+                let response = http.request("POST", "/v1/groups/g/messages:fetch", body.to_string().as_bytes());
+                Some(response.unwrap()).filter(|response| response.status != 503)
+            })
         });
         // No metric shows a waiting fetch. One that arrives after the revocation gets the same error.
         thread::sleep(Duration::from_millis(500));
@@ -238,18 +245,19 @@ fn revoke_during_fetches(secured: &Secured, publishes: bool) {
             list["acls"] == json!([])
         });
         if publishes {
-            assert_eq!(
-                producer
+            wait::until("the record is stored", || {
+                let error = producer
                     .produce("orders", 0, batch(1, 1))
                     .unwrap()
-                    .error_code,
-                ErrorCode::NONE
-            );
+                    .error_code;
+                if error.is_retriable() {
+                    producer =
+                        secured.kafka(secured.leader("shop", "orders", 0), &secured.user("shop"));
+                }
+                error.is_none()
+            });
         }
-        assert_eq!(
-            fetch.join().unwrap().responses[0].partitions[0].error_code,
-            ErrorCode::TOPIC_AUTHORIZATION_FAILED
-        );
+        assert_eq!(fetch.join().unwrap(), ErrorCode::TOPIC_AUTHORIZATION_FAILED);
         assert_eq!(poll.join().unwrap().status, 403);
     });
 }
@@ -472,4 +480,25 @@ fn monitor_scrapes_what_an_operator_does_and_changes_nothing() {
     assert_eq!(produced.unwrap().error_code, denied);
     let counted = r#"api="Produce",code="TOPIC_AUTHORIZATION_FAILED"} 1"#;
     assert!(secured.metrics(0).contains(counted));
+}
+
+#[test]
+fn list_of_groups_names_only_the_topics_that_the_user_may_describe() {
+    let secured = two_tenants(Setup::standalone());
+    secured.create_topic("shop", "secret", 1);
+    for topic in ["orders", "secret"] {
+        let reset = json!({ "topic": topic, "to": "earliest" });
+        secured.call("shop", "POST", "/v1/groups/g/offsets:reset", &reset);
+    }
+    secured.create_user("shop", "viewer", "user");
+    let await_topics = |expected| {
+        secured.wait_everywhere("viewer", "/v1/groups", |listed| {
+            listed["groups"][0].get("topics") == Some(&expected)
+        });
+    };
+    secured.allow("shop", "viewer", "describe", "topic", "orders");
+    secured.allow("shop", "viewer", "describe", "cluster", "kafka-cluster");
+    await_topics(Null);
+    secured.allow("shop", "viewer", "describe", "group", "g");
+    await_topics(json!(["orders"]));
 }

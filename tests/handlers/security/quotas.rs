@@ -7,14 +7,15 @@ use std::thread;
 use std::time::Instant;
 
 use bytes::Bytes;
+use corelog_batch::transaction::EndMarker;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::access::Access;
 use corelog_harness::{http, kafka, wait};
 use corelog_steps::security::{OPERATOR, batch};
 use corelog_wire::{
-    CreatableTopic, CreateTopicsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic,
-    HeartbeatRequest, JoinGroupRequest, MetadataRequest, PartitionProduceData, ProduceRequest,
-    TopicProduceData,
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, CreatableTopic, CreateTopicsRequest,
+    ErrorCode, FetchPartition, FetchRequest, FetchTopic, HeartbeatRequest, JoinGroupRequest,
+    MetadataRequest, PartitionProduceData, ProduceRequest, TopicProduceData,
 };
 use serde_json::{Value, json};
 
@@ -169,6 +170,8 @@ fn rates_hold_on_one_broker() {
         oversized_batch_passes_without_expiring_a_group_session,
         fetches_are_clamped_and_throttled,
         producer_ids_are_throttled,
+        transactions_pay_for_new_ids_and_messages,
+        markers_of_added_partitions_count_as_ingress,
         uploads_that_start_together_do_not_bypass_quotas,
         large_record_after_small_ones_is_not_throttled,
         topic_changes_are_paced,
@@ -352,6 +355,64 @@ fn producer_ids_are_throttled(secured: &Secured) {
     assert_names_quota(&rejected, 429, "producer_ids_per_s", 2);
 }
 
+fn transactions_pay_for_new_ids_and_messages(secured: &Secured) {
+    let quotas = json!({"producer_ids_per_s": 1, "ingress_bytes_per_s": 10_000});
+    let tenant = Tenant::new(secured, "teller", quotas);
+    let run = |id: usize, body| tenant.post(0, &format!("/v1/transactions/{id}"), body);
+    wait::until("the id is created", || run(0, json!({})).status == 200);
+    let mut id = 0;
+    let rejected = wait::for_value("a new id is rejected", || {
+        id += 1;
+        Some(run(id, json!({}))).filter(|response| response.status != 200)
+    });
+    assert_names_quota(&rejected, 429, "producer_ids_per_s", 1);
+    for _ in 0..5 {
+        let response = run(0, json!({})).json().unwrap().to_string();
+        assert!(!response.contains("producer_ids_per_s"), "{response}");
+    }
+
+    let body = json!({ "messages": [{ "topic": TOPIC, "payload": "x".repeat(50_000) }] });
+    let rejected = wait::for_value("a transaction is rejected", || {
+        Some(run(0, body.clone())).filter(|response| response.status != 200)
+    });
+    assert_names_quota(&rejected, 429, "ingress_bytes_per_s", 10_000);
+}
+
+fn markers_of_added_partitions_count_as_ingress(secured: &Secured) {
+    let marker = EndMarker {
+        is_commit: true,
+        serial: Some(1),
+    };
+    assert_eq!(
+        marker.to_batch(0, 0, 0).unwrap().len(),
+        EndMarker::BATCH_BYTES
+    );
+    let tenant = Tenant::new(secured, "markers", json!({"ingress_bytes_per_s": 1_000}));
+    let producer = wait::for_value("the id is created", || {
+        let response = tenant.post(0, "/v1/transactions/a", json!({ "timeout_ms": 3_600_000 }));
+        response.json().ok().filter(|_| response.status == 200)
+    });
+    let request = AddPartitionsToTxnRequest {
+        transactional_id: "a".into(),
+        producer_id: producer["producer_id"].as_i64().unwrap(),
+        producer_epoch: producer["producer_epoch"].as_i64().unwrap() as i16,
+        topics: vec![AddPartitionsToTxnTopic {
+            name: TOPIC.into(),
+            partitions: vec![0, 1, 2],
+        }],
+    };
+    let mut kafka = tenant.kafka(0);
+    assert_limited(16 * 3 * EndMarker::BATCH_BYTES, 1_000, || {
+        for _ in 0..16 {
+            let response = kafka.request(&request, 3).unwrap();
+            assert_eq!(
+                response.results[0].partitions[0].error_code,
+                ErrorCode::NONE
+            );
+        }
+    });
+}
+
 fn uploads_that_start_together_do_not_bypass_quotas(secured: &Secured) {
     for (name, quota, status) in [
         ("chunked", "ingress_bytes_per_s", 429),
@@ -524,17 +585,29 @@ fn brokers_share_the_byte_rate(secured: &Secured) {
 }
 
 fn stored_bytes_count_one_replica_and_can_be_freed(secured: &Secured) {
-    let tenant = Tenant::new(secured, "stored", json!({"stored_bytes": 100_000}));
-    for broker in 0..3 {
-        assert_eq!(tenant.publish(broker, 40_000).status, 200);
-    }
+    // A publish that a failover interrupts may be charged and stored, so the next attempt needs a new tenant.
+    let attempt = |name| {
+        let tenant = Tenant::new(secured, name, json!({"stored_bytes": 100_000}));
+        for broker in 0..3 {
+            match tenant.publish(broker, 40_000).status {
+                503 => return None,
+                status => assert_eq!(status, 200),
+            }
+        }
+        Some(tenant)
+    };
+    let tenant = ["stored1", "stored2", "stored3"]
+        .into_iter()
+        .find_map(attempt)
+        .unwrap();
     tenant.wait_for_usage("stored_bytes", "used", |used| {
         (120_000..130_000).contains(&used)
     });
     for broker in 0..3 {
         assert_names_quota(&tenant.publish(broker, 1), 409, "stored_bytes", 100_000);
         // Two of the publishes were forwarded, and the leader did not charge them again.
-        let sample = "corelog_tenant_ingress_records_total{tenant=\"stored\"} 1\n";
+        let name = tenant.name;
+        let sample = &format!("corelog_tenant_ingress_records_total{{tenant=\"{name}\"}} 1\n");
         wait::until(sample, || secured.metrics(broker).contains(sample));
     }
     let result = tenant.kafka(0).produce(TOPIC, 0, batch(1, 1)).unwrap();
@@ -621,7 +694,10 @@ fn in_flight_requests_are_limited(secured: &Secured) {
                 .filter(|response| response.status != 200)
         });
         secured.set_quotas("requests", &json!({"in_flight_requests": 5}));
-        assert_eq!(tenant.publish(1, 1).status, 200);
+        let status = wait::for_value("the leader is available", || {
+            Some(tenant.publish(1, 1).status).filter(|status| *status != 503)
+        });
+        assert_eq!(status, 200);
         assert_names_quota(&rejected, 429, "in_flight_requests", 1);
     });
 }

@@ -70,7 +70,18 @@ impl LoopDisk {
         self.run("sh", &["-c", &script])
     }
 
-    /// Releases the space of [`LoopDisk::fill`].
+    /// Allocates `bytes` of the volume's 2 GiB.
+    ///
+    /// # Errors
+    /// Fails if `fallocate` fails.
+    pub fn occupy(&self, bytes: u64) -> io::Result<()> {
+        self.run(
+            "fallocate",
+            &["--length", &bytes.to_string(), "volume/filler"],
+        )
+    }
+
+    /// Releases the space of [`LoopDisk::fill`] or [`LoopDisk::occupy`].
     ///
     /// # Errors
     /// Fails if the volume was not filled.

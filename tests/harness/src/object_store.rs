@@ -137,8 +137,15 @@ impl S3Server {
         ]
     }
 
-    /// The keys of the objects in MinIO's bucket, in order.
+    /// Like [`S3Server::all_objects`], without the markers of the clusters.
     pub fn objects(&self) -> Vec<String> {
+        let mut keys = self.all_objects();
+        keys.retain(|key| !key.ends_with("/cluster"));
+        keys
+    }
+
+    /// The keys of the objects in MinIO's bucket, in order.
+    pub fn all_objects(&self) -> Vec<String> {
         let bucket = self.scratch.path().join("data").join(BUCKET);
         let paths = files(&bucket).into_iter();
         let key = |path: PathBuf| {

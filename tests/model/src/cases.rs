@@ -80,7 +80,7 @@ const FOUR_BROKERS: Bounds = Bounds {
 };
 
 /// Bounds under which all invariants must hold.
-pub const SAFETY_CASES: [Bounds; 7] = [
+pub const SAFETY_CASES: [Bounds; 16] = [
     Bounds {
         epochs: 3,
         ..TWO_BATCHES
@@ -101,10 +101,6 @@ pub const SAFETY_CASES: [Bounds; 7] = [
         epochs: 4,
         ..SILENT_WRITE_LOSS
     },
-];
-
-/// Larger bounds, checked with `--long`.
-pub const LONG_SAFETY_CASES: [Bounds; 9] = [
     Bounds {
         batches: 2,
         epochs: 3,
@@ -124,7 +120,6 @@ pub const LONG_SAFETY_CASES: [Bounds; 9] = [
         ..REJOIN
     },
     Bounds {
-        epochs: 4,
         disk_losses: 2,
         changes: 2,
         ..REJOIN

@@ -38,4 +38,4 @@ pub mod trace;
 pub mod volume;
 
 pub use corelog_delivery_checker::violation;
-pub use runner::{INVARIANT_NO_PANIC, Outcome, Run, Workload, search};
+pub use runner::{INVARIANT_NO_PANIC, Outcome, Run, Workload, find_violation, search};

@@ -43,7 +43,7 @@ pub enum Mutant {
     CorruptRead,
     /// One in 8 writes is misdirected within its directory.
     MisdirectedWrite,
-    /// Preallocation starts zeroing one block too early.
+    /// Preallocation starts zeroing at the start of the file.
     OverlappingPreallocation,
     /// One in 4 directory listings omits a segment.
     IncompleteListing,
@@ -115,9 +115,8 @@ impl DiskMutator {
                 disk.misdirect(parts, rng)
             }
             (Mutant::OverlappingPreallocation, Extend { file, from, .. }) => {
-                let from = (from.get() as usize).saturating_sub(BLOCK_BYTES);
-                disk.open(file.file)?
-                    .write_unsynced(from, &[0; BLOCK_BYTES]);
+                let zeros = vec![0; from.get() as usize];
+                disk.open(file.file)?.write_unsynced(0, &zeros);
                 disk.perform(&request)?;
             }
             (Mutant::ExtraSegmentRemoval, Remove { .. }) if rng.one_in(2) => {

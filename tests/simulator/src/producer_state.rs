@@ -15,7 +15,8 @@ pub(crate) const WINDOW: usize = 5;
 /// The delivery state of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchState {
-    /// Waiting to be sent or retried.
+    Unsent,
+    /// Waiting to be retried.
     Queued,
     InFlight(RequestId),
     Acknowledged,
@@ -37,6 +38,8 @@ pub(crate) struct Producer {
     window: VecDeque<(BatchIndex, BatchState)>,
     /// Whether a batch was acknowledged for the current target and epoch.
     has_acknowledgement: bool,
+    /// Whether several batches may be in flight before that, as in the Java client.
+    pub pipelines_first_batches: bool,
 }
 
 impl Producer {
@@ -56,6 +59,7 @@ impl Producer {
             target: None,
             window: VecDeque::new(),
             has_acknowledgement: false,
+            pipelines_first_batches: false,
         }
     }
 
@@ -119,7 +123,7 @@ impl Producer {
     /// Queues a batch and advances the sequence number.
     pub fn enqueue(&mut self, batch: BatchIndex, records: usize) {
         self.sequence = sequence_after(self.sequence, records);
-        self.window.push_back((batch, BatchState::Queued));
+        self.window.push_back((batch, BatchState::Unsent));
     }
 
     /// Returns the number of batches in the send window.
@@ -173,18 +177,14 @@ impl Producer {
         self.has_acknowledgement = false;
     }
 
-    /// Returns the oldest queued batch. Until the first acknowledgement, only one batch may be in
-    /// flight.
+    /// Returns the oldest waiting batch. Until the first acknowledgement, only the first batch of
+    /// the window is retried.
     pub fn next_batch(&self) -> Option<BatchIndex> {
-        let mut states = self.window.iter().map(|(_, state)| *state);
-        if !self.has_acknowledgement && states.any(|state| matches!(state, BatchState::InFlight(_)))
-        {
-            return None;
-        }
-        let queued = self
-            .window
-            .iter()
-            .find(|(_, state)| *state == BatchState::Queued);
-        queued.map(|(index, _)| *index)
+        let mut states = self.window.iter().map(|(_, state)| state);
+        let position =
+            states.position(|state| matches!(state, BatchState::Unsent | BatchState::Queued))?;
+        let (batch, state) = self.window[position];
+        let is_pipelined = self.pipelines_first_batches && state == BatchState::Unsent;
+        (position == 0 || self.has_acknowledgement || is_pipelined).then_some(batch)
     }
 }

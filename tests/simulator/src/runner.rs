@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, OnceLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use clap::ValueEnum;
 use corelog_engine::mutations::{Rule, holds};
@@ -73,12 +74,16 @@ impl Run {
 
     /// Executes both phases. The trace has lines only if `keep_trace` is set.
     pub fn execute(&self, keep_trace: bool) -> Outcome {
+        self.execute_until(keep_trace, Arc::default())
+    }
+
+    /// Like [`Run::execute`], but ends with a violation as soon as `is_canceled` is set.
+    pub fn execute_until(&self, keep_trace: bool, is_canceled: Arc<AtomicBool>) -> Outcome {
         let mut rng = Rng::new(self.seed);
         let mut plan = match self.workload {
-            Workload::Standalone(mode, mutant) => Plan {
-                mutant,
-                ..Plan::standalone(mode, &mut rng)
-            },
+            Workload::Standalone(mode, mutant) => {
+                Plan::standalone(mode, &mut rng).with_mutant(mutant)
+            }
             Workload::Replicated(brokers) => {
                 // Gives each cluster size its own plans.
                 rng = Rng::new(self.seed ^ ((brokers as u64) << 56));
@@ -99,6 +104,7 @@ impl Run {
         }
         let features = plan.features;
         let mut world = World::new(plan, rng, Trace::new(keep_trace));
+        world.is_canceled = is_canceled;
         let result = catch_unwind(AssertUnwindSafe(|| {
             world.boot()?;
             if let Workload::Scenario(scenario, variant) = self.workload {
@@ -154,6 +160,16 @@ impl fmt::Display for Run {
         let long = if self.is_long { " --long" } else { "" };
         write!(f, "{long} --seed {} --trace", self.seed)
     }
+}
+
+/// Returns a run whose violation contains `expected`, and cancels the runs that are in progress then.
+pub fn find_violation(runs: impl Iterator<Item = Run> + Send, expected: &str) -> Option<Run> {
+    let is_found = Arc::new(AtomicBool::new(false));
+    search(runs, None, |run| {
+        let violation = run.execute_until(false, Arc::clone(&is_found)).violation?;
+        let is_expected = violation.to_string().contains(expected);
+        (is_expected && !is_found.swap(true, Ordering::Relaxed)).then_some(run)
+    })
 }
 
 /// Calls `visit` for each run in parallel until it returns a value. `threads` defaults to the

@@ -12,7 +12,7 @@ use corelog_simulator::cluster::invariants;
 use corelog_simulator::cluster::scenarios::{self, Scenario};
 use corelog_simulator::cluster::{objects, transactions};
 use corelog_simulator::features::{Feature, Selection};
-use corelog_simulator::{Run, Workload, search};
+use corelog_simulator::{Run, Workload, find_violation};
 
 /// The simulator makes many small, short-lived allocations.
 #[global_allocator]
@@ -67,6 +67,18 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::ProbeMatchesToPreceding => (TRUNCATION, Replicated),
         Rule::EndInResponse => (COMPLETENESS, Replicated),
         Rule::ProducersTruncated => ("producer batches are not in offset order", Replicated),
+        Rule::SnapshotBeforeTruncation => (
+            "a batch is stored only once",
+            Scripted("crash-after-truncation"),
+        ),
+        Rule::FirstBatchResent => (
+            "the second batch waits for the first",
+            Scripted("first-batch-goes-elsewhere"),
+        ),
+        Rule::LogStartAdopted => (
+            invariants::DELETED_RECORDS,
+            Scripted("voter-misses-deletion"),
+        ),
         Rule::LeadershipOnce => (ONE_LEADER, Replicated),
         Rule::StaleEntriesRemoved => (HISTORY, Replicated),
         Rule::EntryOnceDurable => (
@@ -285,10 +297,7 @@ fn is_detected(rule: Rule) -> bool {
             .iter()
             .map(move |workload| Run::new(*workload, seed))
     });
-    let found = search(runs, None, |run| {
-        let violation = run.execute(false).violation?;
-        violation.to_string().contains(expected).then_some(run)
-    });
+    let found = find_violation(runs, expected);
     found.inspect(|run| println!("detected by {run}")).is_some()
 }
 

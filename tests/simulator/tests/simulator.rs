@@ -1,17 +1,17 @@
-//! Seed sweeps, scenarios and mutants of the simulator. `CORELOG_LONG=1` selects the long sweeps.
+//! Seed sweeps, scenarios and mutants of the simulator. The long sweeps use the `sim` program.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use clap::ValueEnum;
 use corelog_simulator::cluster::plan::Mode;
 use corelog_simulator::cluster::scenarios::{self, Scenario};
 use corelog_simulator::features::{Feature, PairCoverage, Selection};
 use corelog_simulator::mutants::Mutant;
-use corelog_simulator::{INVARIANT_NO_PANIC, Run, Workload, search};
+use corelog_simulator::{Run, Workload, find_violation, search};
 
 /// The simulator makes many small, short-lived allocations.
 #[global_allocator]
@@ -240,36 +240,32 @@ impl Coverage {
     }
 }
 
-fn is_long() -> bool {
-    std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
-}
-
 fn combined(brokers: usize) -> Workload {
     Workload::Combined(brokers, Selection::default())
 }
 
 /// Returns the situations that the runs reached.
-fn sweep(workloads: &[Workload], seeds: u64, long_seeds: u64) -> BTreeSet<&'static str> {
+fn sweep(workloads: &[Workload], seeds: u64) -> BTreeSet<&'static str> {
     let mut coverage = Coverage::default();
-    coverage.add(workloads, 1..=if is_long() { long_seeds } else { seeds });
+    coverage.add(workloads, 1..=seeds);
     coverage.situations
 }
 
 /// The part of the sweeps that `./test quick` runs.
 #[test]
 fn first_seeds_of_every_workload_pass() {
-    sweep(&[STANDALONE, Workload::Replicated(3)], 5, 5);
-    sweep(&[combined(3)], 6, 6);
+    sweep(&[STANDALONE, Workload::Replicated(3)], 5);
+    sweep(&[combined(3)], 6);
 }
 
 #[test]
 fn one_broker_survives_random_faults() {
-    sweep(&[STANDALONE], 2_000, 200_000);
+    sweep(&[STANDALONE], 2_000);
 }
 
 #[test]
 fn three_brokers_survive_random_faults() {
-    let coverage = sweep(&[Workload::Replicated(3)], 900, 50_000);
+    let coverage = sweep(&[Workload::Replicated(3)], 900);
     let mut missing = vec!["move between cores", "step with several events"];
     missing.retain(|situation| !coverage.contains(situation));
     assert!(missing.is_empty(), "no run reached {missing:?}");
@@ -277,7 +273,7 @@ fn three_brokers_survive_random_faults() {
 
 #[test]
 fn four_brokers_survive_random_faults() {
-    sweep(&[Workload::Replicated(4)], 900, 50_000);
+    sweep(&[Workload::Replicated(4)], 900);
 }
 
 /// After the seeds with random features, further ones force those of the pairs and situations that are missing.
@@ -285,8 +281,7 @@ fn four_brokers_survive_random_faults() {
 fn combined_features_survive_random_faults() {
     const FORCED_SEEDS_MAX: u64 = 300;
     let mut coverage = Coverage::default();
-    let seeds = if is_long() { 20_000 } else { 24 };
-    coverage.add(&[1, 3, 4].map(combined), 1..=seeds);
+    coverage.add(&[1, 3, 4].map(combined), 1..=24);
     for seed in 1..=FORCED_SEEDS_MAX {
         let remedies = coverage.remedies().into_iter();
         let workloads = remedies
@@ -305,26 +300,58 @@ fn combined_features_survive_random_faults() {
 #[test]
 fn all_scenario_variants_pass() {
     let workloads: Vec<Workload> = scenarios::all().flat_map(Scenario::workloads).collect();
-    let coverage = sweep(&workloads, 1, 10);
+    let coverage = sweep(&workloads, 1);
     // Only about one random run in a hundred reaches this.
     assert!(coverage.contains("repair of a compacted log"));
 }
 
+/// The invariant that a mutant must violate.
+fn broken_invariant(mutant: Mutant) -> &'static str {
+    match mutant {
+        Mutant::LostSegmentWrite
+        | Mutant::UnsyncedWrite
+        | Mutant::IgnoredIoError
+        | Mutant::ExtraSegmentRemoval
+        | Mutant::MisdirectedWrite
+        | Mutant::OverlappingPreallocation => "a replica has all batches below its high watermark",
+        Mutant::LostStateWrite | Mutant::UnsyncedDirectory | Mutant::IncompleteListing => {
+            "a log stops only after a disk fault"
+        }
+        Mutant::TornReplace | Mutant::EmptyProducerSnapshot => {
+            "producer state is rebuilt only after a disk fault"
+        }
+        Mutant::SkippedTruncation => "a sealed segment contains only complete batches",
+        Mutant::CorruptRead => "a read returns a storage error only after a disk fault",
+        Mutant::LostCompletion | Mutant::LostTick | Mutant::NonMonotonicClock => {
+            "a healthy majority recovers in bounded time"
+        }
+        Mutant::EarlyAcknowledgment => "an offset is assigned only once",
+        Mutant::FetchGap => "offsets are contiguous",
+        Mutant::ReusedEpoch => "at most one incarnation leads an epoch",
+    }
+}
+
 #[test]
 fn every_mutant_is_detected() {
-    // The subtlest mutants are detected by about one seed in twelve.
     const SEEDS_MAX: u64 = 120;
     let mut survivors = Mutant::value_variants().to_vec();
     survivors.retain(|mutant| {
-        let workload = Workload::Standalone(None, Some(*mutant));
-        let detection = (1..=SEEDS_MAX).find_map(|seed| {
-            let invariant = Run::new(workload, seed).execute(false).violation?.invariant;
-            (invariant != INVARIANT_NO_PANIC).then_some((seed, invariant))
-        });
-        println!("{mutant:?}: {detection:?}");
-        detection.is_none()
+        // Media faults would excuse some of the violations.
+        let workload = Workload::Standalone(Some(Mode::Crash), Some(*mutant));
+        let runs = (1..=SEEDS_MAX).map(|seed| Run::new(workload, seed));
+        let found = find_violation(runs, broken_invariant(*mutant));
+        found.inspect(|run| println!("detected by {run}")).is_none()
     });
     assert_eq!(survivors, [], "not detected in {SEEDS_MAX} seeds");
+}
+
+#[test]
+fn canceled_run_ends_early() {
+    let outcome = Run::new(combined(3), 1).execute_until(false, Arc::new(true.into()));
+    assert_eq!(
+        outcome.violation.unwrap().invariant,
+        "the run is not canceled"
+    );
 }
 
 #[test]

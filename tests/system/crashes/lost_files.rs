@@ -753,6 +753,69 @@ fn loss_on_all_replicas_keeps_the_rest_of_the_log() {
 }
 
 #[test]
+fn discarded_replica_that_has_lost_the_least_can_be_restored() {
+    let store = Scratch::new("lost-files").unwrap();
+    let mut fixture = start_zones(&store);
+    for _ in 0..END_OFFSET {
+        produce(&fixture, "events", 0, VALUE_BYTES);
+    }
+    fixture.cluster.wait_converged("events").unwrap();
+    let directories = [0, 1, 2].map(|broker| Directory::of(&fixture, broker));
+    let logs = directories
+        .each_ref()
+        .map(|directory| directory.resolve("{events}/0"));
+    for (broker, log) in fixture.cluster.brokers.iter_mut().zip(&logs) {
+        assert!(broker.stop().unwrap().success());
+        fs::remove_file(log.join("00000000000000000003.log")).unwrap();
+    }
+    fs::remove_file(logs[VICTIM].join("00000000000000000006.log")).unwrap();
+    for broker in &mut fixture.cluster.brokers[..2] {
+        broker.spawn().unwrap();
+    }
+    wait::until("two replicas are discarded", || {
+        !logs[0].exists() && !logs[1].exists()
+    });
+    wait::until("the cleanup keeps the files", || {
+        fixture.cluster.brokers[0]
+            .log_tail()
+            .contains("keeping outdated logs")
+    });
+    fixture.cluster.start_stopped().unwrap();
+
+    let removed = directories[0].root.join("removed");
+    restart_cleanly(&mut fixture, VICTIM, || {
+        fs::remove_dir_all(&logs[VICTIM]).unwrap();
+        copy(&entries(&removed)[0], &logs[VICTIM]);
+        let report = accept_loss_with(&directories[VICTIM].root, &["--partition", "events-0"]);
+        assert_eq!(report["partitions"][0]["lost_offsets"], json!([[3, 6]]));
+    });
+    assert_eq!(
+        stored_offsets(&fixture, 0, 0, END_OFFSET),
+        [0, 1, 2, 6, 7, 8, 9, 10]
+    );
+    wait::until("the discarded replica is deleted", || !removed.exists());
+}
+
+#[test]
+fn dry_run_predicts_the_loss_of_a_log_with_an_interrupted_compaction() {
+    let mut fixture = standalone(Broker::start(options(None)).unwrap());
+    create_topics(&fixture);
+    for _ in 0..END_OFFSET {
+        produce(&fixture, "events", 0, VALUE_BYTES);
+    }
+    let directory = Directory::of(&fixture, 0);
+    assert!(fixture.cluster.brokers[0].stop().unwrap().success());
+    let log = directory.resolve("{events}/0");
+    for name in ["00000000000000000000.log", "00000000000000000000.seal"] {
+        fs::rename(log.join(name), log.join(format!("{name}.staged"))).unwrap();
+    }
+    fs::remove_file(log.join("00000000000000000006.log")).unwrap();
+
+    let report = preview_and_accept_loss(&directory.root);
+    assert_eq!(report["partitions"][0]["lost_offsets"], json!([[6, 9]]));
+}
+
+#[test]
 fn brokers_that_start_together_without_their_journals_keep_one_replica() {
     let store = Scratch::new("lost-files").unwrap();
     let mut fixture = start_zones(&store);

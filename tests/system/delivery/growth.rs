@@ -38,6 +38,7 @@ fn only_unfinished_keys_wait(mut fixture: Fixture, fail: fn(&mut Fixture)) {
     assert!(described.contains("t/3 holds 2 keys"), "{described}");
     let listed = run(&fixture, "corelog group paused g --topic t");
     assert!(listed.contains("held for partition 0 offset 1"), "{listed}");
+    assert_eq!(listed.matches("(delayed until ").count(), 2, "{listed}");
 
     fail(&mut fixture);
     assert_eq!(await_held_keys(&fixture, 4), held);

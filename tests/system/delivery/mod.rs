@@ -9,6 +9,7 @@ mod removal;
 mod dead_letters;
 mod subscriptions;
 mod sqlite_examples;
+mod tools;
 mod trace;
 mod zone_failures;
 

@@ -1,6 +1,7 @@
 //! Messages that retention, DeleteRecords or compaction removes before a share group has finished them.
 
 use corelog_harness::wait;
+use corelog_harness::zones::leader;
 use corelog_steps::delivery::payloads;
 use serde_json::{Value, json};
 
@@ -63,6 +64,29 @@ fn message_that_is_deleted_during_its_lease_survives_a_restart() {
     // An extension is committed after the copies.
     fixture.settle("g", "extend", &leased, json!({ "lease_ms": 600_000 }));
     fixture.restart();
+    expect_dead_letter_and_retry(&fixture, &leased);
+}
+
+/// Needs `CORELOG_LONG=1`: on an overloaded machine, an unplanned failover can precede the copies.
+#[test]
+fn message_that_is_deleted_during_its_lease_survives_a_failover() {
+    if !crate::is_long() {
+        return;
+    }
+    let mut fixture = Fixture::zones();
+    let settings = json!({ "corelog.on_failure": "pause-key", "corelog.retry.backoff.ms": "10" });
+    fixture.create_topic("t", 1, settings);
+    fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
+    fixture.cluster.wait_fully_replicated().unwrap();
+    let leased = fixture.lease("g", "t", 2);
+    delete_before(&fixture, 2);
+    wait_for_copies(&fixture, 2);
+    fixture.settle("g", "extend", &leased, json!({ "lease_ms": 600_000 }));
+
+    let addresses = fixture.cluster.addresses();
+    let address = wait::for_value("the leader", || leader(&addresses, "t", 0));
+    let index = addresses.iter().position(|other| *other == address);
+    fixture.cluster.brokers[index.unwrap()].kill9().unwrap();
     expect_dead_letter_and_retry(&fixture, &leased);
 }
 

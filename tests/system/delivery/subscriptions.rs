@@ -28,6 +28,7 @@ fn settings_precede_the_group_and_are_deleted_with_it() {
         let request = IncrementalAlterConfigsRequest {
             resources: resources.clone(),
             validate_only,
+            ..IncrementalAlterConfigsRequest::default()
         };
         let response = fixture
             .broker()

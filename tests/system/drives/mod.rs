@@ -4,6 +4,7 @@ mod faults;
 mod kafka;
 mod starts;
 mod moves;
+mod space;
 
 use std::fs;
 use std::path::{Path, PathBuf};

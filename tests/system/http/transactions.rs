@@ -1,8 +1,10 @@
 //! Transactions, isolation levels and tombstones over HTTP and on the command line.
 
+use std::fs;
 use std::io::Write;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
+use corelog_harness::broker::binary;
 use corelog_harness::wait;
 use corelog_steps::http::transactions::{A, PARTITION, fetch_committed, payloads, start};
 use corelog_steps::native_client::transactions::leave_open;
@@ -10,7 +12,7 @@ use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
 use super::Fixture;
-use crate::security::Setup;
+use crate::security::{Secured, Setup};
 
 /// Returns the `type` of the error of a transaction that must have no effect.
 fn expect_abort(fixture: &mut Fixture, body: Value) -> Value {
@@ -140,38 +142,77 @@ fn command_line_publishes_reads_and_aborts_transactions() {
     );
 }
 
-/// A transaction appears to hang to a user who may not describe its id.
+/// Restarts a standalone broker without the logs that mention these transactional ids.
+fn lose_coordinators(secured: &mut Secured, ids: [&str; 2]) {
+    let broker = &mut secured.cluster.brokers[0];
+    broker.stop().unwrap();
+    for segment in broker.segments().unwrap() {
+        let bytes = fs::read(&segment).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        if ids.iter().any(|id| text.contains(id)) {
+            fs::remove_dir_all(segment.parent().unwrap()).unwrap();
+        }
+    }
+    let mut command = Command::new(binary().unwrap());
+    command.args(["log", "accept-loss", "--data-dir"]);
+    let output = command.arg(broker.data_directory()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    secured.cluster.start_stopped().unwrap();
+}
+
+/// The user may not describe any transactional id.
 #[test]
-fn hanging_transaction_is_aborted_in_its_partition() {
-    let secured = Setup::standalone().start();
+fn only_a_hanging_transaction_is_aborted_in_its_partition() {
+    const IDS: [&str; 2] = ["first-teller", "second-teller"];
+    const LIST: &str = "transaction list --hanging --json";
+    const ABORT_SECOND: &str = "transaction abort -t orders -p 0 --first-offset 1";
+    let mut secured = Setup::standalone().start();
     secured.create_topic(OPERATOR, "orders", 1);
     let access = secured.create_user("default", "repairer", "user");
     secured.allow("default", "repairer", "read", "topic", "orders");
     secured.allow("default", "repairer", "alter", "cluster", "kafka-cluster");
-    let open =
-        || secured.get("repairer", &format!("{PARTITION}/transactions"))["transactions"].take();
-    for (id, offset) in [("a", 0), ("b", 2)] {
-        let mut command = secured.cli(OPERATOR, &format!("publish orders --transactional-id {id}"));
+    let open = |secured: &Secured| {
+        secured.get("repairer", &format!("{PARTITION}/transactions"))["transactions"].take()
+    };
+    let abort_first = |secured: &Secured| {
+        let path = format!("{PARTITION}/transactions/0");
+        secured.request(0, &access, "DELETE", &path, &Value::Null)
+    };
+    let cli = |secured: &Secured, arguments| secured.cli("repairer", arguments).output().unwrap();
+    for (offset, id) in IDS.iter().enumerate() {
+        let publish = format!("publish orders --transactional-id {id} --transaction-timeout 1h");
+        let mut command = secured.cli(OPERATOR, &publish);
         let mut publisher = command.stdin(Stdio::piped()).spawn().unwrap();
         writeln!(publisher.stdin.as_ref().unwrap(), "x").unwrap();
         wait::until("the record is stored", || {
-            open()[0]["first_offset"] == offset
+            open(&secured)[offset]["first_offset"] == offset
         });
         publisher.kill().unwrap();
         publisher.wait().unwrap();
-        if id == "a" {
-            let path = format!("{PARTITION}/transactions/0");
-            assert_eq!(
-                secured
-                    .request(0, &access, "DELETE", &path, &Value::Null)
-                    .status,
-                204
-            );
-        } else {
-            let abort = "transaction abort -t orders -p 0 --first-offset 2";
-            let output = secured.cli("repairer", abort).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-        }
-        assert_eq!(open(), json!([]));
     }
+
+    let first = open(&secured)[0].take();
+    assert!(
+        first["hanging"] == false && first["transactional_id"].is_null(),
+        "{first}"
+    );
+    let problem = abort_first(&secured).json().unwrap();
+    assert_eq!(problem["type"], "transaction_not_hanging");
+    assert!(!problem.to_string().contains(IDS[0]), "{problem}");
+    let listed = cli(&secured, LIST);
+    assert!(
+        listed.status.success() && listed.stdout.is_empty(),
+        "{listed:?}"
+    );
+    let error = String::from_utf8(cli(&secured, ABORT_SECOND).stderr).unwrap();
+    assert!(error.contains("is not hanging"), "{error}");
+
+    lose_coordinators(&mut secured, IDS);
+    assert_eq!(open(&secured)[0]["hanging"], true);
+    let listed = String::from_utf8(cli(&secured, LIST).stdout).unwrap();
+    assert_eq!(listed.lines().count(), 2, "{listed}");
+    assert_eq!(abort_first(&secured).status, 204);
+    let output = cli(&secured, ABORT_SECOND);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(open(&secured), json!([]));
 }

@@ -56,7 +56,7 @@ impl Kafka {
     /// Like [`Kafka::start`], with space-separated arguments for the launcher.
     pub fn start_with(arguments: &str) -> Option<Self> {
         let Some(launcher) = std::env::var_os(LAUNCHER_VARIABLE) else {
-            eprintln!("skipped Apache Kafka: {LAUNCHER_VARIABLE} is not set");
+            eprintln!("skipped: Apache Kafka (requires {LAUNCHER_VARIABLE})");
             return None;
         };
         let scratch = Scratch::new("corelog-kafka").unwrap();

@@ -1,11 +1,15 @@
 //! The transactional producer, isolation levels and the administration of transactions.
 
+use std::pin::pin;
+use std::task::{Context, Waker};
+
 use corelog_client::core::{GroupSettings, Isolation, ProducerSettings, StartAt};
 use corelog_client::tokio::Tokio;
-use corelog_client::transport::{Producer, TransactionError, TransactionSettings};
+use corelog_client::transport::{NewTopic, Producer, TransactionError, TransactionSettings};
 use corelog_client::wire::FindCoordinatorRequest;
+use corelog_harness::broker::{Broker, Options};
 use corelog_harness::zones::TestCluster;
-use corelog_steps::native_client::transactions::{connect, consumer, init, read_all, send};
+use corelog_steps::native_client::transactions::{begin, connect, consumer, init, read_all, send};
 use corelog_steps::native_client::{TOPIC, WAIT_MS, number, publish};
 
 use crate::runtimes::on_tokio;
@@ -61,5 +65,39 @@ fn every_result_is_committed_once_although_the_coordinator_is_killed() {
         admin.abort_transaction("a").await.unwrap();
         let results = read_all::<Tokio>(address, "results", Isolation::ReadCommitted).await;
         assert_eq!(results, Vec::from_iter(0..COUNT));
+    });
+}
+
+#[test]
+fn interrupted_commit_is_recovered_unless_the_producer_is_fenced() {
+    let mut broker = Broker::start(Options::default()).unwrap();
+    let address = &broker.kafka_address();
+    on_tokio(async {
+        let mut admin = connect::<Tokio>(address).await;
+        admin.create_topic(&NewTopic::new(TOPIC, 1)).await.unwrap();
+        let mut producer = init::<Tokio>(address, TransactionSettings::new("a")).await;
+        let canceled = begin(&mut producer, 0..1).await;
+        let _ = pin!(canceled.commit()).poll(&mut Context::from_waker(Waker::noop()));
+        assert!(producer.recover().await.unwrap());
+
+        // The first attempt loses its connection, so it might have committed before the second one is fenced.
+        let fenced = begin(&mut producer, 1..2).await;
+        broker.kill9().unwrap();
+        broker.restart().unwrap();
+        init::<Tokio>(address, TransactionSettings::new("a")).await;
+        let result = fenced.commit().await;
+        assert!(
+            matches!(result, Err(TransactionError::Unknown(_))),
+            "{result:?}"
+        );
+        let result = producer.recover().await;
+        assert!(
+            matches!(result, Err(TransactionError::Fatal(_))),
+            "{result:?}"
+        );
+        assert_eq!(
+            read_all::<Tokio>(address, TOPIC, Isolation::ReadCommitted).await,
+            [0]
+        );
     });
 }

@@ -542,3 +542,34 @@ fn download_resumes_after_the_store_restarts() {
         assert!(copy == body);
     });
 }
+
+#[test]
+fn upload_that_outlasts_its_session_is_repeated() {
+    let fixture = Fixture::start(Setup::standalone().cores(1));
+    let set_lifetime = |ms: &str| {
+        let change = json!({ "settings": { "object_url_ttl_ms": ms } });
+        fixture
+            .secured
+            .change("PATCH", "/v1/cluster/config", &change);
+    };
+    set_lifetime("2000");
+    let (body, mut is_first) = (sample(LARGE_BYTES, 1), true);
+    let stall = |sent, size| {
+        if sent == size && std::mem::take(&mut is_first) {
+            set_lifetime("900000");
+            let expired_at = Instant::now() + std::time::Duration::from_millis(2_100);
+            wait::until("the session expires", || Instant::now() > expired_at);
+        }
+    };
+    on_tokio(async {
+        let (producer, record) = (
+            producer::<Tokio>(&fixture).await,
+            ProducerRecord::to("videos"),
+        );
+        let delivery = producer
+            .enqueue_from(&record, Cursor::new(&body), stall)
+            .await;
+        delivery.unwrap().await.unwrap();
+    });
+    assert!(first_value(&fixture, "videos") == body);
+}

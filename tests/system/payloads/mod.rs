@@ -1,5 +1,6 @@
 //! Large payloads, as specified in `docs/large-payloads.md`.
 
+mod addresses;
 mod cli;
 mod client;
 mod http;

@@ -131,6 +131,7 @@ impl Resources {
             ("change_tenant" | "change_quotas" | "delete_tenant", _) => {
                 self.set("tenant", &json!(SPARE_TENANT));
             }
+            ("abort_restore", _) => self.set("topic_id", &json!("3".repeat(32))),
             ("check_store", _) => self.set("topic", &json!(format!("{TENANT}/{}", self.topic))),
             ("create_tenant", "") => self.fixture.secured.create_tenant(SPARE_TENANT),
             _ => {}

@@ -180,7 +180,11 @@ fn control_lease_ends_sessions() {
 #[test]
 fn receiving_broker_authorizes_forwarded_requests() {
     let mut secured = Setup::zones().start();
-    secured.create_topic(OPERATOR, "orders", 1);
+    // With one replica, no failover can make the open broker the leader.
+    secured
+        .cluster
+        .create_topic_with_replicas("orders", 1, 1)
+        .unwrap();
     let open = (secured.leader(OPERATOR, "orders", 0) + 1) % 3;
     let broker = &mut secured.cluster.brokers[open];
     broker.stop().unwrap();
@@ -199,8 +203,14 @@ fn receiving_broker_authorizes_forwarded_requests() {
             .json()
             .unwrap()
     };
-    assert_eq!(publish(secured.anonymous())["type"], "credentials_stale");
-    assert_eq!(publish(secured.user(OPERATOR))["messages"][0]["offset"], 0);
+    wait::for_state(
+        || publish(secured.anonymous()),
+        |response| response["type"] == "credentials_stale",
+    );
+    let offset = wait::for_value("the leader is available", || {
+        publish(secured.user(OPERATOR))["messages"][0]["offset"].as_u64()
+    });
+    assert_eq!(offset, 0);
     assert_audited(
         &secured,
         &[json!({ "event": "denial", "user": "anonymous", "operation": "write" })],

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::net::TcpStream;
 use std::process::Stdio;
 use std::thread;
+use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
@@ -159,7 +160,6 @@ fn parked_fetches_unread_responses_and_partial_frames_stall_only_their_tenant() 
 #[test]
 fn partition_without_a_quorum_stalls_only_its_tenant() {
     let secured = start(Setup::zones().flag("--memory-bytes-per-core", "16MiB"), 1);
-    let leader = secured.leader("noisy", "orders", 0);
     let partition_data = vec![PartitionProduceData {
         index: 0,
         records: batch(9, 100_000).into(),
@@ -179,15 +179,42 @@ fn partition_without_a_quorum_stalls_only_its_tenant() {
         .unwrap()
         .into_bytes()
         .repeat(6);
-    let [mut noisy, mut quiet] = TENANTS.map(|user| connect(&secured, leader, user));
-    round_trip(&mut noisy, 0);
-    for follower in secured.running().filter(|index| *index != leader) {
-        secured.broker(follower).signal(libc::SIGSTOP).unwrap();
-    }
-    let mut socket = noisy.into_socket().unwrap();
-    let _sender = thread::spawn(move || (socket.write_all(&frames), socket));
-    let waits = || secured.broker(leader).counter(MEMORY_WAITS).unwrap();
-    wait::until("a full memory pool", || waits() > 0);
+    let waits_of = |broker| secured.broker(broker).counter(MEMORY_WAITS).unwrap();
+    // A broker that has lost its leadership or its lease in a stall rejects the publishes instead of holding them.
+    let (leader, mut quiet, _socket) = wait::for_value("the leader holds the publishes", || {
+        let leader = secured.leader("noisy", "orders", 0);
+        let signal_followers = |signal| {
+            for follower in secured.running().filter(|index| *index != leader) {
+                secured.broker(follower).signal(signal).unwrap();
+            }
+        };
+        let [mut noisy, quiet] = TENANTS.map(|user| connect(&secured, leader, user));
+        if noisy
+            .produce("orders", 0, batch(9, 100_000))
+            .unwrap()
+            .error_code
+            != ErrorCode::NONE
+        {
+            return None;
+        }
+        let (socket, before) = (noisy.into_socket().unwrap(), waits_of(leader));
+        socket
+            .set_read_timeout(Some(Duration::from_millis(1)))
+            .unwrap();
+        let is_rejected = || socket.peek(&mut [0]).is_ok();
+        let (mut sender, frames) = (socket.try_clone().unwrap(), frames.clone());
+        signal_followers(libc::SIGSTOP);
+        thread::spawn(move || sender.write_all(&frames));
+        wait::until("a full memory pool", || {
+            waits_of(leader) > before || is_rejected()
+        });
+        if is_rejected() {
+            signal_followers(libc::SIGCONT);
+            return None;
+        }
+        Some((leader, quiet, socket))
+    });
+    let waits = || waits_of(leader);
     let before = waits();
     // No partition has a quorum, but the broker must still read the request and respond.
     let response = quiet.produce("unknown", 0, batch(9, 100_000)).unwrap();

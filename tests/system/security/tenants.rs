@@ -3,6 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
+use corelog_harness::wait;
 use corelog_steps::security::{OPERATOR, password};
 use corelog_wire::{ErrorCode, MetadataRequest, MetadataRequestTopic};
 use serde_json::Value::{self, Null};
@@ -10,17 +11,15 @@ use serde_json::json;
 
 use super::{Secured, Setup};
 
-/// Sends `METHOD /path` below `/v1` and returns the status and the body.
+/// Sends `METHOD /path` below `/v1` and returns the status and the body. Retries during a failover.
 fn send(secured: &Secured, broker: usize, user: &str, request: &str, body: &Value) -> (u16, Value) {
     let (method, path) = request.split_once(' ').unwrap();
     let broker = broker % secured.cluster.brokers.len();
-    let response = secured.request(
-        broker,
-        &secured.user(user),
-        method,
-        &format!("/v1{path}"),
-        body,
-    );
+    let (access, path) = (secured.user(user), format!("/v1{path}"));
+    let response = wait::for_value(request, || {
+        Some(secured.request(broker, &access, method, &path, body))
+            .filter(|response| response.status != 503)
+    });
     (response.status, response.json().unwrap_or_default())
 }
 

@@ -173,6 +173,39 @@ fn missing_store_directory_is_unavailable_and_not_empty() {
 }
 
 #[test]
+#[ignore = "requires MinIO"]
+fn wrong_s3_url_is_reported_at_startup_and_receives_no_segments() {
+    let s3 = S3Server::minio().unwrap();
+    let (flag, url) = ("--object-store-url", "s3://bucket/corelog");
+    let mut arguments = s3.arguments();
+    arguments.splice(..1, [flag, url].map(String::from));
+    let mut fixture = start(arguments, None);
+    wait::for_state(
+        || s3.all_objects(),
+        |keys| keys.iter().any(|key| key.ends_with("/cluster")),
+    );
+    let mut partition = Partition::create(&fixture, "a");
+    partition.append(&fixture, 100);
+    partition.wait_until_tiered(&fixture);
+
+    fixture.cluster.brokers[0].set_argument(flag, "s3://bucket/typo");
+    fixture.restart();
+    wait::until("the broker reports the URL", || {
+        read_log(fixture.broker()).contains("has no objects; correct object_store_url")
+    });
+    partition.append(&fixture, 100);
+    wait_for_counter(fixture.broker(), "corelog_remote_task_failures_total");
+    let mut misplaced = s3.all_objects();
+    misplaced.retain(|key| key.starts_with("typo/") && !key.contains("/probe/"));
+    assert_eq!(misplaced, Vec::<String>::new());
+
+    fixture.cluster.brokers[0].set_argument(flag, url);
+    fixture.restart();
+    partition.wait_until_tiered(&fixture);
+    partition.read(&fixture, 0..200);
+}
+
+#[test]
 #[ignore = "requires SeaweedFS"]
 fn seaweedfs_fails_the_probe_but_stores_segments() {
     let s3 = S3Server::seaweedfs().unwrap();

@@ -58,6 +58,15 @@ fn descriptions_and_metrics_report_each_tier() {
         .iter()
         .map(|path| path.metadata().unwrap().len())
         .sum();
+    // The local log start advances first. The removal of a segment then waits for a checkpoint and for earlier removals.
+    wait::for_state(
+        || describe(&fixture),
+        |state| {
+            state["log_bytes"]
+                .as_u64()
+                .is_some_and(|bytes| bytes <= SEGMENT_BYTES)
+        },
+    );
     let state = describe(&fixture);
     let local_bytes = state["log_bytes"].as_u64().unwrap();
     assert!(local_bytes <= SEGMENT_BYTES, "{state}");

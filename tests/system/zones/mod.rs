@@ -5,6 +5,7 @@
 
 mod addresses;
 mod balancing;
+mod deferred;
 mod pools;
 mod rebalance;
 mod recovery;

@@ -1,6 +1,7 @@
 //! `cluster rebalance` and `cluster raise-replication` on real processes.
 
 use corelog_harness::broker::{Broker, Options};
+use corelog_harness::network::Isolation;
 use corelog_harness::wait;
 use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{BrokerSpec, TestCluster, get_json, partition_states};
@@ -35,8 +36,8 @@ fn replicas(broker: &Broker, topic: &str) -> Option<(usize, usize)> {
     ))
 }
 
-#[test]
-fn empty_broker_fills_under_load_after_a_cancelled_attempt() {
+/// Starts a cluster whose broker 4 has no replica of the topic, and in which copies hardly advance.
+fn start_unbalanced() -> TestCluster {
     let cluster =
         TestCluster::start_brokers(["a", "b", "c", "c"].map(BrokerSpec::in_zone).into()).unwrap();
     let broker = &cluster.brokers[0];
@@ -55,6 +56,22 @@ fn empty_broker_fills_under_load_after_a_cancelled_attempt() {
     });
     cluster.create_topic(TOPIC, 4).unwrap();
     run(broker, "uncordon 4");
+    cluster
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn console_starts_shows_and_cancels_a_rebalance() {
+    let _isolation = Isolation::enter().unwrap();
+    let cluster = start_unbalanced();
+    let url = format!("http://{}", cluster.brokers[0].http_address());
+    crate::console::run_scenario("rebalance", &json!({ "url": url, "topic": TOPIC }));
+}
+
+#[test]
+fn empty_broker_fills_under_load_after_a_cancelled_attempt() {
+    let cluster = start_unbalanced();
+    let broker = &cluster.brokers[0];
     assert!(run(broker, "rebalance --dry-run").contains("would move"));
     assert!(run(broker, "rebalance --cancel").contains("kept 0 finished moves"));
     assert!(run(broker, "rebalance --status").contains("was cancelled"));

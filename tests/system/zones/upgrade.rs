@@ -1,4 +1,4 @@
-//! A rolling upgrade under load.
+//! A rolling upgrade under load, and its rollback.
 //!
 //! `CORELOG_PREVIOUS_BIN` is the build to upgrade from, and defaults to the current one. `./test --long` builds it from
 //! the Git history.
@@ -197,13 +197,15 @@ fn rolling_upgrade_is_transparent_to_clients() {
         }
     }
     if previous != binary().unwrap() {
-        // A rollback is still possible.
+        // Roll back the whole cluster, so that the previous build also leads and controls, and upgrade it again.
         for program in [previous.clone(), binary().unwrap()] {
-            assert!(zones.brokers[0].stop().unwrap().success());
-            zones.brokers[0].upgrade_to(program);
-            zones.brokers[0].restart().unwrap();
-            zones.wait_converged(TOPIC).unwrap();
-            wait_for_progress();
+            for index in 0..zones.brokers.len() {
+                assert!(zones.brokers[index].stop().unwrap().success());
+                zones.brokers[index].upgrade_to(program.clone());
+                zones.brokers[index].restart().unwrap();
+                zones.wait_converged(TOPIC).unwrap();
+                wait_for_progress();
+            }
         }
     }
     assert_eq!(level(&zones), initial_level, "the upgrade is not finalized");

@@ -32,7 +32,7 @@ impl ClusterDirectory {
     /// whether one is initialized, and fails if a broker could not open it.
     ///
     /// # Errors
-    /// If `has_data` fails. A start would then replace the log files and the saved ports of a
+    /// If `has_data` fails. A start would then replace the saved ports of a
     /// cluster that may be running.
     pub fn inspect(
         path: &Path,

@@ -5,7 +5,7 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -254,6 +254,15 @@ impl LocalCluster {
         running
     }
 
+    /// The brokers that listen although their child process has exited. [`Self::shutdown`] does not stop them.
+    pub fn restarted_manually(&self) -> Vec<BrokerInfo> {
+        let exited = self.brokers.iter().filter(|broker| broker.is_exit_reported);
+        exited
+            .filter(|broker| TcpStream::connect(&broker.info.http).is_ok())
+            .map(|broker| broker.info.clone())
+            .collect()
+    }
+
     /// Whether all child processes have exited.
     pub fn all_exited(&mut self) -> bool {
         self.brokers
@@ -417,9 +426,6 @@ impl LocalBroker {
         argv.push(program.into());
         argv.extend(config.command_line());
         let log_file = directory.log_file(index);
-        // Each cluster run starts a new log file, and broker restarts append to it. The old file
-        // may not exist.
-        let _ = fs::remove_file(&log_file);
         Ok(Self {
             process: BrokerProcess::new(log_file.clone()),
             info: BrokerInfo {

@@ -24,6 +24,8 @@ const LOG_TAIL_BYTES: u64 = 16 << 10;
 #[derive(Debug)]
 pub struct BrokerProcess {
     log: PathBuf,
+    /// Where the output of the latest process begins in the log file.
+    log_start: u64,
     /// Present from a start until [`BrokerProcess::kill`] or [`BrokerProcess::wait_for_exit`].
     child: Option<Child>,
     is_listening: Arc<AtomicBool>,
@@ -34,6 +36,7 @@ impl BrokerProcess {
     pub fn new(log: PathBuf) -> Self {
         Self {
             log,
+            log_start: 0,
             child: None,
             is_listening: Arc::default(),
         }
@@ -71,7 +74,9 @@ impl BrokerProcess {
         if self.child.is_some() {
             return Err(io::Error::other("the broker is already running"));
         }
-        let child = command.stderr(self.open_log()?).spawn()?;
+        let log = self.open_log()?;
+        self.log_start = log.metadata()?.len();
+        let child = command.stderr(log).spawn()?;
         self.is_listening = Arc::default();
         Ok(self.child.insert(child))
     }
@@ -180,10 +185,12 @@ impl BrokerProcess {
             .unwrap_or_else(|error| format!("failed to read the broker log: {error}"))
     }
 
-    /// Returns the last error in the log file, or the last line if there is no error.
+    /// Returns the last error of the latest process, or its last line if there is no error.
     pub(crate) fn last_error(&self) -> String {
-        let lines =
-            File::open(&self.log).map(|file| BufReader::new(file).lines().map_while(Result::ok));
+        let lines = File::open(&self.log).and_then(|mut file| {
+            file.seek(SeekFrom::Start(self.log_start))?;
+            Ok(BufReader::new(file).lines().map_while(Result::ok))
+        });
         let lines: Vec<String> = lines.map(Iterator::collect).unwrap_or_default();
         // In a usage error, the first line holds the cause and the last line only refers to `--help`.
         let is_error = |line: &&String| {
@@ -263,6 +270,7 @@ mod tests {
         let error = process.wait_for_exit(Instant::now()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert_eq!(process.id(), None);
+        assert!(!process.last_error().contains("no disk"));
         std::fs::remove_file(log).unwrap();
     }
 }

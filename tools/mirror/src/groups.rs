@@ -1,16 +1,16 @@
 //! Copies the offsets and the settings of groups.
 //!
-//! Each write of offsets names the role that its topic had in the target, and the broker rejects it once the role has changed.
+//! Each write names the role that a topic of the group had in the target, and the broker rejects it once the role has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use corelog_client::transport::ClientError;
 use corelog_client::wire::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
-    DescribeShareGroupOffsetsRequest, DescribeShareOffsetsGroup, ErrorCode, ListGroupsRequest,
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    DescribeShareGroupOffsetsRequest, DescribeShareOffsetsGroup, ErrorCode,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
+    ListGroupsRequest, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequest, OffsetFetchRequestTopic, Uuid, WireString,
 };
 
@@ -21,6 +21,9 @@ use crate::error::MirrorError;
 /// Kafka's config resource type for groups, and its config source for defaults.
 const RESOURCE_GROUP: i8 = 32;
 const SOURCE_DEFAULT: i8 = 5;
+/// The operations of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
 /// Unchanged consumer offsets are committed again after this long, because the target expires idle groups.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Maximum number of groups whose requests for all partitions are in memory at once.
@@ -126,15 +129,32 @@ pub async fn complete(mirror: &Mirror, names: &[String]) -> Result<(), MirrorErr
     }
     let (groups, outcome) = read(mirror, &partitions).await?;
     outcome?;
-    for (name, group) in &groups {
+    require_deliverable(&groups, |topic| sources.contains_key(topic))?;
+    copy(mirror, groups, &sources, &targets, &mut Copied::default()).await
+}
+
+/// Fails if a group is already known to lose a message of the named topics in a switchover. [`complete`] checks again, and
+/// also covers the groups that cannot be read now.
+pub async fn check_deliverable(mirror: &Mirror, names: &[String]) -> Result<(), MirrorError> {
+    let Ok((groups, _)) = read(mirror, &[]).await else {
+        return Ok(());
+    };
+    require_deliverable(&groups, |topic| names.iter().any(|name| name == topic))
+}
+
+fn require_deliverable(
+    groups: &BTreeMap<String, Group>,
+    is_switched: impl Fn(&str) -> bool,
+) -> Result<(), MirrorError> {
+    for (name, group) in groups {
         let mut topics = group.incomplete_topics.iter();
-        if let Some(topic) = topics.find(|topic| sources.contains_key(topic.as_str())) {
+        if let Some(topic) = topics.find(|topic| is_switched(topic)) {
             return Err(MirrorError::new(format!(
                 "group {name} has a delayed or failed message that topic {topic} has deleted, so the target cannot deliver it; process the message, or accept its loss with --exclude-group {name}"
             )));
         }
     }
-    copy(mirror, groups, &sources, &targets, &mut Copied::default()).await
+    Ok(())
 }
 
 /// Writes the changes of the groups to the target, and returns the first error.
@@ -145,9 +165,9 @@ async fn copy(
     targets: &Topics,
     copied: &mut Copied,
 ) -> Result<(), MirrorError> {
-    let has_copy = sources.iter().any(
-        |(name, (_, role))| matches!(targets.get(*name), Some(Ok(target)) if target.role == *role),
-    );
+    let any_copy = sources.iter().find_map(|(name, (_, role))| {
+        matches!(targets.get(*name), Some(Ok(target)) if target.role == *role).then_some(*name)
+    });
     let (mut earlier, mut outcome) = (std::mem::take(&mut copied.groups), Ok(()));
     for (name, group) in groups {
         // A group that has not started yet may read any topic.
@@ -170,10 +190,14 @@ async fn copy(
             group: Group::default(),
             since: Instant::now(),
         });
-        if group.offsets.is_empty() && !(is_new && has_copy) {
+        let own_topic = group.offsets.keys().next().map(|(topic, _)| topic.as_str());
+        let Some(topic) = own_topic.or(any_copy.filter(|_| is_new)) else {
             continue;
-        }
-        let written = write(&mirror.target, &name, &group, &previous, sources).await;
+        };
+        let target = &mirror.target;
+        let settings = write_settings(target, &name, &group, &previous, topic, sources).await;
+        let offsets = write_offsets(target, &name, &group, &previous, sources).await;
+        let written = offsets.and(settings);
         if written.is_ok() {
             copied.groups.insert(name, CopiedGroup { group, since });
         }
@@ -443,13 +467,29 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
     Ok(group)
 }
 
+/// The `corelog.mirror.source` that a topic must have in the target.
+fn expected_source(sources: &Sources<'_>, topic: &str) -> String {
+    match sources.get(topic) {
+        Some((_, Role::Mirror(id))) => id.to_string(),
+        _ => Uuid::ZERO.to_string(),
+    }
+}
+
+/// Writes changed settings, unless `topic` has changed its role.
+///
 /// Resets only the settings that the target has set, because a target of an earlier version does not know all names.
 async fn write_settings(
     target: &Cluster,
     name: &str,
     group: &Group,
     previous: &Group,
-) -> Result<(), ClientError> {
+    topic: &str,
+    sources: &Sources<'_>,
+) -> Result<(), MirrorError> {
+    let has_settings = |group: &Group| group.settings.iter().any(|(_, value)| value.is_some());
+    if group.settings == previous.settings || !(has_settings(group) || has_settings(previous)) {
+        return Ok(());
+    }
     let request = settings_request([WireString::from(name)].iter());
     let described = target.client().await.call(&request).await?;
     let current = Vec::from_iter(described.results.iter().flat_map(explicit_settings));
@@ -461,27 +501,37 @@ async fn write_settings(
         .settings
         .iter()
         .filter(|(name, value)| value.is_some() || is_set(name));
-    let changes = Vec::from_iter(changes.map(|(name, value)| (name.as_str(), value.as_deref())));
-    target
-        .client()
-        .await
-        .alter_group_settings(name, &changes)
-        .await
+    let configs = changes.map(|(name, value)| IncrementalAlterableConfig {
+        name: name.as_str().into(),
+        config_operation: if value.is_some() { SET } else { DELETE },
+        value: value.as_deref().map(Into::into),
+    });
+    let request = IncrementalAlterConfigsRequest {
+        resources: vec![IncrementalAlterConfigsResource {
+            resource_type: RESOURCE_GROUP,
+            resource_name: name.into(),
+            configs: configs.collect(),
+        }],
+        validate_only: false,
+        mirror_source: expected_source(sources, topic).into(),
+        mirror_topic: topic.into(),
+    };
+    let response = target.client().await.call(&request).await?;
+    for result in &response.responses {
+        let operation = || format!("changing settings of group {name}");
+        check(operation, result.error_code, &result.error_message)?;
+    }
+    Ok(())
 }
 
-/// Writes the differences between `group` and `previous`.
-async fn write(
+/// Writes the offsets that differ between `group` and `previous`.
+async fn write_offsets(
     target: &Cluster,
     name: &str,
     group: &Group,
     previous: &Group,
     sources: &Sources<'_>,
 ) -> Result<(), MirrorError> {
-    let mut outcome = Ok(());
-    let has_settings = |group: &Group| group.settings.iter().any(|(_, value)| value.is_some());
-    if group.settings != previous.settings && (has_settings(group) || has_settings(previous)) {
-        outcome = write_settings(target, name, group, previous).await;
-    }
     let (mut commits, mut resets) = (Vec::new(), Vec::new());
     for (key @ (topic, _), offsets) in &group.offsets {
         let previous = previous.offsets.get(key);
@@ -491,10 +541,7 @@ async fn write(
         if changed.is_empty() {
             continue;
         }
-        let mirror_source = match sources.get(topic.as_str()) {
-            Some((_, Role::Mirror(id))) => id.to_string(),
-            _ => Uuid::ZERO.to_string(),
-        };
+        let mirror_source = expected_source(sources, topic);
         if group.is_share {
             let partitions =
                 changed
@@ -558,5 +605,5 @@ async fn write(
             check(operation, partition.error_code, &partition.error_message)?;
         }
     }
-    Ok(outcome?)
+    Ok(())
 }

@@ -541,6 +541,7 @@ pub async fn switchover(
     let mut promoted = Vec::new();
     let switched = async {
         verify(mirror, &selection, &mirrored, accepts_deleted, deadline).await?;
+        groups::check_deliverable(mirror, &mirrored).await?;
         let known = retry(deadline, async || history(source).await).await?;
         for name in &mirrored {
             let (old, new) = (pairs[name].source.id, pairs[name].target.id);

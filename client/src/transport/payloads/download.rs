@@ -156,7 +156,7 @@ impl<R: Runtime> PayloadReader<R> {
             status => {
                 let reason = exchange.describe(status).await;
                 // The status alone is ambiguous: it may be that of a proxy, or of a missing bucket.
-                let is_lost = reason.contains("NoSuchKey") || reason.contains(r#""object_lost""#);
+                let is_lost = reason.contains("NoSuchKey") || reason.contains(" object_lost: ");
                 let kind = if is_lost {
                     PayloadErrorKind::Missing
                 } else {

@@ -190,6 +190,10 @@ impl<R: Runtime> Exchange<R> {
     pub async fn describe(&mut self, status: u16) -> String {
         let body = self.next().await.ok().flatten().unwrap_or_default();
         let body = String::from_utf8_lossy(&body).replace(char::is_control, " ");
+        if let Some((kind, detail)) = json_string(&body, "type").zip(json_string(&body, "detail")) {
+            let text = format!("{kind}: {detail}");
+            return format!("status {status} {text:.ERROR_CHARACTERS_MAX$}");
+        }
         // An S3 error document continues with details of the signed request.
         let body = body.split("</Message>").next().unwrap_or_default();
         let body = body.rsplit("<Code>").next().unwrap_or_default();
@@ -208,6 +212,22 @@ impl<R: Runtime> Exchange<R> {
         match within::<R, _>(self.timeout_ms, read).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
+        }
+    }
+}
+
+/// A string member of a broker's problem document (RFC 9457). Only the feature `admin` has a JSON parser.
+fn json_string(document: &str, name: &str) -> Option<String> {
+    let (_, rest) = document.split_once(&format!("\"{name}\":\""))?;
+    let (mut characters, mut value) = (rest.chars(), String::new());
+    loop {
+        match characters.next()? {
+            '"' => return Some(value),
+            '\\' => match characters.next()? {
+                literal @ ('"' | '\\') => value.push(literal),
+                escape => value.extend(['\\', escape]),
+            },
+            character => value.push(character),
         }
     }
 }
@@ -249,6 +269,16 @@ mod tests {
         }
         assert_eq!(body, b"abcde");
         Ok(())
+    }
+
+    #[test]
+    fn members_of_a_problem_are_unquoted() {
+        let problem = r#"{"detail":"topic \"a\" is full","type":"cut"#;
+        assert_eq!(
+            json_string(problem, "detail").as_deref(),
+            Some(r#"topic "a" is full"#)
+        );
+        assert_eq!(json_string(problem, "type"), None);
     }
 
     #[test]

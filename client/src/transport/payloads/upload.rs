@@ -95,9 +95,20 @@ impl<R: Runtime> Payloads<R> {
                 Some(session) => Ok(Some(session)),
                 None => self.open_session(&request, failures > 0, timeout_ms).await,
             };
+            let started_ms = wall_ms();
             let error = match opened {
                 Ok(None) => return Ok(None),
                 Ok(Some(opened)) => match self.put(&opened, upload, timeout_ms).await {
+                    // S3 completes an upload whose URL expires meanwhile, but it cannot be published. The clock of the client
+                    // may be wrong, so the broker decides about the last attempt.
+                    Ok(())
+                        if (started_ms..=wall_ms()).contains(&opened.expires_at_ms)
+                            && rejections + 1 < REJECTIONS_MAX
+                            && self.now_ms() < deadline_ms =>
+                    {
+                        rejections += 1;
+                        continue;
+                    }
                     Ok(()) => return Ok(Some(opened.upload_id)),
                     Err(error) => {
                         // The URL may belong to a failed broker. But every session counts toward the

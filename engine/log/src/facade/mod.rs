@@ -317,10 +317,19 @@ impl Log {
     /// Allowed in every phase, including `Corrupt` and `Failed`. The phase becomes `Corrupt`, no
     /// other progress is reported, and the caller must not start other operations.
     pub fn discard(&mut self, queue: &mut dyn DiskQueue) {
+        self.discard_with(Removal::State, queue);
+    }
+
+    /// Like [`Log::discard`], but keeps the files outside the partition's directory.
+    pub fn set_aside(&mut self, queue: &mut dyn DiskQueue) {
+        self.discard_with(Removal::SetAside, queue);
+    }
+
+    fn discard_with(&mut self, removal: Removal, queue: &mut dyn DiskQueue) {
         if self.phase() != LogPhase::Removed {
             self.store.status.enter(LogPhase::Corrupt);
             self.store.io.end_backoff();
-            self.removal = Some(Removal::State);
+            self.removal = Some(removal);
             self.remove(queue);
         }
     }
@@ -710,8 +719,8 @@ impl Log {
 impl Log {
     /// Durably removes the batch that contains `to` and all later batches. The phase is
     /// `Truncating` until `Truncated` is reported. A checkpoint above the new end is rewound to the
-    /// first segment and loses its snapshot, so the caller should take a new one soon
-    /// ([`Log::checkpoint_due`]).
+    /// first segment, so the caller should take a new one soon ([`Log::checkpoint_due`]).
+    /// `producers_at` encodes the producer table at an offset, as for [`Log::checkpoint`].
     ///
     /// If a truncation is already in progress, the lower target applies and `Truncated` is reported
     /// once.
@@ -719,7 +728,12 @@ impl Log {
     /// # Panics
     /// If the log is neither `Ready` nor already truncating, or if `to` is below the log start,
     /// including a requested log start that is not yet durable.
-    pub fn truncate(&mut self, to: Offset, queue: &mut dyn DiskQueue) {
+    pub fn truncate(
+        &mut self,
+        to: Offset,
+        producers_at: impl FnOnce(Offset) -> Bytes,
+        queue: &mut dyn DiskQueue,
+    ) {
         let (end, store) = (self.end(), &mut self.store);
         assert!(
             to >= store.state.latest().start,
@@ -735,7 +749,9 @@ impl Log {
         store.status.enter(LogPhase::Truncating);
         self.checkpointer.abort(store);
         self.rewriter.cancel(&store.io);
-        self.truncation = Some(Box::new(Truncation::start(to, &mut self.reader, store)));
+        let snapshot = producers_at(store.segments.first_base().unwrap_or_default());
+        let truncation = Truncation::start(to, snapshot, &mut self.reader, store);
+        self.truncation = Some(Box::new(truncation));
         self.advance(queue);
     }
 

@@ -149,6 +149,12 @@ impl JournaledPartition {
                     let end = position.get().saturating_add(*length_bytes as u64);
                     file.file == segment && end > self.tail.start
                 }
+                // A rewrite covers only segments below the checkpoint.
+                DiskRequest::Write { file, .. }
+                    if matches!(file.file, LogFile::StagedSegment(_)) =>
+                {
+                    false
+                }
                 // The state file then never refers to bytes that only the journal has.
                 DiskRequest::Write { .. } | DiskRequest::Sync { .. } => true,
                 _ => self.invalidates_records(request),

@@ -385,3 +385,23 @@ fn crash_during_the_removal_of_a_replayed_journal_is_no_loss() {
     }
     assert!(files.is_empty());
 }
+
+#[test]
+fn writes_of_a_rewrite_do_not_flush_the_tail() {
+    let mut core = Core::new(1, 1, 0);
+    // The first append may precede the creation of the journal.
+    for _ in 0..3 {
+        core.append(0, 100, true);
+        while core.complete(0) {}
+    }
+    let partition = segment(0).partition;
+    let needs_flush = |file| {
+        core.journal.partitions[&partition].needs_flush(&DiskRequest::Write {
+            file: FileId { partition, file },
+            position: Position(0),
+            parts: Vec::new(),
+        })
+    };
+    assert!(needs_flush(LogFile::State));
+    assert!(!needs_flush(LogFile::StagedSegment(Offset::ZERO)));
+}

@@ -234,7 +234,7 @@ impl Recovery {
             }
             Slots::Blank | Slots::Torn(_) if !self.requires_state() => {
                 let task = Task::Recovery(RecoveryTask::RemoveBlank);
-                store.io.remove_directory(queue, task);
+                store.io.remove_directory(queue, task, false);
                 Ok(None)
             }
             Slots::Blank => corrupt_state("state file is blank", store),

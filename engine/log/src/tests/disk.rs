@@ -334,7 +334,14 @@ impl Disk {
                 file,
                 position,
                 parts,
-            } => self.open(file.file)?.write(position.get() as usize, parts),
+            } => {
+                let (contents, at) = (self.open(file.file)?, position.get() as usize);
+                match file.file {
+                    // The file's size is not durable, so a crash can lose these bytes.
+                    LogFile::StagedSegment(_) => _ = contents.write_sectors(at, parts, || true),
+                    _ => contents.write(at, parts),
+                }
+            }
             DiskRequest::Extend { file, from, to, .. } => self
                 .open(file.file)?
                 .zero(from.get() as usize, to.get() as usize),
@@ -406,7 +413,9 @@ impl Disk {
             DiskRequest::Remove { files, .. } => {
                 self.remove_files(|name| files.contains(name) && rng.one_in(2))
             }
-            DiskRequest::RemoveDirectory { .. } => {
+            DiskRequest::RemoveDirectory {
+                keeps_files: false, ..
+            } => {
                 self.remove_files(|_| rng.one_in(2));
                 self.files
                     .take_if(|files| files.is_empty() && rng.one_in(2));
@@ -414,6 +423,7 @@ impl Disk {
             DiskRequest::Truncate { .. }
             | DiskRequest::Replace { .. }
             | DiskRequest::Rename { .. }
+            | DiskRequest::RemoveDirectory { .. }
                 if rng.one_in(2) =>
             {
                 let _ = self.perform(request);

@@ -76,7 +76,7 @@ fn zeros_are_never_written_over_data() {
         harness.run();
         if round % 10 == 9 {
             let end = harness.log.end().get();
-            harness.call(|log, _, queue| log.truncate(Offset(end - 3), queue));
+            harness.truncate(end - 3);
             harness.durable = Offset(end - 3);
             harness.run();
             harness.appended.split_off(&(end - 3));

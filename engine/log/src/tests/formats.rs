@@ -6,6 +6,7 @@ use corelog_base::ids::{LeaderEpoch, Offset};
 
 use super::harness::{LOG_ID, PARTITION};
 use super::rng::Rng;
+use crate::frame::FrameError;
 use crate::index::SparseIndex;
 use crate::seal::{SEAL_FILE_BYTES, Seal, decode_producers, encode_producers};
 use crate::state::{Checkpoint, DurableState, SLOT_BYTES, Slots, read_slots};
@@ -50,24 +51,16 @@ fn state_round_trips_and_newer_slot_wins() {
     assert_eq!((state, sequence, slot), (newer, 5, 1));
 }
 
-/// Body bytes before the field added in version 3.
-const VERSION_2_PREFIX_BYTES: usize = 44;
-
-/// Body bytes before the field added in version 2.
-const VERSION_1_PREFIX_BYTES: usize = 124;
-
 #[test]
-fn version_1_state_is_readable() {
-    let state = sample_state();
-    let mut old = state.encode(7);
-    old.drain(20 + VERSION_2_PREFIX_BYTES..20 + VERSION_2_PREFIX_BYTES + 16);
-    assert_eq!(old.remove(20 + VERSION_1_PREFIX_BYTES), 0);
-    old[9] = 1;
-    let length = old.len() - 20;
-    old[12..16].copy_from_slice(&(length as u32).to_be_bytes());
+fn state_before_version_3_is_unsupported_and_not_corrupt() {
+    let mut old = sample_state().encode(7);
+    old[9] = 2;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&old[..16]), &old[20..]);
     old[16..20].copy_from_slice(&crc.to_be_bytes());
-    assert_eq!(DurableState::decode(&old), Ok((7, state)));
+    assert!(matches!(
+        read_slots(&old),
+        Slots::Invalid(FrameError::UnsupportedVersion(_))
+    ));
 }
 
 #[test]

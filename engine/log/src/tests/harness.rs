@@ -347,7 +347,7 @@ impl Harness {
     }
 
     pub fn truncate(&mut self, to: u64) {
-        self.call(|log, _, queue| log.truncate(Offset(to), queue));
+        self.call(|log, _, queue| log.truncate(Offset(to), |_| Bytes::new(), queue));
     }
 
     /// Epochs and first offsets.

@@ -59,7 +59,7 @@ fn clean_mark_is_removed_before_the_first_change() {
 #[test]
 fn truncation_clears_clean_shutdown_mark() {
     let mut harness = stopped_cleanly();
-    harness.call(|log, _, queue| log.truncate(Offset(1), queue));
+    harness.truncate(1);
     harness.run();
     harness.durable = Offset(1);
     let mut harness = harness.reopen_and_run();

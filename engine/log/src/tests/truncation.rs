@@ -44,7 +44,7 @@ fn truncation_is_durable() {
         let mut harness = populated_log(&mut rng);
         let to = rng.below(harness.log.end().get());
         let expected = boundary(&harness, to);
-        harness.call(|log, _, queue| log.truncate(Offset(to), queue));
+        harness.truncate(to);
         harness.run();
         harness.durable = Offset(0);
         assert!(
@@ -76,7 +76,7 @@ fn crash_during_truncation_leaves_old_or_new_end() {
         harness.run();
         let end = harness.log.end().get();
         let to = boundary(&harness, rng.below(end));
-        harness.call(|log, _, queue| log.truncate(Offset(to), queue));
+        harness.truncate(to);
         harness.durable = Offset(0);
         for _ in 0..rng.below(14) {
             if !harness.disk.pending.is_empty() {
@@ -127,7 +127,7 @@ fn truncation_rewinds_history_and_checkpoint() {
         harness.run();
     }
     harness.checkpoint(b"table");
-    harness.call(|log, _, queue| log.truncate(Offset(3), queue));
+    harness.truncate(3);
     harness.durable = Offset(3);
     harness.run();
     assert_eq!(harness.log.epoch(), Some(LeaderEpoch(4)));
@@ -147,7 +147,7 @@ fn truncation_at_log_end_is_a_noop() {
     harness.append(&[batch(100, 1)]);
     harness.run();
     let before = harness.disk.requests.len();
-    harness.call(|log, _, queue| log.truncate(Offset(1), queue));
+    harness.truncate(1);
     assert!(
         harness
             .progress
@@ -345,4 +345,35 @@ fn pending_read_of_truncated_range_fails() {
     );
     harness.run();
     assert!(harness.read_result(pending[0]).unwrap().is_ok());
+}
+
+#[test]
+fn crash_during_truncation_keeps_the_producers_of_deleted_segments() {
+    let setup = || {
+        let mut harness = Harness::new(LogSettings {
+            segment_bytes_max: 10_000,
+            ..settings()
+        });
+        for fill in 0..12 {
+            harness.append(&[batch(3_000, fill)]);
+            harness.run();
+        }
+        harness.checkpoint(b"table at 12");
+        harness.call(|log, _, queue| log.delete_before(Offset(4), queue));
+        harness.run();
+        harness
+    };
+    let table_at = |offset: Offset| bytes::Bytes::from(std::format!("table at {offset}"));
+    crash_at_every_step(
+        setup,
+        |harness| harness.call(|log, _, queue| log.truncate(Offset(7), table_at, queue)),
+        |harness, _| {
+            let recovered = harness.recovered();
+            assert!((Offset(1)..=recovered.end).contains(&recovered.snapshot_offset));
+            assert_eq!(
+                recovered.producers_snapshot,
+                Some(table_at(recovered.snapshot_offset))
+            );
+        },
+    );
 }

@@ -146,6 +146,7 @@ impl Image {
                     log_id: leader.log_id,
                     incarnation: leader.incarnation,
                 };
+                partition.elected_log_start = leader.log_start;
                 let mut replicas = partition.replicas.iter();
                 let changes_voters =
                     replicas.any(|replica| replica.votes.elected != replica.votes.established);
@@ -173,6 +174,7 @@ impl Image {
                 && partition.leadership != Leadership::Vacant
             {
                 partition.established_epoch = *epoch;
+                partition.elected_log_start = None;
                 for replica in &mut partition.replicas {
                     replica.votes.established = replica.votes.elected;
                     replica.votes.assigned = replica.votes.elected;

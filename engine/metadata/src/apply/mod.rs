@@ -130,6 +130,7 @@ impl Image {
             }
             MetadataRecord::TopicCreated(created) => self.create_topic(created),
             MetadataRecord::TopicRestored(restored) => self.restore_topic(restored),
+            MetadataRecord::RestoreAborted(topic) => self.abort_restore(*topic),
             MetadataRecord::TopicDeleted { topic, expected } => {
                 self.delete_with_retry_topics(*topic, *expected, &[])
             }
@@ -363,6 +364,7 @@ impl Image {
             };
             partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
             partition.established_epoch = partition.leader_epoch;
+            partition.elected_log_start = None;
             partition.leadership = Leadership::Held {
                 log_id,
                 incarnation,
@@ -780,6 +782,7 @@ impl Image {
                 leadership,
                 established_epoch: LeaderEpoch::ZERO,
                 loss_epoch: None,
+                elected_log_start: None,
                 replicas: assignment.replicas.iter().map(Replica::voter).collect(),
                 former_cores: Box::default(),
                 pinned: false,

@@ -45,6 +45,15 @@ impl Image {
         Ok(applied)
     }
 
+    /// Fails if the restore has created the topic first.
+    pub(super) fn abort_restore(&mut self, id: TopicId) -> Result<Applied, ApplyError> {
+        if self.topic(id).is_some() {
+            return Err(ApplyError::TopicIdTaken(id));
+        }
+        self.deleted_remote_topics.insert(id);
+        Ok(Applied::Nothing)
+    }
+
     /// Makes the uploads to a topic's empty remote logs obsolete when its tiering is disabled. Its replicas then delete
     /// records on their own, and a late manifest would restore them or leave a gap before the local log.
     pub(super) fn cancel_first_uploads(&mut self, id: TopicId) {

@@ -24,7 +24,7 @@ use core::ops::Bound;
 
 use corelog_base::encoding::{self, bounded, bounded_map};
 use corelog_base::ids::{
-    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex,
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex,
     ProducerEpoch, ProducerId, TenantId, TopicId,
 };
 use corelog_base::invariants::{Checker, invariant, invariant_eq};
@@ -267,6 +267,9 @@ pub struct Partition {
     /// Whether an operator has placed the replicas, so that automatic rebalancing leaves them.
     #[cbor(n(8), skip_if = "encoding::is_false")]
     pub pinned: bool,
+    /// The log start offset that the assigned leader must adopt, until its epoch is established.
+    #[n(9)]
+    pub elected_log_start: Option<Offset>,
 }
 
 /// The core on which a broker had a replica.

@@ -82,6 +82,12 @@ impl Partition {
         others.any(|other| other.votes.any() && !other.marked_lost)
     }
 
+    /// Whether a log on `broker` is marked as lost, and has not been replaced yet.
+    pub fn has_lost_replica_on(&self, broker: BrokerId) -> bool {
+        let mut replicas = self.replicas.iter();
+        replicas.any(|replica| replica.broker == broker && replica.marked_lost)
+    }
+
     /// Whether the partition's only voter is on `broker`.
     pub fn has_sole_voter_on(&self, broker: BrokerId) -> bool {
         self.sole_voter_on(broker).is_some()

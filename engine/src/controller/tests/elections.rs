@@ -7,7 +7,7 @@ use super::three_brokers;
 use super::world::{Faults, World};
 use crate::controller::ControllerSettings;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
-use crate::metadata::{ElectionStarted, Leadership, MetadataRecord, VoterSet};
+use crate::metadata::{ElectionStarted, Image, Leadership, LossAccepted, MetadataRecord, VoterSet};
 use crate::partition::protocol::{Promised, ReplicaReport};
 
 fn is_election(record: &MetadataRecord) -> bool {
@@ -40,6 +40,7 @@ fn promise_as(
         incarnation,
         history_epoch: Some(LeaderEpoch(last_epoch)),
         durable_end: Offset(end),
+        log_start: None,
     };
     world.report(id, log, ReplicaReport::Promised(promised));
 }
@@ -431,4 +432,69 @@ fn election_started_by_another_controller_is_not_restarted() {
     world.run(100);
     assert!(world.leader(id).is_some());
     assert_eq!(world.partition(id).leader_epoch, LeaderEpoch(5));
+}
+
+/// Completes the election with the promises of brokers 2 and 3. Returns the log start that the leader must adopt.
+fn elected_log_start(
+    world: &mut World,
+    id: PartitionId,
+    logs: [(u32, core::ops::Range<u64>); 2],
+) -> Option<Offset> {
+    for (broker, (last_epoch, offsets)) in (2..).zip(logs) {
+        let promised = Promised {
+            epoch: world.partition(id).leader_epoch,
+            incarnation: world.running[&BrokerId(broker)],
+            history_epoch: Some(LeaderEpoch(last_epoch)),
+            durable_end: Offset(offsets.end),
+            log_start: Some(Offset(offsets.start)),
+        };
+        world.report(
+            id,
+            world.log_on(id, broker),
+            ReplicaReport::Promised(promised),
+        );
+    }
+    world.run(200);
+    assert_eq!(world.leader(id), Some(BrokerId(2)));
+    world.partition(id).elected_log_start
+}
+
+#[test]
+fn leader_adopts_the_log_start_of_another_voter() {
+    let (mut world, id) = with_election_in_progress();
+    let start = elected_log_start(&mut world, id, [(0, 0..9), (0, 5..8)]);
+    assert_eq!(start, Some(Offset(5)));
+    let restored = Image::decode_snapshot(&world.image.encode_snapshot()).unwrap();
+    assert_eq!(restored.partition(id), Some(world.partition(id)));
+    world.append(vec![MetadataRecord::EpochsEstablished(vec![(
+        id,
+        LeaderEpoch(1),
+    )])]);
+    assert_eq!(world.partition(id).elected_log_start, None);
+}
+
+#[test]
+fn log_start_from_before_an_unsafe_recovery_deletes_no_newer_records() {
+    let (mut world, id) = with_election_in_progress();
+    let voters = vec![world.log_on(id, 2), world.log_on(id, 3)];
+    let loss = LossAccepted {
+        partition: id,
+        epoch: LeaderEpoch(2),
+        voters: voters.clone(),
+        accept_loss_from: Offset::ZERO,
+    };
+    let election = ElectionStarted {
+        partition: id,
+        epoch: LeaderEpoch(3),
+        voters,
+    };
+    world.append(vec![
+        MetadataRecord::LossAccepted(loss),
+        MetadataRecord::ElectionsStarted(vec![election]),
+    ]);
+    world.run(50);
+    assert_eq!(
+        elected_log_start(&mut world, id, [(2, 0..9), (0, 5..8)]),
+        None
+    );
 }

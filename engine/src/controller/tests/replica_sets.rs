@@ -2,7 +2,8 @@
 
 use super::three_brokers;
 use super::world::World;
-use crate::controller::{AdminCommand, ControllerSettings};
+use crate::controller::{AdminCommand, ControllerSettings, keeps_former_replica};
+use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, PartitionId};
 use crate::metadata::{MetadataRecord, VoterSet};
 use crate::partition::protocol::ReplicaReport;
@@ -40,6 +41,44 @@ fn lost_log_is_replaced_on_same_broker() {
         world.count(|record| matches!(record, MetadataRecord::LogMarkedLost { .. })),
         2
     );
+}
+
+#[test]
+fn most_partitions_keep_their_leader_while_all_replicas_of_a_broker_are_replaced() {
+    let mut world = World::new(&["a", "b", "c"]);
+    let ids = world.create_topic("orders", &[&[1, 2, 3][..]; 100]);
+    world.run(100);
+    world.kill(3, true);
+    world.wipe(3);
+    world.start(3);
+    world.run_until(5_000, |world| {
+        let leaderless = ids.iter().filter(|id| world.leader(**id).is_none()).count();
+        assert!(leaderless <= 25, "{leaderless} partitions have no leader");
+        world.count(|record| matches!(record, MetadataRecord::ReplicaRemoved { .. })) == ids.len()
+    });
+}
+
+#[test]
+fn lost_log_is_kept_until_it_is_replaced_or_its_space_is_needed() {
+    let (mut world, id) = three_brokers();
+    let is_kept = |world: &World| {
+        [DiskLevel::Normal, DiskLevel::Low]
+            .map(|disk| keeps_former_replica(&world.image, id, BrokerId(3), disk))
+    };
+    world.kill(3, true);
+    world.append(crate::controller::mark_replicas_lost(
+        &world.image,
+        BrokerId(3),
+    ));
+    assert_eq!(is_kept(&world), [true, false]);
+
+    world.kill(2, true);
+    world.run_until(10_000, |world| is_kept(world) == [true, true]);
+
+    world.start(2);
+    world.start(3);
+    world.run_until(20_000, |world| is_kept(world) == [false, false]);
+    assert!(is_settled_on(&world, id, &[1, 2, 3]));
 }
 
 #[test]

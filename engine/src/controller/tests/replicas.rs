@@ -108,6 +108,7 @@ impl World {
                     incarnation,
                     history_epoch: log.history_epoch,
                     durable_end: Offset(log.batches.len() as u64),
+                    log_start: None,
                 };
                 self.send(Message::Report(
                     id,

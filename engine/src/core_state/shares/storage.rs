@@ -53,8 +53,14 @@ fn writing_cores_max(tenant: TenantId, image: &Image) -> u64 {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::controller::{SubscriptionRequest, TopicDefaults, TopicRequest, subscribe};
+    use crate::disk::DiskLevel;
+    use crate::share::SubscriptionKind;
+    use crate::tests::metadata::tenants::{SHOP, create_tenant};
+    use crate::tests::metadata::{apply_all, create, image_with_broker, request, sequential_ids};
 
     #[test]
     fn only_a_tenant_with_a_quota_runs_out() {
@@ -65,5 +71,34 @@ mod tests {
         assert!(!allowance.is_spent(limited) && !allowance.is_spent(unlimited));
         allowance.spend(limited, 2);
         assert!(allowance.is_spent(limited));
+    }
+
+    #[test]
+    fn cores_that_may_lead_retry_logs_share_the_headroom() {
+        for (partitions, sharing_cores) in [(1, 1), (3, 3), (20, 8)] {
+            let (mut image, ids) = (image_with_broker(8), &mut sequential_ids());
+            apply_all(&mut image, &[create_tenant("shop").into()]);
+            let topic = TopicRequest {
+                tenant: "shop".into(),
+                ..request("jobs", partitions)
+            };
+            create(&mut image, &topic, ids);
+            let subscription = SubscriptionRequest {
+                group: "workers".into(),
+                source: image.topic_named("shop", "jobs").unwrap().id,
+                kind: SubscriptionKind::Share,
+                start_offsets: Default::default(),
+            };
+            let defaults = TopicDefaults::default();
+            let records = subscribe(&image, &subscription, &defaults, DiskLevel::Normal, ids);
+            apply_all(&mut image, &records.unwrap());
+
+            let headroom = BTreeMap::from([(SHOP, 2_400 * HEADROOM_DIVISOR)]);
+            let mut allowance = StorageAllowance::new(headroom, &image);
+            allowance.spend(SHOP, 2_400 / sharing_cores - 1);
+            assert!(!allowance.is_spent(SHOP));
+            allowance.spend(SHOP, 1);
+            assert!(allowance.is_spent(SHOP));
+        }
     }
 }

@@ -222,6 +222,32 @@ fn late_reset_is_ignored() {
 }
 
 #[test]
+fn damaged_replica_reports_the_loss_when_it_becomes_the_last_voter() {
+    let mut cluster = Cluster::new();
+    cluster.publish(1, 0).unwrap();
+    cluster.advance_ms(1_000);
+    cluster.kill(3);
+    let files = cluster.disk(3, orders()).files.as_mut().unwrap();
+    files.remove(&crate::disk::LogFile::State);
+    cluster.start(3);
+    // Its recovery fails before it learns that the others are lost.
+    cluster.pause_metadata(3, true);
+    for broker in [1, 2] {
+        cluster.commit(MetadataRecord::LogMarkedLost {
+            partition: orders(),
+            log_id: log_of(ORDERS, broker),
+            keeps_last_voter: None,
+        });
+    }
+    cluster.run();
+    assert_eq!(cluster.core(3).counters().replicas_lost, 1);
+    assert_eq!(cluster.core(3).counters().last_replicas_damaged, 0);
+    cluster.pause_metadata(3, false);
+    cluster.run();
+    assert_eq!(cluster.core(3).counters().last_replicas_damaged, 1);
+}
+
+#[test]
 fn wiped_log_is_marked_lost_and_replaced() {
     let mut cluster = Cluster::new();
     for sequence in 0..10 {

@@ -480,6 +480,7 @@ impl Cluster {
             log_id,
             incarnation: promise.incarnation,
             without_promises: false,
+            log_start: None,
         }]));
     }
 

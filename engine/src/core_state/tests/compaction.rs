@@ -4,18 +4,22 @@ use std::collections::BTreeMap;
 use std::vec::Vec;
 
 use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec};
+use corelog_batch::{
+    BatchBuilder, BatchHeader, BatchOptions, CRC_COVERS_FROM, Codec, HEADER_BYTES,
+    LENGTH_PREFIX_BYTES,
+};
 
 use super::cluster::{Cluster, orders};
-use super::harness::ORDERS;
+use super::harness::{Broker, ORDERS};
 use crate::batch_validation::VerifiedBatches;
 use crate::core_state::CoreSettings;
 use crate::disk::LogFile;
-use crate::effect::Event;
-use crate::ids::Offset;
+use crate::effect::{Event, Report};
+use crate::ids::{Offset, PartitionId};
 use crate::metadata::{FeatureRange, MetadataRecord};
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request};
+use crate::tests::rng::Rng;
 use crate::time::Monotonic;
 
 /// Enough time for a roll, a checkpoint, and the passes of the leader and the followers.
@@ -413,4 +417,121 @@ fn pass_is_charged_for_large_records_and_resumes_after_its_turn() {
     assert_eq!(cluster.core(1).counters().compaction.passes, 0);
     (0..2).for_each(|_| settle(&mut cluster));
     assert_records(&mut cluster, &[(4, 1, 2)]);
+}
+
+const EAGER: [(&str, &str); 3] = [
+    ("cleanup.policy", "compact"),
+    ("max.compaction.lag.ms", "1"),
+    ("delete.retention.ms", "0"),
+];
+
+/// A batch of keys and values. An empty value is a tombstone.
+fn keyed_batch(codec: Codec, records: &[(u8, &[u8])]) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchOptions {
+        codec,
+        batch_bytes_max: 64 << 20,
+        ..BatchOptions::default()
+    });
+    for &(key, value) in records {
+        let value = Some(value).filter(|value| !value.is_empty());
+        builder.append(1_000, Some(&[key]), value, &[]).unwrap();
+    }
+    builder.build().unwrap().freeze()
+}
+
+fn store(broker: &mut Broker, log: PartitionId, batch: Bytes) {
+    let batches = VerifiedBatches::from_internal(batch);
+    broker.publish_batches(log, batches).unwrap();
+}
+
+fn record_counts(broker: &mut Broker, log: PartitionId, offsets: &[u64]) -> Vec<i32> {
+    let count = |offset: &u64| broker.read(log, *offset, 1).unwrap()[0].0.record_count;
+    offsets.iter().map(count).collect()
+}
+
+#[test]
+fn long_pass_is_paused_for_another_tenant() {
+    let mut broker = Broker::with(|settings| settings.compaction.bytes_per_s = 4 << 20);
+    let (large, small) = (orders(), broker.create_tenant());
+    for (log, value_bytes) in [(large, 4 << 20), (small, 1)] {
+        let batch = keyed_batch(Codec::Zstd, &[(1, &std::vec![1; value_bytes])]);
+        (0..4).for_each(|_| store(&mut broker, log, batch.clone()));
+    }
+    let advance_until = |broker: &mut Broker, condition: fn(&Broker) -> bool| {
+        assert!((0..1_000).any(|_| {
+            broker.advance_ms(200);
+            condition(broker)
+        }));
+    };
+    broker.configure(large.topic, &EAGER);
+    advance_until(&mut broker, |broker| {
+        broker.core.counters().compaction.bytes_read > 0
+    });
+    broker.configure(small.topic, &EAGER);
+    advance_until(&mut broker, |broker| {
+        broker.core.counters().compaction.passes == 1
+    });
+    assert_eq!(record_counts(&mut broker, small, &[2, 3]), [0, 1]);
+    assert_eq!(record_counts(&mut broker, large, &[2, 3]), [1, 1]);
+    advance_until(&mut broker, |broker| {
+        broker.core.counters().compaction.passes == 2
+    });
+    assert_eq!(record_counts(&mut broker, large, &[2, 3]), [0, 1]);
+}
+
+/// The broker compresses Snappy in blocks of this size, so it finds no repetition at this distance.
+const SNAPPY_BLOCK_BYTES: u16 = 32 << 10;
+
+/// Compresses a batch as one raw Snappy block, with back references of [`SNAPPY_BLOCK_BYTES`].
+fn with_distant_references(plain: &[u8]) -> Bytes {
+    const ELEMENT_BYTES: usize = 60;
+    let (header, body) = plain.split_at(HEADER_BYTES);
+    let mut batch = header.to_vec();
+    batch.extend([0, 7, 14].map(|shift| (body.len() >> shift) as u8 | 0x80));
+    batch.push((body.len() >> 21) as u8);
+    for (index, element) in body.chunks(ELEMENT_BYTES).enumerate() {
+        let tag = (element.len() as u8 - 1) << 2;
+        let earlier = (index * ELEMENT_BYTES).checked_sub(SNAPPY_BLOCK_BYTES.into());
+        if earlier.is_some_and(|position| body[position..].starts_with(element)) {
+            batch.push(tag | 2);
+            batch.extend(SNAPPY_BLOCK_BYTES.to_le_bytes());
+        } else {
+            batch.push(tag);
+            batch.extend(element);
+        }
+    }
+    let length = (batch.len() - LENGTH_PREFIX_BYTES) as u32;
+    batch[LENGTH_PREFIX_BYTES - 4..LENGTH_PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    batch[CRC_COVERS_FROM + 1] |= Codec::Snappy as u8;
+    let crc = crc32c::crc32c(&batch[CRC_COVERS_FROM..]);
+    batch[CRC_COVERS_FROM - 4..CRC_COVERS_FROM].copy_from_slice(&crc.to_be_bytes());
+    batch.into()
+}
+
+#[test]
+fn batch_that_cannot_be_recompressed_is_kept_with_its_tombstones() {
+    let mut broker = Broker::with(|settings| settings.compaction.bytes_per_s = 0);
+    let mut rng = Rng::new(1);
+    let noise = Vec::from_iter((0..SNAPPY_BLOCK_BYTES).map(|_| rng.below(256) as u8));
+    let value = noise.repeat((17 << 20) / noise.len());
+    let plain = keyed_batch(Codec::None, &[(1, b"deleted"), (2, &value), (3, &value)]);
+    store(&mut broker, orders(), with_distant_references(&plain));
+    for (key, value) in [(1, ""), (4, "old"), (4, "new")] {
+        store(
+            &mut broker,
+            orders(),
+            keyed_batch(Codec::None, &[(key, value.as_bytes())]),
+        );
+    }
+    broker.configure(ORDERS, &EAGER);
+    broker.advance_ms(SETTLE_MS);
+    let is_warning = |report: &&Report| matches!(report, Report::CompactionFailed(..));
+    assert_eq!(broker.reports.iter().filter(is_warning).count(), 1);
+
+    broker.restart(|_| {});
+    broker.advance_ms(SETTLE_MS);
+    assert_eq!(
+        record_counts(&mut broker, orders(), &[0, 3, 4, 5]),
+        [3, 1, 0, 1]
+    );
 }

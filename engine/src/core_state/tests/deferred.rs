@@ -16,7 +16,12 @@ use crate::tenant::DEFAULT_TENANT;
 
 /// A cluster with an unopened topic whose partitions are all deferred and led by broker 1.
 fn cluster_with(partitions: usize, background_starts_max: usize) -> Cluster {
-    let mut cluster = Cluster::empty(3, |settings| {
+    cluster_of(3, partitions, background_starts_max)
+}
+
+/// Like [`cluster_with`]. Only the first three brokers have replicas.
+fn cluster_of(brokers: u32, partitions: usize, background_starts_max: usize) -> Cluster {
+    let mut cluster = Cluster::empty(brokers, |settings| {
         settings.replication.eager_partitions_max = 0;
         settings.replication.background_starts_max = background_starts_max;
     });
@@ -138,4 +143,25 @@ fn handover_starts_a_deferred_leader() {
     );
     cluster.advance_ms(100);
     assert_eq!(initialized_logs(&cluster, 2), 1);
+}
+
+#[test]
+fn learner_starts_a_deferred_leader() {
+    for is_open in [false, true] {
+        let mut cluster = cluster_of(4, 1, 0);
+        if is_open {
+            cluster.run();
+        }
+        cluster.commit(MetadataRecord::ReplicaAdded {
+            partition: orders(),
+            replica: ReplicaAssignment {
+                broker: BrokerId(4),
+                log_id: LogId([4; 16]),
+                core: CoreIndex(0),
+            },
+            replaces: None,
+        });
+        cluster.advance_ms(1_000);
+        assert_eq!(initialized_logs(&cluster, 4), 1);
+    }
 }

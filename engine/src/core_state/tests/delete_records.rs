@@ -200,3 +200,20 @@ fn follower_of_a_tiered_partition_reports_the_log_start_of_its_metadata() {
     cluster.advance_ms(100);
     assert_eq!(reported(&mut cluster), Offset(2));
 }
+
+#[test]
+fn rejected_heartbeat_does_not_confirm_a_deletion() {
+    let mut cluster = Cluster::new();
+    cluster.publish(1, 0).unwrap();
+    cluster.isolate(3, true);
+    cluster.publish(1, 1).unwrap();
+    cluster.isolate(3, false);
+    cluster.stall(3, true);
+    let request_id = cluster.send(1, Request::DeleteRecords(orders(), Some(Offset(1))));
+    cluster.advance_ms(1_000);
+    assert!(cluster.take_response(1, request_id).is_none());
+    cluster.stall(3, false);
+    cluster.advance_ms(1_000);
+    cluster.take_response(1, request_id).unwrap().unwrap();
+    assert_eq!(log_start_of(&cluster, 3), Offset(1));
+}

@@ -133,6 +133,7 @@ fn leadership_is_bound_to_incarnation_that_promised() {
         log_id: log_of(ORDERS, 2),
         incarnation: promise.incarnation,
         without_promises: false,
+        log_start: None,
     }]));
     cluster.kill(2);
     cluster.pause_metadata(2, false);
@@ -215,6 +216,7 @@ fn uninitialized_partition_gets_leader_without_promises() {
         log_id: log_of(ORDERS, 2),
         incarnation: incarnation.incarnation.unwrap(),
         without_promises: true,
+        log_start: None,
     }]));
     for broker in 1..=3 {
         cluster.stall(broker, false);

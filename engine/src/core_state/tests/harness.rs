@@ -297,6 +297,10 @@ impl Broker {
                     [range.start, range.end].map(|position| object.len().min(position as usize));
                 return Ok(StoreResponse::Data(object[start..end].to_vec().into()));
             }
+            StoreRequest::Compare { path, parts } => {
+                let is_equal = *get(path)? == parts.concat();
+                return Ok(StoreResponse::Compared { is_equal });
+            }
             StoreRequest::Head { path } => return Ok(StoreResponse::Size(get(path)?.len() as u64)),
             StoreRequest::List {
                 prefix,
@@ -336,6 +340,24 @@ impl Broker {
             settings: current.settings.with_configs(&values).unwrap().0,
             added: Vec::new(),
         });
+    }
+
+    /// Creates a second tenant with a topic, and returns its first partition.
+    pub fn create_tenant(&mut self) -> PartitionId {
+        use crate::tests::metadata::tenants::{SHOP, create_tenant};
+        self.raise_feature_level();
+        self.commit(MetadataRecord::RegistryChanged {
+            author: None,
+            change: create_tenant("shop"),
+        });
+        let topic = TopicId([4; 16]);
+        let mut record = self.topic(topic, "carts");
+        if let MetadataRecord::TopicCreated(created) = &mut record {
+            (created.tenant, created.tenant_id) = ("shop".into(), Some(SHOP));
+        }
+        self.commit(record);
+        self.run();
+        partition(topic, 0)
     }
 
     /// Creates the catalog of large payloads.
@@ -644,6 +666,7 @@ impl Broker {
                 leader_epoch: None,
                 metadata: metadata.to_string(),
             }],
+            is_reset: false,
         };
         match self.group(coordinator, GroupAction::Commit(commit))? {
             GroupResponse::Committed(results) => results[0].1,

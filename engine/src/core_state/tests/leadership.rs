@@ -350,6 +350,7 @@ fn group_coordinator_moves_with_partition_leadership() {
                 leader_epoch: None,
                 metadata: String::new(),
             }],
+            is_reset: false,
         })
     };
     let fetch_offsets = || {
@@ -382,4 +383,18 @@ fn group_coordinator_moves_with_partition_leadership() {
     let coordinators =
         (1..=3).filter(|broker| group(&mut cluster, *broker, fetch_offsets()).is_ok());
     assert_eq!(coordinators.count(), 1);
+}
+
+#[test]
+fn unknown_producer_starts_with_the_batch_that_it_resends() {
+    let mut cluster = Cluster::new();
+    for sequence in [7, 6, 5] {
+        assert_eq!(cluster.publish(1, sequence), Err(Rejection::NotLeader));
+    }
+    for (offset, sequence) in (0..).zip(5..=7) {
+        assert_eq!(
+            cluster.publish(1, sequence).unwrap().first_offset,
+            Offset(offset)
+        );
+    }
 }

@@ -10,6 +10,7 @@ use super::compaction::set;
 use crate::batch_validation::{BatchValidator, Progress, PublishRules};
 use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TopicId, TransactionSerial};
 use crate::metadata::{FeatureLevel, MetadataRecord};
+use crate::partition::mirror::MirrorFence;
 use crate::rejection::Rejection;
 use crate::request::Request;
 use crate::transaction::{Marker, Outcome};
@@ -152,4 +153,19 @@ fn former_leader_does_not_claim_that_a_stored_batch_was_rejected() {
     assert_eq!(cluster.published(1, retry), None);
     cluster.advance_ms(4_000);
     assert_eq!(cluster.published(1, retry), Some(Err(Rejection::NotLeader)));
+}
+
+#[test]
+fn fence_holds_only_while_the_topic_mirrors_its_source() {
+    let mut cluster = cluster();
+    let fence = MirrorFence(std::vec![(orders().topic, SOURCE)]);
+    make_mirror(&mut cluster);
+    assert_eq!(fence.check(&cluster.image), Ok(()));
+    for frozen_or_promoted in ["0".repeat(32).as_str(), ""] {
+        set(
+            &mut cluster,
+            &[("corelog.mirror.source", frozen_or_promoted)],
+        );
+        assert_eq!(fence.check(&cluster.image), Err(Rejection::MirrorConflict));
+    }
 }

@@ -169,7 +169,11 @@ pub(super) fn broker_with_capacity(entries: usize) -> Broker {
 }
 
 /// Sends one batch from each producer, and returns how many were admitted.
-fn flood(broker: &mut Broker, to: PartitionId, producers: core::ops::Range<i64>) -> usize {
+pub(super) fn flood(
+    broker: &mut Broker,
+    to: PartitionId,
+    producers: core::ops::Range<i64>,
+) -> usize {
     let requests: std::vec::Vec<_> = producers.map(|id| send(broker, to, id, 0)).collect();
     broker.run();
     let responses = requests

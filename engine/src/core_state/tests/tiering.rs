@@ -513,3 +513,14 @@ fn survivor_of_a_loss_continues_after_the_remote_log() {
     append(&mut broker, 1);
     assert_eq!(replay(&mut broker, 0), bases(0..39));
 }
+
+#[test]
+fn abort_of_a_restore_cannot_delete_the_objects_of_a_topic() {
+    let mut image = crate::metadata::Image::clone(tiered().core.image());
+    let abort = crate::metadata::MetadataRecord::RestoreAborted(ORDERS);
+    assert_eq!(
+        image.apply(&abort),
+        Err(crate::metadata::ApplyError::TopicIdTaken(ORDERS))
+    );
+    assert_eq!(image.deleted_remote_topics().count(), 0);
+}

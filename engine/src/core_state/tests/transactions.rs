@@ -532,6 +532,26 @@ fn flood_of_empty_transactions_is_throttled_and_evicts_no_recent_marker() {
 }
 
 #[test]
+fn markers_are_throttled_only_for_the_tenant_that_fills_the_producer_state() {
+    let mut broker = super::producers::broker_with_capacity(64);
+    let other = broker.create_tenant();
+    for log in LOGS {
+        super::producers::flood(&mut broker, log, 100..200);
+    }
+    let marker = Marker {
+        producer: PRODUCER,
+        serial: Some(TransactionSerial(1)),
+        outcome: Commit,
+    };
+    let write = |broker: &mut Broker, log| broker.call(Request::Marker(log, marker)).map(drop);
+    let unused = partition(ORDERS, 1);
+    assert_eq!(write(&mut broker, unused), Err(Rejection::Overloaded));
+    assert_eq!(write(&mut broker, other), Ok(()));
+    broker.advance_ms(3 * super::producers::HORIZON_MS);
+    assert_eq!(write(&mut broker, unused), Ok(()));
+}
+
+#[test]
 fn pipelined_batches_wait_for_the_verification_of_the_first() {
     let mut broker = broker();
     let producer = init(&mut broker, None).unwrap();

@@ -272,6 +272,7 @@ fn commit_validates_each_offset_separately() {
     let commit = Commit {
         fence: None,
         offsets,
+        is_reset: false,
     };
     let results = match harness.call("g", GroupAction::Commit(commit)) {
         Ok(GroupResponse::Committed(results)) => results,

@@ -30,6 +30,7 @@ fn commit_partitions(
     let action = GroupAction::Commit(Commit {
         fence: None,
         offsets,
+        is_reset: false,
     });
     match harness.call("g", action) {
         Ok(GroupResponse::Committed(results)) => {
@@ -155,6 +156,50 @@ fn withheld_partitions_count_toward_the_memory_of_the_groups() {
 
     harness.call("first", leave("a")).unwrap();
     assert_eq!(assign(&mut harness, "third"), Ok(()));
+}
+
+#[test]
+fn partition_is_withheld_until_the_coordinator_knows_it() {
+    #[derive(PartialEq)]
+    enum Failover {
+        WhileUnknown,
+        OnceKnown,
+    }
+    // With another id, the topic has been recreated.
+    for (failover, later_id) in [
+        (None, 1),
+        (Some(Failover::WhileUnknown), 1),
+        (Some(Failover::OnceKnown), 1),
+        (None, 200),
+    ] {
+        let mut harness = Harness::new();
+        harness.image = image_with_broker(1);
+        create(&mut harness.image, &request("t", 1), &mut || [1; 16]);
+        let assignment = encode_assignment(&[TopicAssignment {
+            topic: topic_id(1),
+            name: "t".into(),
+            partitions: vec![0, 1],
+        }]);
+        let id = harness.send("g", GroupAction::Join(join("a")));
+        let leader = fence(&harness.joined(id), None);
+        let action = sync(&leader, vec![("a".into(), assignment)]);
+        harness.call("g", action).unwrap();
+        if failover == Some(Failover::WhileUnknown) {
+            harness.restart();
+        }
+        assert_eq!(harness.heartbeat("g", &leader), Ok(()));
+
+        harness.image = image_with_broker(1);
+        let mut ids = [[later_id; 16]].into_iter();
+        let mut other_ids = sequential_ids();
+        let mut next_id = || ids.next().unwrap_or_else(&mut other_ids);
+        create(&mut harness.image, &request("t", 2), &mut next_id);
+        if failover == Some(Failover::OnceKnown) {
+            harness.restart();
+        }
+        let released = harness.heartbeat("g", &leader);
+        assert_eq!(released, Err(Rejection::RebalanceInProgress));
+    }
 }
 
 #[test]

@@ -444,6 +444,7 @@ fn commit(fence: Option<&MemberFence>, partition: PartitionId, offset: u64) -> G
             leader_epoch: None,
             metadata: String::new(),
         }],
+        is_reset: false,
     })
 }
 

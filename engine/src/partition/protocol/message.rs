@@ -304,6 +304,9 @@ pub struct Promised {
     /// The log end offset. The whole log is durable, and no write is in flight.
     #[n(3)]
     pub durable_end: Offset,
+    /// The durable log start offset. From feature level 15.
+    #[n(4)]
+    pub log_start: Option<Offset>,
 }
 
 /// A request from the controller to a replica that is not recorded in the metadata.

@@ -85,6 +85,13 @@ struct SentAppend {
     bytes: usize,
 }
 
+/// A message that the follower has applied, and the offset that it then acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Confirmation {
+    sent_at: Monotonic,
+    end: Offset,
+}
+
 /// The high watermark at an earlier time.
 #[derive(Clone, Copy, Debug)]
 struct CatchUpTarget {
@@ -126,6 +133,7 @@ pub struct FollowerProgress {
     /// Responses to messages older than this are stale.
     stale_before: Monotonic,
     last_contact: Option<Monotonic>,
+    newest_confirmation: Confirmation,
     quiescence: Option<Quiescence>,
     /// The last contact of the link when the follower stopped being quiesced.
     link_contact: Option<Monotonic>,
@@ -163,6 +171,7 @@ impl FollowerProgress {
             timestamp: Monotonic::default(),
             stale_before: Monotonic::default(),
             last_contact: None,
+            newest_confirmation: Confirmation::default(),
             quiescence: None,
             link_contact: None,
             caught_up_at: None,
@@ -211,6 +220,17 @@ impl FollowerProgress {
             && self
                 .last_contact
                 .is_some_and(|last_contact| last_contact >= earliest)
+    }
+
+    /// Whether the follower has stored the log start offset `start`, which all messages from `announced_at` have carried.
+    /// The rejection of such a message does not prove that.
+    pub fn has_stored_start(&self, start: Offset, announced_at: Monotonic) -> bool {
+        let Confirmation { sent_at, end } = self.newest_confirmation;
+        !self.is_lost() && sent_at >= announced_at && end >= start
+    }
+
+    fn record_confirmation(&mut self, sent_at: Monotonic, end: Offset) {
+        self.newest_confirmation = self.newest_confirmation.max(Confirmation { sent_at, end });
     }
 
     /// Like [`Self::has_responded_since`], but the heartbeats of the link count while the follower is quiesced.
@@ -274,6 +294,7 @@ impl FollowerProgress {
         {
             quiescence.generation = Some(generation);
             self.record_response(response.sent_at, now);
+            self.record_confirmation(response.sent_at, response.end);
             self.caught_up_at = self.caught_up_at.max(self.last_contact);
         }
     }
@@ -387,6 +408,7 @@ impl FollowerProgress {
     /// Handles an acknowledgment in the leader's epoch.
     pub fn on_acknowledge(&mut self, ack: &Acknowledge, epoch: LeaderEpoch, now: Monotonic) {
         self.record_response(ack.sent_at, now);
+        self.record_confirmation(ack.sent_at, ack.end);
         self.has_consumers = ack.has_consumers;
         let is_after = ack.sent_at > self.acknowledged_after;
         let expected_epoch = if holds(Rule::AcknowledgementOfEpoch) {

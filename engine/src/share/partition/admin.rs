@@ -20,6 +20,9 @@ const LISTED_KEYS_MAX: u32 = 10_000;
 /// The list of paused keys counts at most this many parked messages of each key.
 const COUNTED_SUCCESSORS_MAX: usize = 256;
 
+/// [`paused_messages`] examines at most this many blocked keys.
+const EXAMINED_KEYS_MAX: usize = 1_024;
+
 /// The part of the status that follows from the durable tables.
 pub(super) fn status(state: &State) -> ShareStatus {
     let State {
@@ -73,12 +76,26 @@ pub(super) fn status(state: &State) -> ShareStatus {
     }
 }
 
+/// See [`ShareStatus::paused_messages`].
+pub(super) fn paused_messages(state: &State) -> u64 {
+    let paused_keys = state.parked.count(Reason::Paused);
+    let blocking = state.parked.failure_offsets().take(EXAMINED_KEYS_MAX);
+    blocking
+        .filter_map(|offset| state.parked.get(offset))
+        .filter(|parked| parked.reason == Reason::Paused)
+        .take(paused_keys as usize)
+        .map(|parked| waiting(state, parked.key))
+        .fold(paused_keys, u64::saturating_add)
+}
+
+/// The number of messages of a blocked key that wait in the source.
+fn waiting(state: &State, key: KeyHash) -> u64 {
+    let backlog = state.backlogs.get(key).map_or(0, |backlog| backlog.count);
+    backlog.saturating_add(state.window.queue(key).count() as u64)
+}
+
 pub(super) fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) -> Vec<PausedKey> {
     let limit = limit.min(LISTED_KEYS_MAX) as usize;
-    let waiting = |key| {
-        let backlog = state.backlogs.get(key).map_or(0, |backlog| backlog.count);
-        backlog + state.window.queue(key).count() as u64
-    };
     let failed = state.parked.failures_from(from.0).filter_map(|failure| {
         let parked = state.parked.get(failure.offset.0)?;
         if parked.reason == Reason::Delayed && !is_delayed_head(failure.offset.0, state, now_ms) {
@@ -86,7 +103,8 @@ pub(super) fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) 
         }
         let successors = state.parked.successors(parked.key, failure.offset.0);
         Some(PausedKey {
-            waiting: waiting(parked.key) + successors.take(COUNTED_SUCCESSORS_MAX).count() as u64,
+            waiting: waiting(state, parked.key)
+                + successors.take(COUNTED_SUCCESSORS_MAX).count() as u64,
             retry_at_ms: (parked.reason != Reason::Paused).then_some(parked.due_ms),
             ..failure
         })
@@ -95,7 +113,7 @@ pub(super) fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) 
         .held_keys
         .listed_from(from.0)
         .map(|(key, held)| PausedKey {
-            waiting: waiting(key),
+            waiting: waiting(state, key),
             ..held.clone()
         });
     let mut keys = Vec::from_iter(failed.take(limit).chain(held.take(limit)));

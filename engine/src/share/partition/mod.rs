@@ -194,6 +194,12 @@ impl SharePartition {
         })
     }
 
+    /// Decodes one entry of a retry log.
+    #[doc(hidden)]
+    pub fn decode_for_tests(bytes: &[u8]) -> Result<(), String> {
+        Entry::parse(bytes).map(drop)
+    }
+
     /// Ends the replay. `log` is the range of offsets in the retry log.
     ///
     /// # Errors
@@ -352,7 +358,10 @@ impl SharePartition {
                 settlement::end_session(session, end, state, cx);
                 ShareResponse::Done
             }
-            ShareAction::Describe => ShareResponse::Status(self.status()),
+            ShareAction::Describe => ShareResponse::Status(ShareStatus {
+                paused_messages: admin::paused_messages(&self.state),
+                ..self.status()
+            }),
             ShareAction::ListPaused(from, limit) => {
                 ShareResponse::Paused(admin::list_paused(state, from, limit, cx.now.wall.0))
             }
@@ -580,8 +589,8 @@ impl SharePartition {
         self.losses.overlaps(offsets)
     }
 
-    /// Whether a message at these offsets exists in the retry log or in memory. The offsets of pending dead letters
-    /// and redrives are not tracked, so those may be any message.
+    /// Whether a message at these offsets exists in the retry log or in memory. The offsets of the messages that
+    /// a redrive is reading are not known, so those may be any message.
     fn may_hold(&self, offsets: Range<u64>) -> bool {
         let State {
             parked,
@@ -589,7 +598,10 @@ impl SharePartition {
             dead_letters,
             ..
         } = &self.state;
-        dead_letters.len() > 0
+        dead_letters
+            .copies_of(offsets.start..offsets.end.max(offsets.start))
+            .next()
+            .is_some()
             || self.redrives.has_messages()
             || parked
                 .next(offsets.start)

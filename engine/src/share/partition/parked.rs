@@ -223,6 +223,11 @@ impl Parked {
             .filter_map(|(_, failure)| encoding::decode(failure).ok())
     }
 
+    /// The offsets of the messages for which [`Self::has_failure`] holds.
+    pub fn failure_offsets(&self) -> impl Iterator<Item = u64> {
+        self.failures.keys().copied()
+    }
+
     pub fn has_failure(&self, offset: u64) -> bool {
         self.failures.contains_key(&offset)
     }

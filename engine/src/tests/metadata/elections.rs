@@ -104,6 +104,7 @@ fn leader_record(epoch: u32, leader: u8) -> LeaderAssigned {
         log_id: log(leader),
         incarnation: IncarnationId([leader; 16]),
         without_promises: false,
+        log_start: None,
     }
 }
 

@@ -138,6 +138,7 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
             log_id: LogId(log),
             incarnation: IncarnationId(incarnation),
             without_promises,
+            log_start: None,
         },
     );
     let loss = (partition_id(), epoch(), vec(id().prop_map(LogId), 1..3)).prop_map(
@@ -188,6 +189,7 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
             if pins { MetadataRecord::PartitionPinned(id) } else { MetadataRecord::PartitionsUnpinned }
         }),
         1 => partition_id().prop_map(MetadataRecord::PartitionUnpinned),
+        1 => partition_id().prop_map(|id| MetadataRecord::RestoreAborted(id.topic)),
         1 => (partition_id(), 0..4_u8, 0..3).prop_map(|(PartitionId { topic, .. }, factor, kind)| match kind {
             0 => MetadataRecord::ReplicationRequested { topic, factor },
             1 => MetadataRecord::ReplicationReached { topic, factor },

@@ -117,6 +117,7 @@ fn initial_records() -> Vec<MetadataRecord> {
             log_id,
             incarnation,
             without_promises: false,
+            log_start: None,
         }]),
         Record::EpochsEstablished(vec![(partition, epoch)]),
         Record::ReplicasReassigned {
@@ -618,6 +619,20 @@ fn unpin_records() -> Vec<MetadataRecord> {
     vec![MetadataRecord::PartitionUnpinned(id)]
 }
 
+fn log_start_records() -> Vec<MetadataRecord> {
+    let (images, _) = pin_records();
+    let (partition, _) = images[0].partitions().next().unwrap();
+    vec![MetadataRecord::LeadersAssigned(vec![LeaderAssigned {
+        partition,
+        epoch: LeaderEpoch(1),
+        broker: BrokerId(1),
+        log_id: LogId([1; 16]),
+        incarnation: IncarnationId([2; 16]),
+        without_promises: false,
+        log_start: Some(Offset(5)),
+    }])]
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -660,6 +675,11 @@ fn stored_form_is_stable() {
         pin_records(),
         (Vec::new(), unpin_records()),
         (Vec::new(), fenced_initialization_records()),
+        (Vec::new(), log_start_records()),
+        (
+            Vec::new(),
+            vec![MetadataRecord::RestoreAborted(TopicId([7; 16]))],
+        ),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

@@ -12,8 +12,8 @@ use corelog_wire::consumer_protocol::{
 use serde_json::{Value, json};
 
 use super::super::group::{
-    HeartbeatBody, JoinBody, JoiningClient, LeaveBody, LogStats, PartitionLag, assign_as_leader,
-    describe_group_response, join_response, list_groups_response,
+    GroupEntry, HeartbeatBody, JoinBody, JoiningClient, LeaveBody, LogStats, PartitionLag,
+    assign_as_leader, describe_group_response, join_response, list_groups_response,
 };
 use super::super::{Problem, parse_body};
 use super::json;
@@ -304,10 +304,15 @@ fn listing_returns_next_page_token() {
         group: "billing".into(),
         protocol_type: "consumer".into(),
         state: GroupState::Empty,
+        topics: None,
     };
-    let body = json(&list_groups_response(&[listing], true));
+    let topics = Some(vec!["orders".into()]);
+    let body = json(&list_groups_response(
+        &[GroupEntry { listing, topics }],
+        true,
+    ));
     assert_eq!(
         body,
-        json!({"groups": [{"group": "billing", "type": "classic", "state": "Empty", "protocol_type": "consumer"}], "next_page_token": "billing"})
+        json!({"groups": [{"group": "billing", "type": "classic", "state": "Empty", "protocol_type": "consumer", "topics": ["orders"]}], "next_page_token": "billing"})
     );
 }

@@ -105,6 +105,7 @@ fn every_route_has_an_operation() {
         label(share::skip("g", &Default::default())),
         label(store::list_topics()),
         label(store::check(&Default::default())),
+        label(store::abort_restore(&Default::default())),
         label(store::restore(&Default::default())),
         label(tenants::list()),
         label(tenants::create(&Default::default())),

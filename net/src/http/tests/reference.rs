@@ -18,7 +18,7 @@ use super::super::redrives::RedriveBody;
 use super::super::reset::ResetBody;
 use super::super::search::SearchBody;
 use super::super::share::{AckBody, ExtendBody, NackBody};
-use super::super::store::{CheckBody, RestoreBody};
+use super::super::store::{AbortRestoreRequest, CheckBody, RestoreBody};
 use super::super::tenants::{ChangeTenantBody, CreateTenantBody, QuotasBody};
 use super::super::topics::{ChangeTopicBody, CreateTopicBody};
 use super::super::trace::TraceBody;
@@ -111,6 +111,7 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         Route::CreateUser => parse_body::<CreateUserBody>(body).map(drop),
         Route::ChangeUser { .. } => parse_body::<ChangeUserBody>(body).map(drop),
         Route::CheckStore => parse_body::<CheckBody>(body).map(drop),
+        Route::AbortRestore => parse_body::<AbortRestoreRequest>(body).map(drop),
         Route::RestoreTopic => parse_body::<RestoreBody>(body).map(drop),
         Route::ChangeConfig => parse_body::<ChangeConfigRequest>(body).map(drop),
         Route::ChangeDrive => parse_body::<DriveChange>(body).map(drop),

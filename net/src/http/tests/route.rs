@@ -287,6 +287,7 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
             Route::ListStoredTopics(first_page()),
         ),
         ("POST", "/v1/store:check", Route::CheckStore),
+        ("POST", "/v1/store/restores:abort", Route::AbortRestore),
         ("POST", "/v1/store:restore", Route::RestoreTopic),
         (
             "GET",

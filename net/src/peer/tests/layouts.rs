@@ -41,6 +41,7 @@ fn requests() -> Vec<Request> {
             leader_epoch: Some(LeaderEpoch(5)),
             metadata: "note".into(),
         }],
+        is_reset: false,
     };
     let fetch = Fetch {
         partitions: vec![FetchPartition {

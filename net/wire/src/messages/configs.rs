@@ -93,6 +93,9 @@ structures! {
     IncrementalAlterConfigsRequest {
         resources: Vec<IncrementalAlterConfigsResource> [0..];
         validate_only: bool [0..];
+        /// A corelog extension: if not empty, a change of a group fails unless this is the `corelog.mirror.source` of `mirror_topic`.
+        mirror_source: WireString [1..] tag [10000] or reject;
+        mirror_topic: WireString [1..] tag [10001] or reject;
     }
 
     /// The changes to one resource. Omitted settings are unchanged.

@@ -41,6 +41,7 @@ impl Source {
                 "has_pending_dead_letters",
                 "has_deleted_messages",
                 "mirror_source",
+                "mirror_topic",
                 "is_cluster_wide",
             ]
             .contains(&field)

@@ -104,6 +104,21 @@ fn stalled_peer_times_out_the_write_and_abort_wakes_the_reader() {
 }
 
 #[test]
+fn send_within_a_time_slice_is_short() {
+    on_a_core(|| async {
+        let listener = Listener::bind(loopback(), SocketOptions::default()).unwrap();
+        let _client = std::net::TcpStream::connect(listener.local_address()).unwrap();
+        let server = listener.accept().await.unwrap().into_stream().unwrap();
+        // This share always counts as contention.
+        tenants::assign(corelog_base::fairness::Share::UNAUTHENTICATED);
+        yield_now().await;
+        let bytes = vec![0; 1 << 20];
+        let sent = std::future::poll_fn(|context| server.poll_write(context, &bytes)).await;
+        assert!(sent.unwrap() <= 64 << 10);
+    });
+}
+
+#[test]
 fn concurrent_lookups_of_one_host_all_resolve() {
     on_a_core(|| async {
         let lookups: Vec<_> = (0..8)

@@ -98,6 +98,8 @@ pub(super) struct CommittedOffset {
 pub(super) struct GroupMetrics {
     pub labels: Labels,
     pub records: u64,
+    /// Those of the records that wait for a redrive or a skip.
+    pub paused_records: u64,
     pub bytes: u64,
     pub age_ms: Option<u64>,
     /// Records per second by which the lag shrinks.
@@ -305,6 +307,8 @@ fn topic_series(
             for (id, lag) in lags {
                 let stats = lag.stats.ok()?;
                 metrics.records = metrics.records.saturating_add(lag.records(&stats));
+                metrics.paused_records =
+                    metrics.paused_records.saturating_add(lag.paused_records());
                 metrics.bytes = metrics.bytes.saturating_add(lag.bytes(&stats));
                 let unread_from = lag.first_unread().unwrap_or(stats.high_watermark);
                 series.cursors.extend(lag.cursor().map(|offset| Cursor {

@@ -90,8 +90,12 @@ impl Snapshot {
         )?;
         gauge(
             "corelog_group_catch_up_seconds",
-            "Time until the lag is zero at the current net rate",
-            |metrics| Some(catch_up_ms(metrics.records, metrics.net_rate)?.div_ceil(1_000)),
+            "Time until the lag without paused keys is zero at the current net rate",
+            |metrics| {
+                let time_ms =
+                    catch_up_ms(metrics.records, metrics.paused_records, metrics.net_rate);
+                Some(time_ms?.div_ceil(1_000))
+            },
         )?;
         gauge(
             "corelog_group_retention_used_percent",

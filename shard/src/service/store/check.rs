@@ -370,7 +370,7 @@ impl Check<'_> {
                     .ok_or_else(mismatch)
             });
         }
-        let Err(finding) = checked else {
+        let Err(mut finding) = checked else {
             return Ok(None);
         };
         let current = self
@@ -379,6 +379,18 @@ impl Check<'_> {
         let is_needed = current
             .first()
             .is_some_and(|current| current.id == entry.id && current.state == ObjectState::Pinned);
+        for (id, (first, end)) in entry.references.iter().flatten() {
+            let (topic, last) = (self.service.audit_name(id.topic), end.0.saturating_sub(1));
+            let offsets = if last > first.0 {
+                format!("within offsets {first} to {last}")
+            } else {
+                format!("at offset {first}")
+            };
+            finding.detail += &format!(
+                "; partition {} of {topic} refers to it {offsets}",
+                id.partition
+            );
+        }
         Ok(is_needed.then_some(finding))
     }
 
@@ -445,7 +457,7 @@ impl Check<'_> {
                 .iter()
                 .any(|object| self.is_old(object))
             {
-                let detail = "no topic has this id; it may belong to an unfinished restore";
+                let detail = "no topic has this id; `corelog store list` shows whether it is an unfinished restore";
                 self.progress.findings.push(finding(
                     FindingKind::Orphan,
                     &self.objects.path(&prefix),

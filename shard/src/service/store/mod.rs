@@ -58,13 +58,19 @@ impl<'a> ObjectStore<'a> {
                 if token.as_str() <= after {
                     continue;
                 }
+                let is_unfinished_restore =
+                    cluster == own.cluster && own.is_unfinished_restore(id).await?;
                 let topic = |contents| StoredTopic {
                     cluster_id: cluster.clone(),
                     is_own_cluster: cluster == own.cluster,
+                    is_unfinished_restore,
                     topic_id: id.to_string(),
                     contents,
                 };
                 match namespace.topic(id).await {
+                    Ok(None) if is_unfinished_restore => {
+                        list.topics.push(topic(Ok(StoredContents::default())))
+                    }
                     Ok(None) => {}
                     Ok(Some(stored)) => {
                         let logs = (0..).zip(stored.retained_logs());

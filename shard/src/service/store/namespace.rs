@@ -306,6 +306,23 @@ impl Namespace<'_> {
         Ok(manifests)
     }
 
+    /// Whether the metadata lacks a topic that has objects, but no state. A topic that `cluster recover` has lost has one.
+    /// The namespace must be that of this cluster.
+    pub async fn is_unfinished_restore(&self, topic: TopicId) -> Result<bool> {
+        let is_known = self.service.shard.image(|image| {
+            image.topic(topic).is_some()
+                || image
+                    .deleted_remote_topics()
+                    .any(|deleted| deleted == topic)
+        });
+        if is_known || self.list(&topic_prefix(topic), None, 1).await?.is_empty() {
+            return Ok(false);
+        }
+        let partition = PartitionIndex::ZERO;
+        let states = Kind::State.prefix(PartitionId { topic, partition });
+        Ok(self.list(&states, None, 1).await?.is_empty())
+    }
+
     /// Returns `None` if the store has no description of the topic, or if the topic was deleted or is no longer tiered.
     pub async fn topic(&self, topic: TopicId) -> Result<Option<StoredLogs>> {
         let marker = self.path(&deletion_marker(topic));

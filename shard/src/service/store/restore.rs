@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_batch::payload::{PayloadRef, hex, parse_hex};
 use corelog_engine::controller::{
-    RestoreOutcome, RestoreRequest, TopicRequest, restore_topic, restored_id_prefix,
+    RestoreOutcome, RestoreRequest, TopicRequest, abort_restore, restore_topic, restored_id_prefix,
 };
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TenantId, TopicId};
 use corelog_engine::limits::{BATCH_DECOMPRESSED_BYTES_MAX, TOPIC_PARTITIONS_MAX};
@@ -62,6 +62,9 @@ struct Cursor {
     has_findings: bool,
     #[serde(default)]
     leader_waits: u32,
+    /// The number of manifests that were copied. The metadata forgets an abort once it has deleted them.
+    #[serde(default)]
+    manifests: usize,
 }
 
 /// A payload, and the first and the last offset in a window that refer to it.
@@ -81,6 +84,38 @@ struct Restore<'a> {
 }
 
 impl ObjectStore<'_> {
+    /// Gives up an unfinished restore. Its copies are deleted in the background. Succeeds if there are none.
+    pub async fn abort_restore(self, topic_id: &str) -> Result<()> {
+        self.service.require_operator()?;
+        let id = parse_topic_id(topic_id)
+            .ok_or_else(|| invalid("topic_id must have 32 hexadecimal digits"))?;
+        let abort = async {
+            let own = self.own_namespace()?;
+            self.service.refresh_metadata().await?;
+            if own.is_unfinished_restore(id).await? {
+                return self
+                    .service
+                    .propose(move |image, _, _| abort_restore(image, id))
+                    .await;
+            }
+            if self.is_deleted(id) || own.list(&topic_prefix(id), None, 1).await?.is_empty() {
+                return Ok(());
+            }
+            Err(invalid(format!(
+                "{id} is a topic and not an unfinished restore; see `corelog store list`"
+            )))
+        };
+        self.service
+            .audited("abort_restore", format!("topic {id}"), abort)
+            .await
+    }
+
+    fn is_deleted(self, id: TopicId) -> bool {
+        self.service
+            .shard
+            .image(|image| image.deleted_remote_topics().any(|deleted| deleted == id))
+    }
+
     /// Performs the next step of a restore.
     pub async fn restore(self, options: &RestoreOptions, token: Option<&str>) -> Result<Progress> {
         self.service.require_operator()?;
@@ -112,6 +147,9 @@ impl ObjectStore<'_> {
         let id = TopicId(cursor.topic.to_be_bytes());
         if id.0[..8] != restore.id_prefix() || cursor.partitions > TOPIC_PARTITIONS_MAX {
             return Err(invalid_token());
+        }
+        if self.is_deleted(id) {
+            return Err(aborted());
         }
         progress.topic_id = Some(id.to_string());
         let mut exists = self.service.shard.image(|image| image.topic(id).is_some());
@@ -256,6 +294,10 @@ impl Restore<'_> {
             return Err(DetailedRejection::new(Rejection::ObjectLost, detail));
         }
         original.logs = self.target.manifests(id).await?.logs(cursor.partitions);
+        let copied = original.logs.iter().filter(|log| log.manifest.is_some());
+        if copied.count() < cursor.manifests {
+            return Err(aborted());
+        }
         let RestoreOptions {
             tenant,
             name,
@@ -421,6 +463,7 @@ impl Restore<'_> {
             .delete(vec![staged])
             .await
             .map_err(unavailable)?;
+        cursor.manifests = cursor.manifests.saturating_add(1);
         (cursor.partition, cursor.manifest, cursor.offset) = (cursor.partition + 1, None, 0);
         Ok(())
     }
@@ -567,6 +610,10 @@ impl Restore<'_> {
         self.copy(from, self.target.path(&payload_path(self.tenant, id)), size)
             .await
     }
+}
+
+fn aborted() -> DetailedRejection {
+    invalid("the restore was aborted, or its topic was deleted; start it again")
 }
 
 fn describe_outcome(outcome: &RestoreOutcome, now_ms: u64) -> RestoredTopic {

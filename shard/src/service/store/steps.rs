@@ -100,6 +100,8 @@ pub struct StoredTopic {
     pub cluster_id: String,
     /// Whether that is this cluster.
     pub is_own_cluster: bool,
+    /// Whether the objects are the copies of a restore that has not created its topic.
+    pub is_unfinished_restore: bool,
     /// The topic id.
     pub topic_id: String,
     /// What the store has of the topic, or the reason why a manifest or its state is unreadable.

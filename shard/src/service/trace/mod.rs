@@ -15,7 +15,6 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{PartitionId, PartitionIndex};
-use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{
     DeadLetter, Inspect, InspectedMessage, Inspection, SourcePosition, Stage, secret_hash,
@@ -350,9 +349,7 @@ impl Tracer<'_> {
 
     /// Whether all brokers understand the requests of a trace to a retry log.
     fn can_inspect(&self) -> bool {
-        self.service
-            .shard
-            .image(|image| image.feature_level() >= FeatureLevel::DRIVES)
+        self.service.share_groups().can_inspect()
     }
 
     fn start_phase(&mut self) {

@@ -1,5 +1,6 @@
 //! The guarantees of share sessions that go beyond KIP-932, and requests with receipts.
 
+use corelog_fixture::{Broker, Cluster};
 use corelog_harness::{wait, zones};
 use corelog_steps::delivery::LONG_LEASE_MS;
 use corelog_steps::delivery::kafka::{ACCEPT, Member, RELEASE, acquired, partition, range};
@@ -65,6 +66,35 @@ fn late_acknowledgment_does_not_settle_a_redelivery() {
     assert_eq!(acquired(&partition(member.fetch(1, &[]))), []);
     assert_eq!(member.acknowledge(&first), ErrorCode::INVALID_RECORD_STATE);
     assert_eq!(member.acquire(1), [(0, 1)]);
+}
+
+#[test]
+fn acknowledgment_and_next_lease_share_a_write() {
+    const FETCHES: i64 = 100;
+    let broker = Broker::start_with(|options| options.cores = 1);
+    let cluster = Cluster {
+        clock: broker.clock,
+        brokers: vec![broker],
+    };
+    let fixture = Fixture { cluster };
+    let [mut member, _] = members(&fixture, "jobs", "dead-letter");
+    member.publish(FETCHES as usize);
+    assert_eq!(member.acquire(1), [(0, 1)]);
+    let mut http = fixture.broker().http().unwrap();
+    let mut writes = || http.counter("corelog_disk_writes_total").unwrap() as i64;
+    let before = writes();
+    // New connections count as another tenant for a moment.
+    fixture
+        .cluster
+        .clock
+        .advance(std::time::Duration::from_secs(1));
+    for offset in 0..FETCHES {
+        let fetched = partition(member.fetch(1, &[range(offset, offset, &[ACCEPT])]));
+        assert_eq!(fetched.acknowledge_error_code, ErrorCode::NONE);
+        assert_eq!(acquired(&fetched), [(offset + 1, 1)]);
+    }
+    let written = writes() - before;
+    assert!(written < FETCHES * 3 / 2, "{written} writes");
 }
 
 #[test]

@@ -125,6 +125,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "list_partitions" => (Operator, Null),
         "describe_rebalance" | "plan_rebalance" => (Operator, Null),
         "list_stored_topics" | "check_store" => (Operator, Null),
+        "abort_restore" => (Operator, json!({ "topic_id": "3".repeat(32) })),
         "restore_topic" => (Operator, target.restore.clone()),
         "describe_config" | "finalize_upgrade" => (Operator, Null),
         "change_config" => (

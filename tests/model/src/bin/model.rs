@@ -3,24 +3,27 @@
 
 use std::process::ExitCode;
 
-use corelog_model::cases::{LONG_SAFETY_CASES, MUTANTS, Mutant, SAFETY_CASES, protocol};
+use corelog_model::cases::{MUTANTS, Mutant, SAFETY_CASES, protocol};
 use corelog_model::display;
 use corelog_model::protocol::Bounds;
 use corelog_model::search::{Budget, Outcome, Verdict, search};
 
-const USAGE: &str =
-    "model [--long] [--seconds N] [--threads N]   run all checks; --long adds the larger searches
-model --rule NAME                            disable one rule and print the counterexample
-model --list                                 list the rules";
+const USAGE: &str = "model [--seconds N] [--threads N]   run all checks
+model --checks                      list the checks
+model --check NAME                  run one check
+model --rule NAME                   disable one rule and print the counterexample
+model --list                        list the rules";
 
+/// The check that disables each rule in turn. The others are named after their bounds.
+const MUTANTS_CHECK: &str = "disabled rules";
 /// Time limit for one search, with a wide margin for busy machines.
-const TIMEOUT_SECONDS: u64 = 600;
-const LONG_TIMEOUT_SECONDS: u64 = 7200;
-/// Limits memory use to about 6 GB.
-const STATES_MAX: usize = 60_000_000;
+const TIMEOUT_SECONDS: u64 = 3600;
+/// Limits memory use to about 10 GB.
+const STATES_MAX: usize = 100_000_000;
 
 struct Arguments {
-    is_long: bool,
+    lists_checks: bool,
+    check: Option<String>,
     is_list: bool,
     rule: Option<Mutant>,
     seconds: Option<u64>,
@@ -32,7 +35,8 @@ impl Arguments {
     /// Returns a message that describes the invalid argument.
     fn parse(mut args: impl Iterator<Item = String>) -> Result<Self, String> {
         let mut arguments = Self {
-            is_long: false,
+            lists_checks: false,
+            check: None,
             is_list: false,
             rule: None,
             seconds: None,
@@ -40,7 +44,12 @@ impl Arguments {
         };
         while let Some(arg) = args.next() {
             match arg.as_str() {
-                "--long" => arguments.is_long = true,
+                "--checks" => arguments.lists_checks = true,
+                "--check" => {
+                    let name = args.next().filter(|name| checks().contains(name));
+                    let unknown = "unknown check; use `model --checks` to list the checks";
+                    arguments.check = Some(name.ok_or(unknown)?);
+                }
                 "--list" => arguments.is_list = true,
                 "--rule" => {
                     let name = args.next().unwrap_or_default();
@@ -81,19 +90,18 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    let default_seconds = if arguments.is_long {
-        LONG_TIMEOUT_SECONDS
-    } else {
-        TIMEOUT_SECONDS
-    };
+    if arguments.lists_checks {
+        println!("{}", checks().join("\n"));
+        return ExitCode::SUCCESS;
+    }
     let budget = Budget {
-        seconds: arguments.seconds.unwrap_or(default_seconds),
+        seconds: arguments.seconds.unwrap_or(TIMEOUT_SECONDS),
         states: STATES_MAX,
         threads: arguments.threads,
     };
     let passed = match arguments.rule {
         Some(mutant) => check_mutant(&mutant, budget, true),
-        None => check_all(arguments.is_long, budget),
+        None => run_checks(arguments.check.as_deref(), budget),
     };
     if passed {
         ExitCode::SUCCESS
@@ -102,16 +110,25 @@ fn main() -> ExitCode {
     }
 }
 
-fn check_all(is_long: bool, budget: Budget) -> bool {
-    let long = LONG_SAFETY_CASES.iter().filter(|_| is_long);
+fn checks() -> Vec<String> {
+    let searches = SAFETY_CASES.iter().map(Bounds::to_string);
+    searches.chain([MUTANTS_CHECK.to_owned()]).collect()
+}
+
+/// Runs the named check, or all of them.
+fn run_checks(only: Option<&str>, budget: Budget) -> bool {
+    let is_selected = |name: &str| only.is_none_or(|only| only == name);
     let mut failures = 0;
-    println!("With all rules:");
-    for bounds in SAFETY_CASES.iter().chain(long) {
-        failures += u32::from(!check_protocol(bounds, budget));
+    for bounds in &SAFETY_CASES {
+        if is_selected(&bounds.to_string()) {
+            failures += u32::from(!check_protocol(bounds, budget));
+        }
     }
-    println!("With one rule disabled:");
-    for mutant in &MUTANTS {
-        failures += u32::from(!check_mutant(mutant, budget, false));
+    if is_selected(MUTANTS_CHECK) {
+        println!("With one rule disabled:");
+        for mutant in &MUTANTS {
+            failures += u32::from(!check_mutant(mutant, budget, false));
+        }
     }
     println!("{failures} checks failed");
     failures == 0

@@ -109,7 +109,9 @@ impl World {
             }
             // A new producer may start at any sequence, including just before wraparound.
             let sequence = self.rng.pick(&[0, 0, i32::MAX - 20]);
-            let producer = Producer::new(topic, partition, number < idempotent, sequence);
+            let mut producer = Producer::new(topic, partition, number < idempotent, sequence);
+            // A single broker relies on the order of a connection, which is not simulated.
+            producer.pipelines_first_batches = sequence == 0 && !self.plan.is_standalone();
             self.clients.all.push(Client::Producer(producer));
         }
         if self.plan.features.has(Feature::Tenants) {

@@ -252,6 +252,7 @@ fn commit(fence: Option<MemberFence>, partition: PartitionId) -> GroupAction {
     GroupAction::Commit(Commit {
         fence,
         offsets: vec![offset],
+        is_reset: false,
     })
 }
 

@@ -13,6 +13,7 @@
 //! 7. A replica responds to an election only when its promise is durable and it has no writes in
 //!    flight.
 //! 8. The response to a link's heartbeat renews a lease only for a follower that is unfenced, works and has the leader's whole log.
+//! 9. No leader of a later epoch has records whose deletion was acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,6 +34,8 @@ use crate::violation::{CheckResult, ensure};
 pub const LINK_LEASE: &str = "a link renews no lease for a fenced or failed follower";
 /// The second part of invariant 8.
 pub const QUIESCED_LOG: &str = "a quiesced follower has the leader's whole log";
+/// Invariant 9.
+pub const DELETED_RECORDS: &str = "deleted records do not reappear after an election";
 
 /// A committed batch.
 #[derive(Clone, Debug)]
@@ -62,6 +65,8 @@ pub struct InvariantChecker {
     /// The leader of each epoch and the time at which it was first observed.
     leaders: BTreeMap<(PartitionId, LeaderEpoch), (BrokerId, IncarnationId, u64)>,
     promises: BTreeMap<LogId, LeaderEpoch>,
+    /// The highest offset of the DeleteRecords requests that each epoch has acknowledged.
+    deletions: BTreeMap<(PartitionId, LeaderEpoch), u64>,
     /// The epochs with which a leader's history began at offset zero.
     first_epochs: BTreeSet<(PartitionId, LeaderEpoch)>,
     newly_committed: Vec<(PartitionId, StoredBatch)>,
@@ -203,6 +208,29 @@ impl InvariantChecker {
             batches.split_off(&accept_loss_from);
         }
         self.observed.retain(|(_, id), _| *id != partition);
+        self.deletions.retain(|(id, _), _| *id != partition);
+    }
+
+    /// Records that the leader of `epoch` has acknowledged the deletion of the records below `offset`.
+    pub fn record_deletion(&mut self, partition: PartitionId, epoch: LeaderEpoch, offset: u64) {
+        let highest = self.deletions.entry((partition, epoch)).or_default();
+        *highest = offset.max(*highest);
+    }
+
+    /// Checks invariant 9.
+    fn check_deletions(&self, replica: &Replica) -> CheckResult {
+        if replica.check_leader().is_err() || replica.log().phase() != LogPhase::Ready {
+            return Ok(());
+        }
+        let (partition, epoch, start) =
+            (replica.partition(), replica.epoch(), replica.log().start());
+        let mut earlier = self
+            .deletions
+            .range((partition, LeaderEpoch::ZERO)..(partition, epoch));
+        let undone = earlier.find(|(_, offset)| **offset > start.get());
+        ensure(undone.is_none(), DELETED_RECORDS, || {
+            format!("{partition} starts at {start} in epoch {epoch}, after {undone:?}")
+        })
     }
 
     /// Returns the last observed high watermark of a broker's replica, or zero.
@@ -234,7 +262,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks invariants 1 and 4 for the replicas of a core.
+    /// Checks invariants 1, 4 and 9 for the replicas of a core.
     pub(super) fn check_core(&mut self, id: BrokerId, core: usize) -> CheckResult {
         if !self.invariants.appended.is_empty() {
             self.record_originals(id, core)?;
@@ -258,6 +286,7 @@ impl World {
                 self.invariants.observed.remove(&(id, partition));
                 continue;
             }
+            self.invariants.check_deletions(replica)?;
             let high_watermark = replica.high_watermark().get();
             let start = self
                 .invariants

@@ -30,6 +30,9 @@ use crate::volume::DiskFaults;
 /// Delay before a failed publish or fetch is retried, in microseconds.
 const PROBE_RETRY_US: u64 = 300_000;
 
+/// How long the controller moves no leader to a replica that could not commit (`docs/limits.md`).
+const STUCK_EXCLUSION_US: u64 = 60_000_000;
+
 impl World {
     /// Stops injecting faults and checks that the cluster recovers.
     ///
@@ -47,9 +50,11 @@ impl World {
         }
         let removed = self.maybe_remove_broker();
         self.await_convergence()?;
-        self.eventually("leaders leave stopping and drained brokers", |world| {
-            world.is_evacuated()
-        })?;
+        self.wait(
+            "leaders leave stopping and drained brokers",
+            STUCK_EXCLUSION_US + self.plan.liveness_timeout_us,
+            |world| world.is_evacuated(),
+        )?;
         // Repeat after a restart: batches that are uncommitted now must not appear later.
         let uncommitted = self.uncommitted_batches();
         if removed.is_none() {

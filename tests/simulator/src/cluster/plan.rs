@@ -294,6 +294,18 @@ impl Plan {
         }
     }
 
+    /// Enables a mutant, and the faults and settings without which it would rarely have an effect.
+    #[must_use]
+    pub fn with_mutant(mut self, mutant: Option<Mutant>) -> Self {
+        if mutant == Some(Mutant::NonMonotonicClock) {
+            self.event_faults.push((Fault::ClockStep, 20));
+            // A restart resets the monotonic clock.
+            self.incarnation_steps = 10_000;
+        }
+        self.mutant = mutant;
+        self
+    }
+
     /// Generates a random plan for three or four brokers in three zones. It stresses replication.
     pub fn replicated(brokers: usize, rng: &mut Rng) -> Self {
         let defaults = Self::fault_free();

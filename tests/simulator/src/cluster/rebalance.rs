@@ -3,7 +3,7 @@
 use corelog_engine::controller::ControllerEvent;
 use corelog_engine::ids::BrokerId;
 use corelog_engine::load::{DiskSpace, LogSizes};
-use corelog_engine::metadata::RebalanceState;
+use corelog_engine::metadata::{MetadataRecord, RebalanceState};
 
 use super::world::World;
 use crate::violation::CheckResult;
@@ -36,11 +36,30 @@ impl World {
         self.step_controller(id, event)
     }
 
+    /// Ends the drain of the broker for which the controller says that its rebalance waits, as an operator would.
+    fn end_drain_for_rebalance(&mut self) {
+        let image = &self.consensus.image;
+        if image.rebalance() != RebalanceState::Running {
+            return;
+        }
+        let mut controllers = self.brokers.iter().filter_map(|broker| {
+            let incarnation = broker.incarnation.as_ref()?;
+            incarnation.controller.state.rebalance_progress()
+        });
+        if let Some(broker) = controllers.find_map(|progress| progress.waits_for)
+            && image.broker(broker).is_some_and(|broker| broker.drained)
+        {
+            let drained = false;
+            self.commit(MetadataRecord::BrokerDrained { broker, drained });
+        }
+    }
+
     /// A move waits for all brokers of its partition, so it need not end while one stays down.
     pub(super) fn await_replica_changes(&mut self) -> CheckResult {
         self.eventually(
             "the rebalance ends and topics reach their replication factors",
             |world| {
+                world.end_drain_for_rebalance();
                 let image = &world.consensus.image;
                 let is_done = image.rebalance() != RebalanceState::Running
                     && image.replication_targets().next().is_none();

@@ -4,6 +4,8 @@
 //! deterministic.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog_engine::broker::DeletionStep;
 use corelog_engine::disk::{DiskRequest, OperationId};
@@ -100,6 +102,8 @@ pub struct World {
     pub(super) rng: Rng,
     /// The event trace.
     pub trace: Trace,
+    /// Set by another thread to end the run before its next event.
+    pub is_canceled: Arc<AtomicBool>,
     pub(super) now_us: u64,
     // Boxed so that the map moves pointers instead of large events.
     queue: BTreeMap<(u64, u64), Box<SimEvent>>,
@@ -147,6 +151,7 @@ impl World {
             brokers,
             rng,
             trace,
+            is_canceled: Arc::default(),
             now_us: 1_000_000,
             queue: BTreeMap::new(),
             next_sequence: 0,
@@ -244,6 +249,9 @@ impl World {
     /// # Errors
     /// If an invariant is violated.
     pub fn run_next_event(&mut self) -> Result<bool, Violation> {
+        if self.is_canceled.load(Ordering::Relaxed) {
+            return Err(Violation::new("the run is not canceled", ""));
+        }
         self.check_remote_logs()?;
         let Some(((at, _), event)) = self.queue.pop_first() else {
             return Ok(false);

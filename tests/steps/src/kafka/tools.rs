@@ -92,10 +92,17 @@ pub fn check_offsets_topic(kafka: &mut Connection) {
 
 /// Describes the records of the first partition. Like an old client, it advances only by the records that it receives.
 pub fn read_offsets_topic(kafka: &mut Connection) -> Vec<String> {
+    try_read_offsets_topic(kafka).unwrap()
+}
+
+/// Like [`read_offsets_topic`], for a broker that may not be the leader.
+pub fn try_read_offsets_topic(kafka: &mut Connection) -> Result<Vec<String>, ErrorCode> {
     let (mut next, mut described) = (0, Vec::new());
-    wait::until("the reader reaches the end", || {
+    wait::for_value("the reader reaches the end", || {
         let fetched = kafka.fetch(OFFSETS_TOPIC, 0, next).unwrap();
-        assert_eq!(fetched.error_code, ErrorCode::NONE);
+        if fetched.error_code != ErrorCode::NONE {
+            return Some(Err(fetched.error_code));
+        }
         for batch in corelog_batch::batches(fetched.records.to_bytes()) {
             let (header, batch) = batch.unwrap();
             corelog_batch::verify_stored_batch(&batch).unwrap();
@@ -107,9 +114,9 @@ pub fn read_offsets_topic(kafka: &mut Connection) -> Vec<String> {
                 }
             }
         }
-        next == fetched.high_watermark
-    });
-    described
+        (next == fetched.high_watermark).then_some(Ok(()))
+    })?;
+    Ok(described)
 }
 
 fn describe(mut key: Bytes, value: Option<Bytes>) -> String {

@@ -311,3 +311,21 @@ fn delayed_messages_and_paused_keys_take_little_memory() {
     world.sleep(500);
     assert_eq!(world.drain(Outcome::Ack).len(), 500);
 }
+
+#[test]
+fn pending_dead_letter_holds_only_its_own_payload() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish_error = Some(Rejection::NotLeader);
+    world.publish("abc");
+    let [first, second, third] = world.expect([0, 1, 2]);
+    world.settle([&second], reject());
+    world.settle([&first, &third], Outcome::Ack);
+    world.sleep(2_000);
+    world.fail_over();
+    let ranges = (0..3).map(|offset| (Offset(offset), Offset(offset + 1)));
+    let response = world.handle(ShareAction::FindHeld(ranges.collect()));
+    assert!(
+        matches!(&response, Ok(ShareResponse::Held(held)) if *held == [false, true, false]),
+        "{response:?}"
+    );
+}

@@ -304,6 +304,7 @@ impl World {
                 leader_epoch: None,
                 metadata: String::new(),
             }],
+            is_reset: false,
         });
         match self.ask_coordinator(member, commit)? {
             GroupResponse::Committed(parts) if parts.iter().all(|(_, result)| result.is_ok()) => {

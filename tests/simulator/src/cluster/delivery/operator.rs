@@ -284,21 +284,27 @@ impl World {
 
     /// Skips a key that was recently paused, or the first key in whatever state it is.
     fn skip_key(&mut self, client: usize, log: PartitionId, route: Route) {
-        let listed = self
-            .shares
-            .log(log)
-            .paused
-            .pop()
-            .and_then(|paused| paused.key);
-        let key = listed.map_or("key-0".into(), |key| {
-            String::from_utf8_lossy(&key).into_owned()
-        });
+        let listed = self.shares.log(log).paused.pop();
+        // About half of the skips name the listed message, which may no longer block its key.
+        let expected = listed
+            .as_ref()
+            .map(|paused| paused.offset)
+            .filter(|offset| offset.get().is_multiple_of(2));
+        let key = listed
+            .and_then(|paused| paused.key)
+            .map_or("key-0".into(), |key| {
+                String::from_utf8_lossy(&key).into_owned()
+            });
         let key = match self.plan.delivery.policy.order {
             Order::Unordered => return,
             Order::Key => Some(key),
             Order::Partition => None,
         };
-        let action = ShareAction::Skip(key.clone().map(|key| key.into_bytes().into()));
+        let key_bytes = key.clone().map(|key| key.into_bytes().into());
+        let action = match expected {
+            Some(offset) => ShareAction::SkipAt(key_bytes, offset),
+            None => ShareAction::Skip(key_bytes),
+        };
         let id = self.send_action(client, (log, route), action, Purpose::Skip);
         let skip = Skip {
             span: Span::open(self.now_us),

@@ -80,6 +80,12 @@ impl World {
     ) -> CheckResult {
         match (purpose, result) {
             (ObjectRequest::DeleteRecords(offset), Ok(Response::RecordsDeleted(start))) => {
+                if let Some((_, leader, _)) = self.broker(pending.broker).replica(pending.partition)
+                {
+                    let epoch = leader.epoch();
+                    self.invariants
+                        .record_deletion(pending.partition, epoch, *offset);
+                }
                 self.check_deleted_records(pending.partition, *offset, start.get())
             }
             (

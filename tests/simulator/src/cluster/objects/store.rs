@@ -150,6 +150,15 @@ impl World {
                 }
                 Ok(StoreResponse::Data(data.into()))
             }
+            StoreRequest::Compare { path, parts } => {
+                let get = StoreRequest::Get {
+                    path: path.clone(),
+                    range: 0..u64::MAX,
+                };
+                let read = self.execute_in_store(&get, may_damage)?;
+                let is_equal = read == StoreResponse::Data(parts.concat().into());
+                Ok(StoreResponse::Compared { is_equal })
+            }
             StoreRequest::Head { path } => {
                 let object = objects.get(path).ok_or(StoreError::NotFound)?;
                 Ok(StoreResponse::Size(object.len() as u64))
@@ -198,6 +207,7 @@ impl World {
 fn describe(request: &StoreRequest) -> String {
     match request {
         StoreRequest::Put { path, .. } => format!("Put {path}"),
+        StoreRequest::Compare { path, .. } => format!("Compare {path}"),
         other => format!("{other:?}"),
     }
 }

@@ -359,6 +359,7 @@ fn late_second_leader_assignment(world: &mut World, _: u64) -> CheckResult {
             log_id: replica.log_id,
             incarnation: incarnation_id,
             without_promises: false,
+            log_start: None,
         }]));
     }
     world.publish_batches(1)?;

@@ -8,6 +8,7 @@ pub mod control_rules;
 pub mod delivery;
 pub mod disks;
 pub mod drives;
+pub mod failovers;
 pub mod faults;
 pub mod objects;
 pub mod operators;
@@ -56,6 +57,7 @@ const SCENARIOS: &[&[Scenario]] = &[
     drives::SCENARIOS,
     sickness::SCENARIOS,
     producers::SCENARIOS,
+    failovers::SCENARIOS,
     support::SCENARIOS,
     objects::SCENARIOS,
     transactions::SCENARIOS,

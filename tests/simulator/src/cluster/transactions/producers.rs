@@ -508,6 +508,7 @@ impl World {
             commit: Commit {
                 fence,
                 offsets: vec![offset],
+                is_reset: false,
             },
             serial: None,
         }))
