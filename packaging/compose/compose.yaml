@@ -60,6 +60,7 @@ services:
       CORELOG_ZONE: a
       CORELOG_ADVERTISED_HOST: broker-a
       CORELOG_EXTERNAL_ADVERTISED_PORT: 9092
+      CORELOG_EXTERNAL_HTTP_ADVERTISED_PORT: 8080
       CORELOG_SEED_BROKERS: broker-b:9192,broker-c:9192
       CORELOG_CREATE_CLUSTER: ${CREATE_CLUSTER:-false}
     ports: ["127.0.0.1:9092:9094", "127.0.0.1:8080:8080"]
@@ -73,6 +74,7 @@ services:
       CORELOG_ZONE: b
       CORELOG_ADVERTISED_HOST: broker-b
       CORELOG_EXTERNAL_ADVERTISED_PORT: 9093
+      CORELOG_EXTERNAL_HTTP_ADVERTISED_PORT: 8081
       CORELOG_SEED_BROKERS: broker-a:9192,broker-c:9192
     ports: ["127.0.0.1:9093:9094", "127.0.0.1:8081:8080"]
     volumes: ["data-b:/var/lib/corelog", "objects:/var/lib/corelog-objects"]
@@ -85,6 +87,7 @@ services:
       CORELOG_ZONE: c
       CORELOG_ADVERTISED_HOST: broker-c
       CORELOG_EXTERNAL_ADVERTISED_PORT: 9094
+      CORELOG_EXTERNAL_HTTP_ADVERTISED_PORT: 8082
       CORELOG_SEED_BROKERS: broker-a:9192,broker-b:9192
     ports: ["127.0.0.1:9094:9094", "127.0.0.1:8082:8080"]
     volumes: ["data-c:/var/lib/corelog", "objects:/var/lib/corelog-objects"]

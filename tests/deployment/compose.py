@@ -58,6 +58,7 @@ def test():
     run(*on_host, "topic", "create", "videos")
     run(*running["broker-b"].command("corelog", "publish", "videos", "--payload-file", "payload"))
     assert any(path.is_file() and path.stat().st_size >= 3_000_000 for path in Path("objects").rglob("*"))
+    assert run(*on_host, "consume", "videos", "--from=earliest", "-n1", "--format=%v").strip() == "x" * 3_000_000
 
     assert configuration()["services"]["broker-a"]["environment"]["CORELOG_CREATE_CLUSTER"] == "false"
 

@@ -25,7 +25,7 @@ ENTRYPOINT = json.loads(re.search(r"^ENTRYPOINT (.*)", CONTAINERFILE, re.M)[1])
 USER = int(re.search(r"^USER (\d+)", CONTAINERFILE, re.M)[1])
 WORKDIR = re.search(r"^WORKDIR (.*)", CONTAINERFILE, re.M)[1]
 OWNED_DIRECTORIES = re.findall(r"^COPY --chown=\S+ \S+ (.*)", CONTAINERFILE, re.M)
-BINARY = os.environ["CORELOG_BIN"]
+BINARY = os.environ.get("CORELOG_BIN")
 GATEWAY = "10.77.0.1"
 TIMEOUT_S = 180
 NUMBERS = itertools.count(2)

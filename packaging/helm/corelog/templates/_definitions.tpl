@@ -108,6 +108,9 @@ securityContext:
 {{- end }}
 {{- if .Values.external.enabled }}
 {{- $_ := set $settings "external_kafka_listen" "0.0.0.0:9094" }}
+{{- if eq .Values.external.type "LoadBalancer" }}
+{{- $_ := set $settings "external_http_advertised_port" 8080 }}
+{{- end }}
 {{- end }}
 {{- with .Values.objectStore }}
 {{- $options := list }}

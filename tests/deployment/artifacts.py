@@ -1,0 +1,155 @@
+#!/usr/bin/env python3
+"""Checks the output of packaging/build-release, and runs docs/quick-start.md against the package and the image.
+
+Usage, as root: tests/deployment/artifacts.py SCRATCH_DIRECTORY ABSOLUTE_ARTIFACT_DIRECTORY
+
+The test has its own network namespace, so the examples run with the ports that the page gives.
+"""
+
+import contextlib
+import filecmp
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from containers import PACKAGING, TIMEOUT_S, USER, WORKDIR, main, run, wait_for, write_file
+
+QUICK_START = (PACKAGING.parent / "docs/quick-start.md").read_text()
+ARTIFACTS = Path(sys.argv[2])
+LICENSES = "THIRD-PARTY-LICENSES.txt"
+
+
+def artifact(pattern):
+    (path,) = ARTIFACTS.glob(pattern)
+    return path
+
+
+def examples(heading):
+    section = QUICK_START.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return re.findall(r"```sh\n(.*?)```", section, re.S)
+
+
+def newest_process():
+    return int(run("pgrep", "--newest", "--exact", "corelog"))
+
+
+class Terminal:
+    """A shell in the directory `name`, whose `corelog` command is in `programs`."""
+
+    def __init__(self, name, programs):
+        self.name = name
+        self.options = {"cwd": name, "env": {**os.environ, "PATH": f"{Path(programs).resolve()}:{os.environ['PATH']}"}}
+
+    def run(self, script, *expected):
+        output = run("bash", "-exo", "pipefail", "-c", script, stdin=subprocess.DEVNULL, **self.options)
+        for text in expected:
+            assert text in output, f"{script}did not print {text!r}:\n{output}"
+        return output
+
+    @contextlib.contextmanager
+    def serving(self, command, ready="ready: "):
+        """Starts `command` and waits until it prints `ready`. Afterward, it must stop cleanly on SIGTERM."""
+        log = Path(f"{self.name}.log")
+        with log.open("w") as file:
+            process = subprocess.Popen(shlex.split(command), stdin=subprocess.DEVNULL, stdout=file, stderr=file, **self.options)
+        wait_for(f"{command} is ready", lambda: ready in log.read_text() or process.poll() is not None)
+        assert process.poll() is None, f"{command} exited with {process.returncode}"
+        yield
+        # The process may be a wrapper. The PID namespace has no brokers of other tests.
+        os.kill(int(run("pgrep", "--oldest", "--exact", "corelog")), signal.SIGTERM)
+        assert process.wait(TIMEOUT_S) == 0, f"{command} exited with {process.returncode}"
+
+
+def quick_start(terminal, serve, worker_terminal):
+    with terminal.serving(serve):
+        items = [f"bought a {item}\n" for item in ("hat", "bike", "boat", "kite")]
+        terminal.run("".join(examples("Publish and consume")), *items)
+        terminal.run("curl --fail --silent http://127.0.0.1:8080/", "<title>")
+
+        fail, inspect, redrive = examples("Retry a poison message")
+        worker_terminal.run(fail, "bob paid 5\n")
+        wait_for("the dead letter is listed", lambda: terminal.run(inspect, "transient", "dead-lettered"))
+        worker_terminal.run(redrive, "alice paid 1000\nalice paid 20\n")
+
+        terminal.run("".join(examples("Store large payloads and old records")))
+    with terminal.serving(serve):
+        terminal.run("corelog consume orders --from earliest --exit-at-end", *items)
+
+    start, failover = examples("Try a failover")
+    with terminal.serving(start, ready="brokers are up"):
+        terminal.run(failover.replace("PID", str(newest_process())), "\n200000\n")
+
+    start, tenants = examples("Share a cluster")
+    with terminal.serving(start):
+        # kcat runs on the host, where the CA has another path than in the container.
+        terminal.run(f"sed -i 's|={WORKDIR}/|=|' corelog-secure/admin.librdkafka.conf")
+        terminal.run(tenants, "bought a hat\n", "5.0 MB/s", "Metadata for all topics")
+    print(f"the quick start works with the {terminal.name}", flush=True)
+
+
+def check_documents():
+    checked = re.findall(r"(.*): OK", run("sha256sum", "--check", "--strict", "SHA256SUMS", cwd=ARTIFACTS))
+    assert {*checked, "SHA256SUMS"} == set(os.listdir(ARTIFACTS)), checked
+    components = json.loads(artifact("*.cdx.json").read_text())["components"]
+    names = {component["name"] for component in components}
+    assert {"openraft", "preact", "glibc"} <= names and not {"proptest", "esbuild"} & names, names
+    licenses = artifact(LICENSES).read_text()
+    for component in components:
+        if not component["name"].startswith("corelog"):
+            assert component["licenses"] and f"==== {component['name']} {component['version']} " in licenses, component
+
+
+def check_contents(root):
+    """The package and the image must have the binary of the archive, and the licenses."""
+    assert filecmp.cmp("corelog", f"{root}/usr/bin/corelog", shallow=False), root
+    assert filecmp.cmp(artifact(LICENSES), f"{root}/usr/share/doc/corelog/{LICENSES}", shallow=False), root
+
+
+def check_image(host):
+    buildah = ["buildah", f"--root={Path.cwd()}/images", "--runroot=/run/images", "--storage-driver=vfs"]
+    # The default limits of buildah can exceed the hard limits of this process.
+    ulimits = ["--ulimit=nofile=16384", "--ulimit=nproc=4096"]
+    container = run(*buildah, "from", "--quiet", *ulimits, f"oci-archive:{artifact('*.oci.tar')}").strip()
+    root = run(*buildah, "mount", container).strip()
+    check_contents(root)
+    config = json.loads(run(*buildah, "inspect", container))["OCIv1"]["config"]
+
+    command = shlex.join([*buildah, "run", "--isolation=chroot"])
+    variables = "$(env | sed -nE 's/^CORELOG_(BOOTSTRAP|PROFILE)=/--env=&/p')"
+    script = f'#!/bin/sh\nexec {command} {variables} {container} -- {shlex.join(config["Entrypoint"])} "$@"\n'
+    write_file(Path("wrapper/corelog"), script.encode(), 0o755)
+
+    # The first run creates the image's volume. With --volume for the same path, Buildah 1.28 mounts one of the two at random.
+    run("wrapper/corelog", "--version")
+    (volume,) = Path("images").glob("vfs-containers/*/userdata/buildah-volumes/*")
+    os.symlink(volume, "image")
+    terminal = Terminal("image", "wrapper")
+
+    serve = shlex.join(["corelog", *config["Cmd"]])
+    with terminal.serving(serve):
+        status = Path(f"/proc/{newest_process()}/status").read_text()
+        assert f"Uid:\t{USER}\t" in status and "Seccomp:\t2" in status, status
+        print(terminal.run("curl --silent localhost:8080/metrics | grep ^corelog_io_backend_info"), end="")
+    # `consume --exec` needs a shell, which the image lacks.
+    quick_start(terminal, serve, host)
+
+
+def test():
+    for name in ("CORELOG_BOOTSTRAP", "CORELOG_PROFILE"):
+        os.environ.pop(name, None)
+    check_documents()
+    run("tar", "--extract", "--strip-components=1", "--file", artifact("*.tar.gz"))
+    run("dpkg-deb", "--extract", artifact("*.deb"), "unpacked")
+    check_contents("unpacked")
+    os.mkdir("package")
+    package = Terminal("package", "unpacked/usr/bin")
+    quick_start(package, "corelog serve --config ../unpacked/etc/corelog/corelog.toml --data-dir data", package)
+    check_image(package)
+
+
+main(test)
