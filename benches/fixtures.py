@@ -1,7 +1,10 @@
-"""Local brokers for the scripts in this directory."""
+"""Local brokers, and control runs without a broker, for the scripts in this directory."""
 
 import contextlib
+import itertools
 import json
+import mmap
+import multiprocessing
 import os
 import pathlib
 import re
@@ -10,6 +13,8 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
+import time
 import urllib.request
 
 from processes import free_ports, start, terminate_all
@@ -109,3 +114,73 @@ class Member(Launched):
         with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{self.http}/health/ready"):
             return True
         return False
+
+
+class DiskControl(contextlib.AbstractContextManager):
+    """Measures durable writes to the disk of `directory` without a broker, which shows the disk's part of a latency.
+
+    Like a broker, it uses direct I/O on files that have been written before. Create it before any measurement, because it
+    first writes `file_mb` MiB.
+    """
+
+    PAGE_BYTES, MIB = 4096, 1 << 20
+
+    def __init__(self, directory, file_mb=256):
+        self.probed, self.loaded = self.create(directory, 16), self.create(directory, file_mb)
+
+    def __exit__(self, *_):
+        os.close(self.probed)
+        os.close(self.loaded)
+
+    def create(self, directory, size_mb):
+        with tempfile.NamedTemporaryFile(dir=directory) as named:
+            file = os.open(named.name, os.O_RDWR | os.O_DIRECT | os.O_DSYNC)
+        block = self.aligned_block(self.MIB)
+        for _ in range(size_mb):
+            os.write(file, block)
+        return file
+
+    @staticmethod
+    def aligned_block(size):
+        block = mmap.mmap(-1, size)
+        block.write(os.urandom(size))
+        return block
+
+    def transfer(self, operation, file, block_bytes, rate, seconds):
+        """Yields the latency in seconds of each block. With a `rate` per second, it counts from the time at which the block was due."""
+        block, blocks = self.aligned_block(block_bytes), os.fstat(file).st_size // block_bytes
+        started = time.monotonic()
+        for index in itertools.count():
+            now = time.monotonic()
+            if now >= started + seconds:
+                return
+            due = started + index / rate if rate else now
+            if due > now:
+                time.sleep(due - now)
+                # A late wakeup is not the disk's.
+                due = time.monotonic()
+            operation(file, [block], index % blocks * block_bytes)
+            yield time.monotonic() - due
+
+    def measure(self, seconds, rate=500, read_mb_per_s=0, write_mb_per_s=0, block_bytes=MIB):
+        """Writes `rate` pages a second, or one after the other if it is None, while other processes read and write at the given rates.
+
+        Returns the pages' `p50_us` and `p99_us`, and the `read_mb_per_s` and `write_mb_per_s` that were reached.
+        """
+        def run_load(operation, mb_per_s, reached):
+            blocks = sum(1 for _ in self.transfer(operation, self.loaded, block_bytes, mb_per_s * 1e6 / block_bytes, seconds))
+            reached.value = blocks * block_bytes / 1e6 / seconds
+
+        context = multiprocessing.get_context("fork")
+        read, written = context.Value("d"), context.Value("d")
+        loads = [context.Process(target=run_load, args=(operation, mb_per_s, reached))
+                 for operation, mb_per_s, reached in ((os.preadv, read_mb_per_s, read), (os.pwritev, write_mb_per_s, written)) if mb_per_s]
+        for load in loads:
+            load.start()
+        latencies = sorted(self.transfer(os.pwritev, self.probed, self.PAGE_BYTES, rate, seconds))
+        for load in loads:
+            load.join()
+            if load.exitcode:
+                sys.exit("the load of the control run failed")
+        p50_us, p99_us = (latencies[len(latencies) * percent // 100] * 1e6 for percent in (50, 99))
+        return dict(p50_us=p50_us, p99_us=p99_us, read_mb_per_s=read.value, write_mb_per_s=written.value)

@@ -13,6 +13,7 @@ and 10 GB of disk space.
 """
 
 import argparse
+import concurrent.futures
 import os
 import pathlib
 import statistics
@@ -22,7 +23,7 @@ import unittest.mock
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
-from fixtures import Corelog
+from fixtures import Corelog, DiskControl
 from processes import ROOT, emit, progress
 from targets import header, missed, row
 from workloads import RECORD_BYTES, STEADY_RATE, WORKLOADS, build_load, cpu_seconds, load, measure, options_of
@@ -75,7 +76,11 @@ def run_row(name, program):
         load(corelog.bootstrap, "create", partitions=options["partitions"])
         counters_before = corelog.totals(*COUNTERS)
         writes_before, _ = disk_counters()
-        result = measure(corelog.bootstrap, corelog.pids(), ZONES, ARGUMENTS.seconds, **options)
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            control = DISK and pool.submit(DISK.measure, ARGUMENTS.seconds, rate=100)
+            result = measure(corelog.bootstrap, corelog.pids(), ZONES, ARGUMENTS.seconds, **options)
+        if control:
+            progress(f"{name}: ack p99 {result['ack_us']['p99'] / 1e3:.1f} ms, control p99 {control.result()['p99_us'] / 1e3:.1f} ms")
         writes = disk_counters()[0] - writes_before
         counts = [(after - before) / (max(1, result["acknowledged"]) * ZONES) for before, after in zip(counters_before, corelog.totals(*COUNTERS))]
         corelog.stop()
@@ -157,11 +162,14 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=int, default=20, help="duration of each measurement (default: 20)")
     parser.add_argument("--rounds", type=int, default=1, help="measurements per row and build, of which the median is shown")
     parser.add_argument("--partitions", type=int, default=10_000, help="partitions of the row `create` (default: 10,000)")
+    parser.add_argument("--control", action="store_true",
+                        help="also time 100 durable writes a second beside the brokers, which shows the disk's stalls but adds to its counters")
     ARGUMENTS = parser.parse_args()
     if unknown := set(ARGUMENTS.only) - {*WORKLOADS, *ROWS}:
         parser.error(f"unknown rows {sorted(unknown)}; choose from {','.join(ROWS)}")
     ARGUMENTS.directory.mkdir(parents=True, exist_ok=True)
     build_load()
+    DISK = DiskControl(ARGUMENTS.directory, file_mb=1) if ARGUMENTS.control else None
     builds = [(build, program) for build, program in ((THIS, ARGUMENTS.corelog), (PREVIOUS, ARGUMENTS.previous)) if program]
     RESULTS = {}
     emit("| workload | build | records/s | ack p50, ms | ack p99, ms | end-to-end p99, ms | CPU per record, µs (user + system) "

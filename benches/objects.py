@@ -4,7 +4,7 @@
     cargo build --release && cargo build --release -p corelog-engine --example synthetic_tier
     benches/objects.py --directory /var/tmp/corelog-objects [--only PART]...
 
-Prints Markdown tables and exits with status 1 if a target is missed. Takes about four minutes, and needs 10 GB of disk
+Prints Markdown tables and exits with status 1 if a target is missed. Takes about five minutes, and needs 10 GB of disk
 space, curl, and `minio` or `micromamba` in PATH.
 """
 
@@ -29,7 +29,7 @@ import time
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
-from fixtures import Launched
+from fixtures import DiskControl, Launched
 from processes import INSTALLED, ROOT, free_ports, progress, run, start, terminate_all, try_run, wait_for
 from targets import flags, header, missed, row
 
@@ -240,10 +240,14 @@ def replay():
 
 
 def latency():
-    """Compares the ack p99 of 500 small records per second, alone and beside each kind of upload."""
+    """Compares the ack p99 of 500 small records per second, alone and beside each kind of upload.
+
+    Two controls show what is not the broker's: an upload that bypasses it, and durable writes without it.
+    """
     duration, pace = 1 if ARGUMENTS.quick else 3, scaled(PACE_BYTES_PER_S)
     payload = payload_file(pace * (duration + 1))
-    with Minio() as minio, Broker(**minio.settings, remote_upload_bytes_per_s_per_core=pace) as broker:
+    with DiskControl(ARGUMENTS.directory, scaled(256)) as disk, Minio() as minio, \
+            Broker(**minio.settings, remote_upload_bytes_per_s_per_core=pace) as broker:
         broker.create("large", {})
         broker.create("backlog", TIERED | {"remote.log.copy.disable": "true"})
         broker.fill("backlog", max(5 * pace * (duration + 2), 3 * TIERED["segment.bytes"]))
@@ -252,10 +256,12 @@ def latency():
             options = dict(rate=500, record_bytes=RECORD_BYTES, batch_bytes=16_000, in_flight=16, seconds=duration, warm_up_seconds=0)
             return broker.bench("publish", "small", **options)["ack_us"]["p99"]
 
-        def beside_payload():
-            upload = start(["curl", "--fail", "-sS", "--limit-rate", pace, "-X", "POST", "-H", "content-type: application/octet-stream",
-                            "-T", payload, f"http://{broker.http}/v1/topics/large/messages:publish"], ARGUMENTS.directory / "curl.log")
-            result = p99()
+        def disk_p99(**load):
+            return disk.measure(duration, **load)["p99_us"]
+
+        def beside(command, measure):
+            upload = start(command, ARGUMENTS.directory / "curl.log")
+            result = measure()
             if upload.wait():
                 sys.exit(f"the upload failed; see {ARGUMENTS.directory / 'curl.log'}")
             return result
@@ -271,12 +277,30 @@ def latency():
             time.sleep(1)
             return result
 
-        results = medians({"alone": p99, "beside large payloads through the broker": beside_payload, "beside segment uploads": beside_segments})
+        through_broker = ["curl", "--fail", "-sS", "-X", "POST", "-H", "content-type: application/octet-stream",
+                          f"http://{broker.http}/v1/topics/large/messages:publish"]
+        # Like the broker, this writes objects of 8 MiB, each of which the store syncs.
+        part = ARGUMENTS.directory / "part"
+        part.write_bytes(os.urandom(scaled(8 << 20)))
+        parts_per_s = round(pace / part.stat().st_size)
+        to_store = [*minio.curl, "--rate", f"{parts_per_s}/s", "-T", part, f"{minio.bucket}/part[1-{parts_per_s * (duration + 1)}]"]
+        os.sync()
+        results = medians({
+            ("publish", "alone"): p99,
+            ("publish", "beside large payloads through the broker"): lambda: beside([*through_broker, "--limit-rate", pace, "-T", payload], p99),
+            ("publish", "beside segment uploads"): beside_segments,
+            ("publish", "beside curl's uploads to the store (control)"): lambda: beside(to_store, p99),
+            ("durable write", "alone (control)"): disk_p99,
+            ("durable write", "beside reads at that rate (control)"): lambda: disk_p99(read_mb_per_s=pace / 1e6, block_bytes=256 << 10),
+            ("durable write", "beside curl's uploads to the store (control)"): lambda: beside(to_store, disk_p99),
+        })
     payload.unlink()
-    header(f"small publishes, uploads at {pace / 1e6:g} MB/s", "ack p99, us", "ratio")
-    for label, value in results.items():
-        ratio = value / results["alone"]
-        row(label, f"{value:,.0f}", f"{ratio:.2f}", target="" if label == "alone" else "at most 2", is_met=ratio <= 2)
+    part.unlink()
+    header(f"500 small writes a second, uploads at {pace / 1e6:g} MB/s", "p99, us", "ratio")
+    alone = {}
+    for (operation, load), value in results.items():
+        ratio, has_target = value / alone.setdefault(operation, value), load != "alone" and "control" not in load
+        row(f"{operation}, {load}", f"{value:,.0f}", f"{ratio:.2f}", target="at most 2" if has_target else "", is_met=ratio <= 2 or not has_target)
 
 
 def replacement():

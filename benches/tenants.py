@@ -5,7 +5,7 @@
 
 Prints Markdown tables and exits with status 1 if a target is missed. Takes about five minutes, and needs two CPUs and
 15 GB on the disk under test. Load generators stay off the CPU of a single-core broker, and those of a noisy neighbor
-have idle priority, so that they do not delay the generator that measures latency.
+have idle priority, so that they do not delay the generator that measures latency. `--only replay` takes about a minute.
 """
 
 import argparse
@@ -28,7 +28,7 @@ import time
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
-from fixtures import Launched
+from fixtures import DiskControl, Launched
 from processes import ROOT
 from targets import flags, header, missed, row
 
@@ -182,6 +182,48 @@ def flood_handshakes(cluster, until, count):
         count.value = sum(pool.map(flood, range(8)))
 
 
+def measure_quiet(cluster, load):
+    """Returns the result of `load`, and the ack latencies of a tenant that publishes 500 records/s meanwhile."""
+    quiet = cluster.bench("publish", "quiet", rate=500, batch_bytes=16_000, in_flight=16)
+    time.sleep(0.3)
+    return load(), result(quiet)["ack_us"]
+
+
+def replay():
+    """Measures a quiet tenant beside a cold replay. The control has the same writes and reads without a broker."""
+    def consume():
+        started, total = time.monotonic(), 0
+        while (elapsed := time.monotonic() - started) < SECONDS + 1:
+            report = result(cluster.bench("consume", "cold", is_neighbor=True, seconds=max(1, round(SECONDS + 1 - elapsed))))
+            total += report["mb_per_s"] * report["seconds"]
+        return total / elapsed
+
+    def control(rate):
+        # The block is the default of `shared_disk_window_bytes`.
+        report = disk.measure(SECONDS, read_mb_per_s=rate, block_bytes=256 << 10)
+        return report["read_mb_per_s"], dict(p50=report["p50_us"], p99=report["p99_us"])
+
+    ours, disks = [], []
+    with DiskControl(DIRECTORY) as disk, broker(tail_cache_bytes_per_core="16MiB") as cluster:
+        cluster.create_tenant("quiet", 1)
+        cluster.create_tenant("cold", 4)
+        result(cluster.bench("publish", "cold", **DISK_BOUND))
+        for _ in range(ROUNDS):
+            # The previous load must not raise the baselines.
+            time.sleep(2)
+            (_, disk_alone), (_, alone) = control(0), measure_quiet(cluster, lambda: 0)
+            rate, beside = measure_quiet(cluster, consume)
+            ours.append((alone, rate, beside))
+            disks.append((disk_alone, *control(rate)))
+    header("500 writes/s", "reads, MB/s", "p50 alone, us", "p50 beside reads, us", "p99 alone, us", "p99 beside reads, us", "ratio of p99")
+    for label, rounds, target in (("quiet tenant beside a cold replay", ours, "at most 2"), ("control: the disk without a broker", disks, "")):
+        alone, rates, beside = zip(*rounds)
+        latencies = [statistics.median(run[quantile] for run in runs) for quantile in ("p50", "p99") for runs in (alone, beside)]
+        ratio = latencies[3] / latencies[2]
+        row(label, *(f"{value:,.0f}" for value in (statistics.median(rates), *latencies)), f"{ratio:.1f}",
+            target=target, is_met=not target or ratio <= 2)
+
+
 def neighbor():
     """Compares the ack p99 of a tenant that publishes 500 records/s, alone and next to each kind of neighbor."""
     def publish(user, **options):
@@ -194,13 +236,6 @@ def neighbor():
         process.communicate()
         return (cluster.metric("corelog_published_bytes_total", "")[0] - before) / 1e6 / duration
 
-    def replay():
-        until, total = time.monotonic() + duration, 0
-        while (remaining := until - time.monotonic()) > 0:
-            report = result(cluster.bench("consume", "cold", is_neighbor=True, seconds=max(1, round(remaining))))
-            total += report["mb_per_s"] * report["seconds"]
-        return total / (duration - remaining)
-
     def handshakes():
         context = multiprocessing.get_context("fork")
         count = context.Value("i")
@@ -209,15 +244,9 @@ def neighbor():
         process.join()
         return count.value / duration
 
-    def measure(load):
-        quiet = cluster.bench("publish", "quiet", rate=500, batch_bytes=16_000, in_flight=16)
-        time.sleep(0.3)
-        return load(), result(quiet)["ack_us"]["p99"]
-
     duration = SECONDS + 1
     cases = {
         ("offers ten times its quota of 5 MB/s", "MB/s"): lambda: publish("limited", rate=50_000, linger_ms=5),
-        ("replays cold data", "MB/s"): replay,
         ("saturates the disk without a quota", "MB/s"): lambda: publish("unlimited"),
         ("floods handshakes", "per s"): handshakes,
     }
@@ -226,14 +255,13 @@ def neighbor():
         cluster.create_tenant("quiet", 1)
         cluster.create_tenant("limited", 8, quotas=dict(ingress_bytes_per_s=5_000_000))
         cluster.create_tenant("unlimited", 8)
-        cluster.create_tenant("cold", 4)
-        result(cluster.bench("publish", "cold", **DISK_BOUND))
         for _ in range(ROUNDS):
             # The previous load must not raise the baseline.
             time.sleep(2)
-            alone.append(measure(lambda: 0)[1])
+            alone.append(measure_quiet(cluster, lambda: 0)[1]["p99"])
             for case, load in cases.items():
-                runs[case].append(measure(load))
+                rate, latency = measure_quiet(cluster, load)
+                runs[case].append((rate, latency["p99"]))
     header("neighbor", "its rate", "quiet p99 alone, with neighbor, us", "ratio (min..max)")
     baseline = statistics.median(alone)
     for (label, unit), measurements in runs.items():
@@ -307,7 +335,7 @@ def idle():
         target="under 50", is_met=after - before < 50e6)
 
 
-PARTS = {part.__name__: part for part in (quota, neighbor, weights, overhead, idle)}
+PARTS = {part.__name__: part for part in (quota, replay, neighbor, weights, overhead, idle)}
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--directory", type=pathlib.Path, required=True, help="directory on the disk under test")

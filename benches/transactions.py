@@ -5,7 +5,7 @@
     benches/transactions.py --directory /var/tmp/corelog-transactions [--previous PROGRAM] [--only PART]...
 
 Prints Markdown tables and exits with status 1 if a target is missed. Takes about 25 minutes, and needs 10 GB of disk
-space, Go, Java and Maven.
+space, Go, Java and Maven. `--only compaction` needs only Go, and `--keys` shortens it.
 """
 
 import argparse
@@ -19,12 +19,14 @@ import time
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
 import kafka
-from fixtures import Corelog
+from fixtures import Corelog, DiskControl
 from processes import ROOT, progress, run, try_run, wait_for
 from targets import flags, header, missed, row
 from workloads import build_load, load
 
 PRODUCERS = (1, 16)
+# The size of the reads and writes of compaction.
+COMPACTION_IO_BYTES = 128 << 10
 KAFKA_SETTINGS = {
     # The default of every topic, including the transaction log.
     "log.flush.interval.messages": 1,
@@ -100,16 +102,20 @@ def throughput():
 
 
 def compaction():
-    keys = full_or_quick(10_000_000, 50_000)
+    keys, interval_s = full_or_quick(ARGUMENTS.keys, 50_000), full_or_quick(3, 1)
     # A small tail cache, because it would otherwise account for most of the memory.
-    with Corelog(ARGUMENTS.corelog, ARGUMENTS.directory, "--tail-cache-bytes-per-core=4MiB") as corelog:
+    with DiskControl(ARGUMENTS.directory, full_or_quick(256, 16)) as disk, \
+            Corelog(ARGUMENTS.corelog, ARGUMENTS.directory, "--tail-cache-bytes-per-core=4MiB") as corelog:
         address = corelog.bootstrap
 
         def configure(setting):
             run(ARGUMENTS.corelog, "topic", "alter", "load", "--config", setting, "--bootstrap", address)
 
         def p99():
-            return publish(address, "small", rate=500, record_bytes=100, seconds=full_or_quick(3, 1), warm_up_seconds=0)["ack_us"]["p99"]
+            return publish(address, "small", rate=500, record_bytes=100, seconds=interval_s, warm_up_seconds=0)["ack_us"]["p99"]
+
+        def control(**rates):
+            return [disk.measure(interval_s, block_bytes=COMPACTION_IO_BYTES, **rates)["p99_us"] for _ in range(full_or_quick(5, 1))]
 
         corelog.call("topics", name="load", partitions=1, settings={"segment.bytes": str(128 << 20)})
         load(address, "publish", records=2 * keys, keys=keys, key_prefix="key-", record_bytes=32)
@@ -117,7 +123,7 @@ def compaction():
         configure("segment.ms=1000")
         time.sleep(2)
         load(address, "publish", records=1, keys=1, key_prefix="last-")
-        alone = statistics.median([p99() for _ in range(full_or_quick(6, 2))][1:])
+        alone = [p99() for _ in range(full_or_quick(6, 2))][1:]
         # Resets the peak of the resident memory.
         pathlib.Path(f"/proc/{corelog.process.pid}/clear_refs").write_text("5")
         before, started, samples = corelog.resident_mb("VmRSS"), time.monotonic(), []
@@ -132,13 +138,23 @@ def compaction():
         if load(address, "first")["offset"] != keys:
             sys.exit("compaction removed the latest value of a key")
         load(address, "fetch", records=keys + 1)
+        totals = corelog.totals("corelog_compaction_read_bytes_total", "corelog_compaction_written_bytes_total")
+        read, written = (total / 1e6 / elapsed for total in totals)
+        disk_alone, disk_beside = control(), control(read_mb_per_s=read, write_mb_per_s=written)
     progress(f"ack p99 during compaction, us: {samples}")
-    beside = statistics.median(samples)
     header(f"{keys:,} keys with two values each, one core", "result")
     row("duration", f"{elapsed:.0f} s", target="", is_met=True)
-    row("peak resident memory", f"{peak:.0f} MB ({before:.0f} MB before)", target="256 MB", is_met=peak <= 256)
-    row("ack p99 of 500 records/s to another topic", f"{beside:,.0f} us (worst interval {max(samples):,.0f} us), {alone:,.0f} us before: {beside / alone:.2f}",
-        target="2", is_met=beside <= 2 * alone)
+    row("reads", f"{read:.0f} MB/s", target="", is_met=True)
+    row("writes", f"{written:.0f} MB/s", target="", is_met=True)
+    row("resident memory before", f"{before:.0f} MB", target="", is_met=True)
+    row("peak resident memory", f"{peak:.0f} MB", target="256 MB", is_met=peak <= 256)
+    print()
+    header(f"p99 of 500 writes/s in us, median of {interval_s} s intervals", "alone", "beside", "worst interval beside", "ratio")
+    for name, idle, busy, ratio_max in (("publishes to another topic, beside compaction", alone, samples, 2),
+                                        ("control: the disk, beside the same reads and writes", disk_alone, disk_beside, None)):
+        ratio = statistics.median(busy) / statistics.median(idle)
+        cells = (f"{value:,.0f}" for value in (statistics.median(idle), statistics.median(busy), max(busy)))
+        row(name, *cells, f"{ratio:.2f}", target=ratio_max or "", is_met=not ratio_max or ratio <= ratio_max)
 
 
 if __name__ == "__main__":
@@ -149,6 +165,7 @@ if __name__ == "__main__":
     parser.add_argument("--previous", type=pathlib.Path, help="an earlier release build, for the part `throughput`")
     parser.add_argument("--rounds", type=int, default=7, help="pairs of measurements per row of the part `throughput`")
     parser.add_argument("--kafka-warm-up-s", type=int, default=600, help="how long Kafka commits transactions before it is measured")
+    parser.add_argument("--keys", type=int, default=10_000_000, help="distinct keys in the part `compaction`")
     parser.add_argument("--quick", action="store_true", help="only check that the script works; ignores the targets")
     parser.add_argument("--only", action="append", choices=PARTS)
     ARGUMENTS = parser.parse_args()
