@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle, LocalKey};
 
-use futures_lite::future::poll_once;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use crate::channel::{Receiver, SendError, Sender, bounded, reply};
@@ -141,11 +140,17 @@ pub async fn blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'stati
 /// Like [`blocking`], on the pool for file reads, writes and syncs.
 pub(super) async fn disk_io<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> T {
     let mut operation = pin!(run_in(&DISK, job));
-    let Some(output) = poll_once(&mut operation).await else {
-        return operation.await;
-    };
+    let mut has_yielded = false;
+    let output = poll_fn(|context| {
+        let poll = operation.as_mut().poll(context);
+        has_yielded |= poll.is_pending();
+        poll
+    })
+    .await;
     // Yield as an io_uring operation does, so that a loop over a fast disk cannot starve other tasks.
-    yield_now().await;
+    if !has_yielded {
+        yield_now().await;
+    }
     output
 }
 
