@@ -36,8 +36,8 @@ impl World {
         self.step_controller(id, event)
     }
 
-    /// Ends the drain of the broker for which the controller says that its rebalance waits, as an operator would.
-    fn end_drain_for_rebalance(&mut self) {
+    /// Ends the drain, or completes the announced restart, of the broker for which the controller says that its rebalance waits.
+    fn end_maintenance(&mut self) {
         let image = &self.consensus.image;
         if image.rebalance() != RebalanceState::Running {
             return;
@@ -46,9 +46,15 @@ impl World {
             let incarnation = broker.incarnation.as_ref()?;
             incarnation.controller.state.rebalance_progress()
         });
-        if let Some(broker) = controllers.find_map(|progress| progress.waits_for)
-            && image.broker(broker).is_some_and(|broker| broker.drained)
-        {
+        let awaited = controllers.find_map(|progress| progress.waits_for);
+        let Some((broker, registered)) = awaited.and_then(|id| Some((id, image.broker(id)?)))
+        else {
+            return;
+        };
+        let process = self.broker(broker).incarnation.as_ref();
+        if registered.stopping && process.map(|process| process.id) == registered.incarnation {
+            self.kill(broker);
+        } else if registered.drained {
             let drained = false;
             self.commit(MetadataRecord::BrokerDrained { broker, drained });
         }
@@ -59,11 +65,13 @@ impl World {
         self.eventually(
             "the rebalance ends and topics reach their replication factors",
             |world| {
-                world.end_drain_for_rebalance();
+                if world.brokers.iter().any(|broker| broker.stays_down) {
+                    return true;
+                }
+                world.end_maintenance();
                 let image = &world.consensus.image;
-                let is_done = image.rebalance() != RebalanceState::Running
-                    && image.replication_targets().next().is_none();
-                is_done || world.brokers.iter().any(|broker| broker.stays_down)
+                image.rebalance() != RebalanceState::Running
+                    && image.replication_targets().next().is_none()
             },
         )
     }
