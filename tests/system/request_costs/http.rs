@@ -714,7 +714,8 @@ fn listing_of_groups_holds_only_its_page() {
         assert!(cost.peak_bytes < all_bytes * 3 / 4, "{user}: {cost:?}");
     }
     let largest = pages(&fixture, "groups", "group", 10_000);
-    assert_eq!(largest[0].len(), PAGE_BYTES_MAX / NAME_BYTES_MAX);
+    let entry_bytes = NAME_BYTES_MAX + size_of::<String>() + TOPIC.len();
+    assert_eq!(largest[0].len(), PAGE_BYTES_MAX / entry_bytes);
     assert!(largest.concat() == names);
     assert!(pages(&fixture, "groups", "group", 300).concat() == names);
 
