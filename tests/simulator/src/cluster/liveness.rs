@@ -312,7 +312,10 @@ impl World {
     fn read_to_end(&mut self, partition: PartitionId) -> CheckResult {
         let is_intact = self.ledger.is_intact(partition);
         let (mut position, mut since_us) = (0, self.now_us);
-        while position < self.invariants.committed_end(partition) || !is_intact {
+        // The checker has not seen the batches that were committed on disks that it considers corrupted.
+        let history = self.ledger.history(partition);
+        let acknowledged = history.map_or(0, |history| history.acknowledged_end);
+        while position < self.invariants.committed_end(partition).max(acknowledged) || !is_intact {
             if let Some(route) = self.route(partition) {
                 let is_local = |world: &Self| {
                     let replica = world.broker(route.broker).replica(partition);
