@@ -32,6 +32,20 @@ fn populated_log(rng: &mut Rng) -> Harness {
     harness
 }
 
+/// Twelve batches in several segments, with a checkpoint at their end.
+fn checkpointed_log() -> Harness {
+    let mut harness = Harness::new(LogSettings {
+        segment_bytes_max: 10_000,
+        ..settings()
+    });
+    for fill in 0..12 {
+        harness.append(&[batch(3_000, fill)]);
+        harness.run();
+    }
+    harness.checkpoint(b"table at 12");
+    harness
+}
+
 /// The batch boundary at or below `offset`.
 fn boundary(harness: &Harness, offset: u64) -> u64 {
     *harness.appended.range(..=offset).next_back().unwrap().0
@@ -214,20 +228,8 @@ fn staged_batches_below_truncation_offset_are_written() {
 
 #[test]
 fn truncation_below_checkpoint_rebuilds_producers() {
-    let setup = || {
-        let mut harness = Harness::new(LogSettings {
-            segment_bytes_max: 10_000,
-            ..settings()
-        });
-        for fill in 0..12 {
-            harness.append(&[batch(3_000, fill)]);
-            harness.run();
-        }
-        harness.checkpoint(b"table");
-        harness
-    };
     crash_at_every_step(
-        setup,
+        checkpointed_log,
         |harness| harness.truncate(7),
         |mut harness, reported| {
             assert_eq!(harness.log.phase(), LogPhase::Ready);
@@ -235,7 +237,7 @@ fn truncation_below_checkpoint_rebuilds_producers() {
             assert_eq!(recovered.snapshot_lost, None);
             if harness.log.end() == Offset(12) {
                 assert!(!reported.contains(&LogProgress::Truncated(Offset(7))));
-                assert_eq!(recovered.producers_snapshot.unwrap(), "table");
+                assert_eq!(recovered.producers_snapshot.unwrap(), "table at 12");
             } else {
                 assert_eq!(harness.log.end(), Offset(7));
                 assert_eq!(recovered.producers_snapshot, None);
@@ -251,7 +253,7 @@ fn truncation_below_checkpoint_rebuilds_producers() {
         },
     );
     // The snapshot that covers the truncated batches is removed too.
-    let mut harness = setup();
+    let mut harness = checkpointed_log();
     harness.truncate(7);
     harness.run();
     let files = harness.disk.files.as_ref().unwrap();
@@ -350,15 +352,7 @@ fn pending_read_of_truncated_range_fails() {
 #[test]
 fn crash_during_truncation_keeps_the_producers_of_deleted_segments() {
     let setup = || {
-        let mut harness = Harness::new(LogSettings {
-            segment_bytes_max: 10_000,
-            ..settings()
-        });
-        for fill in 0..12 {
-            harness.append(&[batch(3_000, fill)]);
-            harness.run();
-        }
-        harness.checkpoint(b"table at 12");
+        let mut harness = checkpointed_log();
         harness.call(|log, _, queue| log.delete_before(Offset(4), queue));
         harness.run();
         harness
