@@ -26,8 +26,18 @@ use crate::metadata::{GroupType, Image, Topic};
 /// Deriving the withheld partitions decodes the assignments of all members, which is too costly for every heartbeat.
 const DERIVE_INTERVAL_MS: u64 = 1_000;
 
-/// Partition indexes by topic.
-pub(super) type Withheld = BTreeMap<TopicId, BTreeSet<u32>>;
+/// The assignor of Kafka Streams, which assigns its internal topics right after creating them. Its members fail if a
+/// partition is removed from their assignment.
+const STREAMS_PROTOCOL: &str = "stream";
+
+/// The partitions whose release starts a rebalance of a classic group.
+#[derive(Debug, Default)]
+pub(super) struct Withheld {
+    /// Partition indexes by topic.
+    pub partitions: BTreeMap<TopicId, BTreeSet<u32>>,
+    /// The names of topics that this core's metadata lacks. They are released when they appear in it.
+    unknown_topics: BTreeSet<String>,
+}
 
 /// The estimated memory of a topic and of a partition in [`Withheld`], in bytes.
 const TOPIC_BYTES: usize = 128;
@@ -35,7 +45,9 @@ const PARTITION_BYTES: usize = 16;
 
 pub(super) fn withheld_bytes(withheld: &Withheld) -> usize {
     let topic_bytes = |indexes: &BTreeSet<u32>| TOPIC_BYTES + indexes.len() * PARTITION_BYTES;
-    withheld.values().map(topic_bytes).sum()
+    let (known, unknown) = (withheld.partitions.values(), withheld.unknown_topics.iter());
+    let unknown = unknown.map(|name| TOPIC_BYTES + name.len());
+    known.map(topic_bytes).chain(unknown).sum()
 }
 
 impl Group {
@@ -73,14 +85,7 @@ impl Group {
                     return;
                 }
                 let withheld = known.unwrap_or_else(|| self.find_unassigned(image));
-                let is_released = withheld.iter().any(|(id, indexes)| {
-                    // The group's leader may have assigned the partitions of a recreated topic.
-                    image.topic(*id).is_none_or(|topic| {
-                        let undrained = self.positions().undrained(topic);
-                        let mut known = indexes.range(..topic.partition_count());
-                        known.any(|index| !undrained.contains(index))
-                    })
-                });
+                let is_released = self.is_any_released(&withheld, image);
                 let free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
                 if is_known || withheld_bytes(&withheld) <= free_bytes {
                     self.set_withheld(Some(withheld));
@@ -93,6 +98,19 @@ impl Group {
             }
             _ => {}
         }
+    }
+
+    fn is_any_released(&self, withheld: &Withheld, image: &Image) -> bool {
+        let mut names = withheld.unknown_topics.iter();
+        names.any(|name| self.topic(name, image).is_some())
+            || withheld.partitions.iter().any(|(id, indexes)| {
+                // The group's leader may have assigned the partitions of a recreated topic.
+                image.topic(*id).is_none_or(|topic| {
+                    let undrained = self.positions().undrained(topic);
+                    let mut known = indexes.range(..topic.partition_count());
+                    known.any(|index| !undrained.contains(index))
+                })
+            })
     }
 
     /// Whether the members' metadata and assignments are in Kafka's consumer protocol. Others are opaque.
@@ -154,7 +172,7 @@ impl Group {
     }
 
     fn remove_undrained(&self, assignments: &mut [(String, Bytes)], image: &Image) -> Withheld {
-        let (mut removed, mut by_topic) = (Withheld::new(), Withheld::new());
+        let (mut removed, mut by_topic) = (Withheld::default(), BTreeMap::new());
         for (_, assignment) in assignments {
             let Some((mut topics, _)) = decode_assignment(assignment) else {
                 continue;
@@ -162,6 +180,13 @@ impl Group {
             let mut has_changed = false;
             for (name, indexes) in &mut topics {
                 let Some(topic) = self.topic(name, image) else {
+                    // The topic may be new to this core, and a cutover may have added any partition but the first.
+                    let may_be_added = |index: &u32| (1..TOPIC_PARTITIONS_MAX).contains(index);
+                    if self.protocol != STREAMS_PROTOCOL && indexes.iter().any(may_be_added) {
+                        indexes.retain(|index| !may_be_added(index));
+                        removed.unknown_topics.insert(name.clone());
+                        has_changed = true;
+                    }
                     continue;
                 };
                 let undrained = by_topic.entry(topic.id).or_insert_with(|| {
@@ -176,7 +201,8 @@ impl Group {
                 for index in indexes.extract_if(.., |index| {
                     unknown.contains(index) || undrained.contains(index)
                 }) {
-                    removed.entry(topic.id).or_default().insert(index);
+                    let withheld = removed.partitions.entry(topic.id).or_default();
+                    withheld.insert(index);
                     has_changed = true;
                 }
             }
@@ -190,7 +216,7 @@ impl Group {
 
     /// The added partitions that a previous coordinator may have withheld.
     fn find_unassigned(&self, image: &Image) -> Withheld {
-        let mut unassigned = Withheld::new();
+        let mut unassigned = BTreeMap::<TopicId, BTreeSet<u32>>::new();
         self.for_each_subscribed_topic(image, |topic| {
             if let Some(map) = &topic.slot_map {
                 let added = (0..topic.partition_count()).filter(|index| map.epoch_of(*index) > 0);
@@ -199,18 +225,23 @@ impl Group {
                     .or_insert_with(|| added.collect());
             }
         });
-        // That coordinator may not have known the partitions after the last assigned one. This one may not know them yet
-        // either, so the range includes the next partition that the topic can get.
-        let mut trailing = BTreeMap::new();
+        // That coordinator may not have known the partitions after the last assigned one. The first stands for all of them:
+        // if it is undrained, the others were added too, and are listed above. This core may not know them yet either, so
+        // the next partition that the topic can get is included.
+        let (mut trailing, mut unknown_topics) = (BTreeMap::new(), BTreeSet::new());
         for member in self.consumers() {
             for (name, indexes) in decode_assignment(&member.assignment).unwrap_or_default().0 {
-                let Some((topic, last)) = self.topic(&name, image).zip(indexes.iter().max()) else {
+                let Some(last) = indexes.iter().max() else {
                     continue;
                 };
-                let range = trailing
+                let Some(topic) = self.topic(&name, image) else {
+                    unknown_topics.insert(name);
+                    continue;
+                };
+                let (first, _) = trailing
                     .entry(topic.id)
-                    .or_insert(0..topic.partition_count() + 1);
-                range.start = range.start.max(last.saturating_add(1));
+                    .or_insert((0, topic.partition_count()));
+                *first = last.saturating_add(1).max(*first);
                 if let Some(unassigned) = unassigned.get_mut(&topic.id) {
                     indexes
                         .iter()
@@ -218,11 +249,14 @@ impl Group {
                 }
             }
         }
-        for (topic, range) in trailing {
-            unassigned.entry(topic).or_default().extend(range);
+        for (topic, (first, next)) in trailing {
+            unassigned.entry(topic).or_default().extend([first, next]);
         }
         unassigned.retain(|_, indexes| !indexes.is_empty());
-        unassigned
+        Withheld {
+            partitions: unassigned,
+            unknown_topics,
+        }
     }
 
     /// The offset at which the group starts a partition of a grown topic that it has not committed yet. A consumer that starts

@@ -764,7 +764,8 @@ impl Group {
         {
             return Vec::new();
         }
-        let mut ids = BTreeSet::from_iter(self.withheld.iter().flat_map(BTreeMap::keys).copied());
+        let withheld = self.withheld.iter().map(|withheld| &withheld.partitions);
+        let mut ids = BTreeSet::from_iter(withheld.flat_map(BTreeMap::keys).copied());
         ids.extend(self.incremental.iter().flat_map(|group| group.topic_ids()));
         let mut next = self.offsets.keys().next();
         while let Some(id) = next {

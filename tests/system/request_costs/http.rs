@@ -7,6 +7,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use corelog_engine::limits::TOPIC_PARTITIONS_MAX;
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::http::{Connection, Response};
 use corelog_harness::scratch::Scratch;
@@ -604,7 +605,9 @@ fn stored_assignment_is_not_multiplied_by_its_topic_name() {
     const ASSIGNED: u32 = 20_000;
     let fixture = Fixture::start();
     for (group, name_bytes, status) in [("longest", 249, 404), ("oversized", 30_000, 400)] {
-        let assignment = Assignment::from([("t".repeat(name_bytes), (0..ASSIGNED).collect())]);
+        // The coordinator withholds the partitions that an unknown topic could have.
+        let partitions = TOPIC_PARTITIONS_MAX..TOPIC_PARTITIONS_MAX + ASSIGNED;
+        let assignment = Assignment::from([("t".repeat(name_bytes), partitions.collect())]);
         let body = store_assignment(&fixture, group, &assignment);
         let mut http = fixture.secured.http(0, &fixture.admin());
         let path = format!("/v1/groups/{group}/messages:fetch");

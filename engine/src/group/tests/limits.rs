@@ -3,7 +3,7 @@
 use super::*;
 use crate::controller::{TopicChange, TopicDefaults, change_topic};
 use crate::disk::DiskLevel;
-use crate::group::incremental::encode_assignment;
+use crate::group::incremental::{decode_assignment, encode_assignment};
 use crate::group::settings::RECORD_BYTES_PER_MS;
 use crate::limits::{
     GROUP_OFFSET_METADATA_BYTES_MAX, GROUP_TOPIC_ENTRIES_MAX, OFFSET_METADATA_BYTES_MAX,
@@ -175,15 +175,7 @@ fn partition_is_withheld_until_the_coordinator_knows_it() {
         let mut harness = Harness::new();
         harness.image = image_with_broker(1);
         create(&mut harness.image, &request("t", 1), &mut || [1; 16]);
-        let assignment = encode_assignment(&[TopicAssignment {
-            topic: topic_id(1),
-            name: "t".into(),
-            partitions: vec![0, 1],
-        }]);
-        let id = harness.send("g", GroupAction::Join(join("a")));
-        let leader = fence(&harness.joined(id), None);
-        let action = sync(&leader, vec![("a".into(), assignment)]);
-        harness.call("g", action).unwrap();
+        let (leader, _) = assign_to_self(&mut harness, join("a"), vec![0, 1]);
         if failover == Some(Failover::WhileUnknown) {
             harness.restart();
         }
@@ -200,6 +192,97 @@ fn partition_is_withheld_until_the_coordinator_knows_it() {
         let released = harness.heartbeat("g", &leader);
         assert_eq!(released, Err(Rejection::RebalanceInProgress));
     }
+}
+
+/// Forms a group whose only member assigns itself `partitions` of the topic `t`. Returns those that it receives.
+fn assign_to_self(
+    harness: &mut Harness,
+    join: Join,
+    partitions: Vec<u32>,
+) -> (MemberFence, Vec<u32>) {
+    let assignment = encode_assignment(&[TopicAssignment {
+        topic: topic_id(1),
+        name: "t".into(),
+        partitions,
+    }]);
+    let id = harness.send("g", GroupAction::Join(join));
+    let leader = fence(&harness.joined(id), None);
+    let id = harness.send("g", sync(&leader, vec![("a".into(), assignment)]));
+    let (topics, _) = decode_assignment(&harness.assignment(id)).unwrap();
+    let received = topics.into_iter().flat_map(|(_, indexes)| indexes);
+    (leader, received.collect())
+}
+
+#[test]
+fn topic_is_withheld_until_the_coordinator_knows_it() {
+    for (restarts_while_unknown, restarts_once_known) in
+        [(false, false), (true, false), (false, true)]
+    {
+        let mut harness = Harness::new();
+        harness.image = image_with_broker(1);
+        let (leader, received) = assign_to_self(&mut harness, join("a"), vec![0, 1]);
+        assert_eq!(received, [0]);
+        if restarts_while_unknown {
+            harness.restart();
+        }
+        assert_eq!(harness.heartbeat("g", &leader), Ok(()));
+
+        create(&mut harness.image, &request("t", 2), &mut sequential_ids());
+        if restarts_once_known {
+            harness.restart();
+        }
+        let released = harness.heartbeat("g", &leader);
+        assert_eq!(released, Err(Rejection::RebalanceInProgress));
+        let (leader, received) = assign_to_self(&mut harness, rejoin("a"), vec![0, 1]);
+        assert_eq!(received, [0, 1]);
+        assert_eq!(harness.heartbeat("g", &leader), Ok(()));
+    }
+}
+
+#[test]
+fn kafka_streams_keeps_a_topic_that_the_coordinator_does_not_know() {
+    let streams = with_protocols(join("a"), &["stream"]);
+    let (_, received) = assign_to_self(&mut Harness::new(), streams, vec![0, 1]);
+    assert_eq!(received, [0, 1]);
+}
+
+#[test]
+fn memory_for_trailing_partitions_does_not_depend_on_their_number() {
+    let [narrow, wide] = [3, 100].map(|count| {
+        let mut harness = Harness::new();
+        harness.image = image_with_broker(1);
+        create(
+            &mut harness.image,
+            &request("t", count),
+            &mut sequential_ids(),
+        );
+        let (leader, _) = assign_to_self(&mut harness, join("a"), vec![0]);
+        harness.restart();
+        let released = harness.heartbeat("g", &leader);
+        assert_eq!(released, Err(Rejection::RebalanceInProgress));
+        harness.coordinator.groups.values().next().unwrap().bytes
+    });
+    assert_eq!(narrow, wide);
+}
+
+#[test]
+fn partition_is_released_by_a_coordinator_that_knew_fewer_than_were_assigned() {
+    let with_partitions = |count| {
+        let mut image = image_with_broker(1);
+        create(&mut image, &request("t", count), &mut sequential_ids());
+        image
+    };
+    let mut harness = Harness::new();
+    harness.image = with_partitions(3);
+    let (leader, received) = assign_to_self(&mut harness, join("a"), vec![0, 1, 2, 3]);
+    assert_eq!(received, [0, 1, 2]);
+    harness.image = with_partitions(1);
+    harness.restart();
+    assert_eq!(harness.heartbeat("g", &leader), Ok(()));
+
+    harness.image = with_partitions(4);
+    let released = harness.heartbeat("g", &leader);
+    assert_eq!(released, Err(Rejection::RebalanceInProgress));
 }
 
 #[test]
