@@ -263,7 +263,8 @@ pub(super) async fn list_paused(
     Ok(paused_response(&entries, size))
 }
 
-/// Sets `retry_at_ms` of the keys that are held for a delayed message, which its own partition need not list.
+/// Sets `retry_at_ms` of the keys that are held for a delayed message, which its own partition need not list. It stays
+/// unset while that partition is unavailable.
 async fn add_delivery_times(
     context: &RequestContext,
     topic: TopicId,
@@ -276,20 +277,29 @@ async fn add_delivery_times(
             by_source.entry(log).or_default().push((offset, held));
         }
     }
-    let now_ms = context.shard.now().wall.0;
-    for (log, mut keys) in by_source {
+    let (mut chunks, mut requests) = (Vec::new(), Vec::new());
+    for (log, keys) in &mut by_source {
         for keys in keys.chunks_mut(INSPECTED_MAX) {
             let awaited = keys
                 .iter()
                 .map(|&(offset, _)| InspectedMessage { offset, key: None });
-            let request = Inspect(awaited.collect());
-            let inspections = context.service.share_groups().call(log, request).await?;
-            for ((_, held), inspection) in keys.iter_mut().zip(inspections) {
-                if let Stage::Delayed(due_ms) = inspection.stage
-                    && due_ms > now_ms
-                {
-                    held.retry_at_ms = Some(due_ms);
-                }
+            requests.push((*log, Inspect(awaited.collect())));
+            chunks.push(keys);
+        }
+    }
+    // Concurrent requests to unavailable sources time out together.
+    let results = context.service.share_groups().call_each(requests).await;
+    let now_ms = context.shard.now().wall.0;
+    for (keys, result) in chunks.into_iter().zip(results) {
+        let inspections = match result {
+            Err(rejection) if rejection.is_retriable() => continue,
+            result => result?,
+        };
+        for ((_, held), inspection) in keys.iter_mut().zip(inspections) {
+            if let Stage::Delayed(due_ms) = inspection.stage
+                && due_ms > now_ms
+            {
+                held.retry_at_ms = Some(due_ms);
             }
         }
     }

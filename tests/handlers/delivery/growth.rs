@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corelog_harness::wait;
 use corelog_steps::delivery::growth::{
     KEYS, await_dead_letters, await_held_keys, finish, grow, keys_that_move_twice,
     publish_to_all_keys,
@@ -52,6 +53,39 @@ fn source_with_too_many_keys_to_list_holds_back_only_those() {
     publish_to_all_keys(&fixture, "t", "other");
     finish(&fixture, KEYS, "other");
     await_held_keys(&fixture, 2);
+}
+
+#[test]
+fn held_key_is_listed_while_its_source_is_unavailable() {
+    let mut fixture = Fixture::zones();
+    let unreplicated = json!({ "settings": { "default_replication_factor": "1" } });
+    fixture.call("PATCH", "/v1/cluster/config", &unreplicated);
+    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    let key = keys_that_move_twice().next().unwrap();
+    let delayed = json!([{ "message_key": key, "payload": "old", "delay_ms": 3_600_000 }]);
+    fixture.publish_json("t", delayed);
+    grow(&fixture, "t", 2);
+    fixture.publish("t", &[(&key, "new")]);
+    await_held_keys(&fixture, 1);
+    let first_page = "/v1/groups/g/paused-keys?topic=t";
+    let later_page = format!("{first_page}&page_token=1:0");
+    wait::until("the delivery time is listed", || {
+        fixture.get(&later_page)["paused"][0]["retry_at_ms"].is_u64()
+    });
+
+    let topic = fixture.get("/v1/topics/t");
+    let [source, added] = [0, 1].map(|index| {
+        let replica = &topic["partition_states"][index]["replicas"][0];
+        replica["broker"].as_u64().unwrap() as usize
+    });
+    assert_ne!(source, added);
+    drop(fixture.cluster.brokers.remove(source - 1));
+    let held = &fixture.get(&later_page)["paused"][0];
+    assert_eq!(held["waits_for"], json!({ "partition": 0, "offset": 0 }));
+    assert_eq!(held["retry_at_ms"], Value::Null);
+    // The source may have paused keys of its own.
+    let mut http = fixture.broker().http().unwrap();
+    assert_eq!(http.request("GET", first_page, b"").unwrap().status, 503);
 }
 
 #[test]
