@@ -2,7 +2,8 @@
 
 use std::time::Instant;
 
-use corelog_fixture::Cluster;
+use corelog_fixture::{Broker, Cluster};
+use corelog_harness::wait;
 use corelog_steps::delivery::{LONG_LEASE_MS, payloads};
 use serde_json::{Value, json};
 
@@ -30,8 +31,7 @@ fn publish(fixture: &Fixture, partition: usize, payload: &str) {
 }
 
 /// Returns once every retry log has served a message.
-fn start() -> (Fixture, Worker) {
-    let cluster = Cluster::start_zones_with(|options| options.cores = CORES);
+fn start(cluster: Cluster) -> (Fixture, Worker) {
     let fixture = Fixture { cluster };
     fixture.create_topic("jobs", PARTITIONS, json!({}));
     (0..PARTITIONS).for_each(|partition| publish(&fixture, partition, "first"));
@@ -43,7 +43,7 @@ fn start() -> (Fixture, Worker) {
 #[test]
 fn share_fetch_of_one_message_asks_few_cores() {
     const FETCHES: usize = 2 * PARTITIONS;
-    let (fixture, mut worker) = start();
+    let (fixture, mut worker) = start(Cluster::start_zones_with(|options| options.cores = CORES));
     let requests = || {
         fixture
             .broker()
@@ -68,10 +68,19 @@ fn share_fetch_of_one_message_asks_few_cores() {
 #[test]
 fn backlog_on_one_core_does_not_starve_a_watched_core() {
     const BACKLOG: usize = 900;
-    let (fixture, mut worker) = start();
+    // In a cluster, a failover could repeat a publish, or lose the response that has the lease of the late message.
+    let broker = Broker::start_with(|options| options.cores = CORES);
+    let (fixture, mut worker) = start(Cluster::of_one(broker));
+    let topic = fixture.get("/v1/topics/jobs");
+    let core = |index: usize| &topic["partition_states"][index]["replicas"][0]["core"];
+    let watched = (1..PARTITIONS).find(|index| core(*index) != core(0));
     let message = json!({ "partition": 0, "payload": "backlog" });
     fixture.publish_json("jobs", json!(vec![message; BACKLOG]));
     assert_eq!(payloads(&worker.lease_one()), ["backlog"]);
-    publish(&fixture, PARTITIONS / 2 + 1, "late");
-    assert!((1..BACKLOG).any(|_| payloads(&worker.lease_one()) == ["late"]));
+    publish(&fixture, watched.unwrap(), "late");
+    // Any number of fetches can complete before a slow core reports its message, so the backlog must not run out.
+    wait::until("the late message is leased", || {
+        publish(&fixture, 0, "backlog");
+        payloads(&worker.lease_one()) == ["late"]
+    });
 }

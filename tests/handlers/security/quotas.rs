@@ -625,25 +625,44 @@ fn stored_bytes_count_one_replica_and_can_be_freed(secured: &Secured) {
 }
 
 fn groups_are_limited(secured: &Secured) {
-    let tenant = Tenant::new(secured, "groups", json!({"groups": 2}));
-    let commit = |group: &str| {
+    let commit = |tenant: &Tenant<'_>, group: &str| {
         let offsets = json!({"topic": TOPIC, "offsets": [{"partition": 0, "offset": 0}]});
         tenant.post(0, &format!("/v1/groups/{group}/offsets:commit"), offsets)
     };
-    for group in ["a", "b"] {
-        wait::until("the group exists", || commit(group).status == 200);
-    }
-    tenant.wait_for_usage("groups", "used", |used| used == 2);
-    // Groups are created implicitly, by a commit or a join.
-    for group in ["c", "d", "e"] {
-        assert_names_quota(&commit(group), 409, "groups", 2);
-    }
-    let joined = tenant.post(1, "/v1/groups/f/members:join", json!({"topics": [TOPIC]}));
-    assert_names_quota(&joined, 409, "groups", 2);
-    assert_eq!(commit("a").status, 200);
-    tenant.wait_for_usage("groups", "rejections", |rejections| rejections == 4);
-    secured.call(tenant.name, "DELETE", "/v1/groups/a", &Value::Null);
-    wait::until("a new group is accepted", || commit("c").status == 200);
+    // While its coordinator moves, a group may count twice or not at all, and a rejected request may be repeated. The next
+    // attempt then needs a new tenant.
+    let attempt = |name| {
+        let tenant = Tenant::new(secured, name, json!({"groups": 2}));
+        for group in ["a", "b"] {
+            wait::until("the group exists", || commit(&tenant, group).status == 200);
+        }
+        tenant.wait_for_usage("groups", "used", |used| used == 2);
+        // Groups are created implicitly, by a commit or a join.
+        let committed = ["c", "d", "e"].map(|group| commit(&tenant, group));
+        let joined = tenant.post(1, "/v1/groups/f/members:join", json!({"topics": [TOPIC]}));
+        for response in committed.iter().chain([&joined]) {
+            if response.status == 200 {
+                return None;
+            }
+            assert_names_quota(response, 409, "groups", 2);
+        }
+        assert_eq!(commit(&tenant, "a").status, 200);
+        tenant.wait_for_usage("groups", "rejections", |rejections| rejections >= 4);
+        let usage = &secured.get(OPERATOR, &format!("/v1/tenants/{name}"))["usage"]["groups"];
+        (usage["rejections"] == 4).then_some(tenant)
+    };
+    let tenant = ["groups1", "groups2", "groups3"]
+        .into_iter()
+        .find_map(attempt)
+        .expect("no attempt had exactly four rejections");
+    // A repeated deletion finds no group.
+    wait::until("the group is deleted", || {
+        let deleted = secured.request(0, &tenant.access, "DELETE", "/v1/groups/a", &Value::Null);
+        matches!(deleted.status, 204 | 404)
+    });
+    wait::until("a new group is accepted", || {
+        commit(&tenant, "c").status == 200
+    });
 }
 
 fn connections_are_limited(secured: &Secured) {

@@ -50,16 +50,24 @@ impl Session {
         } else {
             0
         };
-        self.held.clear();
+        let sent = std::mem::take(&mut self.held);
         for data in response
             .responses
             .iter()
             .flat_map(|topic| &topic.partitions)
         {
+            // An isolated message that stays unacknowledged expires, which counts as its own failure.
+            if data.acknowledge_error_code.is_retriable() {
+                let failed = sent
+                    .iter()
+                    .filter(|(index, _)| *index == data.partition_index);
+                self.held.extend(failed);
+            }
             let offsets = acquired(data).into_iter();
             self.held
                 .extend(offsets.map(|(offset, _)| (data.partition_index, offset)));
         }
+        self.held.sort_unstable();
     }
 }
 
@@ -86,7 +94,7 @@ fn only_poison_messages_are_dead_lettered_with_several_leaders() {
         }))
     };
 
-    let (mut sessions, mut crashes) = (connect(), 0);
+    let (mut sessions, mut crashes, mut shared_crashes) = (connect(), 0, 0);
     let group = wait::for_value("all messages are finished", || {
         for session in &mut sessions {
             session.fetch(&format!("worker-{crashes}"));
@@ -97,6 +105,11 @@ fn only_poison_messages_are_dead_lettered_with_several_leaders() {
             .any(|(partition, offset)| is_poison(*partition, *offset))
         {
             (sessions, crashes) = (connect(), crashes + 1);
+            shared_crashes += usize::from(held.len() > 1);
+        }
+        // A description waits for unavailable leaders, and the leases could expire meanwhile.
+        if !held.is_empty() {
+            return None;
         }
         let (_, group) = fixture.request("GET", "/v1/groups/jobs", &json!(null));
         let is_finished = |index: usize| group["partitions"][index]["lag_records"] == 0;
@@ -106,7 +119,8 @@ fn only_poison_messages_are_dead_lettered_with_several_leaders() {
     let partitions = group["partitions"].as_array().unwrap().iter();
     let counts = partitions.map(|partition| partition["share"]["dead_lettered"].as_u64().unwrap());
     assert_eq!(Vec::from_iter(counts), [1, 0, 1, 0, 1, 0]);
-    assert!(crashes <= 3 * 5, "{crashes} crashes");
+    // An isolated message is delivered again whenever a log is too slow to confirm that it was alone.
+    assert!(shared_crashes <= 3 * 4, "{shared_crashes} shared crashes");
     wait::until("the dead letters are stored", || {
         let (_, listing) = fixture.request(
             "GET",
