@@ -213,7 +213,7 @@ pub enum LogProgress {
     Rewritten(Offset),
     /// A timestamp lookup completed.
     Found(ReadId, Result<Option<FoundRecord>, LogError>),
-    /// Preallocation or a reset ran out of disk space. The log remains usable, but publishes should
+    /// Preallocation, a truncation or a reset ran out of disk space. The log remains usable, but publishes should
     /// be rejected until space is available.
     NoSpace,
     /// Shutdown is complete.

@@ -111,7 +111,7 @@ impl Reset {
                     store.obsolete.keep(file);
                 } else {
                     let content = encode_producers(base, &self.snapshot);
-                    store.io.replace(queue, Task::ResetSnapshot, file, content);
+                    store.io.replace(queue, Task::StartSnapshot, file, content);
                     self.step = Step::WritingSnapshot;
                 }
             }

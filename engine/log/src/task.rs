@@ -97,10 +97,10 @@ pub enum Task {
     Swap,
     /// Yield between the steps of a compaction pass.
     RewriteYield,
-    /// Remove or shorten files for a truncation or reset, or write the producer snapshot of a truncation.
+    /// Remove or shorten files for a truncation or reset.
     Truncate,
-    /// Write the producer snapshot of a reset.
-    ResetSnapshot,
+    /// Write the producer snapshot that precedes a truncation or reset.
+    StartSnapshot,
     /// Perform one step of removing the log.
     Removal(Removal),
 }
@@ -118,7 +118,7 @@ impl Task {
             | Self::Lookup(_)
             | Self::Truncate
             | Self::Swap
-            | Self::ResetSnapshot => false,
+            | Self::StartSnapshot => false,
             _ => true,
         }
     }

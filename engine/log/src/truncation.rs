@@ -9,7 +9,7 @@
 //! A producer snapshot above the target covers removed batches. In that case the checkpoint is
 //! rewound to the oldest segment, and recovery rebuilds the producer table from the remaining
 //! batches. A snapshot of that offset has the producers of the deleted segments. It is written
-//! before step 2, and the log fails if there is no space for it.
+//! before step 2, and the truncation is abandoned if there is no space for it.
 //!
 //! A crash before step 2 is durable leaves the old log. After that, the removed batches may still
 //! be on disk with valid checksums, and the intent stops the recovery scan before them.
@@ -50,6 +50,8 @@ pub(super) enum TruncationStatus {
 pub(super) struct Truncation {
     /// Target of a further truncation that was requested during this one.
     next: Option<Offset>,
+    /// The durable log end that was reached before such a further truncation began.
+    pub reached: Option<Offset>,
     /// The producer table at the base of the first segment. Empty if there are no producers.
     snapshot: Bytes,
     is_snapshot_issued: bool,
@@ -77,6 +79,7 @@ impl Truncation {
     pub fn start(to: Offset, snapshot: Bytes, reader: &mut Reader, store: &mut Store) -> Self {
         Self {
             next: None,
+            reached: None,
             snapshot,
             is_snapshot_issued: false,
             step: Self::first_step(to, reader, store),
@@ -112,7 +115,7 @@ impl Truncation {
                 encode_producers(base, &self.snapshot),
             );
             store.obsolete.keep(file);
-            store.io.replace(queue, Task::Truncate, file, content);
+            store.io.replace(queue, Task::StartSnapshot, file, content);
             self.is_snapshot_issued = true;
         }
     }
@@ -174,6 +177,7 @@ impl Truncation {
             }
             Step::ClearingIntent(version) if store.state.is_durable(version) => {
                 if let Some(to) = self.next.take().filter(|to| *to < end.offset) {
+                    self.reached = Some(end.offset);
                     self.step = Self::first_step(to, reader, store);
                     return self.advance(reader, checkpointer, store, queue);
                 }

@@ -76,6 +76,8 @@ pub(crate) struct Store {
     scanned_transactions: Option<Box<TransactionTable>>,
     /// The producer table to install when the pending log reset completes.
     reset_producers: Option<ProducerTable>,
+    /// The target of a truncation that has not removed a batch yet, and may still be abandoned for lack of space.
+    truncation_target: Option<Offset>,
     tail: TailCache,
     is_initialized: bool,
     /// All records below this offset are known to be committed. Unused when unreplicated.
@@ -110,6 +112,7 @@ impl Store {
             scanned_producers: ProducerTable::default(),
             scanned_transactions: None,
             reset_producers: None,
+            truncation_target: None,
             tail: TailCache::default(),
             is_initialized,
             committed: Offset::ZERO,
@@ -475,7 +478,15 @@ impl Store {
         let producers_at =
             |offset| encode_producers(&self.producers.as_of(offset), SnapshotFormat::Replicated);
         self.log.truncate(to, producers_at, cx.disk(self.partition));
-        self.truncate_memory_state(to, cx.memory);
+        self.truncation_target = Some(to);
+        self.follow_truncation(cx.memory);
+    }
+
+    /// Truncates the in-memory state as soon as the log has dropped the batches.
+    fn follow_truncation(&mut self, memory: &mut Memory) {
+        if let Some(to) = self.truncation_target.take_if(|to| self.log.end() <= *to) {
+            self.truncate_memory_state(to, memory);
+        }
     }
 
     /// Truncates in-memory state to the new log `end`, which may be rounded down to a batch
@@ -532,11 +543,12 @@ impl Store {
         self.truncation_floor = TruncationFloor { end: start, epoch };
     }
 
-    /// Abandons a reset that ran out of disk space. The old log remains, and the leader retries.
-    /// Returns whether there was such a reset.
+    /// Abandons a reset or truncation that ran out of disk space. The old log remains, and the
+    /// leader retries. Returns whether there was one.
     pub(super) fn on_disk_full(&mut self) -> bool {
-        // Otherwise a different operation ran out of space, and the reset is still in progress.
-        self.log.phase() == LogPhase::Ready && self.reset_producers.take().is_some()
+        // Otherwise a different operation ran out of space, and this one is still in progress.
+        self.log.phase() == LogPhase::Ready
+            && (self.reset_producers.take().is_some() || self.truncation_target.take().is_some())
     }
 
     /// Passes an I/O completion to the log and returns the resulting progress.
@@ -575,6 +587,7 @@ impl Store {
         let (disk, mut progress) = (cx.disk_without_poll(), Vec::new());
         self.log
             .on_disk(operation, result, now, &mut on_scanned, disk, &mut progress);
+        self.follow_truncation(cx.memory);
         progress
     }
 

@@ -127,7 +127,7 @@ impl TailCache {
             invariant_eq!(1, batch.first, next.unwrap_or(batch.first));
             next = Some(batch.end);
         }
-        // A truncation shortens the cache before the log.
+        // A reset empties the cache before the log.
         if let Some(end) = next.filter(|_| log.phase() == LogPhase::Ready) {
             invariant_eq!(1, end, log.end());
         }

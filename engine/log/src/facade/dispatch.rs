@@ -108,9 +108,16 @@ impl Log {
                 store.io.back_off();
                 self.checkpointer.on_failed(store);
             }
-            Task::ResetSnapshot if is_disk_full => {
-                // The old log is unchanged, so it can still take part in elections.
+            Task::StartSnapshot if is_disk_full => {
+                // The log is intact, so it can still take part in elections, and retention can free space.
                 store.io.back_off();
+                if let Some(end) = self
+                    .truncation
+                    .as_ref()
+                    .and_then(|truncation| truncation.reached)
+                {
+                    store.status.report(LogProgress::Truncated(end));
+                }
                 if store.status.phase() == LogPhase::Truncating {
                     store.status.report(LogProgress::NoSpace);
                 }
@@ -129,7 +136,7 @@ impl Log {
                 }
             }
             // These operations continue in `advance` (invariant 1).
-            Task::CheckpointFile | Task::ResetSnapshot | Task::Truncate | Task::RepairWrite => {}
+            Task::CheckpointFile | Task::StartSnapshot | Task::Truncate | Task::RepairWrite => {}
         }
         Ok(())
     }

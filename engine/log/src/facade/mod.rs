@@ -722,6 +722,9 @@ impl Log {
     /// first segment, so the caller should take a new one soon ([`Log::checkpoint_due`]).
     /// `producers_at` encodes the producer table at an offset, as for [`Log::checkpoint`].
     ///
+    /// If there is no space for that table, the log reports `NoSpace` and returns to `Ready` with
+    /// its batches. The caller should retry later.
+    ///
     /// If a truncation is already in progress, the lower target applies and `Truncated` is reported
     /// once.
     ///

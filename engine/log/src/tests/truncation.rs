@@ -371,3 +371,24 @@ fn crash_during_truncation_keeps_the_producers_of_deleted_segments() {
         },
     );
 }
+
+#[test]
+fn truncation_without_space_for_its_snapshot_leaves_the_log_usable() {
+    let mut harness = checkpointed_log();
+    harness.run();
+    let truncate = |harness: &mut Harness| {
+        harness.call(|log, _, queue| log.truncate(Offset(7), |_| "table".into(), queue));
+        harness.run();
+        assert_eq!(harness.log.phase(), LogPhase::Ready);
+    };
+    harness.disk.is_full = true;
+    truncate(&mut harness);
+    assert!(harness.progress.contains(&LogProgress::NoSpace));
+    assert_eq!(harness.log.end(), Offset(12));
+    harness.assert_contents_from(0);
+
+    harness.disk.is_full = false;
+    truncate(&mut harness);
+    assert_eq!(harness.log.end(), Offset(7));
+    harness.assert_contents_from(0);
+}

@@ -5,7 +5,7 @@ use std::vec::Vec;
 use corelog_batch::{BatchBuilder, BatchOptions};
 
 use super::cluster::{Cluster, log_of, orders, publish};
-use super::harness::ORDERS;
+use super::harness::{ORDERS, producer_batch};
 use crate::effect::{Event, Report};
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::log::{EpochStart, Preceding};
@@ -67,6 +67,15 @@ impl Follower {
         entries: &[(u32, u64)],
         records: &[(u64, i32)],
     ) {
+        self.receive_batches(before, entries, batches(records));
+    }
+
+    fn receive_batches(
+        &mut self,
+        before: Preceding,
+        entries: &[(u32, u64)],
+        batches: Vec<bytes::Bytes>,
+    ) {
         self.sent += 1;
         let history = history(entries);
         let append = Append {
@@ -77,13 +86,17 @@ impl Follower {
             log_start_offset: Preceding::default(),
             high_watermark: Offset(3),
             sent_at: Monotonic(self.sent),
-            batches: batches(records),
+            batches,
         };
+        self.receive(PeerBody::Append(append));
+    }
+
+    fn receive(&mut self, body: PeerBody) {
         let message = PeerMessage {
             partition: orders(),
             from: log_of(ORDERS, 1),
             to: log_of(ORDERS, 3),
-            body: PeerBody::Append(append),
+            body,
         };
         self.cluster.step(3, Event::Peer(message));
         while self.cluster.complete_one() {}
@@ -164,6 +177,46 @@ fn conflicting_batches_are_truncated_and_replaced() {
     follower.receive_append(preceding(3, 0), &[(0, 0), (5, 3)], &[(3, 5)]);
     assert_eq!(follower.acknowledged(), (Some(5), 4));
     assert_eq!(follower.cluster.log(3), (4, std::vec![(0, 0), (5, 3)]));
+}
+
+#[test]
+fn truncation_on_a_full_drive_changes_nothing_until_there_is_space() {
+    let mut follower = Follower::new();
+    let producers = |follower: &Follower| {
+        let replica = follower.cluster.replica(3, orders());
+        replica.store.producers_at(replica.log().end())
+    };
+    // The log starts after the first batches of its producer, and has a checkpoint at offset 11.
+    let at_start = producers(&follower);
+    follower.receive(PeerBody::Reset(Reset {
+        epoch: LeaderEpoch(4),
+        log_start_offset: preceding(10, 0),
+        history: history(&[(0, 0)]),
+        producers: at_start.clone(),
+        append_time_ms: 1,
+        sent_at: Monotonic(0),
+    }));
+    let mut batch = bytes::BytesMut::from(&producer_batch(None, 3)[..]);
+    corelog_batch::stamp(&mut batch, 10, 4);
+    let entries = [(0, 0), (4, 10)];
+    follower.receive_batches(preceding(10, 0), &entries, std::vec![batch.freeze()]);
+    follower.cluster.step(3, Event::Stop);
+    follower.cluster.run();
+    follower.cluster.restart(3);
+    follower.cluster.run();
+    let at_end = producers(&follower);
+    assert_ne!(at_start, at_end);
+
+    follower.cluster.disk(3, orders()).is_full = true;
+    follower.receive_append(preceding(10, 0), &[(0, 0), (5, 10)], &[(10, 5)]);
+    assert!(follower.cluster.log_failure_reports().is_empty());
+    assert_eq!(follower.cluster.log(3), (11, entries.to_vec()));
+    assert_eq!(producers(&follower), at_end);
+
+    follower.cluster.disk(3, orders()).is_full = false;
+    follower.receive_append(preceding(10, 0), &[(0, 0), (5, 10)], &[(10, 5)]);
+    assert_eq!(follower.acknowledged(), (Some(5), 11));
+    assert_ne!(producers(&follower), at_end);
 }
 
 #[test]
