@@ -30,10 +30,10 @@ use corelog_tuning::probe::MachineShare;
 use crate::audit::{AuditLog, AuditWriters};
 use crate::connection_limit::Protocol;
 use crate::cpus::Cpus;
-use crate::data_directory::DataDirectory;
 use crate::data_directory::drives::{any_exists, directory_to_adopt, reject_unformatted};
 use crate::data_directory::loss::remedy;
 use crate::data_directory::objects::{drive_containing, missing_directory, store_drive};
+use crate::data_directory::{DataDirectory, FindCluster};
 use crate::event_loop::{self, CoreAddresses, CoreSetup};
 use crate::http::ConsoleFiles;
 use crate::io_limits::IoLimits;
@@ -839,29 +839,26 @@ fn open_directory(
     certificates: &CertificateReloader,
 ) -> Result<DataDirectory, BrokerError> {
     let broker = BrokerId(options.broker);
-    let joined_cluster = match &options.cluster {
-        Some(cluster) if !cluster.seed_brokers.is_empty() && !any_exists(&options.data_dirs) => {
-            let cluster_id = support::find_cluster(
-                &cluster.seed_brokers,
-                broker,
-                &cluster.secret,
-                certificates.for_control_plane(),
-            );
-            Some(
-                cluster_id
-                    .map_err(|error| BrokerError::new("failed to join the cluster", error))?,
-            )
-        }
-        _ => None,
-    };
     let cluster = options.cluster.as_ref();
-    let has_seeds = cluster.is_some_and(|cluster| !cluster.seed_brokers.is_empty());
+    let seeded = cluster.filter(|cluster| !cluster.seed_brokers.is_empty());
+    let find_cluster = seeded.map(|cluster| {
+        move || {
+            let tls = certificates.for_control_plane();
+            support::find_cluster(&cluster.seed_brokers, broker, &cluster.secret, tls)
+        }
+    });
+    let find_cluster = find_cluster.as_ref().map(|find| find as FindCluster<'_>);
+    let joined_cluster = find_cluster
+        .filter(|_| !any_exists(&options.data_dirs))
+        .map(|find| find())
+        .transpose()
+        .map_err(|error| BrokerError::new("failed to join the cluster", error))?;
     let directory = DataDirectory::open(
         &options.data_dirs,
         &options.removed_drives,
         broker,
         joined_cluster,
-        has_seeds,
+        find_cluster,
         clock::wall(),
     );
     directory.map_err(|error| {

@@ -33,7 +33,7 @@ use corelog_engine::time::Wall;
 
 use crate::randomness::random_id;
 use drives::DriveSet;
-pub use drives::{Drive, Members, format_drive};
+pub use drives::{Drive, FindCluster, Members, format_drive};
 pub use floors::write_floors;
 pub use journal::{JournalLoss, discard_journals, has_journal_records};
 use loss::{LossList, remedy};
@@ -120,22 +120,24 @@ impl DataDirectory {
 
     /// Opens or creates the directories of `broker`, without the drives whose ids are `removed`.
     /// A new directory belongs to `joined_cluster`, or
-    /// to a new cluster if that is `None`. Replays the journals that a crash has left.
+    /// to a new cluster if that is `None`. Replays the journals that a crash has left. `find_cluster` is `None` without
+    /// seed brokers. It is called if a broken drive may have had the only current metadata.
     ///
     /// # Errors
     /// If the directory is locked by another process, belongs to another broker or format version,
-    /// has lost its identity file or, unless it `has_seeds`, its metadata store, or the file system fails. An unreadable
+    /// has lost its identity file or, unless it has seeds, its metadata store, or the file system fails. An unreadable
     /// directory is never reinitialized.
     pub fn open(
         paths: &[PathBuf],
         removed: &[String],
         broker: BrokerId,
         joined_cluster: Option<ClusterId>,
-        has_seeds: bool,
+        find_cluster: Option<FindCluster<'_>>,
         now: Wall,
     ) -> io::Result<Self> {
         let identify = |path: &Path| read_or_create_identity(path, broker, joined_cluster, now);
-        let drives = DriveSet::open(paths, removed, broker, identify)?;
+        let drives = DriveSet::open(paths, removed, broker, find_cluster, identify)?;
+        let has_seeds = find_cluster.is_some();
         let path = drives.members.home();
         recovery::reject_interrupted(path)?;
         let accepted = LossList::read_accepted(path)?;

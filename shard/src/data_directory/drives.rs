@@ -4,12 +4,13 @@
 //! broker reads its identity, metadata store and floors there, and the other drives keep copies.
 //!
 //! Invariants:
-//! 1. A broker starts without a member only if it has recorded that drive's failure, or an operator has removed it.
+//! 1. A broker starts without a member only if it has recorded that drive's failure, finds it broken, or an operator has removed it.
 //! 2. An empty directory becomes a member only while no member is absent, because it may be the mount point of that one.
 //! 3. A list names a drive only after that drive has its own list.
 //! 4. An adopted directory has the identity file of a drive, which older builds reject, before a second drive is added.
 //! 5. An empty directory becomes a member only after [`format_drive`], because it may be the mount point of a missing drive.
 //! 6. The metadata store is trusted only if every absent member is released. Any other may have continued the store alone.
+//! 7. A start gives up the store by itself only once the other brokers have a quorum. Until then, a repaired drive loses nothing.
 
 pub(crate) mod next_start;
 
@@ -18,12 +19,14 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use corelog_control::store_generation;
 use corelog_engine::disk::CONTROL_NAME;
 use corelog_engine::drive::DRIVES_MAX;
-use corelog_engine::ids::{BrokerId, DriveId};
+use corelog_engine::ids::{BrokerId, ClusterId, DriveId};
 use corelog_engine::metadata::identity_file::{DataDirectoryIdentity, DriveList, DriveMember};
 use corelog_runtime::clock::Stopwatch;
 
+use super::metadata_store::Selection;
 use super::mounts::reject_unmounted;
 use super::{
     IDENTITY_NAME, LOST_NAME, TOPICS_NAME, check_owner, create_all, list_names, lock,
@@ -43,6 +46,9 @@ const PROBE_NAME: &str = "drive-probe";
 
 /// How long a start waits for a drive.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Blocks until the seed brokers have a quorum, and returns the id of their cluster.
+pub type FindCluster<'a> = &'a dyn Fn() -> io::Result<ClusterId>;
 
 /// One data directory of a broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,6 +81,16 @@ impl Drive {
             "{path}: {error}. If the drive cannot be repaired, take it out of `data_dirs`, and give up its data by adding {id} to `removed_drives`"
         );
         io::Error::new(kind, message)
+    }
+
+    /// Marks a drive that a start finds broken. Returns a description.
+    fn fail(&mut self, error: &io::Error) -> String {
+        self.is_failed = true;
+        let (id, path) = (self.id, self.path.display());
+        tracing::error!(%id, %path, %error, "the drive has failed");
+        format!(
+            "drive {id} at {path} has failed: {error}. Repair it, or take it out of `data_dirs` and give up its data by adding {id} to `removed_drives`"
+        )
     }
 }
 
@@ -200,8 +216,8 @@ impl Label {
 struct Survey {
     labels: Vec<Label>,
     empty: Vec<PathBuf>,
-    /// The error of each directory that cannot be read.
-    unreadable: Vec<String>,
+    /// The directories that cannot be read.
+    unreadable: Vec<(PathBuf, io::Error)>,
 }
 
 impl Survey {
@@ -216,7 +232,7 @@ impl Survey {
                 Ok(label) if label.is_empty() => survey.empty.push(label.path),
                 Ok(label) => survey.labels.push(label),
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => return Err(error),
-                Err(error) => survey.unreadable.push(error.to_string()),
+                Err(error) => survey.unreadable.push((path.clone(), error)),
             }
         }
         Ok(survey)
@@ -224,6 +240,45 @@ impl Survey {
 
     fn find(&self, id: DriveId) -> Option<&Label> {
         self.labels.iter().find(|label| label.id() == Some(id))
+    }
+
+    /// The error of a member that has no label, as one of `absent` such members. A broken directory cannot say which drive it is.
+    /// It counts as the one that was last seen there, or as any if no other mount can be missing.
+    fn explain_absence(&self, last_path: &Path, absent: usize) -> io::Error {
+        let broken = self.unreadable.iter().filter(|(_, error)| is_broken(error));
+        let broken = Vec::from_iter(broken.map(|(path, _)| path.as_path()));
+        let has_all_mounts = self.empty.is_empty()
+            && broken.len() == self.unreadable.len()
+            && broken.len() >= absent;
+        let kind = if has_all_mounts || broken.contains(&last_path) {
+            io::ErrorKind::Other
+        } else {
+            io::ErrorKind::NotFound
+        };
+        if self.unreadable.is_empty() {
+            return io::Error::new(kind, "none of the directories is this drive");
+        }
+        let describe =
+            |(path, error): &(PathBuf, io::Error)| format!("{}: {error}", path.display());
+        io::Error::new(
+            kind,
+            Vec::from_iter(self.unreadable.iter().map(describe)).join("; "),
+        )
+    }
+
+    /// Whether each working drive has failed according to another. They have then run separately, and the generations of their
+    /// metadata stores do not tell which ran last.
+    fn has_diverged(&self, members: &Members) -> bool {
+        let lists = members
+            .working()
+            .filter_map(|drive| self.find(drive.id)?.list.as_ref());
+        let listed = lists.flat_map(|list| &list.members);
+        let failed = Vec::from_iter(
+            listed
+                .filter(|member| member.is_failed)
+                .map(|member| member.id),
+        );
+        members.working().all(|drive| failed.contains(&drive.id))
     }
 
     /// The newest list without the `removed` drives, and those drives. Every directory must be one of its members.
@@ -264,8 +319,9 @@ impl Survey {
 
     fn reject_missing_mounts(&self) -> io::Result<()> {
         match self.unreadable.first() {
-            Some(error) => Err(invalid(format!(
-                "{error}. Mount the drive and create the directory with `corelog cluster drive format`, or take it out of `data_dirs`"
+            Some((path, error)) => Err(invalid(format!(
+                "{}: {error}. Mount the drive and create the directory with `corelog cluster drive format`, or take it out of `data_dirs`",
+                path.display()
             ))),
             None => self
                 .empty
@@ -284,11 +340,12 @@ pub(super) struct DriveSet {
 
 impl DriveSet {
     /// Opens the drives at `paths`, adds the empty directories and forgets the `removed` drives. `identify` reads or creates
-    /// the identity of a directory that is not yet a drive.
+    /// the identity of a directory that is not yet a drive. `find_cluster` is `None` without seed brokers.
     pub fn open(
         paths: &[PathBuf],
         removed: &[String],
         broker: BrokerId,
+        find_cluster: Option<FindCluster<'_>>,
         identify: impl Fn(&Path) -> io::Result<DataDirectoryIdentity>,
     ) -> io::Result<Self> {
         if let [only] = paths
@@ -316,7 +373,7 @@ impl DriveSet {
             survey = Survey::new(&paths)?;
         }
         let (members, removed) = survey.members(removed)?;
-        let mut set = Self::assemble(&survey, members)?;
+        let mut set = Self::assemble(&survey, members, find_cluster)?;
         let is_present = |drive: &Drive| survey.find(drive.id).is_some();
         let has_all_members = set.members.drives.iter().all(is_present);
         // A start that fails here leaves no mark, so the removal can still be undone.
@@ -370,7 +427,7 @@ impl DriveSet {
         survey.labels.retain(|label| label.id() != own.id());
         survey.labels.push(own);
         let (members, _) = survey.members(&[])?;
-        Self::assemble(&survey, members)
+        Self::assemble(&survey, members, None)
     }
 
     fn plain(path: &Path, lock: File) -> io::Result<Self> {
@@ -388,10 +445,16 @@ impl DriveSet {
     }
 
     /// Locks the members, gives the home the newest metadata store and completes interrupted moves.
-    fn assemble(survey: &Survey, mut members: Members) -> io::Result<Self> {
+    fn assemble(
+        survey: &Survey,
+        mut members: Members,
+        find_cluster: Option<FindCluster<'_>>,
+    ) -> io::Result<Self> {
         // A drive that returns must not become the home, whose other files it lacks.
         members.drives.sort_by_key(|drive| drive.is_failed);
-        let mut locks = Vec::new();
+        let is_absent = |drive: &&Drive| survey.find(drive.id).is_none();
+        let absent = members.drives.iter().filter(is_absent).count();
+        let (mut locks, mut failure) = (Vec::new(), None);
         for drive in &mut members.drives {
             let locked = match survey.find(drive.id) {
                 Some(label) => {
@@ -399,16 +462,15 @@ impl DriveSet {
                     let is_returning = drive.is_failed;
                     with_timeout(&drive.path, move |path| {
                         let lock = lock_unchecked(path)?;
+                        store_generation(&path.join(CONTROL_NAME))?;
+                        list_names(&path.join(transfer::OUTGOING_NAME))?;
                         if is_returning {
                             read_probe(path)?;
                         }
                         write_probe(path).map(|()| lock)
                     })
                 }
-                None if survey.unreadable.is_empty() => {
-                    Err(io::Error::other("none of the directories is this drive"))
-                }
-                None => Err(io::Error::other(survey.unreadable.join("; "))),
+                None => Err(survey.explain_absence(&drive.path, absent)),
             };
             let (id, path) = (drive.id, drive.path.display());
             let remedy = format!(
@@ -423,6 +485,10 @@ impl DriveSet {
                 Err(error) if drive.is_failed => {
                     tracing::error!(%id, %path, %error, "continuing without a failed drive. {remedy}")
                 }
+                Err(error) if is_broken(&error) => {
+                    let description = drive.fail(&error);
+                    failure = failure.or((!drive.is_released).then_some(description));
+                }
                 Err(error) => {
                     return Err(invalid(format!(
                         "drive {id}, last seen at {path}, is missing: {error}. {remedy}"
@@ -431,13 +497,14 @@ impl DriveSet {
             }
         }
         if locks.is_empty() {
-            return Err(invalid(String::from("all drives have failed")));
+            let cause = failure.map_or_else(String::new, |failure| format!("; {failure}"));
+            return Err(invalid(format!("all drives have failed{cause}")));
         }
         members.drives.sort_by_key(|drive| drive.is_failed);
         let roots = Vec::from_iter(members.working().map(|drive| drive.path.as_path()));
         let has_all_drives = roots.len() == members.drives.len();
         transfer::settle(&roots, has_all_drives)?;
-        let home = metadata_store::select_copy(&members)?;
+        let home = select_home(survey, &mut members, failure, find_cluster)?;
         members.drives.swap(0, home);
         Ok(Self { members, locks })
     }
@@ -457,6 +524,63 @@ impl DriveSet {
             }
         }
         Ok(identity)
+    }
+}
+
+/// Returns the position of the drive whose metadata store the broker opens. If the store may be outdated, as it is after the
+/// `failure` of a drive that was not released, a member of a cluster marks all copies as stale, and any other broker fails.
+fn select_home(
+    survey: &Survey,
+    members: &mut Members,
+    failure: Option<String>,
+    find_cluster: Option<FindCluster<'_>>,
+) -> io::Result<usize> {
+    let identity = members
+        .working()
+        .find_map(|drive| survey.find(drive.id)?.identity);
+    let cluster = find_cluster.zip(identity.filter(metadata_store::is_shared));
+    let mut doubt = failure;
+    if cluster.is_some() && survey.has_diverged(members) {
+        doubt.get_or_insert_with(|| String::from("the drives were used without each other"));
+    }
+    let mut is_given_up = false;
+    loop {
+        if let Some(cause) = doubt {
+            let Some((find_cluster, identity)) = cluster else {
+                return Err(invalid(format!(
+                    "the metadata store may be outdated, and only a member of a cluster with `seed_brokers` can fetch it again: {cause}"
+                )));
+            };
+            tracing::warn!(
+                cause,
+                "the metadata store may be outdated; waiting for the other brokers"
+            );
+            let (own, found) = (identity.cluster, find_cluster()?);
+            if found != own {
+                return Err(invalid(format!(
+                    "`seed_brokers` lead to cluster {found} instead of {own}, so the metadata store cannot be fetched again: {cause}"
+                )));
+            }
+            // The marks are durable before a list releases the failed drives.
+            for drive in &mut members.drives {
+                drive.is_released = drive.is_failed;
+                if !drive.is_failed {
+                    metadata_store::give_up(&drive.path).map_err(|error| drive.explain(error))?;
+                }
+            }
+            is_given_up = true;
+        }
+        doubt = Some(match metadata_store::select_copy(members, is_given_up)? {
+            Selection::Home(index) => return Ok(index),
+            Selection::Absent => String::from(
+                "only a failed drive has a current copy: mount it, or give up its data by adding its id to `removed_drives`",
+            ),
+            Selection::Broken(index, error) => {
+                let description = members.drives[index].fail(&error);
+                members.drives.sort_by_key(|drive| drive.is_failed);
+                description
+            }
+        });
     }
 }
 
@@ -510,19 +634,18 @@ pub(crate) fn reject_unformatted(path: &Path) -> io::Result<()> {
 
 /// The former `data_dir` that a start with several `paths` would turn into a drive.
 pub(crate) fn directory_to_adopt(paths: &[PathBuf]) -> Option<PathBuf> {
-    let label = paths
-        .iter()
-        .filter_map(|path| with_timeout(path, Label::read).ok())
-        .find(|label| !label.is_empty())?;
+    let label = find_on_any(paths, |path| {
+        Label::read(path).ok().filter(|label| !label.is_empty())
+    })?;
     label.id().is_none().then_some(label.path)
 }
 
 /// Whether any of the directories belongs to a broker.
 pub fn any_exists(paths: &[PathBuf]) -> bool {
-    let find = |path: &Path| fs::metadata(path.join(IDENTITY_NAME));
+    let find = |path: &Path| fs::metadata(path.join(IDENTITY_NAME)).ok();
     match paths {
-        [only] => find(only).is_ok(),
-        _ => paths.iter().any(|path| with_timeout(path, find).is_ok()),
+        [only] => find(only).is_some(),
+        _ => find_on_any(paths, find).is_some(),
     }
 }
 
@@ -558,7 +681,7 @@ fn read_probe(path: &Path) -> io::Result<()> {
             io::copy(&mut File::open(file)?, &mut io::sink())?;
         }
     }
-    list_names(&path.join(transfer::OUTGOING_NAME)).map(drop)
+    Ok(())
 }
 
 fn write_probe(path: &Path) -> io::Result<()> {
@@ -598,8 +721,34 @@ pub(super) fn is_device_error(error: &io::Error) -> bool {
         )
 }
 
-/// Runs `operation` on a thread that is left behind if the drive hangs. An error names the path.
-fn with_timeout<T: Send + 'static>(
+/// Whether an error at startup shows a drive that is mounted and does not work. An automount without its device returns `ENODEV`.
+pub(super) fn is_broken(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, NotFound};
+    is_device_error(error)
+        && !matches!(error.raw_os_error(), Some(libc::ENODEV | libc::ELOOP))
+        && !matches!(
+            error.kind(),
+            InvalidFilename | InvalidInput | NotADirectory | NotFound
+        )
+}
+
+/// Runs `find` on all `paths` at once and returns the first result, so that a hung drive causes no delay.
+fn find_on_any<T: Send + 'static>(paths: &[PathBuf], find: fn(&Path) -> Option<T>) -> Option<T> {
+    let spawn = |path: PathBuf| std::thread::Builder::new().spawn(move || find(&path)).ok();
+    let mut threads = Vec::from_iter(paths.iter().cloned().filter_map(spawn));
+    let stopwatch = Stopwatch::start();
+    while !threads.is_empty() && stopwatch.elapsed() < START_TIMEOUT {
+        std::thread::sleep(Duration::from_millis(1));
+        let mut finished = threads.extract_if(.., |thread| thread.is_finished());
+        if let Some(found) = finished.find_map(|thread| thread.join().ok().flatten()) {
+            return Some(found);
+        }
+    }
+    None
+}
+
+/// Runs `operation` on a thread that is left behind if the drive hangs.
+pub(super) fn with_timeout<T: Send + 'static>(
     path: &Path,
     operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -609,8 +758,7 @@ fn with_timeout<T: Send + 'static>(
         std::thread::sleep(Duration::from_millis(1));
     }
     let result = thread.is_finished().then(|| thread.join().ok()).flatten();
-    let result = result.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
-    result.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+    result.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
 }
 
 fn invalid(message: String) -> io::Error {

@@ -15,7 +15,7 @@ use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::DecodeError;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 
-use super::drives::Members;
+use super::drives::{Members, is_broken, with_timeout};
 use super::loss::remedy;
 use super::{
     DataDirectory, IDENTITY_NAME, TOPICS_NAME, create_all, ignore_not_found, list_names,
@@ -64,12 +64,19 @@ pub(super) fn read(root: &Path) -> io::Result<StoreFile> {
     }
 }
 
-/// Returns the position of the drive whose store the broker must open. That is the first of the `members`, which gets an intact
-/// copy of the newest generation unless it has one or lacks the space.
-///
-/// # Errors
-/// If the only current copy may be on an absent drive. On its return, it would replace whatever the broker had stored since.
-pub(super) fn select_copy(members: &Members) -> io::Result<usize> {
+/// The result of [`select_copy`].
+pub(super) enum Selection {
+    /// The position of the drive whose store the broker must open.
+    Home(usize),
+    /// The only current copy may be on a failed drive. On its return, it would replace whatever the broker had stored since.
+    Absent,
+    /// The device at this position fails to read the only current copy. Another drive works.
+    Broken(usize, io::Error),
+}
+
+/// Selects the first of the `members`, which gets an intact copy of the newest generation unless it has one or lacks the space.
+/// A store that `is_given_up` needs no intact copy.
+pub(super) fn select_copy(members: &Members, is_given_up: bool) -> io::Result<Selection> {
     let roots = Vec::from_iter(members.working().map(|drive| drive.path.as_path()));
     let has_all_drives = roots.len() == members.drives.len();
     let has_all_copies = members
@@ -89,8 +96,16 @@ pub(super) fn select_copy(members: &Members) -> io::Result<usize> {
     for directory in &directories {
         stale.push(is_store_stale(directory)?);
     }
-    let mut unreadable = None;
+    let (mut unreadable, mut broken) = (None, None);
     for index in (0..roots.len()).filter(|index| has_all_copies && is_newest(index)) {
+        // The errors of redb do not tell a device's fault from other causes.
+        if roots.len() > 1
+            && let Err(error) = with_timeout(roots[index], read_bytes)
+            && is_broken(&error)
+        {
+            broken = Some(Selection::Broken(index, error));
+            continue;
+        }
         match read(roots[index]) {
             Ok(StoreFile::Intact(_)) => {}
             Ok(_) => continue,
@@ -104,26 +119,37 @@ pub(super) fn select_copy(members: &Members) -> io::Result<usize> {
                 .and_then(|()| restore_store(&directories[index], &directories[0]))
         {
             tracing::warn!(%error, path = %roots[0].display(), "failed to update a copy of the metadata store");
-            return Ok(index);
+            return Ok(Selection::Home(index));
         }
-        return Ok(0);
+        return Ok(Selection::Home(0));
     }
     if let Some(error) = unreadable {
         return Err(error);
     }
+    if let Some(broken) = broken {
+        return Ok(broken);
+    }
     let has_had_store =
         stale.contains(&true) || generations.iter().any(|generation| *generation > 0);
-    if has_had_store && !has_all_drives {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "only a failed drive has a current copy of the metadata store: mount it, or give up its data by adding its id to `removed_drives`",
-        ));
+    if has_had_store && !has_all_drives && !is_given_up {
+        return Ok(Selection::Absent);
     }
     if !is_newest(&0) {
         // An older generation may lack votes, so the store counts as lost.
         ignore_not_found(discard(roots[0], "has no intact copy"))?;
     }
-    Ok(0)
+    Ok(Selection::Home(0))
+}
+
+fn read_bytes(root: &Path) -> io::Result<u64> {
+    io::copy(&mut File::open(path(root))?, &mut io::sink())
+}
+
+/// Like [`distrust`], but also marks a drive without a copy, so that the rebuilt store outranks that of a drive that returns.
+pub(super) fn give_up(root: &Path) -> io::Result<()> {
+    let directory = root.join(CONTROL_NAME);
+    create_all(&directory)?;
+    mark_store_stale(&directory)
 }
 
 /// Records that the drive's copy, if it has one, may lack what a removed drive had.
@@ -185,7 +211,7 @@ pub(super) fn check(
         }
         // It may lack votes.
         StoreFile::Intact(stored) if !accepts_rollback && is_stale(root)? => {
-            let problem = "may lack changes that only a removed drive had";
+            let problem = "may lack changes that only a removed or failed drive had";
             if has_seeds && (is_shared(identity) || !stored.is_only_voter(identity.broker)) {
                 return discard(root, problem).map(|()| None);
             }

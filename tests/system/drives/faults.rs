@@ -1,6 +1,7 @@
 //! Drives that fail, freeze, fill up and lose power. The faulty drive is the first, which has the metadata store.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -17,7 +18,7 @@ use serde_json::json;
 
 use super::{
     PARTITIONS, TOPIC, create_directory, describe, drive_command, format_drives, joined,
-    move_replica, start_load, start_standalone, start_zones,
+    move_replica, set_seed, start_load, start_standalone, start_zones,
 };
 use crate::is_long;
 
@@ -149,6 +150,76 @@ fn frozen_drive_stalls_and_recovers_or_fails() {
     wait_for_health(&cluster.brokers[0], "healthy");
     wait_for_all_replicas(&cluster, &good);
     check_on_first_broker(&cluster, load);
+}
+
+/// Breaks the drive while broker 1 is down. `fault` returns the repair.
+fn check_start_with_broken_drive<R: FnOnce()>(faulty: &Path, fault: impl FnOnce() -> R) {
+    let scratch = Scratch::new("drives").unwrap();
+    let good = create_directory(scratch.path(), "good");
+    let (mut cluster, load) = start_leading(faulty, &good);
+    cluster.brokers[0].kill9().unwrap();
+    let repair = fault();
+    set_seed(&mut cluster);
+    cluster.start_stopped().unwrap();
+    wait_for_problem(&cluster.brokers[1], faulty, "has failed");
+    assert!(good.join("control/metadata.discarded").exists());
+    wait_for_all_replicas(&cluster, &good);
+    let log = fs::read_to_string(cluster.brokers[0].log_path()).unwrap();
+    assert!(!log.contains("discarded replicas"), "{log}");
+    cluster.create_topic("later", 1).unwrap();
+
+    // The drive returns with outdated logs, and with metadata that is not marked as stale.
+    repair();
+    cluster.brokers[0].kill9().unwrap();
+    cluster.start_stopped().unwrap();
+    wait_for_health(&cluster.brokers[0], "healthy");
+    let log = fs::read_to_string(cluster.brokers[0].log_path()).unwrap();
+    assert!(!log.contains("rolled back"), "{log}");
+    assert_eq!(log.matches("rebuilding it from").count(), 1, "{log}");
+    check_on_first_broker(&cluster, load);
+}
+
+#[test]
+#[ignore = "requires root, FUSE"]
+fn member_starts_with_a_drive_that_fails_all_io() {
+    let scratch = Scratch::new("drives").unwrap();
+    let mount_point = create_directory(scratch.path(), "faulty");
+    let disk = PowerCut::mount(&mount_point, power_cut::Options::default()).unwrap();
+    check_start_with_broken_drive(disk.path(), || {
+        disk.cut();
+        || disk.restore()
+    });
+}
+
+#[test]
+#[ignore = "requires root, loop devices"]
+fn member_starts_with_a_read_only_drive() {
+    let disk = LoopDisk::mount().unwrap();
+    let remount = |options: &str| {
+        let mut mount = Command::new("mount");
+        mount.args(["-o", options]).arg(disk.path());
+        // The kernel may still be closing the files of the killed broker.
+        wait::until("the drive is remounted", || {
+            mount.status().unwrap().success()
+        });
+    };
+    check_start_with_broken_drive(&disk.path(), || {
+        remount("remount,ro");
+        || remount("remount,rw")
+    });
+}
+
+#[test]
+#[ignore = "requires root, loop devices"]
+fn member_starts_with_a_frozen_drive() {
+    if !is_long() {
+        return;
+    }
+    let disk = LoopDisk::mount().unwrap();
+    check_start_with_broken_drive(&disk.path(), || {
+        let freeze = disk.freeze().unwrap();
+        move || drop(freeze)
+    });
 }
 
 #[test]

@@ -74,6 +74,11 @@ fn start_zones(paths: &[&Path]) -> TestCluster {
     cluster
 }
 
+fn set_seed(cluster: &mut TestCluster) {
+    let seed = format!("127.0.0.1:{}", cluster.control_ports[1]);
+    cluster.brokers[0].set_argument("--seed-brokers", &seed);
+}
+
 fn start_load(cluster: &TestCluster) -> Load {
     let load = Load::start(&cluster.addresses(), TOPIC, PARTITIONS);
     load.wait_for_progress();

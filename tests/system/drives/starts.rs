@@ -48,11 +48,6 @@ fn leave_only_a_hung_drive(cluster: &mut TestCluster, hung: &Path, lost: &Path) 
     }
 }
 
-fn set_seed(cluster: &mut TestCluster) {
-    let seed = format!("127.0.0.1:{}", cluster.control_ports[1]);
-    cluster.brokers[0].set_argument("--seed-brokers", &seed);
-}
-
 #[test]
 fn standalone_broker_uses_the_metadata_of_a_hung_drive_only_after_accept_loss() {
     let (_scratch, home, other) = two_drives();
@@ -84,6 +79,64 @@ fn cluster_member_rebuilds_the_metadata_of_a_hung_drive() {
     cluster.wait_converged(TOPIC).unwrap();
     let log = fs::read_to_string(cluster.brokers[0].log_path()).unwrap();
     assert!(!log.contains("discarded replicas"), "{log}");
+}
+
+/// Puts a directory in place of `file`, so that every access fails. Returns the repair.
+fn break_file(file: PathBuf) -> impl FnOnce() {
+    let aside = file.with_extension("intact");
+    fs::rename(&file, &aside).unwrap();
+    fs::create_dir(&file).unwrap();
+    move || {
+        fs::remove_dir(&file).unwrap();
+        fs::rename(aside, file).unwrap();
+    }
+}
+
+#[test]
+fn standalone_broker_waits_for_the_repair_of_a_broken_drive() {
+    let (_scratch, home, other) = two_drives();
+    let mut cluster = start_standalone(&[&home, &other]);
+    let load = start_load(&cluster);
+    let broker = &mut cluster.brokers[0];
+    broker.kill9().unwrap();
+    for name in ["corelog.identity", "lock", "control/metadata.generation"] {
+        let repair = break_file(home.join(name));
+        assert_start_fails(broker, &[&home, &other], "has failed");
+        repair();
+    }
+    broker.restart().unwrap();
+    load.check();
+}
+
+#[test]
+fn member_with_a_broken_drive_keeps_its_metadata_until_the_others_have_a_quorum() {
+    let (_scratch, home, other) = two_drives();
+    let mut cluster = start_zones(&[&home, &other]);
+    let load = start_load(&cluster);
+    for broker in &mut cluster.brokers {
+        broker.kill9().unwrap();
+    }
+    let generation = || fs::read(other.join("control/metadata.generation")).unwrap();
+    let before = generation();
+    let _repair = break_file(home.join("lock"));
+    set_seed(&mut cluster);
+    let broker = &mut cluster.brokers[0];
+    broker.spawn().unwrap();
+    wait::for_state(|| broker.log_tail(), |log| log.contains("has a quorum"));
+    let discarded = other.join("control/metadata.discarded");
+    assert!(generation() == before && !discarded.exists());
+
+    cluster.start_stopped().unwrap();
+    assert!(discarded.exists());
+    assert_eq!(
+        describe(&cluster.brokers[0], &home).state,
+        DriveState::Failed
+    );
+    wait::for_state(
+        || describe(&cluster.brokers[0], &other),
+        |drive| drive.partitions == [0, 1, 2, 3],
+    );
+    load.check();
 }
 
 #[test]

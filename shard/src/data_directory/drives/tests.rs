@@ -2,12 +2,15 @@
 
 use corelog_engine::disk::{LogFile, directory_path};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::identity_file::StoreIdentity;
 use corelog_engine::time::Wall;
 
 use super::*;
 use crate::data_directory::mounts::reject_unmounted_on;
 use crate::data_directory::transfer::DirectoryMove;
 use crate::data_directory::{journal, objects, read_or_create_identity};
+
+const CLUSTER: ClusterId = ClusterId([9; 16]);
 
 /// The formatted drives `a` to `d`, which are removed on drop.
 struct Mounts(PathBuf);
@@ -23,9 +26,57 @@ impl Mounts {
 
     /// Starts and stops a broker with one mount for each letter of `names`.
     fn open_as(&self, broker: u32, names: &str, removed: &[String]) -> io::Result<Members> {
+        self.open_with(broker, names, removed, None)
+    }
+
+    fn open_with(
+        &self,
+        broker: u32,
+        names: &str,
+        removed: &[String],
+        find_cluster: Option<FindCluster<'_>>,
+    ) -> io::Result<Members> {
         let paths = Vec::from_iter(names.chars().map(|name| self.0.join(name.to_string())));
-        let identify = |path: &Path| read_or_create_identity(path, BrokerId(broker), None, Wall(1));
-        DriveSet::open(&paths, removed, BrokerId(broker), identify).map(|set| set.members)
+        let identify =
+            |path: &Path| read_or_create_identity(path, BrokerId(broker), Some(CLUSTER), Wall(1));
+        DriveSet::open(&paths, removed, BrokerId(broker), find_cluster, identify)
+            .map(|set| set.members)
+    }
+
+    /// The drives `a` and `b` of a broker that shares its metadata with others.
+    fn of_member() -> Self {
+        let mounts = Self::new();
+        for drive in mounts.open("ab").drives {
+            let mut identity = read_identity(&drive.path).unwrap().unwrap();
+            identity.store = Some(StoreIdentity {
+                offsets_topic: TopicId([1; 16]),
+                index: 1,
+                is_shared: true,
+            });
+            write_identity(&drive, identity).unwrap();
+        }
+        mounts
+    }
+
+    fn open_in_cluster(&self, names: &str) -> io::Result<Members> {
+        self.open_with(1, names, &[], Some(&|| Ok(CLUSTER)))
+    }
+
+    /// Runs `action` while every access to `file` fails, because it is a directory.
+    fn while_broken<T>(&self, file: &str, action: impl FnOnce() -> T) -> T {
+        let (file, aside) = (self.0.join(file), self.0.join("intact"));
+        let exists = fs::rename(&file, &aside).is_ok();
+        fs::create_dir(&file).unwrap();
+        let result = action();
+        fs::remove_dir(&file).unwrap();
+        if exists {
+            fs::rename(aside, file).unwrap();
+        }
+        result
+    }
+
+    fn is_stale(&self, name: &str) -> bool {
+        metadata_store::is_stale(&self.0.join(name)).unwrap()
     }
 
     fn open(&self, names: &str) -> Members {
@@ -150,6 +201,63 @@ fn failed_drive_may_be_absent_and_does_not_return_as_the_home() {
     let members = mounts.open("ab");
     assert_eq!(members.working().count(), 2);
     assert_eq!(members.home(), mounts.0.join("b"));
+}
+
+#[test]
+fn broken_drive_fails_once_its_cluster_can_replace_the_metadata() {
+    for file in [
+        "a/corelog.drives",
+        "a/corelog.identity",
+        "a/lock",
+        "a/drive-probe",
+        "a/control/metadata.generation",
+        "a/control/metadata.redb",
+    ] {
+        let mounts = Mounts::of_member();
+        mounts.while_broken(file, || {
+            mounts.expect_error("ab", "`seed_brokers`");
+            let foreign = mounts.open_with(1, "ab", &[], Some(&|| Ok(ClusterId::ZERO)));
+            assert!(foreign.is_err() && !mounts.is_stale("b"), "{file}");
+
+            let members = mounts.open_in_cluster("ab").unwrap();
+            assert_eq!(members.home(), mounts.0.join("b"), "{file}");
+            assert!(members.drives[1].is_failed && members.drives[1].is_released);
+            assert!(mounts.is_stale("b"), "{file}");
+            // The broker has crashed before it had a new store.
+            mounts.open_in_cluster("ab").unwrap();
+        });
+    }
+}
+
+#[test]
+fn missing_mount_is_not_taken_for_a_broken_drive() {
+    let mounts = Mounts::of_member();
+    mounts.swap("a", "d");
+    mounts.while_broken("c/corelog.drives", || {
+        for names in ["b", "ab", "xb", "abc", "xbc"] {
+            let error = mounts.open_in_cluster(names).unwrap_err().to_string();
+            assert!(error.contains("is missing"), "{names}: {error}");
+        }
+    });
+    assert!(!mounts.is_stale("b"));
+
+    // The drive is broken at its new mount point.
+    let members = mounts.while_broken("d/corelog.drives", || mounts.open_in_cluster("bd"));
+    assert_eq!(members.unwrap().working().count(), 1);
+}
+
+#[test]
+fn drives_that_ran_without_each_other_are_not_trusted() {
+    let mounts = Mounts::of_member();
+    for file in ["a/corelog.drives", "b/corelog.drives"] {
+        mounts.while_broken(file, || mounts.open_in_cluster("ab").unwrap());
+    }
+    for name in ["a", "b"] {
+        // A rebuilt store has no mark.
+        fs::remove_file(mounts.0.join(name).join("control/metadata.generation")).unwrap();
+    }
+    assert_eq!(mounts.open_in_cluster("ab").unwrap().working().count(), 2);
+    assert!(mounts.is_stale("a") && mounts.is_stale("b"));
 }
 
 #[test]
