@@ -250,21 +250,21 @@ impl SegmentSet {
         self[base] = segment;
     }
 
-    /// Removes the segments after `base`. Returns their files, newest first, so that an interrupted
-    /// removal leaves a prefix of the log.
+    /// Removes the segments after `base`. Returns the obsolete files, newest first, so that an
+    /// interrupted removal leaves a prefix of the log.
     pub fn remove_after(&mut self, base: Offset) -> Vec<LogFile> {
         self.appenders.retain(|appender| appender.base() <= base);
         let removed = self.segments.drain(self.count_up_to(base)..).rev();
         removed
             .flat_map(|segment| Segment::files(segment.base()))
+            // The segment at `base` becomes active again, so its indexes and seal are obsolete.
+            .chain(Segment::files(base).into_iter().skip(1))
             .collect()
     }
 
     /// Discards the batches from `end`, and returns the files that become obsolete.
     pub fn truncate(&mut self, end: Cursor) -> Vec<LogFile> {
-        let mut obsolete = self.remove_after(end.base);
-        // The target segment becomes active again, so its indexes and seal are obsolete.
-        obsolete.extend(Segment::files(end.base).into_iter().skip(1));
+        let obsolete = self.remove_after(end.base);
         let time_ms = self.last_append_ms;
         match self.appenders.back_mut() {
             Some(appender) => appender.truncate(end),

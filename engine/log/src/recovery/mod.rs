@@ -412,8 +412,10 @@ impl Recovery {
         queue: &mut dyn DiskQueue,
     ) -> Outcome {
         self.check_end(end, store)?;
-        // Only an interrupted truncation leaves later segments.
-        store.obsolete.extend(store.segments.remove_after(end.base));
+        // Only an interrupted truncation leaves later segments, or indexes that cover removed batches.
+        if store.state.latest().truncate_to.is_some() {
+            store.obsolete.extend(store.segments.remove_after(end.base));
+        }
         let last_stale = chunk.at(end).iter().rposition(|byte| *byte != 0);
         self.truncated_bytes = last_stale.map_or(0, |last| last as u64 + 1);
         // Any unread rest of the file may contain stale data too.

@@ -121,6 +121,9 @@ fn crash_during_truncation_leaves_old_or_new_end() {
         );
         let found = harness.log.end().get();
         assert!(found == to || (found == end && !is_reported), "seed {seed}");
+        let active = Offset(*harness.segments().last().unwrap());
+        let seal = harness.disk.file(LogFile::Seal(active));
+        assert!(seal.is_none(), "seed {seed}: the active segment is sealed");
         harness.appended.split_off(&found);
         harness.assert_contents_from(0);
         harness.begin_epoch(100);
