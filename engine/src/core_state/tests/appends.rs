@@ -171,6 +171,25 @@ fn late_append_does_not_truncate() {
 }
 
 #[test]
+fn late_append_below_the_log_start_is_ignored_after_a_restart() {
+    let mut follower = Follower::new();
+    follower.receive(PeerBody::Reset(Reset {
+        epoch: LeaderEpoch(5),
+        log_start_offset: preceding(10, 5),
+        history: history(&[(5, 8)]),
+        producers: bytes::Bytes::new(),
+        append_time_ms: 1,
+        sent_at: Monotonic(0),
+    }));
+    let log = follower.cluster.log(3);
+    follower.cluster.restart(3);
+    while follower.cluster.complete_one() {}
+    follower.receive_append(preceding(4, 2), &[(0, 0), (2, 3), (5, 8)], &[(4, 2)]);
+    assert_eq!(follower.acknowledged(), (Some(5), 5));
+    assert_eq!(follower.cluster.log(3), log);
+}
+
+#[test]
 fn conflicting_batches_are_truncated_and_replaced() {
     let mut follower = Follower::new();
     follower.receive_append(preceding(3, 0), &[(0, 0), (4, 3)], &[(3, 4), (4, 4)]);

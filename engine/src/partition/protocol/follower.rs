@@ -92,7 +92,9 @@ pub fn next_step(
         .history()
         .filter(|local| local.first_offset <= matched)
         .last()
-        .map(|local| local.epoch);
+        .map(|local| local.epoch)
+        // A late append can precede the log start, and name entries that were deleted with their records.
+        .max(log.log_start_offset().epoch);
     let missing = || {
         message
             .history
