@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 
 use corelog_engine::broker::is_reassigned;
 use corelog_engine::disk::{FileId, LogFile};
-use corelog_engine::ids::{BrokerId, LogId, PartitionId};
+use corelog_engine::ids::{BrokerId, LogId, Offset, PartitionId};
+use corelog_engine::log::{LogFloor, LogFloors};
 use corelog_engine::metadata::{
     Broker, Partition, Replica, VoterSet, Votes, commit_quorum, fence_quorum,
 };
@@ -22,6 +23,8 @@ use crate::volume::Volume;
 #[derive(Debug, Default)]
 pub struct FaultBudget {
     lost_logs: BTreeSet<LogId>,
+    /// The lost logs that random faults have corrupted while they kept acknowledging batches.
+    corrupted_logs: BTreeSet<LogId>,
 }
 
 impl FaultBudget {
@@ -190,7 +193,47 @@ impl World {
         let partition = self.rng.pick(&partitions);
         let brokers = self.broker_ids();
         let id = self.rng.pick(&brokers);
-        self.corrupt_replica(id, partition, |_| true)
+        let is_corrupted = self.corrupt_replica(id, partition, |_| true);
+        let replica = self.consensus.image.replica(partition, id);
+        let log_id = replica.map(|replica| replica.log_id);
+        let corrupted_logs = &mut self.fault_budget.corrupted_logs;
+        corrupted_logs.extend(log_id.filter(|_| is_corrupted));
+        is_corrupted
+    }
+
+    /// The floors with which a broker starts.
+    ///
+    /// Recovery takes corruption above the checkpoint for a torn write. That is silent loss (`docs/limits.md`) if the log has
+    /// since helped to commit a batch that another voter lacks, so such a log gets a floor that reveals the corruption.
+    pub(super) fn floors(&self, id: BrokerId) -> LogFloors {
+        let image = &self.consensus.image;
+        let floors = image.replicas_on(id).filter_map(|hosted| {
+            let log_id = hosted.replica.log_id;
+            let is_at_risk = self.fault_budget.corrupted_logs.contains(&log_id)
+                && !self.are_other_voters_complete(id, hosted.id);
+            let floor = LogFloor {
+                log_id,
+                epoch: image.partition(hosted.id)?.leader_epoch,
+                end: Offset(self.invariants.committed_end(hosted.id)),
+            };
+            is_at_risk.then_some((hosted.id, floor))
+        });
+        floors.collect()
+    }
+
+    /// Whether all voters on other brokers than `id` run and have every committed batch.
+    fn are_other_voters_complete(&self, id: BrokerId, partition: PartitionId) -> bool {
+        let metadata = self.consensus.image.partition(partition);
+        let mut others = metadata
+            .iter()
+            .flat_map(|metadata| &metadata.replicas)
+            .filter(|other| other.broker != id && other.votes.any());
+        others.all(|other| {
+            self.broker(other.broker).replica(partition).is_some()
+                && self
+                    .check_completeness(other.broker, partition, |_| true)
+                    .is_ok()
+        })
     }
 
     /// Like [`World::corrupt_random_replica`], for the given replica and a file that matches
@@ -244,22 +287,12 @@ impl World {
         let metadata = self.consensus.image.partition(partition)?;
         let replica = metadata.replica_on(id)?;
         let core = usize::from(replica.core.0);
-        let mut others = metadata
-            .replicas
-            .iter()
-            .filter(|other| other.broker != id && other.votes.any());
-        let others_complete = others.all(|other| {
-            self.broker(other.broker).replica(partition).is_some()
-                && self
-                    .check_completeness(other.broker, partition, |_| true)
-                    .is_ok()
-        });
         let is_idle = self.broker(id).disks[core].in_flight() == 0;
         // With two voters, one is a fence quorum. Recovery treats corruption after the checkpoint
         // as a torn tail, so those records are lost if the other voter is down (`docs/limits.md`).
         let has_third_voter = metadata.voters(VoterSet::Established).count() > 2;
         (has_third_voter
-            && others_complete
+            && self.are_other_voters_complete(id, partition)
             && is_idle
             && self.fault_budget.preserves_quorums(metadata, &[id]))
         .then_some(core)

@@ -121,6 +121,7 @@ impl World {
         settings.broker = id;
         settings.core = CoreIndex(core);
         settings.incarnation = incarnation_id;
+        settings.floors = self.floors(id);
         settings.drives = self.drive_settings(id, core.into());
         let now = self.broker(id).now(self.now_us);
         let mut effects = Effects::new();
