@@ -125,6 +125,23 @@ fn off_grid_predictions_are_within_15_percent_and_interval() {
 }
 
 #[test]
+fn noisy_keyed_cells_give_a_usable_interval() {
+    let rate = |workload: &Workload| {
+        let point = Point::from_workload(workload);
+        1.0 / (8e-6 / point.batch_records + 0.3e-6 + 5e-9 * point.record_bytes)
+    };
+    let workload = Workload::MANY_KEYS.with_batches(400, 4);
+    let mut rng = uniform_rng(11);
+    for _ in 0..20 {
+        let measured = crate::search::Grid::keyed(3, true).workloads.into_iter();
+        let cells = measured.map(|workload| cell(workload, rate(&workload) * (0.8 + 0.4 * rng())));
+        let prediction = calibration(cells.collect()).predict(&workload).unwrap();
+        let interval = prediction.records_per_s;
+        assert!(interval.high < 2.0 * interval.median, "{interval:?}");
+    }
+}
+
+#[test]
 fn outlier_does_not_affect_distant_predictions() {
     let cells = grid().into_iter().enumerate().map(|(index, workload)| {
         let factor = if index == 9 { 0.3 } else { 1.0 };

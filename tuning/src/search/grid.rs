@@ -34,8 +34,17 @@ const TOPOLOGIES: [Topology; 4] = [
     },
 ];
 /// The record size and the records per batch of each workload with many keys. Together they separate the costs of a
-/// batch, a record and a byte.
-const KEYED_BATCHES: [(u64, u64); 5] = [(1_000, 1), (100, 1), (4_000, 1), (100, 16), (4_000, 16)];
+/// batch, a record and a byte. The cross-validation leaves out one at a time, so each cost must dominate at least two of
+/// them. Otherwise it measures the error of an extrapolation, which no prediction makes.
+const KEYED_BATCHES: [(u64, u64); 7] = [
+    (1_000, 1),
+    (100, 1),
+    (4_000, 1),
+    (100, 4),
+    (100, 16),
+    (1_000, 16),
+    (4_000, 16),
+];
 /// The partitions that each core leads in these workloads. With only one, an uneven placement would leave cores idle.
 const PARTITIONS_PER_CORE: u32 = 2;
 /// With this many keys, a partition is very unlikely to have none.
