@@ -4,6 +4,7 @@
 mod admin_checker;
 mod admin;
 mod leader_changes;
+mod first_batches;
 mod interoperability;
 mod groups;
 mod cluster;
