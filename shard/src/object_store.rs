@@ -3,12 +3,16 @@
 use std::path::Path;
 
 use corelog_engine::metadata::Image;
+use corelog_engine::tier::format::Kind;
 use corelog_store::{Store, StoreOptions, directory_url};
 
 use crate::data_directory::create_all;
 use crate::data_directory::objects::{contains_files, is_in_use};
 
 pub use crate::data_directory::objects::{DEFAULT_DIRECTORY, prefix};
+
+/// The number of partitions whose manifests identify a bucket. The first may have been deleted while the broker was down.
+const MANIFEST_DIRECTORIES_MAX: usize = 8;
 
 /// Returns the validated options of the store, or `None` without `object_store_url`. Only a standalone broker with one
 /// drive `has_default`: with several, the loss of the store's drive would damage the partitions on the others.
@@ -61,13 +65,21 @@ pub(crate) fn open(
         return Ok(None);
     };
     let is_in_use = is_in_use(image);
-    let mut logs = image
+    let manifest_directories = image
         .partitions()
-        .filter_map(|(_, partition)| partition.remote.as_deref());
+        .filter(|(_, partition)| {
+            partition
+                .remote
+                .as_ref()
+                .is_some_and(|log| log.manifest.is_some())
+        })
+        .map(|(id, _)| Kind::Manifest.prefix(id))
+        .take(MANIFEST_DIRECTORIES_MAX)
+        .collect();
     let store = Store::open(StoreOptions {
         prefix: prefix.clone(),
         is_in_use,
-        has_segments: logs.any(|log| log.manifest.is_some()),
+        manifest_directories,
         ..options
     })?;
     // A broker must start even if its disk is full or the store is down.

@@ -3,13 +3,13 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use corelog_engine::tier::TopicState;
 use corelog_engine::tier::format::decode;
 use corelog_harness::broker::{Broker, Options, binary};
 use corelog_harness::kafka::Connection;
-use corelog_harness::object_store::{S3Server, directory_arguments, files};
+use corelog_harness::object_store::{Fault, S3Server, directory_arguments, files};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
 use corelog_harness::zones::{BrokerSpec, TestCluster, leader};
@@ -320,6 +320,17 @@ fn incomplete_restore_keeps_its_payloads_and_resumes() {
     );
 }
 
+/// The first request of a restore of the only topic in the store.
+fn restore_request(target: &Fixture) -> Value {
+    let source = succeed(target, "list").remove(0);
+    json!({
+        "cluster_id": source["cluster_id"],
+        "topic_id": source["topic_id"],
+        "tenant": "default",
+        "name": "events",
+    })
+}
+
 #[test]
 fn unfinished_restore_is_listed_and_aborted() {
     let scratch = Scratch::new("corelog-restore").unwrap();
@@ -327,13 +338,7 @@ fn unfinished_restore_is_listed_and_aborted() {
     drop(create_source(arguments.clone()));
     let originals = files(directory);
     let target = start(arguments, &[]);
-    let source = succeed(&target, "list").remove(0);
-    let mut request = json!({
-        "cluster_id": source["cluster_id"],
-        "topic_id": source["topic_id"],
-        "tenant": "default",
-        "name": "events",
-    });
+    let mut request = restore_request(&target);
     while files_named(directory, "/payloads/").len() < 2 {
         request["page_token"] =
             target.post("/v1/store:restore", request.clone())["next_page_token"].take();
@@ -364,6 +369,80 @@ fn unfinished_restore_is_listed_and_aborted() {
         400
     );
     succeed(&target, "check --deep");
+}
+
+#[test]
+fn topic_that_the_metadata_has_lost_is_not_an_unfinished_restore() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let directory = scratch.path();
+    let mut fixture = create_source(directory_arguments(directory));
+    // `cluster recover` leaves the same: objects below an id that the metadata lacks.
+    fixture.cluster.brokers[0].kill9().unwrap();
+    let state = files_named(directory, ".state").remove(0);
+    let topic = state.ancestors().nth(3).unwrap();
+    let (id, mut objects) = ("f".repeat(32), files(topic));
+    let lost = topic.with_file_name(&id);
+    objects.retain(|path| path.parent() != state.parent());
+    for path in objects {
+        let copy = lost.join(path.strip_prefix(topic).unwrap());
+        fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        fs::copy(path, copy).unwrap();
+    }
+    fixture.restart();
+
+    let assert_kept = || {
+        let listed = succeed(&fixture, "list").pop().unwrap();
+        assert_eq!(listed["topic_id"], id.as_str());
+        assert_eq!(listed["is_unfinished_restore"], false);
+        let abort = json!({ "topic_id": id });
+        let (status, _) = fixture.request("POST", "/v1/store/restores:abort", &abort);
+        assert_eq!(status, 400);
+    };
+    assert_kept();
+    // A restore was interrupted after it had created the topic.
+    fs::write(lost.join("restoring"), "").unwrap();
+    assert_kept();
+}
+
+#[test]
+#[ignore = "requires MinIO"]
+fn step_that_outlasts_the_abort_of_its_restore_fails_and_leaves_no_objects() {
+    let server = S3Server::minio().unwrap();
+    drop(create_source(server.arguments()));
+    let stored = || {
+        let mut keys = server.objects();
+        keys.retain(|key| !key.contains("/probe/"));
+        keys
+    };
+    let originals = stored();
+    let target = start(server.arguments(), &[]);
+    let mut request = restore_request(&target);
+    let first = target.post("/v1/store:restore", request.clone());
+    request["page_token"] = first["next_page_token"].clone();
+
+    server.proxy.inject(Fault::Hang, &["PUT ", "/manifests/"]);
+    let last = std::thread::scope(|scope| {
+        let steps = scope.spawn(|| {
+            loop {
+                let (_, step) = target.request("POST", "/v1/store:restore", &request);
+                if step["next_page_token"].is_null() {
+                    return step;
+                }
+                request["page_token"] = step["next_page_token"].clone();
+            }
+        });
+        wait::until("a step writes the manifest", || server.proxy.affected() > 0);
+        let id = first["topic_id"].as_str().unwrap();
+        succeed(&target, &format!("abort-restore {id}"));
+        wait::for_state(stored, |keys| *keys == originals);
+        // No API shows when the metadata forgets the abort, which is one grace period after it.
+        std::thread::sleep(Duration::from_secs(5));
+        server.proxy.heal();
+        steps.join().unwrap()
+    });
+    assert!(last.to_string().contains("was aborted"), "{last}");
+    assert_eq!(target.request("GET", TOPIC, &Value::Null).0, 404);
+    wait::for_state(stored, |keys| *keys == originals);
 }
 
 #[test]

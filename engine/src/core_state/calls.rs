@@ -24,6 +24,8 @@ pub(super) enum Caller {
     Probe(PartitionId, Probe),
     /// The leader of this compacted partition, which asks its retry logs for their cursors.
     ShareCursor(PartitionId),
+    /// The purge of a deleted topic, which asks this partition of the catalog.
+    Purge(PartitionId),
     /// The loader or the state machine of an internal log.
     Log(LogKind, PartitionId, Purpose),
 }

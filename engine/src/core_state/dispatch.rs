@@ -5,6 +5,7 @@
 //! 2. All events are delivered before the next log progress or replica stage is processed, and
 //!    before the step ends.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::CoreSettings;
@@ -31,7 +32,7 @@ use crate::ids::PartitionId;
 use crate::limits::APPENDS_WAITING_MAX;
 use crate::log::{Journals, LogProgress};
 use crate::metadata::{Applied, FeatureLevel, MetadataRecord};
-use crate::objects::Catalog;
+use crate::objects::{Catalog, ObjectAction, ObjectResponse};
 use crate::partition::protocol::{PeerBody, PeerMessage};
 use crate::partition::{
     PartitionEvent, Partitions, Replica, on_link_message, rejection_of, send_link_heartbeats,
@@ -254,6 +255,14 @@ impl Subsystems {
             Caller::ShareCursor(source) => self
                 .share_cursors
                 .on_response(source, result, partitions, cx),
+            Caller::Purge(catalog) => {
+                let is_released = matches!(
+                    result,
+                    Ok(Response::Object(ObjectResponse::NeedsDeletion(false)))
+                );
+                self.tier.purger.on_answer(catalog, is_released, cx.now);
+                self.ask_about_deleted_topic(cx);
+            }
             Caller::Log(LogKind::Catalog, log, purpose) => self
                 .catalogs
                 .on_response(log, purpose, result, partitions, cx),
@@ -263,6 +272,13 @@ impl Subsystems {
             Caller::Log(LogKind::Retry, log, purpose) => {
                 self.shares.on_response(log, purpose, result, cx)
             }
+        }
+    }
+
+    fn ask_about_deleted_topic(&mut self, cx: &mut CoreContext) {
+        if let Some((catalog, topic)) = self.tier.purger.next_question(cx) {
+            let request = Request::Object(catalog, Box::new(ObjectAction::NeedsDeletion(topic)));
+            cx.call(Caller::Purge(catalog), catalog, request);
         }
     }
 
@@ -513,6 +529,7 @@ impl Subsystems {
             let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
             self.partitions.maintain_replicas(idle_before_ms, cx);
             self.tier.maintain(&mut self.partitions, cx);
+            self.ask_about_deleted_topic(cx);
             self.catalogs.maintain(&mut self.partitions, cx);
             self.transactions.maintain(&mut self.partitions, cx);
         }

@@ -53,7 +53,10 @@ impl Hosted for Catalog {
     }
 
     fn is_read_only(action: &ObjectAction) -> bool {
-        matches!(action, ObjectAction::Find(_))
+        matches!(
+            action,
+            ObjectAction::Find(_) | ObjectAction::NeedsDeletion(_)
+        )
     }
 
     fn envelope(response: ObjectResponse) -> Response {

@@ -42,6 +42,12 @@ impl StateContext<'_> {
         let tenant = topic.and_then(|topic| self.image.registry().tenant_named(&topic.tenant));
         Ok(tenant.ok_or(Rejection::UnknownTopicOrPartition)?.id)
     }
+
+    /// Whether the metadata lists the topic as deleted, or its restore as aborted.
+    pub(super) fn is_deleted(&self, topic: TopicId) -> bool {
+        let mut deleted = self.image.deleted_remote_topics();
+        deleted.any(|id| id == topic)
+    }
 }
 
 /// One partition of the catalog.
@@ -98,6 +104,10 @@ impl StateMachine for Catalog {
                 Err(rejection) => Err(rejection),
             },
             ObjectAction::Adopt(adopt) => self.adopt(&adopt, cx).map(done),
+            // Until this core has applied the deletion, it may accept further pins.
+            ObjectAction::NeedsDeletion(topic) => Ok(ObjectResponse::NeedsDeletion(
+                !cx.is_deleted(topic) || self.table.awaits(topic),
+            )),
             ObjectAction::List(list) => {
                 Ok(ObjectResponse::Listed(self.list(list.after.map(ObjectId))))
             }
@@ -342,6 +352,9 @@ impl Catalog {
 
     fn adopt(&mut self, adopt: &AdoptObject, cx: &StateContext) -> Result<(), Rejection> {
         let (reference, partition) = (&adopt.reference, adopt.partition);
+        if cx.is_deleted(partition.topic) {
+            return Err(Rejection::InvalidRequest);
+        }
         // The collector would take the tenant for deleted.
         cx.image
             .registry()

@@ -147,13 +147,26 @@ impl Collector {
     }
 
     fn visit(&mut self, id: ObjectId, table: &mut Table, cx: &mut StateContext) {
-        let is_abandoned = |object: &Object| cx.image.registry().tenant(object.tenant).is_none();
-        let Some(object) = table
-            .get(id)
-            .filter(|object| !may_have_lost_pins(id, cx) || is_abandoned(object))
-        else {
+        let Some(object) = table.get(id) else {
             return;
         };
+        let is_abandoned = cx.image.registry().tenant(object.tenant).is_none();
+        // The purge of a deleted topic waits for this, so it also applies to objects that are never collected.
+        let has_ended = |pin: &Pin| {
+            let topic = pin.partition.topic;
+            pin.awaits_topic
+                && (is_abandoned || cx.image.topic(topic).is_some() || cx.is_deleted(topic))
+        };
+        if object.pins.iter().any(has_ended) {
+            return table.update(id, |object| {
+                for pin in &mut object.pins {
+                    pin.awaits_topic &= !has_ended(pin);
+                }
+            });
+        }
+        if may_have_lost_pins(id, cx) && !is_abandoned {
+            return;
+        }
         let (now_ms, grace_ms) = (cx.now.wall.0, cx.settings.grace_ms);
         match object.state {
             ObjectState::Open if now_ms >= object.expires_at_ms => {
@@ -164,25 +177,7 @@ impl Collector {
                 table.update(id, |object| object.state = ObjectState::Deleting);
             }
             ObjectState::Unpinned(since_ms) if now_ms < since_ms.saturating_add(grace_ms) => {}
-            ObjectState::Pinned if object.pins.iter().any(|pin| pin.awaits_topic) => {
-                let is_abandoned = cx.image.registry().tenant(object.tenant).is_none();
-                let has_ended = |pin: &Pin| {
-                    let (image, topic) = (cx.image, pin.partition.topic);
-                    let is_known = image.topic(topic).is_some()
-                        || image
-                            .deleted_remote_topics()
-                            .any(|deleted| deleted == topic);
-                    pin.awaits_topic && (is_known || is_abandoned)
-                };
-                if object.pins.iter().any(has_ended) {
-                    table.update(id, |object| {
-                        object
-                            .pins
-                            .iter_mut()
-                            .for_each(|pin| pin.awaits_topic &= !has_ended(pin))
-                    });
-                }
-            }
+            ObjectState::Pinned if object.pins.iter().any(|pin| pin.awaits_topic) => {}
             ObjectState::Pinned | ObjectState::Unpinned(_) => {
                 let (mut is_released, mut settled) = (true, None);
                 for pin in &object.pins {

@@ -34,6 +34,9 @@ pub enum ObjectAction {
     /// For operators.
     #[n(6)]
     Adopt(#[n(0)] AdoptObject),
+    /// Asks whether the catalog still needs the metadata to list this topic as deleted. Only for brokers.
+    #[n(7)]
+    NeedsDeletion(#[n(0)] TopicId),
 }
 
 /// The response to an [`ObjectAction`].
@@ -48,6 +51,9 @@ pub enum ObjectResponse {
     /// Response to the other actions.
     #[n(2)]
     Done,
+    /// Response to [`ObjectAction::NeedsDeletion`].
+    #[n(3)]
+    NeedsDeletion(#[n(0)] bool),
 }
 
 /// Opens an upload session. A repeated request may open a second one, which expires unused.

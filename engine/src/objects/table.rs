@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! 1. `count` is charged for every object, and `bytes` has only tenants with objects.
+//! 2. `awaited` counts the pins that await each topic, and has no other topics.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -116,6 +117,11 @@ impl Object {
         }
     }
 
+    fn awaited_topics(&self) -> impl Iterator<Item = TopicId> {
+        let pins = self.pins.iter().filter(|pin| pin.awaits_topic);
+        pins.map(|pin| pin.partition.topic)
+    }
+
     fn stored_bytes(&self) -> u64 {
         // Without a digest, the size is only an upper bound, and the broker admits the body once it has arrived.
         if self.is_deleted() || self.sha256.is_none() {
@@ -133,6 +139,7 @@ pub(super) struct Table {
     unwritten: BTreeSet<ObjectId>,
     bytes: BTreeMap<TenantId, u64>,
     count: SharedLimit,
+    awaited: BTreeMap<TopicId, usize>,
 }
 
 impl Table {
@@ -142,6 +149,7 @@ impl Table {
             unwritten: BTreeSet::new(),
             bytes: BTreeMap::new(),
             count: SharedLimit::new(objects_max),
+            awaited: BTreeMap::new(),
         }
     }
 
@@ -167,6 +175,11 @@ impl Table {
         self.bytes.iter().map(|(tenant, bytes)| (*tenant, *bytes))
     }
 
+    /// Whether a pin waits for a restore to create the topic.
+    pub fn awaits(&self, topic: TopicId) -> bool {
+        self.awaited.contains_key(&topic)
+    }
+
     /// Adds, replaces or removes an object.
     pub fn write(&mut self, id: ObjectId, object: Option<Object>) {
         self.apply(id, object);
@@ -187,11 +200,18 @@ impl Table {
             let bytes = self.bytes.remove(&old.tenant).unwrap_or(0);
             let rest = bytes.saturating_sub(old.stored_bytes());
             self.bytes.extend((rest > 0).then_some((old.tenant, rest)));
+            for topic in old.awaited_topics() {
+                let pins = self.awaited.remove(&topic).unwrap_or(0);
+                self.awaited.extend((pins > 1).then(|| (topic, pins - 1)));
+            }
         }
         if let Some(mut new) = object {
             self.count.add(new.tenant, 1);
             let bytes = self.bytes.entry(new.tenant).or_default();
             *bytes = bytes.saturating_add(new.stored_bytes());
+            for topic in new.awaited_topics() {
+                *self.awaited.entry(topic).or_default() += 1;
+            }
             new.pins.shrink_to_fit();
             self.objects.insert(id, new);
         }
@@ -225,6 +245,9 @@ impl Table {
                 self.count.used(*tenant) > 0,
                 "tenant {tenant} has {bytes} bytes without an object"
             );
+        }
+        for (topic, pins) in checker.walk(&self.awaited) {
+            invariant!(2, *pins > 0, "topic {topic} is awaited without a pin");
         }
     }
 }

@@ -58,6 +58,11 @@ pub fn deletion_marker(topic: TopicId) -> String {
     format!("{}deleted", topic_prefix(topic))
 }
 
+/// The object that marks the others of a topic as the copies of a restore, until that has created the topic.
+pub fn restore_marker(topic: TopicId) -> String {
+    format!("{}restoring", topic_prefix(topic))
+}
+
 /// The type of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "the table above describes the types")]

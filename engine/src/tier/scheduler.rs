@@ -55,7 +55,7 @@ pub(crate) struct Tier {
     last_started: Option<PartitionId>,
     attempts: u64,
     pacer: Pacer,
-    purger: Purger,
+    pub purger: Purger,
 }
 
 /// A successor of the remote log that the metadata has not decided.

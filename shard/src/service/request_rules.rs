@@ -186,7 +186,7 @@ impl Service {
             ObjectAction::List(_) => self.authorize(Action::DescribeCluster),
             ObjectAction::Adopt(_) => self.authorize(Action::AlterCluster),
             // Brokers send these without a principal.
-            ObjectAction::Pin(_) | ObjectAction::Settle(_) => {
+            ObjectAction::Pin(_) | ObjectAction::Settle(_) | ObjectAction::NeedsDeletion(_) => {
                 Err(Rejection::ClusterAuthorizationFailed(None))
             }
         }

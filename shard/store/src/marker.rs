@@ -1,9 +1,12 @@
 //! Detects a URL that does not lead to the objects of the cluster.
 //!
-//! A bucket has no empty directories, so a marker object keeps the cluster's prefix in existence. Clusters of earlier builds
-//! have none, and are recognized by their other objects.
+//! The metadata of a starting broker may name manifests that were deleted since, so a marker object records that the cluster
+//! has stored segments at this URL. A location without the marker is recognized by its manifests.
 //!
-//! Invariant 1: if the cluster has segments, nothing but the probe is written before its objects have been found.
+//! Invariants:
+//! 1. If the cluster has segments, nothing but the probe is written before the marker or a manifest has been found.
+//! 2. The marker is written only where a manifest was found or stored. Other objects prove nothing, because a broker writes
+//!    them to any URL while the cluster has no segments.
 
 use object_store::ObjectStoreExt;
 
@@ -13,9 +16,14 @@ use crate::{Error, StoreOptions};
 
 const MARKER: &str = "cluster";
 
-/// Whether the store has an object of the cluster.
-pub(crate) async fn finds_cluster(client: &Client) -> Result<bool, Error> {
-    for prefix in [MARKER, "topics/", "payloads/"] {
+/// Whether a path is that of a manifest.
+pub(crate) fn is_manifest(path: &str) -> bool {
+    path.contains("/manifests/")
+}
+
+/// Whether the store has the marker, or an object with one of these prefixes.
+async fn finds_marker_or(client: &Client, prefixes: &[String]) -> Result<bool, Error> {
+    for prefix in std::iter::once(MARKER).chain(prefixes.iter().map(String::as_str)) {
         if !client.list(Page::new(prefix, None, 1)).await?.is_empty() {
             return Ok(true);
         }
@@ -23,13 +31,28 @@ pub(crate) async fn finds_cluster(client: &Client) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// The error for a store without objects of a cluster that has segments.
-pub(crate) fn wrong_location(options: &StoreOptions) -> Error {
+/// Fails unless the URL leads to the segments of the cluster.
+pub(crate) async fn find_segments(client: &Client, options: &StoreOptions) -> Result<(), Error> {
+    if finds_marker_or(client, &options.manifest_directories).await? {
+        return Ok(());
+    }
     let location = format!("{}/{}", options.url.trim_end_matches('/'), options.prefix);
-    Error::Unavailable(format!(
-        "the cluster has tiered segments, but {location} has no objects; correct object_store_url and object_store_options, \
+    Err(Error::Unavailable(format!(
+        "the cluster has tiered segments, but {location} has none; correct object_store_url and object_store_options, \
          or create the object {location}/{MARKER} if the segments are lost"
-    ))
+    )))
+}
+
+/// Only warns, because the metadata does not show whether any upload of a payload has succeeded.
+pub(crate) async fn warn_if_empty(client: &Client, options: &StoreOptions) -> Result<(), Error> {
+    let prefixes = ["topics/", "payloads/"].map(String::from);
+    if !finds_marker_or(client, &prefixes).await? && options.is_in_use {
+        tracing::warn!(
+            url = options.url,
+            "the object store has no objects of this cluster; if the cluster has large payloads, correct object_store_url"
+        );
+    }
+    Ok(())
 }
 
 /// Writes the marker unless it exists.
@@ -37,13 +60,6 @@ pub(crate) async fn write(client: &Client, options: &StoreOptions) -> Result<(),
     match client.head(MARKER).await {
         Err(Error::NotFound) => {}
         found => return found.map(drop),
-    }
-    // The metadata does not show whether any upload of a payload has succeeded.
-    if options.is_in_use && !finds_cluster(client).await? {
-        tracing::warn!(
-            url = options.url,
-            "the object store has no objects of this cluster; if the cluster has large payloads, correct object_store_url"
-        );
     }
     let content = format!("{}\n", options.prefix);
     let written = client

@@ -33,8 +33,9 @@ pub struct StoreOptions {
     pub presigned_urls: bool,
     /// Whether objects may have been stored. A missing directory then makes a `file://` store unavailable.
     pub is_in_use: bool,
-    /// Whether the metadata refers to segments. A bucket without objects below `prefix` is then unavailable.
-    pub has_segments: bool,
+    /// Some directories below `prefix` in which the metadata has a manifest, or none if it refers to no segments. A bucket is
+    /// unavailable if they are all empty and it lacks the cluster's marker.
+    pub manifest_directories: Vec<String>,
     /// The time limit of a request, including its retries. One attempt may take a third of it.
     pub timeout: Duration,
     /// The number of threads for requests and hashing.
@@ -50,7 +51,7 @@ impl Default for StoreOptions {
             options_file: None,
             presigned_urls: true,
             is_in_use: false,
-            has_segments: false,
+            manifest_directories: Vec::new(),
             timeout: Duration::from_secs(60),
             threads: 2,
         }

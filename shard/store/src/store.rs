@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use object_store::{ObjectStoreExt, PutPayload};
 use tokio::runtime::{Handle, Runtime};
-use tokio::sync::{OnceCell, Semaphore, watch};
+use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::client::Client;
@@ -61,6 +61,7 @@ pub(crate) struct Shared {
     encryption: String,
     /// Set once the URL is known to lead to the objects of the cluster.
     located: OnceCell<()>,
+    manifest_stored: Notify,
     pub counters: StoreCounters,
     reads: Semaphore,
     writes: Semaphore,
@@ -131,9 +132,10 @@ impl Store {
             runtime.spawn(clean_up_periodically(directory));
         }
         let is_bucket = client.directory.is_none();
-        let must_locate = is_bucket && options.has_segments;
+        let must_locate = is_bucket && !options.manifest_directories.is_empty();
         let shared = Arc::new(Shared {
             located: OnceCell::new_with((!must_locate).then_some(())),
+            manifest_stored: Notify::new(),
             options,
             encryption: client.encryption.clone(),
             client: watch::Sender::new(client),
@@ -211,6 +213,7 @@ impl Store {
 
     /// Writes the concatenation of `parts` as one object, replacing any existing one.
     pub async fn put(&self, path: &str, parts: Vec<Bytes>) -> Result<(), Error> {
+        let is_manifest = marker::is_manifest(path);
         let (path, payload) = (String::from(path), PutPayload::from_iter(parts));
         let bytes = payload.content_length();
         self.request(Operation::Put, |client| async move {
@@ -219,6 +222,9 @@ impl Store {
         })
         .await?;
         self.shared.counters.record_written(bytes);
+        if is_manifest {
+            self.shared.manifest_stored.notify_one();
+        }
         Ok(())
     }
 
@@ -377,11 +383,7 @@ impl Shared {
     }
 
     async fn locate(&self) -> Result<(), Error> {
-        if marker::finds_cluster(&self.client()).await? {
-            Ok(())
-        } else {
-            Err(marker::wrong_location(&self.options))
-        }
+        marker::find_segments(&self.client(), &self.options).await
     }
 
     /// Applies the timeout to one step of an operation, and counts and logs its failure.
@@ -408,6 +410,17 @@ impl Shared {
 
 /// Each failure is logged and counted, so a wrong URL or wrong credentials show before the first upload.
 async fn write_marker(shared: Arc<Shared>) {
+    if shared.options.manifest_directories.is_empty() {
+        loop {
+            let client = shared.client();
+            let check = Box::pin(marker::warn_if_empty(&client, &shared.options));
+            if shared.perform(Operation::List, check).await.is_ok() {
+                break;
+            }
+            tokio::time::sleep(MARKER_RETRY_INTERVAL).await;
+        }
+        shared.manifest_stored.notified().await;
+    }
     loop {
         let client = shared.client();
         let write = Box::pin(marker::write(&client, &shared.options));

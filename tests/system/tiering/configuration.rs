@@ -176,28 +176,46 @@ fn missing_store_directory_is_unavailable_and_not_empty() {
 #[ignore = "requires MinIO"]
 fn wrong_s3_url_is_reported_at_startup_and_receives_no_segments() {
     let s3 = S3Server::minio().unwrap();
-    let (flag, url) = ("--object-store-url", "s3://bucket/corelog");
-    let mut arguments = s3.arguments();
-    arguments.splice(..1, [flag, url].map(String::from));
-    let mut fixture = start(arguments, None);
-    wait::for_state(
-        || s3.all_objects(),
-        |keys| keys.iter().any(|key| key.ends_with("/cluster")),
+    let (flag, url, typo) = (
+        "--object-store-url",
+        "s3://bucket/corelog",
+        "s3://bucket/typo",
     );
+    let wait_for_object = |start: &str, end: &str| {
+        let is_match = |key: &String| key.starts_with(start) && key.ends_with(end);
+        wait::for_state(|| s3.all_objects(), |keys| keys.iter().any(is_match));
+    };
+    // A start with the wrong URL cannot be detected before the first segment, but must not make later ones accept it.
+    let mut arguments = s3.arguments();
+    arguments.splice(..1, [flag, typo].map(String::from));
+    let mut fixture = start(arguments, None);
     let mut partition = Partition::create(&fixture, "a");
+    wait_for_object("typo/", ".state");
+
+    fixture.cluster.brokers[0].set_argument(flag, url);
+    fixture.restart();
     partition.append(&fixture, 100);
     partition.wait_until_tiered(&fixture);
+    wait_for_object("corelog/", "/cluster");
+    let misplaced = || {
+        let mut keys = s3.all_objects();
+        keys.retain(|key| key.starts_with("typo/") && !key.contains("/probe/"));
+        keys
+    };
+    let states = misplaced();
+    assert!(
+        states.iter().all(|key| key.ends_with(".state")),
+        "{states:?}"
+    );
 
-    fixture.cluster.brokers[0].set_argument(flag, "s3://bucket/typo");
+    fixture.cluster.brokers[0].set_argument(flag, typo);
     fixture.restart();
     wait::until("the broker reports the URL", || {
-        read_log(fixture.broker()).contains("has no objects; correct object_store_url")
+        read_log(fixture.broker()).contains("has none; correct object_store_url")
     });
     partition.append(&fixture, 100);
     wait_for_counter(fixture.broker(), "corelog_remote_task_failures_total");
-    let mut misplaced = s3.all_objects();
-    misplaced.retain(|key| key.starts_with("typo/") && !key.contains("/probe/"));
-    assert_eq!(misplaced, Vec::<String>::new());
+    assert_eq!(misplaced(), states);
 
     fixture.cluster.brokers[0].set_argument(flag, url);
     fixture.restart();

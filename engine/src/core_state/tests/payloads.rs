@@ -8,9 +8,9 @@ use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, headers};
 
 use super::harness::{BILLS, Broker, ORDERS, partition, publish_request};
 use crate::batch_validation::{BatchValidator, Progress, PublishRules, VerifiedBatches};
-use crate::ids::{Offset, PartitionId, ProducerId, TenantId};
+use crate::ids::{Offset, PartitionId, ProducerId, TenantId, TopicId};
 use crate::metadata::{ClusterConfigChange, MetadataRecord};
-use crate::objects::{OpenUpload, PayloadRef, catalog_for, payload_path};
+use crate::objects::{AdoptObject, OpenUpload, PayloadRef, catalog_for, catalog_of, payload_path};
 use crate::operation::PartitionOperation;
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, Response};
@@ -414,14 +414,66 @@ fn publishes_keep_their_order_through_verification_and_pins() {
     }
 }
 
+fn configure(broker: &mut Broker, name: &str, value: &str) {
+    broker.commit(MetadataRecord::ClusterConfigChanged(ClusterConfigChange {
+        values: std::vec![(name.into(), Some(value.into()))],
+        ..ClusterConfigChange::default()
+    }));
+}
+
+/// The topic of a restore that has not created it.
+const RESTORED: TopicId = TopicId([9; 16]);
+
+/// Pins the default payload for [`RESTORED`], and returns its partition of the catalog.
+fn adopt(broker: &mut Broker) -> Result<PartitionId, Rejection> {
+    let reference = PayloadRef::default();
+    let adopt = AdoptObject {
+        catalog: catalog_of(broker.core.image(), reference.id).unwrap(),
+        tenant: TenantId::ZERO,
+        partition: partition(RESTORED, 0),
+        offset: Offset::ZERO,
+        reference,
+    };
+    let (catalog, request) = adopt.into_request();
+    broker.call(request).map(|_| catalog)
+}
+
+#[test]
+fn payload_of_an_aborted_restore_is_deleted_if_the_collector_is_late() {
+    let mut broker = broker();
+    adopt(&mut broker).unwrap();
+    let path = put(&mut broker, &PayloadRef::default());
+    // The next pass of the collector is then more than a grace period away.
+    configure(&mut broker, "object_grace_ms", "3600000");
+    configure(&mut broker, "object_url_ttl_ms", "3000");
+    broker.advance_ms(1_000);
+    configure(&mut broker, "object_grace_ms", "4000");
+    assert!(broker.objects.contains_key(&path));
+    broker.commit(MetadataRecord::RestoreAborted(RESTORED));
+    broker.advance_ms(10 * GRACE_MS);
+    assert!(broker.objects.is_empty());
+    assert_eq!(broker.core.image().deleted_remote_topics().count(), 0);
+}
+
+#[test]
+fn aborted_restore_adopts_no_payloads() {
+    let mut broker = broker();
+    broker.commit(MetadataRecord::RestoreAborted(RESTORED));
+    assert_eq!(adopt(&mut broker), Err(Rejection::InvalidRequest));
+}
+
+#[test]
+fn aborted_restore_is_purged_after_a_loss_of_the_catalog() {
+    let mut broker = broker();
+    let catalog = adopt(&mut broker).unwrap();
+    broker.restart(|broker| broker.accept_loss(catalog));
+    broker.commit(MetadataRecord::RestoreAborted(RESTORED));
+    broker.advance_ms(10 * GRACE_MS);
+    assert_eq!(broker.core.image().deleted_remote_topics().count(), 0);
+}
+
 #[test]
 fn lower_grace_period_waits_for_the_urls_that_were_issued() {
-    let configure = |broker: &mut Broker, name: &str, value: &str| {
-        broker.commit(MetadataRecord::ClusterConfigChanged(ClusterConfigChange {
-            values: std::vec![(name.into(), Some(value.into()))],
-            ..ClusterConfigChange::default()
-        }));
-    };
     let mut broker = broker();
     configure(&mut broker, "object_grace_ms", "3600000");
     configure(&mut broker, "object_url_ttl_ms", "1000");

@@ -11,7 +11,7 @@ use corelog_engine::store::PATHS_MAX;
 use corelog_engine::tier::TopicState;
 use corelog_engine::tier::format::{
     Block, Extent, Kind, METADATA_BYTES_MAX, Manifest, ObjectName, SegmentIndex, TopicDescription,
-    decode, deletion_marker, topic_prefix,
+    decode, deletion_marker, restore_marker, topic_prefix,
 };
 use corelog_store::{Error, ObjectInfo, Store};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -306,8 +306,13 @@ impl Namespace<'_> {
         Ok(manifests)
     }
 
-    /// Whether the metadata lacks a topic that has objects, but no state. A topic that `cluster recover` has lost has one.
-    /// The namespace must be that of this cluster.
+    pub async fn has_restore_marker(&self, topic: TopicId) -> Result<bool> {
+        let marker = self.path(&restore_marker(topic));
+        Ok(self.check_size(&marker, None).await?.is_ok())
+    }
+
+    /// Whether the objects of a topic are only the copies of a restore. The metadata cannot show that, because
+    /// `cluster recover` may have lost the topic. The namespace must be that of this cluster.
     pub async fn is_unfinished_restore(&self, topic: TopicId) -> Result<bool> {
         let is_known = self.service.shard.image(|image| {
             image.topic(topic).is_some()
@@ -315,12 +320,20 @@ impl Namespace<'_> {
                     .deleted_remote_topics()
                     .any(|deleted| deleted == topic)
         });
-        if is_known || self.list(&topic_prefix(topic), None, 1).await?.is_empty() {
+        if is_known || !self.has_restore_marker(topic).await? {
             return Ok(false);
         }
+        // A crash can leave the marker of a topic that was created. Only its leaders write states and revisions.
         let partition = PartitionIndex::ZERO;
         let states = Kind::State.prefix(PartitionId { topic, partition });
-        Ok(self.list(&states, None, 1).await?.is_empty())
+        if !self.list(&states, None, 1).await?.is_empty() {
+            return Ok(false);
+        }
+        match self.manifests(topic).await {
+            Ok(manifests) => Ok(manifests.description.revision.is_none()),
+            Err(error) if error.rejection == Rejection::ObjectLost => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns `None` if the store has no description of the topic, or if the topic was deleted or is no longer tiered.

@@ -9,6 +9,8 @@
 //! 2. A manifest is copied after all objects that it needs, including the payloads of its records.
 //! 3. A payload is pinned before it is copied, so the collector cannot delete the copy.
 //! 4. Every step can be repeated, and a topic id is never reused.
+//! 5. The restore marker is written once, before the first copy, and the topic is created only while it exists. The purge
+//!    after an abort deletes it, so a restore cannot continue once the metadata has forgotten the abort.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +26,9 @@ use corelog_engine::metadata::{FeatureLevel, Image, Setting};
 use corelog_engine::objects::{AdoptObject, catalog_of, payload_path};
 use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::tier::format::{Kind, Manifest, ObjectName, encode, topic_prefix};
+use corelog_engine::tier::format::{
+    Kind, Manifest, ObjectName, encode, restore_marker, topic_prefix,
+};
 use corelog_runtime::{sleep, timeout};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -62,9 +66,6 @@ struct Cursor {
     has_findings: bool,
     #[serde(default)]
     leader_waits: u32,
-    /// The number of manifests that were copied. The metadata forgets an abort once it has deleted them.
-    #[serde(default)]
-    manifests: usize,
 }
 
 /// A payload, and the first and the last offset in a window that refer to it.
@@ -152,7 +153,14 @@ impl ObjectStore<'_> {
             return Err(aborted());
         }
         progress.topic_id = Some(id.to_string());
-        let mut exists = self.service.shard.image(|image| image.topic(id).is_some());
+        if !restore.has_created(id) && !restore.target.has_restore_marker(id).await? {
+            // Another broker may have just created the topic.
+            self.service.refresh_metadata().await?;
+            if !restore.has_created(id) {
+                return Err(aborted());
+            }
+        }
+        let mut exists = restore.has_created(id);
         if !exists && cursor.partition >= cursor.partitions {
             let original = restore.original().await?;
             // A running cluster may have added partitions.
@@ -163,12 +171,20 @@ impl ObjectStore<'_> {
             }
         }
         if exists {
+            let marker = restore.target.path(&restore_marker(id));
+            let deletion = restore.target.store.delete(vec![marker]);
+            deletion.await.map_err(unavailable)?;
             let is_ready = restore.wait_for_leaders(id, &mut cursor).await?;
             progress.next_token = (!is_ready).then(|| encode_token(&cursor));
             return Ok(progress);
         }
         if token.is_some() {
-            restore.copy_window(id, &mut cursor, &mut progress).await?;
+            let copied = restore.copy_window(id, &mut cursor, &mut progress).await;
+            if self.is_deleted(id) || !restore.target.has_restore_marker(id).await? {
+                restore.discard_late_copies(id).await?;
+            } else {
+                copied?;
+            }
         }
         cursor.has_findings |= !progress.findings.is_empty();
         progress.next_token = Some(encode_token(&cursor));
@@ -179,6 +195,24 @@ impl ObjectStore<'_> {
 impl Restore<'_> {
     fn id_prefix(&self) -> [u8; 8] {
         restored_id_prefix(self.source_topic, self.tenant, &self.options.name)
+    }
+
+    fn has_created(&self, id: TopicId) -> bool {
+        self.service.shard.image(|image| image.topic(id).is_some())
+    }
+
+    async fn require_marker(&self, id: TopicId) -> Result<()> {
+        let exists = self.target.has_restore_marker(id).await?;
+        exists.then_some(()).ok_or_else(aborted)
+    }
+
+    /// Repeats an abort that happened during this step, because its purge may have ended before the step did. Succeeds only
+    /// if a concurrent command has created the topic instead.
+    async fn discard_late_copies(&self, id: TopicId) -> Result<()> {
+        self.service
+            .propose(move |image, _, _| Ok(abort_restore(image, id).unwrap_or_default()))
+            .await?;
+        self.has_created(id).then_some(()).ok_or_else(aborted)
     }
 
     fn configs(&self) -> Vec<(String, Option<String>)> {
@@ -228,7 +262,12 @@ impl Restore<'_> {
     }
 
     async fn prepare(&self, progress: &mut Progress) -> Result<Cursor> {
-        let (mut original, id) = (self.original().await?, self.choose_id().await?);
+        let (mut original, interrupted) = (self.original().await?, self.find_interrupted().await?);
+        let id = interrupted.unwrap_or_else(|| {
+            let mut id = random_id();
+            id[..8].copy_from_slice(&self.id_prefix());
+            TopicId(id)
+        });
         let partitions = original.state.description.partitions;
         progress.total_bytes = Some(original.bytes());
         progress.findings.extend(original.state_finding.take());
@@ -246,6 +285,12 @@ impl Restore<'_> {
             }
         }
         progress.restored = Some(self.propose(id, original, true).await?);
+        if interrupted.is_none() {
+            let marker = self.target.path(&restore_marker(id));
+            let content = vec![Bytes::from_static(b"restoring\n")];
+            let written = self.target.store.put(&marker, content).await;
+            written.map_err(unavailable)?;
+        }
         Ok(Cursor {
             topic: u128::from_be_bytes(id.0),
             partitions,
@@ -253,17 +298,9 @@ impl Restore<'_> {
         })
     }
 
-    /// Returns the id of an interrupted attempt, or a new one. A deleted topic is known until it has no objects, so the
-    /// metadata must be read before the store.
-    async fn choose_id(&self) -> Result<TopicId> {
+    /// Returns the id of an interrupted attempt.
+    async fn find_interrupted(&self) -> Result<Option<TopicId>> {
         let prefix = self.id_prefix();
-        let used: Vec<TopicId> = self.service.shard.image(|image| {
-            let ids = image
-                .topics()
-                .map(|topic| topic.id)
-                .chain(image.deleted_remote_topics());
-            ids.filter(|id| id.0[..8] == prefix).collect()
-        });
         let (directories, mut after) = (format!("topics/{}", hex(&prefix)), None);
         while let Some(first) = self
             .target
@@ -272,15 +309,13 @@ impl Restore<'_> {
             .pop()
             && let Some(id) = first.path.split('/').nth(2).and_then(parse_topic_id)
         {
-            if !used.contains(&id) {
-                return Ok(id);
+            if self.target.is_unfinished_restore(id).await? {
+                return Ok(Some(id));
             }
             // `0` is the character after `/`.
             after = Some(self.target.path(&format!("topics/{id}0")));
         }
-        let mut id = random_id();
-        id[..8].copy_from_slice(&prefix);
-        Ok(TopicId(id))
+        Ok(None)
     }
 
     async fn create(
@@ -294,10 +329,7 @@ impl Restore<'_> {
             return Err(DetailedRejection::new(Rejection::ObjectLost, detail));
         }
         original.logs = self.target.manifests(id).await?.logs(cursor.partitions);
-        let copied = original.logs.iter().filter(|log| log.manifest.is_some());
-        if copied.count() < cursor.manifests {
-            return Err(aborted());
-        }
+        self.require_marker(id).await?;
         let RestoreOptions {
             tenant,
             name,
@@ -456,6 +488,7 @@ impl Restore<'_> {
             description.settings = settings;
         }
         let name = ObjectName::manifest_of(&manifest.log).ok_or_else(invalid_token)?;
+        self.require_marker(topic).await?;
         self.put(&self.target.path(&name.path(to)), manifest)
             .await?;
         self.target
@@ -463,7 +496,6 @@ impl Restore<'_> {
             .delete(vec![staged])
             .await
             .map_err(unavailable)?;
-        cursor.manifests = cursor.manifests.saturating_add(1);
         (cursor.partition, cursor.manifest, cursor.offset) = (cursor.partition + 1, None, 0);
         Ok(())
     }
