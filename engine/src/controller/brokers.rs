@@ -166,8 +166,7 @@ pub fn accept_loss(image: &Image, broker: BrokerId, loss: &AcceptedLoss) -> Vec<
 /// Whether `broker` keeps the files of a former replica, on a drive with the level `disk`.
 ///
 /// A lost log is kept until it has been replaced, because the other replicas may have lost more. Its successor may need
-/// the space, so a drive that is low keeps it only while the partition lacks a leader or two other voters that are up. A partition
-/// with two replicas never has those. Its other voter suffices once it has shown that it works, by reaching the successor.
+/// the space, so a drive that is low keeps it only while the partition lacks a leader or two other voters that are up.
 pub fn keeps_former_replica(
     image: &Image,
     id: PartitionId,
@@ -178,22 +177,10 @@ pub fn keeps_former_replica(
         return false;
     };
     let is_up = |broker| image.broker(broker).is_some_and(|info| !info.fenced);
-    let replicas = || partition.replicas.iter();
-    let voters = || replicas().filter(|replica| replica.votes.established);
-    let intact = voters().filter(|voter| !voter.marked_lost && is_up(voter.broker));
-    // A full drive may have no space for the successor's first files.
-    let is_rebuilding = replicas().any(|replica| {
-        replica.broker == broker
-            && !replica.marked_lost
-            && (replica.initialized || disk == DiskLevel::Full)
+    let intact = partition.replicas.iter().filter(|replica| {
+        replica.votes.established && !replica.marked_lost && is_up(replica.broker)
     });
-    let has_two_replicas = voters().count() == 2;
-    let required = if has_two_replicas && is_rebuilding {
-        1
-    } else {
-        2
-    };
-    let is_at_risk = intact.count() < required || image.active_leader(partition).is_none();
+    let is_at_risk = intact.count() < 2 || image.active_leader(partition).is_none();
     partition.has_lost_replica_on(broker) && (disk == DiskLevel::Normal || is_at_risk)
 }
 

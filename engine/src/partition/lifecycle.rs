@@ -209,10 +209,9 @@ impl Replica {
     #[inline]
     pub(crate) fn drops_appends(&self, env: &Environment) -> bool {
         let drive = env.drive(self.store.drive);
-        // The first contact creates the log, which lets the broker delete the files of a lost predecessor.
         let is_learner = || {
             let own = self.store.metadata(env).replica_of(self.store.log.log_id());
-            own.is_some_and(|own| !own.votes.any()) && self.store.log.is_initialized()
+            own.is_some_and(|own| !own.votes.any())
         };
         // Appends that wait for a stalled drive hold the core's memory, and the rebuild of a failed drive could fill the others.
         drive.state == DriveState::Stalled

@@ -82,29 +82,6 @@ fn lost_log_is_kept_until_it_is_replaced_or_its_space_is_needed() {
 }
 
 #[test]
-fn lost_log_of_two_replicas_makes_room_once_the_leader_has_reached_its_successor() {
-    let mut world = World::new(&["a", "b"]);
-    let id = world.create_topic("orders", &[&[1, 2]])[0];
-    world.run(100);
-    let is_kept = |world: &World| {
-        [DiskLevel::Normal, DiskLevel::Low]
-            .map(|disk| keeps_former_replica(&world.image, id, BrokerId(2), disk))
-    };
-    world.wipe(2);
-    world.append(crate::controller::mark_replicas_lost(
-        &world.image,
-        BrokerId(2),
-    ));
-    assert_eq!(is_kept(&world), [true, true]);
-
-    world.run_until(10_000, |world| {
-        let mut replicas = world.partition(id).replicas.iter();
-        replicas.any(|replica| replica.initialized && !replica.votes.any())
-    });
-    assert_eq!(is_kept(&world), [true, false]);
-}
-
-#[test]
 fn loss_of_last_replica_is_left_to_operator() {
     let mut world = World::new(&["a", "b"]);
     let id = world.create_topic("orders", &[&[1]])[0];
