@@ -170,8 +170,8 @@ fn late_append_does_not_truncate() {
     assert_eq!(follower.cluster.log(3).0, 6);
 }
 
-#[test]
-fn late_append_below_the_log_start_is_ignored_after_a_restart() {
+/// A follower whose log is empty and starts at offset 10, in epoch 5.
+fn follower_after_a_reset() -> Follower {
     let mut follower = Follower::new();
     follower.receive(PeerBody::Reset(Reset {
         epoch: LeaderEpoch(5),
@@ -181,6 +181,33 @@ fn late_append_below_the_log_start_is_ignored_after_a_restart() {
         append_time_ms: 1,
         sent_at: Monotonic(0),
     }));
+    follower
+}
+
+#[test]
+fn batch_older_than_the_deleted_records_causes_a_reset_after_an_unsafe_recovery() {
+    let mut follower = follower_after_a_reset();
+    let loss = crate::metadata::LossAccepted {
+        partition: orders(),
+        epoch: LeaderEpoch(7),
+        voters: std::vec![log_of(ORDERS, 1)],
+        accept_loss_from: Offset(3),
+    };
+    let record = crate::metadata::MetadataRecord::LossAccepted(loss);
+    follower.cluster.commit(record);
+    while follower.cluster.complete_one() {}
+    follower.receive_append(preceding(10, 0), &[(0, 0), (7, 12)], &[(10, 0)]);
+    let responses = follower.take_responses();
+    let asks_for_reset = |response: &PeerBody| match response {
+        PeerBody::Diverge(diverge) => diverge.last_epoch.is_none() && diverge.end == Offset::ZERO,
+        _ => false,
+    };
+    assert!(responses.iter().any(asks_for_reset), "{responses:?}");
+}
+
+#[test]
+fn late_append_below_the_log_start_is_ignored_after_a_restart() {
+    let mut follower = follower_after_a_reset();
     let log = follower.cluster.log(3);
     follower.cluster.restart(3);
     while follower.cluster.complete_one() {}

@@ -111,6 +111,10 @@ pub fn next_step(
     if log.end() > offset {
         return Step::Truncate(offset);
     }
+    // Epochs never decrease, so the deleted records conflict. Only an unsafe recovery causes that.
+    if Some(first.epoch) < log.log_start_offset().epoch {
+        return Step::Truncate(Offset(log.start().get().saturating_sub(1)));
+    }
     if message
         .history
         .first()
