@@ -66,6 +66,9 @@ struct Cursor {
     has_findings: bool,
     #[serde(default)]
     leader_waits: u32,
+    /// The number of manifests that were copied. A partition whose copy has disappeared must not be restored as empty.
+    #[serde(default)]
+    manifests: usize,
 }
 
 /// A payload, and the first and the last offset in a window that refer to it.
@@ -330,6 +333,14 @@ impl Restore<'_> {
         }
         original.logs = self.target.manifests(id).await?.logs(cursor.partitions);
         self.require_marker(id).await?;
+        let copied = original.logs.iter().filter(|log| log.manifest.is_some());
+        let (found, expected) = (copied.count(), cursor.manifests);
+        if found < expected {
+            let detail = format!(
+                "the topic was not created, because only {found} of its {expected} copied manifests still exist; repeat the restore"
+            );
+            return Err(DetailedRejection::new(Rejection::ObjectLost, detail));
+        }
         let RestoreOptions {
             tenant,
             name,
@@ -496,6 +507,7 @@ impl Restore<'_> {
             .delete(vec![staged])
             .await
             .map_err(unavailable)?;
+        cursor.manifests = cursor.manifests.saturating_add(1);
         (cursor.partition, cursor.manifest, cursor.offset) = (cursor.partition + 1, None, 0);
         Ok(())
     }
