@@ -120,10 +120,17 @@ async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 
 /// Starts all nodes, with the first as the seed of the others. The first three become voters.
 async fn open_all(nodes: &[Node]) -> Vec<Control> {
+    open_all_with_round_trip(nodes, 0).await
+}
+
+async fn open_all_with_round_trip(nodes: &[Node], round_trip_ms: u64) -> Vec<Control> {
     let mut controls = Vec::new();
     for node in nodes {
         let first = (node.broker != BrokerId(1)).then_some(&nodes[0]);
-        let (control, _) = open(node, first).await;
+        let (mut options, _) = options(node, first);
+        options.round_trip_ms = round_trip_ms;
+        let opened = timeout(TIMEOUT, Control::open(options)).await.unwrap();
+        let control = opened.unwrap();
         register_broker(&control, node.broker).await;
         controls.push(control);
         if controls.len() >= 3 {
@@ -585,7 +592,9 @@ async fn transfer_under_load(controls: &[Control]) -> bool {
 #[tokio::test]
 async fn five_voters_transfer_the_leadership_under_a_stream_of_proposals() {
     let nodes = nodes(5);
-    let controls = open_all(&nodes).await;
+    // All members share one thread, so on a busy machine a vote can take a second. With the timeouts for one region, the next
+    // round of the campaign would then interrupt every election, and the pause of the proposals would end before it.
+    let controls = open_all_with_round_trip(&nodes, 1_000).await;
     let change = ClusterConfigChange {
         values: vec![("controller_voters".into(), Some("5".into()))],
         ..ClusterConfigChange::default()
@@ -602,7 +611,7 @@ async fn five_voters_transfer_the_leadership_under_a_stream_of_proposals() {
     rebalance_until(&controls, &HashMap::new(), || controls.iter().all(has_five)).await;
     for _ in 0..2 {
         let transfer = async {
-            // On a slow machine, an election may outlast the pause.
+            // The group may have no leader yet.
             while !transfer_under_load(&controls).await {
                 sleep(Duration::from_millis(100)).await;
             }
