@@ -45,8 +45,7 @@ impl StateContext<'_> {
 
     /// Whether the metadata lists the topic as deleted, or its restore as aborted.
     pub(super) fn is_deleted(&self, topic: TopicId) -> bool {
-        let mut deleted = self.image.deleted_remote_topics();
-        deleted.any(|id| id == topic)
+        self.image.is_deleted_remote_topic(topic)
     }
 }
 

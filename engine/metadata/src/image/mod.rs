@@ -721,6 +721,11 @@ impl Image {
         self.deleted_remote_topics.iter().copied()
     }
 
+    /// Whether `id` is one of the [`Self::deleted_remote_topics`].
+    pub fn is_deleted_remote_topic(&self, id: TopicId) -> bool {
+        self.deleted_remote_topics.contains(&id)
+    }
+
     /// The remote tier of a partition, if it has ever had one.
     pub fn remote_log(&self, id: PartitionId) -> Option<RemoteLog> {
         self.partition(id)?.remote.as_deref().copied()
