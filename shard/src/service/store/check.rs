@@ -442,10 +442,7 @@ impl Check<'_> {
         let mut topics = self.objects.topics().await?;
         self.service.refresh_metadata().await?;
         self.service.shard.image(|image| {
-            let is_known = |id| {
-                image.topic(id).is_some()
-                    || image.deleted_remote_topics().any(|deleted| deleted == id)
-            };
+            let is_known = |id| image.topic(id).is_some() || image.is_deleted_remote_topic(id);
             topics.retain(|id| Some(u128::from_be_bytes(id.0)) > after && !is_known(*id));
         });
         for id in topics.iter().take(LISTINGS_MAX) {

@@ -314,12 +314,10 @@ impl Namespace<'_> {
     /// Whether the objects of a topic are only the copies of a restore. The metadata cannot show that, because
     /// `cluster recover` may have lost the topic. The namespace must be that of this cluster.
     pub async fn is_unfinished_restore(&self, topic: TopicId) -> Result<bool> {
-        let is_known = self.service.shard.image(|image| {
-            image.topic(topic).is_some()
-                || image
-                    .deleted_remote_topics()
-                    .any(|deleted| deleted == topic)
-        });
+        let is_known = self
+            .service
+            .shard
+            .image(|image| image.topic(topic).is_some() || image.is_deleted_remote_topic(topic));
         if is_known || !self.has_restore_marker(topic).await? {
             return Ok(false);
         }

@@ -117,7 +117,7 @@ impl ObjectStore<'_> {
     fn is_deleted(self, id: TopicId) -> bool {
         self.service
             .shard
-            .image(|image| image.deleted_remote_topics().any(|deleted| deleted == id))
+            .image(|image| image.is_deleted_remote_topic(id))
     }
 
     /// Performs the next step of a restore.
