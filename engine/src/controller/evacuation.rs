@@ -4,7 +4,7 @@
 //! client that asks for metadata gets a complete response.
 //!
 //! A broker gets back the partitions that it led, which preserves the spread over topics, cores and zones. Standby controllers
-//! remember them too. One that started in the meantime does not know them, and leaves the return to `balance`.
+//! remember them too. One that started in the meantime, as in a rolling restart, does not know them and chooses others.
 //!
 //! Invariants:
 //! 1. A leader is evacuated only to a broker with a lower exclusion, and returns only to one without, so the moves terminate.
@@ -90,6 +90,15 @@ struct Origin {
 }
 
 impl Origin {
+    fn new(broker: BrokerId, now: Monotonic) -> Self {
+        Self {
+            broker,
+            lost_elections: 0,
+            attempts: 0,
+            retry_at: now,
+        }
+    }
+
     /// Delays the next return, in case the current one fails at `failed_at`.
     fn back_off(&mut self, failed_at: Monotonic) {
         let doublings = self
@@ -104,6 +113,8 @@ impl Origin {
 #[derive(Debug, Default)]
 pub(super) struct Evacuation {
     origins: BTreeMap<PartitionId, Origin>,
+    /// Whether the next search looks for brokers whose partitions are missing from `origins`.
+    may_lack_origins: bool,
     /// The partitions for the next waves.
     pending: VecDeque<PartitionId>,
     /// The unfinished transfers of the current wave, with their targets.
@@ -131,12 +142,9 @@ impl Evacuation {
         });
         if broker.is_some_and(|broker| broker.leader_exclusion().is_some()) {
             for (partition, _) in image.partitions().filter(|(_, led)| led.leader == id) {
-                self.origins.entry(partition).or_insert(Origin {
-                    broker: id,
-                    lost_elections: 0,
-                    attempts: 0,
-                    retry_at: now,
-                });
+                self.origins
+                    .entry(partition)
+                    .or_insert(Origin::new(id, now));
             }
         }
         self.restart(now);
@@ -177,6 +185,7 @@ impl Evacuation {
     /// Searches for leaders to move in the next step.
     pub(super) fn restart(&mut self, now: Monotonic) {
         self.pending.clear();
+        self.may_lack_origins = true;
         (self.next_search, self.wake) = (now, Some(now));
     }
 
@@ -233,6 +242,9 @@ impl Evacuation {
                 LeaderFit::of(image, *id, *origin) <= LeaderFit::of(image, *id, partition.leader);
             is_away && !is_cordoned && is_fit && partition.replica_on(*origin).is_some()
         });
+        if core::mem::take(&mut self.may_lack_origins) {
+            self.fill_missing_origins(view);
+        }
         let origins = self.origins.iter();
         let returning = origins
             .filter(|(_, origin)| origin.retry_at <= view.now && is_back(origin.broker, view));
@@ -253,6 +265,75 @@ impl Evacuation {
         };
         self.next_search = view.now.plus_ms(interval_ms);
         (self.searched_at, self.wave_size) = (view.now, 0);
+    }
+
+    /// Chooses partitions to return to each broker that would otherwise end with less than half the average number of leaders.
+    ///
+    /// This happens only during an evacuation or a return. At other times such a broker may have crashed, and `balance` waits
+    /// until it is stable.
+    fn fill_missing_origins(&mut self, view: &View<'_>) {
+        let image = view.image;
+        let has_excluded = image.brokers().any(|(id, _)| view.exclusion(id).is_some());
+        if !has_excluded && self.origins.is_empty() {
+            return;
+        }
+        // Retry logs follow their sources.
+        let topics = || image.topics().filter(|topic| !topic.is_retry_topic());
+        let mut totals = self.count_final_leaders(topics().flat_map(|topic| topic.iter()));
+        let sum: usize = totals.values().sum();
+        let underused = Vec::from_iter(totals.iter().filter_map(|(id, count)| {
+            let may_return = view.is_live(*id) || view.exclusion(*id).is_some();
+            let is_cordoned = image.broker(*id).is_none_or(|broker| broker.cordoned);
+            (may_return && !is_cordoned && 2 * count * totals.len() < sum).then_some(*id)
+        }));
+        if underused.is_empty() {
+            return;
+        }
+        // Moves that even out their topic come first, so that the last topics get their share.
+        let passes = [1, 0].map(|margin| topics().map(move |topic| (topic, margin)));
+        for (topic, margin) in passes.into_iter().flatten() {
+            let mut of_topic = self.count_final_leaders(topic.iter());
+            for (id, partition) in topic.iter() {
+                let from = self.final_leader(id, partition);
+                let is_improvement = |to: &BrokerId| {
+                    underused.contains(to)
+                        && totals[&from] > totals[to] + 1
+                        && of_topic[&from] > of_topic[to] + margin
+                        && LeaderFit::of(image, id, *to) <= LeaderFit::of(image, id, from)
+                };
+                let voters = partition.voters(VoterSet::Elected);
+                let targets = voters.map(|voter| voter.broker).filter(is_improvement);
+                let Some(to) = targets.min_by_key(|to| totals[to]) else {
+                    continue;
+                };
+                for counts in [&mut totals, &mut of_topic] {
+                    counts.entry(from).and_modify(|count| *count -= 1);
+                    counts.entry(to).and_modify(|count| *count += 1);
+                }
+                self.origins.insert(id, Origin::new(to, view.now));
+            }
+        }
+    }
+
+    /// The leader of the partition once all leaders have returned.
+    fn final_leader(&self, id: PartitionId, partition: &Partition) -> BrokerId {
+        let origin = self.origins.get(&id);
+        origin.map_or(partition.leader, |origin| origin.broker)
+    }
+
+    /// Counts the partitions by [`Self::final_leader`]. Every broker with a replica of one has an entry.
+    fn count_final_leaders<'a>(
+        &self,
+        partitions: impl Iterator<Item = (PartitionId, &'a Partition)>,
+    ) -> BTreeMap<BrokerId, usize> {
+        let mut counts = BTreeMap::new();
+        for (id, partition) in partitions {
+            for replica in partition.replicas.iter() {
+                counts.entry(replica.broker).or_default();
+            }
+            *counts.entry(self.final_leader(id, partition)).or_default() += 1;
+        }
+        counts
     }
 
     /// The size of the next wave, from the duration of the one that has just ended.

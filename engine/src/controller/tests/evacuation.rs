@@ -77,6 +77,65 @@ fn rolling_restart_restores_every_leader_although_the_controller_changes() {
     world.run_until(4_000, |world| leaders(world) == original);
 }
 
+/// Replaces the active controller with one that has just started.
+fn restart_controller(world: &mut World) {
+    let active = world.nodes.len() - 1;
+    world.add_controller(ControllerSettings::default());
+    world.set_active(active, false);
+    world.set_active(active + 1, true);
+}
+
+#[test]
+fn restarted_broker_gets_leaders_from_a_controller_that_missed_its_evacuation() {
+    let mut world = cluster(4);
+    world.append(stopping(&world, 2));
+    world.run_until(1_000, |world| counts(world) == [6, 0, 6]);
+    world.kill(2, true);
+    world.start(2);
+    world.add_controller(ControllerSettings::default());
+    // The controller's broker stops before the leaders have returned, and hands over to the restarted one.
+    world.append(stopping(&world, 3));
+    world.run_until(1_000, |world| counts(world)[2] == 0);
+    world.set_active(0, false);
+    world.set_active(1, true);
+    world.kill(3, true);
+    world.start(3);
+    world.run(5_000);
+    assert_eq!(counts(&world), [4, 4, 4]);
+}
+
+#[test]
+fn drained_broker_gets_leaders_of_each_topic_from_a_restarted_controller() {
+    let mut world = cluster(2);
+    let placements = [&[1, 2, 3][..], &[2, 3, 1], &[3, 1, 2]].repeat(2);
+    let events = world.create_topic("events", &placements);
+    world.run(1_500);
+    drain(&mut world, 1, true);
+    world.run_until(1_000, |world| counts(world)[0] == 0);
+    restart_controller(&mut world);
+    world.run(3_000);
+    assert_eq!(counts(&world)[0], 0);
+    let (broker, drained) = (BrokerId(1), false);
+    world.append(vec![MetadataRecord::BrokerDrained { broker, drained }]);
+    world.run(3_000);
+    assert_eq!(counts(&world), [4, 4, 4]);
+    let returned = events
+        .iter()
+        .filter(|id| world.leader(**id) == Some(broker));
+    assert_eq!(returned.count(), 2);
+}
+
+#[test]
+fn crashed_broker_gets_no_leaders_early_from_a_restarted_controller() {
+    let mut world = cluster(2);
+    world.kill(1, true);
+    world.run_until(1_000, |world| counts(world)[0] == 0);
+    world.start(1);
+    restart_controller(&mut world);
+    world.run(5_000);
+    assert_eq!(counts(&world)[0], 0);
+}
+
 #[test]
 fn drain_outlasts_a_restart_and_balancing() {
     let mut world = cluster(2);
