@@ -144,8 +144,8 @@ impl Rebalancer {
         self.uneven_since = None;
         self.next_pass = Some(now);
         self.run.clear_waiting();
-        if state == RebalanceState::Running && self.run.is_finished() {
-            self.run = Run::default();
+        if state == RebalanceState::Running {
+            self.run.reset_progress();
         }
     }
 

@@ -125,6 +125,12 @@ impl Run {
         }
     }
 
+    /// Forgets the finished moves. Those still active after a cancellation count toward the next rebalance.
+    pub fn reset_progress(&mut self) {
+        self.total.subtract(core::mem::take(&mut self.finished));
+        self.pace.clear();
+    }
+
     pub fn is_finished(&self) -> bool {
         self.active.is_empty() && self.waiting.values().all(VecDeque::is_empty)
     }

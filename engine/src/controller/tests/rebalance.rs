@@ -366,6 +366,24 @@ fn cancel_withdraws_the_copies_and_suspends_automatic_rebalancing() {
 }
 
 #[test]
+fn rebalance_does_not_count_the_finished_moves_of_a_canceled_one() {
+    let world = &mut grown(3, 4, 1, 80);
+    let progress = |world: &World| world.nodes[0].controller.rebalance_progress().unwrap();
+    assert!(command(world, AdminCommand::Rebalance));
+    world.step(0, ControllerEvent::LogSizes(sizes(world, UNIFORM)));
+    world.run_until(20_000, |world| {
+        progress(world).done.replicas > 0 && progress(world).copying > 0
+    });
+    // The active moves outlast the cancellation.
+    world.is_scripted = true;
+    let (running, cancelled) = (RebalanceState::Running, RebalanceState::Cancelled);
+    let change = |from, to| MetadataRecord::RebalanceChanged { from, to };
+    world.append(vec![change(running, cancelled), change(cancelled, running)]);
+    world.run(20);
+    assert_eq!(progress(world).done.replicas, 0);
+}
+
+#[test]
 fn restart_of_a_target_only_delays_the_rebalance() {
     let world = &mut grown(3, 5, 1, 40);
     world.changed = None;
