@@ -77,7 +77,7 @@ pub struct DriveHealth {
     /// Whether its replicas must move to other drives.
     #[n(3)]
     pub is_draining: bool,
-    /// `None` before the first measurement, and once the drive has failed.
+    /// `None` before the first measurement, once the drive has failed, and while its broker is unreachable.
     #[n(4)]
     pub space: Option<SpaceReport>,
     /// The bytes that the current move to the drive has copied.
@@ -325,7 +325,12 @@ impl HealthTracker {
             view.slow_drives
                 .extend(slow.take(DRIVES_MAX).map(|drive| (id, *drive)));
             view.disk_levels.insert(id, health.disk_level);
-            view.drives.insert(id, health.drives.clone());
+            let mut drives = health.drives.clone();
+            if view.unreachable.contains(&id) {
+                // The last state may explain the outage, but the figures cannot be refreshed.
+                drives.iter_mut().for_each(|drive| drive.space = None);
+            }
+            view.drives.insert(id, drives);
             view.stalled.extend(health.has_stalled_core.then_some(id));
             view.degraded.insert(id, Arc::clone(degraded));
             view.hazards

@@ -9,7 +9,7 @@ use corelog_engine::controller::{
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::recovery::Recovery;
-use corelog_engine::metadata::{Address, FeatureLevel, Image, Topic};
+use corelog_engine::metadata::{Address, Broker, FeatureLevel, Image, Topic};
 use corelog_engine::rejection::Rejection;
 
 use super::HttpResponse;
@@ -47,6 +47,11 @@ pub fn count_partitions(image: &Image, view: &ClusterView) -> PartitionCounts {
 /// Builds the response to `GET /v1/cluster`.
 pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> HttpResponse {
     let format_address = |address: &Address| Endpoint::from(address).to_string();
+    // Without a controller, the image still names the leaders from before the outage.
+    let active_leaders = view
+        .controller
+        .is_none()
+        .then(|| count_active_leaders(image, view));
     let brokers = image.brokers().map(|(id, broker)| api::Broker {
         id: id.get(),
         zone: broker.zone.clone(),
@@ -68,11 +73,11 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
         http: broker.address("http").map(format_address),
         cores: broker.cores(),
         replicas: broker.replica_count(),
-        // Without a controller, the image still names the leaders from before the outage.
-        leader_count: if view.is_online(image, id) {
-            Some(broker.leader_count())
-        } else {
-            view.controller.is_some().then_some(0)
+        leader_count: match (&active_leaders, view.is_online(image, id)) {
+            (None, true) => Some(broker.leader_count()),
+            (None, false) => Some(0),
+            (Some(counts), true) => Some(counts.get(&id).copied().unwrap_or(0)),
+            (Some(_), false) => None,
         },
         decommission_waits_for: broker.draining.then(|| decommission_waits(image, view, id)),
         disk_full_in_ms: view
@@ -94,6 +99,16 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
     HttpResponse::json(200, &body)
 }
 
+fn count_active_leaders(image: &Image, view: &ClusterView) -> BTreeMap<BrokerId, u32> {
+    let mut counts = BTreeMap::new();
+    for (id, partition) in image.partitions() {
+        if let Some(leader) = view.active_leader(image, id, partition) {
+            *counts.entry(leader).or_default() += 1;
+        }
+    }
+    counts
+}
+
 /// What must happen before the decommissioned broker `id` can be switched off.
 fn decommission_waits(image: &Image, view: &ClusterView, id: BrokerId) -> Vec<String> {
     let mut waits = Vec::new();
@@ -108,7 +123,8 @@ fn decommission_waits(image: &Image, view: &ClusterView, id: BrokerId) -> Vec<St
     } else if view.is_changing_members {
         waits.push(String::from("the new controller voters to be committed"));
     }
-    if view.controller.is_none() {
+    let is_removed = image.broker(id).is_some_and(Broker::is_decommissioned);
+    if view.controller.is_none() && !is_removed {
         waits.push(String::from("a controller to be elected"));
     } else if view.controller == Some(id) && image.feature_level() >= FeatureLevel::OPERATIONS {
         // At earlier levels, the voters elect a successor only once the controller has stopped.

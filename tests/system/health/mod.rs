@@ -143,6 +143,11 @@ fn assert_quorum_lost(broker: &Broker) {
     let (code, status) = cli(&[broker], "cluster status");
     assert_eq!((code, &status["controller_id"]), (1, &Value::Null));
     assert_eq!(status["leaderless"], status["partitions"]);
+    for listed in status["brokers"].as_array().unwrap() {
+        assert_eq!(listed["leader_count"].as_u64().unwrap_or(0), 0, "{listed}");
+        let is_unreachable = listed["state"] == "unreachable";
+        assert!(!is_unreachable || listed["disk_full_in_ms"].is_null());
+    }
     wait_for_metric(broker, LEADERLESS, status["partitions"].as_u64().unwrap());
     wait_for_metric(broker, "corelog_controller_active", 0);
     wait_for_metric(broker, "corelog_cluster_offline_brokers", 2);
