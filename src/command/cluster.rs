@@ -383,10 +383,15 @@ fn format_status(status: &Cluster) -> String {
             Some(BrokerState::Down | BrokerState::Unreachable) => Severity::Bad,
             _ => Severity::Warning,
         };
+        let state = match broker.state.known() {
+            // The name in the API is easy to confuse with `drained`.
+            Some(BrokerState::Draining) => cell("decommissioning"),
+            _ => cell(&broker.state),
+        };
         [
             cell(broker.id),
             cell(&broker.zone),
-            cell(&broker.state).with_severity(severity),
+            state.with_severity(severity),
             broker.leader_count.map_or_else(|| cell("unknown"), cell),
             cell(broker.replicas),
             cell(broker.cores),

@@ -96,13 +96,14 @@ impl Bootstrap {
     /// Connects a client with the given settings.
     pub async fn connect_with(&self, settings: ClientSettings) -> Result<Client, Failure> {
         let profile = self.profile()?;
-        let connected = Client::connect(&self.addresses()?, settings).await;
+        let addresses = self.addresses()?;
+        let connected = Client::connect(&addresses, settings).await;
         connected.map_err(|error| {
             let is_unreachable = match &error {
                 ClientError::Connect { error, .. } => is_unreachable(error),
                 error => matches!(error, ClientError::Timeout { .. }),
             };
-            explain_connect_error(profile, &error, self.unreachable_remedy)
+            explain_connect_error(profile, &addresses, &error, self.unreachable_remedy)
                 .unreachable_if(is_unreachable)
         })
     }
@@ -119,6 +120,9 @@ impl Bootstrap {
     }
 }
 
+const CHECK_BROKERS: &str =
+    "check that the brokers have started, and the addresses in the profile or --bootstrap";
+
 /// Whether nothing answers at an address, as opposed to a broker that rejects the client's settings.
 fn is_unreachable(error: &std::io::Error) -> bool {
     matches!(
@@ -130,6 +134,7 @@ fn is_unreachable(error: &std::io::Error) -> bool {
 /// Adds the likely remedy. A Kafka broker reports missing TLS or credentials only by disconnecting.
 fn explain_connect_error(
     profile: &Profile,
+    addresses: &str,
     error: &ClientError,
     unreachable_remedy: Option<&str>,
 ) -> Failure {
@@ -148,10 +153,14 @@ fn explain_connect_error(
         ClientError::Connect { address, error } if unreachable_remedy.is_some() => {
             (address, error.to_string(), unreachable_remedy)
         }
-        // The client's remedy suggests `corelog dev`, which would not serve this profile.
+        // The client's remedy suggests `corelog dev`, which would not serve these profiles.
+        ClientError::Connect { address, error } if addresses.contains(',') => {
+            return Failure::new(format!(
+                "failed to connect to any of {addresses}: {address}: {error}; {CHECK_BROKERS}"
+            ));
+        }
         ClientError::Connect { address, error } if profile.uses_tls() => {
-            let remedy = "check that the brokers have started, and the addresses in the profile or --bootstrap";
-            (address, error.to_string(), Some(remedy))
+            (address, error.to_string(), Some(CHECK_BROKERS))
         }
         ClientError::Protocol { address, error } => (address, error.to_string(), None),
         _ => return Failure::new(error.to_string()),

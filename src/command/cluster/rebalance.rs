@@ -10,7 +10,7 @@ use corelog_api::rebalance::{self, Rebalance, RebalancePlan, RebalanceState};
 use corelog_client::admin::AdminClient;
 use serde::Serialize;
 
-use super::ConnectionArguments;
+use super::{ConnectionArguments, NO_CONTROLLER, status};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::table::{Table, cell};
@@ -48,6 +48,10 @@ pub struct RebalanceArguments {
 
 pub(super) fn run(arguments: &RebalanceArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.connection.discover()?;
+    // The requests below wait for an election.
+    if status(&brokers).is_ok_and(|status| status.controller_id.is_none()) {
+        output.note(&format!("waiting: {NO_CONTROLLER}"));
+    }
     if arguments.dry_run {
         note_pins("would remove", &read_pins(&brokers)?, output);
         return output.result(&brokers.call(&rebalance::plan())?, format_plan);
