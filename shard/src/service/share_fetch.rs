@@ -2,7 +2,8 @@
 //!
 //! If one core leads all logs, a single request waits and leases. Otherwise the fetch first waits on all
 //! cores without leasing, and then divides its limits among those that have messages. It leaves a watch on the
-//! others, and the next fetches probe those only once the watch or their own wait has ended.
+//! others, and the next fetches probe those only once the watch or their own wait has ended. A core that was
+//! too slow for one fetch, and has messages, gets a later fetch to itself.
 //!
 //! Invariants:
 //! 1. Every leased message belongs to a [`Leases`] or a [`PendingFetch`], which return it when they are
@@ -42,12 +43,15 @@ use crate::mesh::Owner;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::PendingResponse;
 
-/// How long the other cores may take to report their messages after the first. Without this wait, a
-/// backlog on the nearest core would starve them.
+/// How long the other cores may take to report their messages after the first. A slower core is served
+/// only once its logs are overdue.
 const PROBE_GRACE: Duration = Duration::from_millis(100);
 
 /// How long the other cores may take to commit their leases after the first.
 const LEASE_GRACE: Duration = Duration::from_secs(1);
+
+/// How long a fetch waits for the core of an overdue log, which may have stalled since it reported its messages.
+const OVERDUE_TIMEOUT: Duration = Duration::from_millis(RETRY_TIMEOUT_MS);
 
 /// How long a fetch waits on the other logs before it retries an unavailable one, in milliseconds.
 const UNAVAILABLE_INTERVAL_MS: u64 = 100;
@@ -426,6 +430,11 @@ impl ShareFetcher<'_> {
         worker: Option<WorkerId>,
         wait_until: Monotonic,
     ) -> (Leases, bool) {
+        if let Some(lease) = lease
+            && let Some(leases) = self.lease_overdue(owners, lease, worker).await
+        {
+            return (leases, true);
+        }
         let direct = lease.filter(|_| owners.len() == 1);
         let requests = owners.iter().map(|core| CoreFetch {
             owner: core.owner,
@@ -465,8 +474,30 @@ impl ShareFetcher<'_> {
         (merged, was_available)
     }
 
+    /// Leases only from the first core with an overdue log, so that no faster core can end the wait for it. Returns `None`
+    /// if that yields no messages.
+    async fn lease_overdue(
+        self,
+        owners: &[CoreLogs],
+        lease: LeaseRequest,
+        worker: Option<WorkerId>,
+    ) -> Option<Leases> {
+        let shard = &self.service.shard;
+        let core = owners
+            .iter()
+            .find(|core| shard.share_watches.take_overdue(&core.logs))?;
+        let request = CoreFetch {
+            owner: core.owner,
+            logs: core.logs.clone(),
+            lease: Some(lease),
+        };
+        let exchange = self.exchange(vec![request], worker, shard.now().monotonic);
+        let leases = timeout(OVERDUE_TIMEOUT, exchange).await?.pop();
+        leases.filter(Leases::has_messages)
+    }
+
     /// Sends the requests concurrently and returns their results in order. A core that does not respond
-    /// soon after another has an empty result.
+    /// soon after another has an empty result, and is watched.
     async fn exchange(
         self,
         requests: Vec<CoreFetch>,
@@ -537,11 +568,13 @@ impl ShareFetcher<'_> {
             LEASE_GRACE
         };
         timeout(grace, poll_fn(|context| poll_all(&mut fetches, context))).await;
-        if uses_watches && fetches.iter().any(|fetch| fetch.result.has_messages()) {
+        let watches_idle = uses_watches && fetches.iter().any(|fetch| fetch.result.has_messages());
+        for fetch in &fetches {
+            let is_late = fetch.response.is_some() && !is_interrupted;
             // Renewing a watch without a probe would let a backlog on another core starve its logs.
-            let probed = fetches.iter().filter(|fetch| !fetch.is_skipped);
-            for fetch in probed.filter(|fetch| fetch.result.logs.is_empty()) {
-                self.start_watch(fetch.owner, &fetch.request.logs);
+            let is_idle = !fetch.is_skipped && fetch.result.logs.is_empty();
+            if is_late || (watches_idle && is_idle) {
+                self.start_watch(fetch.owner, &fetch.request.logs, is_late);
             }
         }
         let results = fetches.into_iter().map(|mut fetch| {
@@ -560,9 +593,9 @@ impl ShareFetcher<'_> {
         shard.send_to_owner(owner, Request::ShareFetch(fetch), &self.service.principal)
     }
 
-    fn start_watch(self, owner: Owner, logs: &[PartitionId]) {
+    fn start_watch(self, owner: Owner, logs: &[PartitionId], was_late: bool) {
         let shard = &self.service.shard;
-        shard.share_watches.start(owner, logs, || {
+        shard.share_watches.start(owner, logs, was_late, || {
             let watch = ShareFetch {
                 logs: logs.to_vec(),
                 lease: None,

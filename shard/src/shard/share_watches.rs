@@ -3,17 +3,22 @@
 //! A *watch* is a probe that outlives the fetch that started it. All fetches of this core that read the same logs share it. Its
 //! response only tells them to probe that core again, so it neither leases nor reveals anything.
 //!
+//! A core that responded too late for a fetch is watched too. If it then reports messages, their logs are *overdue*, and the next
+//! fetch that reads one of them waits for that core. A core that hangs reports nothing, so no fetch waits for it.
+//!
 //! Invariants:
 //! 1. A watch is listed exactly while its request is pending.
-//! 2. The watches name at most [`LOGS_MAX`] logs.
+//! 2. The watches name at most [`LOGS_MAX`] logs, and at most as many are overdue.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_engine::fetch_interest::WATCH_MS;
 use corelog_engine::ids::PartitionId;
+use corelog_engine::request::Response;
+use corelog_engine::share::ShareFetched;
 use corelog_runtime::channel::{LocalReply, LocalReplyReceiver, local_reply};
 use corelog_runtime::{spawn_local, timeout};
 
@@ -43,6 +48,7 @@ pub(crate) struct ShareWatches {
     /// The fetches that rely on each watch. Dropping an entry wakes them.
     waiters: RefCell<BTreeMap<WatchKey, Vec<LocalReply<()>>>>,
     log_count: Cell<usize>,
+    overdue: RefCell<BTreeSet<PartitionId>>,
 }
 
 impl ShareWatches {
@@ -58,11 +64,30 @@ impl ShareWatches {
         Some(changed)
     }
 
-    /// Watches the logs with the request that `send` starts, unless they are watched or the limit is reached.
+    /// Returns whether any of the logs was overdue. None is afterward.
+    pub fn take_overdue(&self, logs: &[PartitionId]) -> bool {
+        let mut overdue = self.overdue.borrow_mut();
+        logs.iter().filter(|log| overdue.remove(*log)).count() > 0
+    }
+
+    fn add_overdue(&self, reported: &[ShareFetched]) {
+        let mut overdue = self.overdue.borrow_mut();
+        for fetched in reported.iter().filter(|fetched| fetched.result.is_ok()) {
+            // Logs that are no longer fetched would stay forever. The others are reported again.
+            if overdue.len() == LOGS_MAX {
+                overdue.clear();
+            }
+            overdue.insert(fetched.log);
+        }
+    }
+
+    /// Watches the logs with the request that `send` starts, unless they are watched or the limit is reached. If their
+    /// core `was_late` for a fetch, those with messages become overdue.
     pub fn start(
         self: &Rc<Self>,
         owner: Owner,
         logs: &[PartitionId],
+        was_late: bool,
         send: impl FnOnce() -> PendingResponse,
     ) {
         let key = WatchKey::new(owner, logs);
@@ -75,7 +100,10 @@ impl ShareWatches {
         let (watches, response) = (Rc::clone(self), send());
         spawn_local(async move {
             // A stalled broker does not respond.
-            timeout(Duration::from_millis(2 * WATCH_MS), response).await;
+            let response = timeout(Duration::from_millis(2 * WATCH_MS), response).await;
+            if was_late && let Some(Ok(Response::ShareFetched(reported))) = response {
+                watches.add_overdue(&reported);
+            }
             let waiters = watches.waiters.borrow_mut().remove(&key);
             debug_assert!(waiters.is_some(), "invariant 1: a watch was not listed");
             watches.log_count.update(|count| count - key.logs.len());

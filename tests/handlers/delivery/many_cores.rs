@@ -84,3 +84,45 @@ fn backlog_on_one_core_does_not_starve_a_watched_core() {
         payloads(&worker.lease_one()) == ["late"]
     });
 }
+
+/// The worker's broker has a backlog, and broker 3 gets a message.
+fn serve_another_broker_during_a_backlog(cluster: Cluster) {
+    let (fixture, mut worker) = start(cluster);
+    // A retry log is led by the core that leads its source.
+    let led_by = |broker: u64| {
+        wait::for_value("the broker leads a partition", || {
+            let topic = fixture.get("/v1/topics/jobs");
+            let is_leader =
+                |replica: &Value| replica["role"] == "leader" && replica["broker"] == broker;
+            let mut states = topic["partition_states"].as_array()?.iter();
+            states.position(|state| state["replicas"].as_array().unwrap().iter().any(is_leader))
+        })
+    };
+    let (near, other) = (led_by(1), led_by(3));
+    let message = json!({ "partition": near, "payload": "backlog" });
+    fixture.publish_json("jobs", json!(vec![message; 100]));
+    // The other cores are watched from now on.
+    worker.lease_one();
+    wait::until("a late message is leased", || {
+        // A failover can lose the response that has a lease, so one late message would not suffice.
+        publish(&fixture, other, "late");
+        publish(&fixture, near, "backlog");
+        payloads(&worker.lease_one()) == ["late"]
+    });
+}
+
+#[test]
+fn backlog_does_not_starve_a_watched_core_of_another_broker() {
+    let cluster = Cluster::start_zones_with(|options| options.cores = CORES);
+    serve_another_broker_during_a_backlog(cluster);
+}
+
+#[test]
+fn backlog_does_not_starve_a_distant_broker() {
+    // A fetch of three cores does not rely on watches.
+    for cores in [1, 2] {
+        let (_links, cluster) =
+            Cluster::start_with_distant_zone(400, |options| options.cores = cores);
+        serve_another_broker_during_a_backlog(cluster);
+    }
+}

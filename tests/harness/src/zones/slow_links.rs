@@ -5,7 +5,7 @@
 //! after setup are delayed.
 
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
@@ -55,6 +55,20 @@ impl SlowLinks {
                     ))?;
                 }
             }
+        }
+        Ok(links)
+    }
+
+    /// Forwards each of `ports` from the address `from` to `to`, with `delay` in each direction. Needs no NAT.
+    ///
+    /// # Errors
+    /// Fails if a port cannot be bound.
+    pub fn between(from: IpAddr, to: IpAddr, ports: &[u16], delay: Duration) -> io::Result<Self> {
+        let links = Self(Arc::default());
+        for &port in ports {
+            let listener = TcpListener::bind((from, port))?;
+            let is_stopping = Arc::clone(&links.0);
+            thread::spawn(move || serve(&listener, (to, port).into(), delay, &is_stopping));
         }
         Ok(links)
     }
