@@ -205,18 +205,19 @@ fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure>
 fn abort_restore(arguments: &AbortArguments, output: &Output) -> Result<(), Failure> {
     let (brokers, id) = (arguments.connection.discover()?, &arguments.id);
     let topics = brokers.list(store::list_topics())?;
+    let request = AbortRestoreRequest {
+        topic_id: id.clone(),
+    };
+    // The broker explains why objects are not those of a restore, but accepts an id that has none.
+    brokers.call(&store::abort_restore(&request))?;
     if !topics
         .iter()
-        .any(|topic| topic.is_unfinished_restore && topic.topic_id == *id)
+        .any(|topic| topic.is_unfinished_restore && topic.topic_id.eq_ignore_ascii_case(id))
     {
         return Err(Failure::new(format!(
             "no unfinished restore has the id {id}; see `corelog store list`"
         )));
     }
-    let request = AbortRestoreRequest {
-        topic_id: id.clone(),
-    };
-    brokers.call(&store::abort_restore(&request))?;
     output.result(&request, |_| {
         format!("aborted restore {id}; the brokers delete its copies in the background")
     })

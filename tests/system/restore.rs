@@ -372,6 +372,52 @@ fn unfinished_restore_is_listed_and_aborted() {
 }
 
 #[test]
+fn restore_with_a_corrupt_manifest_or_without_its_marker_is_aborted() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    drop(create_source(arguments.clone()));
+    let originals = files(directory);
+    let target = start(arguments, &[]);
+    let mut request = restore_request(&target);
+    let (id, manifest) = loop {
+        let mut step = target.post("/v1/store:restore", request.clone());
+        request["page_token"] = step["next_page_token"].take();
+        let id = step["topic_id"].as_str().unwrap().to_owned();
+        let mut manifests = files_named(directory, "/manifests/");
+        manifests.retain(|path| path.to_str().unwrap().contains(&id));
+        if let Some(manifest) = manifests.pop() {
+            break (id, manifest);
+        }
+    };
+    fs::write(manifest, "corrupt").unwrap();
+    let marker = files_named(directory, &format!("{id}/restoring")).remove(0);
+    fs::remove_file(&marker).unwrap();
+
+    let abort = format!("abort-restore {id}");
+    let error = store(&target, &abort).1.unwrap();
+    let name = marker.strip_prefix(directory).unwrap().to_str().unwrap();
+    assert!(error.contains(name), "{error}");
+    fs::write(marker, "").unwrap();
+    succeed(&target, &abort);
+    // The cluster's own marker is written beside the first manifest.
+    let is_copy = |path: &&PathBuf| {
+        let name = path.to_str().unwrap();
+        name.contains("/topics/") || name.contains("/payloads/")
+    };
+    wait::for_state(
+        || files(directory),
+        |paths| (paths.iter().filter(is_copy)).eq(originals.iter().filter(is_copy)),
+    );
+
+    let source = request["topic_id"].as_str().unwrap();
+    let error = store(&target, &format!("abort-restore {source}"))
+        .1
+        .unwrap();
+    assert!(error.contains("no unfinished restore"), "{error}");
+    succeed(&target, "restore events");
+}
+
+#[test]
 fn topic_that_the_metadata_has_lost_is_not_an_unfinished_restore() {
     let scratch = Scratch::new("corelog-restore").unwrap();
     let directory = scratch.path();
@@ -401,6 +447,22 @@ fn topic_that_the_metadata_has_lost_is_not_an_unfinished_restore() {
     assert_kept();
     // A restore was interrupted after it had created the topic.
     fs::write(lost.join("restoring"), "").unwrap();
+    assert_kept();
+
+    // A corrupt manifest does not hide the revision in that of another partition.
+    let manifests = files_named(&lost, "/manifests/");
+    let corrupt = (manifests[0].to_str().unwrap()).replace("0/manifests/", "1/manifests/");
+    fs::create_dir_all(Path::new(&corrupt).parent().unwrap()).unwrap();
+    fs::write(corrupt, "corrupt").unwrap();
+    assert_kept();
+
+    // If all are corrupt, the state shows that the topic was created.
+    for manifest in manifests {
+        fs::write(manifest, "corrupt").unwrap();
+    }
+    let copy = lost.join(state.strip_prefix(topic).unwrap());
+    fs::create_dir_all(copy.parent().unwrap()).unwrap();
+    fs::write(copy, "corrupt").unwrap();
     assert_kept();
 }
 

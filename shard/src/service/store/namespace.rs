@@ -54,6 +54,8 @@ pub(super) struct Manifests {
     description: TopicDescription,
     described_at_ms: i64,
     updated_at_ms: i64,
+    /// The first manifest that was left out because it is corrupt.
+    corrupt: Option<Finding>,
 }
 
 impl Manifests {
@@ -267,9 +269,12 @@ impl Namespace<'_> {
     /// The manifest with the highest version, and the time at which it was written. It may not be committed, but its
     /// records are, and its objects were verified before it was written.
     pub async fn newest_manifest(&self, id: PartitionId) -> Result<Option<(Manifest, i64)>> {
+        self.check_newest_manifest(id).await?.map_err(lost)
+    }
+
+    async fn check_newest_manifest(&self, id: PartitionId) -> Checked<Option<(Manifest, i64)>> {
         let read = async |path: &str| self.manifest(path).await;
-        let newest = self.read_newest(&Kind::Manifest.prefix(id), read).await?;
-        newest.map_err(lost)
+        self.read_newest(&Kind::Manifest.prefix(id), read).await
     }
 
     /// The newest state of a topic, and the time at which it was written.
@@ -284,6 +289,14 @@ impl Namespace<'_> {
     }
 
     pub async fn manifests(&self, topic: TopicId) -> Result<Manifests> {
+        let mut manifests = self.intact_manifests(topic).await?;
+        match manifests.corrupt.take() {
+            Some(finding) => Err(lost(finding)),
+            None => Ok(manifests),
+        }
+    }
+
+    async fn intact_manifests(&self, topic: TopicId) -> Result<Manifests> {
         let directory = self.path(&topic_prefix(topic));
         let names = self
             .store
@@ -293,14 +306,18 @@ impl Namespace<'_> {
         let indexes = names.into_iter().filter_map(|name| name.parse().ok());
         let read = |index: u32| async move {
             let partition = PartitionIndex(index);
-            let newest = self.newest_manifest(PartitionId { topic, partition }).await;
+            let newest = self
+                .check_newest_manifest(PartitionId { topic, partition })
+                .await;
             newest.map(|newest| (index, newest))
         };
         let mut reads = stream::iter(indexes.map(read)).buffered(REQUESTS_MAX);
         let mut manifests = Manifests::default();
         while let Some((index, newest)) = reads.try_next().await? {
-            if let Some((manifest, time_ms)) = newest {
-                manifests.add(index, manifest, time_ms);
+            match newest {
+                Ok(Some((manifest, time_ms))) => manifests.add(index, manifest, time_ms),
+                Ok(None) => {}
+                Err(finding) => _ = manifests.corrupt.get_or_insert(finding),
             }
         }
         Ok(manifests)
@@ -321,17 +338,20 @@ impl Namespace<'_> {
         if is_known || !self.has_restore_marker(topic).await? {
             return Ok(false);
         }
-        // A crash can leave the marker of a topic that was created. Only its leaders write states and revisions.
+        // A crash can leave the marker of a topic that was created.
+        Ok(!self.was_written_by_leader(topic).await?)
+    }
+
+    /// Whether a topic has a state, or a manifest with a revision, neither of which a restore writes. A corrupt manifest
+    /// is no evidence, but a state is, even if it is corrupt. Partition 0 writes one as soon as it has a leader.
+    pub async fn was_written_by_leader(&self, topic: TopicId) -> Result<bool> {
         let partition = PartitionIndex::ZERO;
         let states = Kind::State.prefix(PartitionId { topic, partition });
         if !self.list(&states, None, 1).await?.is_empty() {
-            return Ok(false);
+            return Ok(true);
         }
-        match self.manifests(topic).await {
-            Ok(manifests) => Ok(manifests.description.revision.is_none()),
-            Err(error) if error.rejection == Rejection::ObjectLost => Ok(false),
-            Err(error) => Err(error),
-        }
+        let manifests = self.intact_manifests(topic).await?;
+        Ok(manifests.description.revision.is_some())
     }
 
     /// Returns `None` if the store has no description of the topic, or if the topic was deleted or is no longer tiered.

@@ -105,8 +105,16 @@ impl ObjectStore<'_> {
             if self.is_deleted(id) || own.list(&topic_prefix(id), None, 1).await?.is_empty() {
                 return Ok(());
             }
+            let exists = self.service.shard.image(|image| image.topic(id).is_some());
+            if exists || own.was_written_by_leader(id).await? {
+                return Err(invalid(format!(
+                    "{id} is a topic and not an unfinished restore; see `corelog store list`"
+                )));
+            }
+            let marker = own.path(&restore_marker(id));
             Err(invalid(format!(
-                "{id} is a topic and not an unfinished restore; see `corelog store list`"
+                "{id} has no restore marker, so its objects may be the only copy of a topic that the metadata has lost; \
+                 if you are sure that a restore copied them, create the object {marker} and repeat the command"
             )))
         };
         self.service
