@@ -374,16 +374,12 @@ impl Shared {
     ) -> Result<T, Error> {
         self.counters.record_request(operation);
         let request = async {
-            self.located
-                .get_or_try_init(|| Box::pin(self.locate()))
-                .await?;
+            let locate =
+                || Box::pin(async { marker::find_segments(&self.client(), &self.options).await });
+            self.located.get_or_try_init(locate).await?;
             request.await
         };
         self.supervise(operation, request).await
-    }
-
-    async fn locate(&self) -> Result<(), Error> {
-        marker::find_segments(&self.client(), &self.options).await
     }
 
     /// Applies the timeout to one step of an operation, and counts and logs its failure.
