@@ -1,5 +1,8 @@
 //! Whatever a broker accepts can also be replicated, tiered, restored and mirrored.
 
+use std::thread;
+use std::time::Duration;
+
 use bytes::Bytes;
 use corelog_batch::headers::{APPLICATION_HEADERS_MAX, PACKED_HEADERS};
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
@@ -10,7 +13,7 @@ use corelog_batch::{
 use corelog_engine::limits::{SETTING_VALUE_BYTES_MAX, TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX};
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::kafka::Connection;
-use corelog_harness::object_store::directory_arguments;
+use corelog_harness::object_store::{all_files, directory_arguments};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
 use corelog_harness::zones::{TestCluster, leader};
@@ -210,7 +213,7 @@ fn wait_for_partitions(
     while done < count {
         done = wait::for_value("more partitions are done", || {
             // A description of many partitions is expensive.
-            std::thread::sleep(std::time::Duration::from_micros(200 * count as u64));
+            thread::sleep(Duration::from_micros(200 * count as u64));
             let (_, topic) = fixture.request("GET", &format!("/v1/topics/{topic}"), &Value::Null);
             let states = topic["partition_states"].as_array()?.iter();
             Some(states.filter(|state| is_done(state)).count()).filter(|now| *now > done)
@@ -293,10 +296,15 @@ fn topic_with_the_most_partitions_is_restored_and_mirrored() {
     let source = start_broker(arguments.clone());
     let settings = json!({ "remote.storage.enable": "true", "corelog.partitioner": "routed" });
     let topic = json!({ "name": "wide", "partitions": partitions - 1, "settings": settings });
-    // The response waits until all logs are created.
+    // The response can take until all logs are created, so only a lack of new files counts as a hang.
     let mut http = source.broker().http().unwrap();
-    http.set_read_timeout(10 * wait::TIMEOUT).unwrap();
-    http.post("/v1/topics", &topic).unwrap();
+    http.set_read_timeout(Duration::MAX).unwrap();
+    let creation = thread::spawn(move || drop(http.post("/v1/topics", &topic).unwrap()));
+    wait::for_threads("more logs are created", vec![creation], || {
+        // A listing of many logs is expensive.
+        thread::sleep(Duration::from_micros(200 * partitions as u64));
+        all_files(&source.broker().data_directory()).len()
+    });
     // The last partition comes from a cutover, so that the slot table cannot be derived.
     source.call("PATCH", "/v1/topics/wide", &json!({ "move_slots": [0, 2] }));
     wait_for_partitions(&source, "wide", partitions, |state| {

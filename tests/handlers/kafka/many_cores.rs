@@ -91,7 +91,7 @@ fn produce_request(partitions: impl IntoIterator<Item = i32>, batch: &Bytes) -> 
     };
     ProduceRequest {
         acks: -1,
-        timeout_ms: 30_000,
+        timeout_ms: wait::TIMEOUT.as_millis() as i32,
         topic_data: vec![TopicProduceData {
             name: TOPIC.into(),
             partition_data: partitions.into_iter().map(data).collect(),
@@ -210,8 +210,11 @@ fn full_inbox_keeps_the_order_of_each_producer() {
     let broker =
         Broker::start_with(|options| (options.cores, options.inbox_bulk_messages) = (8, 2));
     message_api::create_topic(&mut broker.http().unwrap(), TOPIC, 24).unwrap();
-    pipeline_requests(&broker);
-    assert!(broker.counter("corelog_inbox_waits_total").unwrap() > 0);
+    // An inbox fills only if its core happens to fall behind.
+    wait::until("an inbox was full", || {
+        pipeline_requests(&broker);
+        broker.counter("corelog_inbox_waits_total").unwrap() > 0
+    });
 }
 
 #[test]
@@ -336,37 +339,51 @@ fn waiting_http_fetch_reads_added_partitions_once_they_have_leaders() {
 /// Sends requests for all 24 partitions from several producers, without waiting for responses.
 fn pipeline_requests(broker: &Broker) {
     const REQUESTS: i32 = 200;
+    /// A response waits for all earlier requests, so their number must not grow with the length of the test.
+    const PIPELINE_DEPTH: i32 = 25;
+    let connect = || {
+        let kafka = broker.kafka().unwrap();
+        kafka.set_read_timeout(wait::TIMEOUT).unwrap();
+        kafka
+    };
+    let plain = record(BatchOptions::default());
+    // The creation of a topic waits only a few seconds for its leaders.
+    wait::until("all partitions accept records", || {
+        let response = connect().request(&produce_request(0..24, &plain), 9);
+        let results = response.unwrap().responses.remove(0).partition_responses;
+        results.iter().all(|result| result.error_code.is_none())
+    });
+    let mut expected = publish(&mut connect(), 0..24, &plain);
     thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
-                let mut kafka = broker.kafka().unwrap();
+                let mut kafka = connect();
                 let (producer_id, producer_epoch) = kafka.init_producer().unwrap();
-                let batch = |base_sequence| {
-                    record(BatchOptions {
+                for sequence in 0..REQUESTS {
+                    let batch = record(BatchOptions {
                         producer_id,
                         producer_epoch,
-                        base_sequence,
+                        base_sequence: sequence,
                         ..BatchOptions::default()
-                    })
-                };
-                // A batch that was overtaken would be rejected, which closes the connection.
-                for sequence in 0..REQUESTS {
-                    let request = ProduceRequest {
-                        acks: 0,
-                        ..produce_request(0..24, &batch(sequence))
-                    };
-                    kafka.send(&request, 9).unwrap();
+                    });
+                    if (sequence + 1) % PIPELINE_DEPTH == 0 {
+                        publish(&mut kafka, 0..24, &batch);
+                    } else {
+                        // A batch that was overtaken would be rejected, which closes the connection.
+                        let request = ProduceRequest {
+                            acks: 0,
+                            ..produce_request(0..24, &batch)
+                        };
+                        kafka.send(&request, 9).unwrap();
+                    }
                 }
-                publish(&mut kafka, 0..24, &batch(REQUESTS));
             });
         }
     });
-    let offsets = publish(
-        &mut broker.kafka().unwrap(),
-        0..24,
-        &record(BatchOptions::default()),
-    );
-    assert_eq!(offsets, [8 * i64::from(REQUESTS + 1); 24]);
+    for offset in &mut expected {
+        *offset += 1 + 8 * i64::from(REQUESTS);
+    }
+    assert_eq!(publish(&mut connect(), 0..24, &plain), expected);
 }
 
 #[test]

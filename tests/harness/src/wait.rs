@@ -1,6 +1,8 @@
 //! Polling for a condition, so that tests do not depend on the speed of the machine.
 
 use std::fmt::Debug;
+use std::panic::resume_unwind;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// The time after which a test counts as hung. It is far above what any condition needs on a slow machine.
@@ -34,6 +36,29 @@ pub fn for_state<T: Debug>(observe: impl Fn() -> T, condition: impl Fn(&T) -> bo
         let state = observe();
         condition(&state).then_some(()).ok_or(state)
     });
+}
+
+/// Joins `threads`, however long they take, as long as one of them ends or `progress` reaches a new maximum every [`TIMEOUT`].
+///
+/// # Panics
+/// If a thread panics, or with `description` in the message if there is no progress.
+#[track_caller]
+pub fn for_threads(
+    description: &str,
+    mut threads: Vec<JoinHandle<()>>,
+    mut progress: impl FnMut() -> usize,
+) {
+    let mut reached = 0;
+    while !threads.is_empty() {
+        until(description, || {
+            let before = reached;
+            reached = progress().max(before);
+            reached > before || threads.iter().any(JoinHandle::is_finished)
+        });
+        for thread in threads.extract_if(.., |thread| thread.is_finished()) {
+            thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+        }
+    }
 }
 
 #[track_caller]

@@ -204,6 +204,8 @@ impl<'a> Client<'a> {
     fn take_socket(&mut self) -> TcpStream {
         self.socket.take().unwrap_or_else(|| {
             let connection = self.fixture.secured.kafka(self.broker, &self.access);
+            // One request shows no progress: an idle broker allocates too. With `CORELOG_LONG=1` it has the most entries
+            // that an array may have, and a debug build handles them on one core while it counts every allocation.
             connection
                 .set_read_timeout(Duration::from_secs(300))
                 .unwrap();
@@ -722,7 +724,7 @@ fn unread_responses_block_only_large_requests_of_their_tenant() {
 }
 
 /// Sends `request` on many connections at once, and checks that they share the memory budget.
-fn check_concurrent<R: Request + Sync>(
+fn check_concurrent<R: Request + Clone + Send + 'static>(
     fixture: &Fixture,
     access: &Access,
     request: &R,
@@ -731,14 +733,15 @@ fn check_concurrent<R: Request + Sync>(
     const CONNECTIONS: usize = 64;
     let connections = Vec::from_iter((0..CONNECTIONS).map(|_| fixture.secured.kafka(0, access)));
     let ((), cost) = fixture.measure(|| {
-        std::thread::scope(|scope| {
-            for mut connection in connections {
-                connection
-                    .set_read_timeout(Duration::from_secs(300))
-                    .unwrap();
-                scope.spawn(move || drop(connection.request(request, version).unwrap()));
-            }
-        });
+        let mut threads = Vec::new();
+        for mut connection in connections {
+            // The requests take turns, so the last one waits for all others.
+            connection.set_read_timeout(Duration::MAX).unwrap();
+            let request = request.clone();
+            let send = move || drop(connection.request(&request, version).unwrap());
+            threads.push(std::thread::spawn(send));
+        }
+        wait::for_threads("another request completes", threads, || 0);
     });
     assert!(cost.peak_bytes < BUDGET_BYTES / 3, "{:?}: {cost:?}", R::API);
 }
