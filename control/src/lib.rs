@@ -62,7 +62,7 @@ pub use error::ControlError;
 pub use inbound::Inbound;
 pub use join::discover_cluster_id;
 pub use mirrored_file::{
-    METADATA_FILE_NAME, StoreMirrors, is_store_stale, mark_store_stale, restore_store,
+    METADATA_FILE_NAME, StoreCopy, StoreMirrors, is_store_stale, mark_store_stale,
     store_generation, supersede_copies,
 };
 pub use offline::OfflineStore;

@@ -126,14 +126,49 @@ fn write_generation(directory: &Path, generation: u64) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Durably replaces the closed store in the directory `to` with the one in `from`.
-///
-/// # Errors
-/// File system errors.
-pub fn restore_store(from: &Path, to: &Path) -> io::Result<()> {
-    fs::copy(from.join(METADATA_FILE_NAME), to.join(INCOMPLETE_NAME))?;
-    publish(to)?;
-    write_generation(to, read_generation(from)?)
+/// The contents of a closed store. They pass through memory, so that a read that hangs cannot change the target later.
+pub struct StoreCopy {
+    bytes: Vec<u8>,
+    generation: u64,
+}
+
+impl StoreCopy {
+    /// Reads the store in `directory`.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn read(directory: &Path) -> io::Result<Self> {
+        Ok(Self {
+            bytes: fs::read(directory.join(METADATA_FILE_NAME))?,
+            generation: read_generation(directory)?,
+        })
+    }
+
+    /// Durably replaces the closed store in `directory`.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn write(&self, directory: &Path) -> io::Result<()> {
+        create_incomplete(directory)?.write_all(&self.bytes)?;
+        publish(directory)?;
+        write_generation(directory, self.generation)
+    }
+}
+
+impl std::fmt::Debug for StoreCopy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "StoreCopy({} bytes)", self.bytes.len())
+    }
+}
+
+fn create_incomplete(directory: &Path) -> io::Result<File> {
+    File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(FILE_MODE)
+        .open(directory.join(INCOMPLETE_NAME))
 }
 
 fn publish(directory: &Path) -> io::Result<()> {
@@ -157,6 +192,31 @@ impl Target {
     }
 }
 
+/// Keeps the threads of an abandoned store from starting jobs.
+#[derive(Debug, Default)]
+struct Fence {
+    is_closed: bool,
+    /// The directories in which a job is running.
+    active: Vec<PathBuf>,
+}
+
+impl Fence {
+    fn run(fence: &Mutex<Self>, job: Job, target: &mut Target) {
+        let lock = || fence.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock();
+        if state.is_closed {
+            return;
+        }
+        state.active.push(target.directory.clone());
+        drop(state);
+        job(target);
+        let active = &mut lock().active;
+        if let Some(index) = active.iter().position(|path| *path == target.directory) {
+            active.swap_remove(index);
+        }
+    }
+}
+
 type Job = Box<dyn FnOnce(&mut Target) + Send>;
 
 #[derive(Debug)]
@@ -170,7 +230,7 @@ struct Mirror {
 }
 
 impl Mirror {
-    fn start(directory: &Path, file: Option<File>) -> io::Result<Self> {
+    fn start(directory: &Path, file: Option<File>, fence: Arc<Mutex<Fence>>) -> io::Result<Self> {
         let (jobs, queue) = sync_channel::<Job>(JOBS_MAX);
         let (directory, is_current) = (directory.to_owned(), file.is_some());
         let mut target = Target {
@@ -178,7 +238,11 @@ impl Mirror {
             file,
         };
         let thread = std::thread::Builder::new().name(String::from("metadata-copy"));
-        thread.spawn(move || queue.into_iter().for_each(|job| job(&mut target)))?;
+        thread.spawn(move || {
+            queue
+                .into_iter()
+                .for_each(|job| Fence::run(&fence, job, &mut target))
+        })?;
         Ok(Self {
             directory,
             jobs,
@@ -197,12 +261,18 @@ impl Mirror {
         }));
     }
 
-    fn run(
+    fn run<T: Send + 'static>(
         &self,
-        operation: impl FnOnce(&mut Target) -> io::Result<()> + Send + 'static,
-    ) -> io::Result<()> {
+        operation: impl FnOnce(&mut Target) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let (sender, result) = sync_channel(1);
-        self.submit(move |target| drop(sender.send(operation(target))));
+        let busy = Arc::clone(&self.busy);
+        let _ = self.jobs.try_send(Box::new(move |target| {
+            let output = operation(target);
+            // The caller may check at once whether the copy is idle.
+            drop(busy);
+            let _ = sender.send(output);
+        }));
         result.recv_timeout(LAG_MAX).map_err(io::Error::other)?
     }
 }
@@ -344,14 +414,7 @@ impl Mirrors {
 
     fn copy_to(&mut self, index: usize) -> io::Result<()> {
         self.all[index].run(|target| {
-            let mut options = File::options();
-            options
-                .read(true)
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(FILE_MODE);
-            target.file = Some(options.open(target.directory.join(INCOMPLETE_NAME))?);
+            target.file = Some(create_incomplete(&target.directory)?);
             Ok(())
         })?;
         let length = self.length()?;
@@ -371,6 +434,7 @@ impl Mirrors {
 pub struct StoreMirrors {
     directories: Vec<PathBuf>,
     open: Arc<Mutex<Weak<Mutex<Mirrors>>>>,
+    fence: Arc<Mutex<Fence>>,
 }
 
 impl StoreMirrors {
@@ -379,6 +443,7 @@ impl StoreMirrors {
         Self {
             directories,
             open: Arc::default(),
+            fence: Arc::default(),
         }
     }
 
@@ -390,9 +455,17 @@ impl StoreMirrors {
     pub(crate) fn open(&self, file: File, directory: &Path) -> io::Result<MirroredFile> {
         let mut directories = self.directories.clone();
         directories.insert(0, directory.to_owned());
-        let store = MirroredFile::new(file, &directories)?;
+        let store = MirroredFile::new(file, &directories, &self.fence)?;
         *self.open.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&store.0);
         Ok(store)
+    }
+
+    /// Makes all later operations on the copies fail, even if the store is still being opened. Returns the directories in which
+    /// an operation is still running.
+    pub fn abandon(&self) -> Vec<PathBuf> {
+        let mut fence = self.fence.lock().unwrap_or_else(PoisonError::into_inner);
+        fence.is_closed = true;
+        fence.active.clone()
     }
 
     /// Continues without the copy in `directory`, which may be the store's own. Blocks while the store does.
@@ -419,7 +492,7 @@ pub(crate) struct MirroredFile(Arc<Mutex<Mirrors>>);
 
 impl MirroredFile {
     /// Copies `file`, which is the store in the first of the `directories`, to the others.
-    fn new(file: File, directories: &[PathBuf]) -> io::Result<Self> {
+    fn new(file: File, directories: &[PathBuf], fence: &Arc<Mutex<Fence>>) -> io::Result<Self> {
         let mut mirrors = Mirrors {
             all: Vec::new(),
             generation: highest_possible_generation(&directories[0])?,
@@ -428,8 +501,11 @@ impl MirroredFile {
         };
         let mut file = Some(file);
         for directory in directories {
-            mirrors.generation = mirrors.generation.max(store_generation(directory)?);
-            mirrors.all.push(Mirror::start(directory, file.take())?);
+            let mirror = Mirror::start(directory, file.take(), Arc::clone(fence))?;
+            // No intact copy is newer than the first, so the store can do without the generation of a faulty drive.
+            let generation = mirror.run(|target| store_generation(&target.directory));
+            mirrors.generation = mirrors.generation.max(generation.unwrap_or(0));
+            mirrors.all.push(mirror);
         }
         mirrors.refresh()?;
         let mirrors = Arc::new(Mutex::new(mirrors));
@@ -502,11 +578,35 @@ mod tests {
         }
         mark_store_stale(&rebuilt).unwrap();
         let file = File::create_new(rebuilt.join(METADATA_FILE_NAME)).unwrap();
-        let store = MirroredFile::new(file, std::slice::from_ref(&rebuilt)).unwrap();
+        let store =
+            MirroredFile::new(file, std::slice::from_ref(&rebuilt), &Arc::default()).unwrap();
         store.write(0, b"vote").unwrap();
         assert!(store_generation(&rebuilt).unwrap() > store_generation(&absent).unwrap());
         assert!(!is_store_stale(&rebuilt).unwrap());
         drop(store);
+        fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn store_opens_without_an_unreadable_copy_and_changes_none_once_abandoned() {
+        let root = std::env::temp_dir().join(format!("corelog-abandoned-{}", std::process::id()));
+        let [home, good, faulty] = ["home", "good", "faulty"].map(|name| root.join(name));
+        for directory in [&home, &good, &faulty.join(GENERATION_NAME)] {
+            fs::create_dir_all(directory).unwrap();
+        }
+        let mirrors = StoreMirrors::new(vec![good.clone(), faulty]);
+        let open = || mirrors.open(File::create(home.join(METADATA_FILE_NAME))?, &home);
+        let store = open().unwrap();
+        store.write(0, b"old").unwrap();
+        while !mirrors.abandon().is_empty() {
+            std::thread::yield_now();
+        }
+        let contents =
+            || [METADATA_FILE_NAME, GENERATION_NAME].map(|name| fs::read(good.join(name)).ok());
+        let before = contents();
+        assert!(store.write(0, b"new").is_err());
+        assert!(open().is_err());
+        assert_eq!(contents(), before);
         fs::remove_dir_all(root).unwrap();
     }
 
@@ -518,7 +618,7 @@ mod tests {
             fs::create_dir_all(directory).unwrap();
         }
         let file = File::create_new(directories[0].join(METADATA_FILE_NAME)).unwrap();
-        let store = MirroredFile::new(file, &directories).unwrap();
+        let store = MirroredFile::new(file, &directories, &Arc::default()).unwrap();
         let write = |content: &[u8]| {
             store.write(0, content).unwrap();
             let generations = directories

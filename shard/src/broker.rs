@@ -33,7 +33,7 @@ use crate::cpus::Cpus;
 use crate::data_directory::drives::{any_exists, directory_to_adopt, reject_unformatted};
 use crate::data_directory::loss::remedy;
 use crate::data_directory::objects::{drive_containing, missing_directory, store_drive};
-use crate::data_directory::{DataDirectory, FindCluster};
+use crate::data_directory::{BrokenDrives, DataDirectory, FindCluster};
 use crate::event_loop::{self, CoreAddresses, CoreSetup};
 use crate::http::ConsoleFiles;
 use crate::io_limits::IoLimits;
@@ -279,6 +279,8 @@ impl BrokerOptions {
 #[derive(Debug)]
 pub struct BrokerError {
     message: String,
+    /// The drives that have caused it.
+    broken: BrokenDrives,
 }
 
 impl fmt::Display for BrokerError {
@@ -291,8 +293,19 @@ impl std::error::Error for BrokerError {}
 
 impl BrokerError {
     fn new(operation: &str, error: impl fmt::Display) -> Self {
+        Self::from_message(format!("{operation}: {error}"))
+    }
+
+    fn from_message(message: String) -> Self {
+        let broken = BrokenDrives::default();
+        Self { message, broken }
+    }
+
+    /// Keeps the drives that `error` names.
+    fn from_io(operation: &str, error: &io::Error) -> Self {
         Self {
-            message: format!("{operation}: {error}"),
+            broken: BrokenDrives::of(error),
+            ..Self::new(operation, error)
         }
     }
 }
@@ -322,7 +335,25 @@ impl Broker {
     /// # Errors
     /// If the data directory or the metadata cannot be opened, a listener cannot be bound, or a
     /// core fails to start.
-    pub fn start(mut options: BrokerOptions) -> Result<Self, BrokerError> {
+    pub fn start(options: BrokerOptions) -> Result<Self, BrokerError> {
+        let mut broken = BrokenDrives::default();
+        loop {
+            let error = match Self::start_without(options.clone(), &broken) {
+                Ok(broker) => return Ok(broker),
+                Err(error) => error,
+            };
+            if !broken.merge(&error.broken) || broken.count() >= options.data_dirs.len() {
+                return Err(error);
+            }
+            tracing::error!(%error, "a drive broke during the start; starting again without it");
+        }
+    }
+
+    /// One attempt of [`Broker::start`].
+    fn start_without(
+        mut options: BrokerOptions,
+        broken: &BrokenDrives,
+    ) -> Result<Self, BrokerError> {
         let broker = BrokerId(options.broker);
         let io_backend = match options.io_backend.try_ring(check_io_uring) {
             Ok(Some(())) => options.io_backend,
@@ -330,8 +361,8 @@ impl Broker {
             Err(error) => return Err(BrokerError::new("failed to start a core", error)),
         };
         let mut cpus = Cpus::choose(options.cores, &options.cpus, options.machine_share)
-            .map_err(|message| BrokerError { message })?;
-        check_nodes(&options).map_err(|message| BrokerError { message })?;
+            .map_err(BrokerError::from_message)?;
+        check_nodes(&options).map_err(BrokerError::from_message)?;
         if options.data_dirs.is_empty() {
             options.data_dirs.push(options.data_dir.clone());
         } else if !any_exists(&options.data_dirs) {
@@ -368,7 +399,7 @@ impl Broker {
         // succeeds.
         let exists = any_exists(&options.data_dirs);
         let directory = exists
-            .then(|| open_directory(&options, &certificates))
+            .then(|| open_directory(&options, broken, &certificates))
             .transpose()?;
         check_ports(&options).map_err(|message| BrokerError::new("failed to listen", message))?;
         let mut client_sockets = bind_client_listeners(&mut options)?;
@@ -384,15 +415,20 @@ impl Broker {
             })
             .transpose()
             .map_err(|error| BrokerError::new("failed to listen", error))?;
-        let directory = directory.map_or_else(|| open_directory(&options, &certificates), Ok)?;
+        let directory =
+            directory.map_or_else(|| open_directory(&options, broken, &certificates), Ok)?;
         options.data_dir = directory.path().to_owned();
-        let store_root = store_drive(directory.members());
+        let store_root = store_drive(directory.members()).map_err(|error| {
+            BrokerError::from_io("failed to configure the object store", &error)
+        })?;
         let has_default_store = options.cluster.is_none() && directory.members().drives.len() == 1;
         let store_options = resolve_store(&options, store_root, has_default_store)?;
-        let resources = options.resolve_resources().map_err(|error| {
-            BrokerError::new("failed to read the size of the data volume", error)
-        })?;
-        let members = &directory.members().drives;
+        let (members, settings) = (&directory.members().drives, options.clone());
+        let resources = members[0]
+            .run(move |_| settings.resolve_resources())
+            .map_err(|error| {
+                BrokerError::from_io("failed to read the size of the data volume", &error)
+            })?;
         let working = DriveIndex::all(members.len())
             .zip(members)
             .filter(|(_, drive)| !drive.is_failed);
@@ -422,7 +458,7 @@ impl Broker {
             &options.http.advertised.host,
             &senders,
         )
-        .map_err(|message| BrokerError { message })?;
+        .map_err(BrokerError::from_message)?;
         support_options.preflight.token_keys = authentication.reload_keys.clone();
         let schema_relay = options
             .schema_registry
@@ -451,7 +487,7 @@ impl Broker {
         let (support, image) = support::start(support_options, support_inbox, senders.clone())
             .map_err(|error| match error.kind() {
                 io::ErrorKind::InvalidData => BrokerError::new("failed to recover the logs", error),
-                _ => BrokerError::new("failed to open the metadata", error),
+                _ => BrokerError::from_io("failed to open the metadata", &error),
             })?;
         drop(startup_server);
         let mut api_settings =
@@ -618,9 +654,7 @@ impl Broker {
             return BrokerError::new("the broker stopped", error);
         }
         let message = "a broker thread exited unexpectedly; see the log above. Acknowledged records are safe; restart the broker";
-        BrokerError {
-            message: message.into(),
-        }
+        BrokerError::from_message(message.into())
     }
 
     /// Moves the broker's leaders, coordinators and controller to other brokers, and waits until clients have followed, for at most
@@ -836,6 +870,7 @@ fn bind_address(address: SocketAddr, options: &SocketOptions) -> Result<BoundAdd
 /// the directory.
 fn open_directory(
     options: &BrokerOptions,
+    broken: &BrokenDrives,
     certificates: &CertificateReloader,
 ) -> Result<DataDirectory, BrokerError> {
     let broker = BrokerId(options.broker);
@@ -856,6 +891,7 @@ fn open_directory(
     let directory = DataDirectory::open(
         &options.data_dirs,
         &options.removed_drives,
+        broken,
         broker,
         joined_cluster,
         find_cluster,
@@ -864,7 +900,7 @@ fn open_directory(
     directory.map_err(|error| {
         let path =
             Vec::from_iter(options.data_dirs.iter().map(|path| path.to_string_lossy())).join(", ");
-        BrokerError::new(&format!("failed to open the data directory {path}"), error)
+        BrokerError::from_io(&format!("failed to open the data directory {path}"), &error)
     })
 }
 

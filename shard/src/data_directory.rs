@@ -20,6 +20,7 @@ mod trial;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use corelog_engine::broker::DeletionRecovery;
 use corelog_engine::controller::last_replicas;
@@ -33,6 +34,7 @@ use corelog_engine::time::Wall;
 
 use crate::randomness::random_id;
 use drives::DriveSet;
+pub use drives::faults::BrokenDrives;
 pub use drives::{Drive, FindCluster, Members, format_drive};
 pub use floors::write_floors;
 pub use journal::{JournalLoss, discard_journals, has_journal_records};
@@ -118,7 +120,7 @@ impl DataDirectory {
         }
     }
 
-    /// Opens or creates the directories of `broker`, without the drives whose ids are `removed`.
+    /// Opens or creates the directories of `broker`, without the drives whose ids are `removed` and those that are `broken`.
     /// A new directory belongs to `joined_cluster`, or
     /// to a new cluster if that is `None`. Replays the journals that a crash has left. `find_cluster` is `None` without
     /// seed brokers. It is called if a broken drive may have had the only current metadata.
@@ -126,36 +128,40 @@ impl DataDirectory {
     /// # Errors
     /// If the directory is locked by another process, belongs to another broker or format version,
     /// has lost its identity file or, unless it has seeds, its metadata store, or the file system fails. An unreadable
-    /// directory is never reinitialized.
+    /// directory is never reinitialized. If a drive breaks after its checks, the error contains [`BrokenDrives`].
     pub fn open(
         paths: &[PathBuf],
         removed: &[String],
+        broken: &BrokenDrives,
         broker: BrokerId,
         joined_cluster: Option<ClusterId>,
         find_cluster: Option<FindCluster<'_>>,
         now: Wall,
     ) -> io::Result<Self> {
-        let identify = |path: &Path| read_or_create_identity(path, broker, joined_cluster, now);
-        let drives = DriveSet::open(paths, removed, broker, find_cluster, identify)?;
-        let has_seeds = find_cluster.is_some();
-        let path = drives.members.home();
-        recovery::reject_interrupted(path)?;
-        let accepted = LossList::read_accepted(path)?;
-        let identity = identify(path)?;
-        check_owner(path, &identity, broker)?;
-        let stored = metadata_store::check(path, &identity, has_seeds, accepted.is_rolled_back)?;
-        let floors = floors::read(path).or_else(|error| {
-            let mut others = drives.members.working().skip(1);
-            others
-                .find_map(|drive| floors::read(&drive.path).ok())
-                .ok_or(error)
+        let identify =
+            move |path: &Path| read_or_create_identity(path, broker, joined_cluster, now);
+        let drives = DriveSet::open(paths, removed, broken, broker, find_cluster, identify)?;
+        let (home, has_seeds) = (&drives.members.drives[0], find_cluster.is_some());
+        let (accepted, identity, stored) = home.run(move |path| {
+            recovery::reject_interrupted(path)?;
+            let accepted = LossList::read_accepted(path)?;
+            let identity = identify(path)?;
+            check_owner(path, &identity, broker)?;
+            let stored =
+                metadata_store::check(path, &identity, has_seeds, accepted.is_rolled_back)?;
+            Ok((accepted, identity, stored))
         })?;
-        // Any other log that fails to recover is copied from its leader, and then needs no journal.
-        let logs = stored
-            .iter()
-            .flat_map(|stored| last_replicas(&stored.image, broker));
-        let logs = Vec::from_iter(logs.map(|log| ExpectedLog::new(log, &floors)));
-        let (journals, faulty_drives) = journal::replay_drives(&drives.members, &logs)?;
+        let floors = floors::read_any(&drives.members)?;
+        let expected = Arc::new((stored, floors.clone()));
+        let (journals, faulty_drives) = journal::replay_drives(&drives.members, move |root| {
+            let (stored, floors) = &*expected;
+            // Any other log that fails to recover is copied from its leader, and then needs no journal.
+            let logs = stored
+                .iter()
+                .flat_map(|stored| last_replicas(&stored.image, broker));
+            let logs = Vec::from_iter(logs.map(|log| ExpectedLog::new(log, floors)));
+            journal::replay_intact(root, &logs)
+        })?;
         Ok(Self {
             drives,
             identity,
@@ -203,7 +209,10 @@ impl DataDirectory {
     /// # Errors
     /// File system errors. The next start replays the journals.
     pub fn close(self) -> io::Result<()> {
-        journal::on_each_drive(self.members(), |root| journal::replay_intact(root, &[])).map(drop)
+        journal::on_each_drive(self.members(), |drive| {
+            journal::replay_intact(&drive.path, &[])
+        })
+        .map(drop)
     }
 }
 

@@ -65,7 +65,7 @@ pub(crate) use self::losses::FLOORS_INTERVAL;
 use self::losses::FloorWriter;
 pub use self::metadata_events::LogFilter;
 use self::quotas::QuotaDriver;
-use crate::data_directory::{DeletionScan, Losses};
+use crate::data_directory::{BrokenDrives, DeletionScan, Losses};
 use crate::mesh::{CoreSenders, Proposal, ToCore, ToSupport};
 use crate::randomness::random_id;
 use crate::resources::Resources;
@@ -169,6 +169,7 @@ pub fn start(
     inbox: Receiver<ToSupport>,
     cores: CoreSenders,
 ) -> io::Result<(SupportThread, Image)> {
+    let drives = options.drives.clone();
     let (image_sender, image_receiver) = std::sync::mpsc::sync_channel(1);
     let thread = thread::Builder::new().name(String::from("support")).spawn(
         corelog_runtime::test_clock::inherit(move || {
@@ -184,12 +185,8 @@ pub fn start(
                         subscription,
                         inbound_receiver,
                         registered,
+                        scan,
                     }) => {
-                        let scan = scan_data_directory(
-                            &options,
-                            &subscription.image,
-                            &control.take_deleted_topics(),
-                        );
                         options.drives.spawn(&cores);
                         let _ = image_sender.send(Ok(subscription.image));
                         let records = Records {
@@ -235,12 +232,8 @@ pub fn start(
                         run(control, records, options, scan, inbox, cores, health).await
                     }
                     Err(error) => {
-                        let kind = match error {
-                            ControlError::DataLost(_) => io::ErrorKind::InvalidData,
-                            _ => io::ErrorKind::Other,
-                        };
-                        let _ = image_sender.send(Err(io::Error::new(kind, error.to_string())));
-                        Err(error)
+                        let _ = image_sender.send(Err(error));
+                        Ok(())
                     }
                 }
             });
@@ -251,10 +244,17 @@ pub fn start(
             result
         }),
     )?;
-    let image = image_receiver
-        .recv()
-        .map_err(|_| io::Error::other("the support thread exited during startup"))??;
-    Ok((SupportThread { thread }, image))
+    match image_receiver.recv() {
+        Ok(Ok(image)) => Ok((SupportThread { thread }, image)),
+        Ok(Err(error)) => {
+            if BrokenDrives::of(&error).count() > 0 {
+                // The next attempt needs the port of the control plane.
+                let _ = thread.join();
+            }
+            Err(drives.abandon_store(error))
+        }
+        Err(_) => Err(io::Error::other("the support thread exited during startup")),
+    }
 }
 
 /// The control plane of a registered broker.
@@ -264,13 +264,41 @@ struct Opened {
     inbound_receiver: mpsc::Receiver<Inbound>,
     /// The entry of the registration.
     registered: AppliedIndex,
+    scan: DeletionScan,
 }
 
-async fn open(options: &SupportOptions) -> Result<Opened, ControlError> {
-    let directory = options.data_dir.join(CONTROL_NAME);
-    crate::data_directory::create_all(&directory)
-        .map_err(|error| ControlError::Storage(error.to_string()))?;
+async fn open(options: &SupportOptions) -> io::Result<Opened> {
     let (inbound, inbound_receiver) = mpsc::channel(INBOUND_MAX);
+    let control = options
+        .drives
+        .open_store(open_control(options, inbound))
+        .await?;
+    for drive in &options.losses.faulty_drives {
+        let error = io::Error::other("failed to replay the journals");
+        options.drives.fail_at_start(*drive, error).await?;
+    }
+    register(options, control, inbound_receiver)
+        .await
+        .map_err(to_io_error)
+}
+
+fn to_io_error(error: ControlError) -> io::Error {
+    let kind = match error {
+        ControlError::DataLost(_) => io::ErrorKind::InvalidData,
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, error.to_string())
+}
+
+async fn open_control(
+    options: &SupportOptions,
+    inbound: mpsc::Sender<Inbound>,
+) -> io::Result<Control> {
+    let directory = options.data_dir.join(CONTROL_NAME);
+    // The directory exists already if there are several drives.
+    if options.drives.list().len() == 1 {
+        crate::data_directory::create_all(&directory)?;
+    }
     let mut control_options = ControlOptions::new(directory, options.start.broker);
     control_options.mirrors = options.drives.mirrors();
     control_options.metadata_bytes_max = options.defaults.limits.metadata_bytes_max;
@@ -287,10 +315,15 @@ async fn open(options: &SupportOptions) -> Result<Opened, ControlError> {
         random_id,
         inbound,
     });
-    let control = Control::open(control_options).await?;
-    for drive in &options.losses.faulty_drives {
-        options.drives.clone().fail(*drive).await;
-    }
+    Control::open(control_options).await.map_err(to_io_error)
+}
+
+/// Registers the broker, and prepares its drives for the cores.
+async fn register(
+    options: &SupportOptions,
+    control: Control,
+    inbound_receiver: mpsc::Receiver<Inbound>,
+) -> Result<Opened, ControlError> {
     let progress = tokio::spawn(startup::log_registration_wait(control.clone()));
     let (start, loss) = (
         options.start.clone(),
@@ -316,6 +349,10 @@ async fn open(options: &SupportOptions) -> Result<Opened, ControlError> {
     }
     progress.abort();
     let subscription = control.subscribe();
+    // A drive can fail during the scan, and must then have no logs among those that are located.
+    let deleted = control.take_deleted_topics();
+    let scan = scan_data_directory(options, &subscription.image, &deleted).await;
+    let scan = scan.map_err(|error| ControlError::Storage(error.to_string()))?;
     let located = options
         .drives
         .locate_logs(&subscription.image, options.start.broker)
@@ -336,6 +373,7 @@ async fn open(options: &SupportOptions) -> Result<Opened, ControlError> {
         subscription,
         inbound_receiver,
         registered,
+        scan,
     })
 }
 

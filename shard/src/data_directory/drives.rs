@@ -12,8 +12,10 @@
 //! 6. The metadata store is trusted only if every absent member is released. Any other may have continued the store alone.
 //! 7. A start gives up the store by itself only once the other brokers have a quorum. Until then, a repaired drive loses nothing.
 
+pub(crate) mod faults;
 pub(crate) mod next_start;
 
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -26,6 +28,7 @@ use corelog_engine::ids::{BrokerId, ClusterId, DriveId};
 use corelog_engine::metadata::identity_file::{DataDirectoryIdentity, DriveList, DriveMember};
 use corelog_runtime::clock::Stopwatch;
 
+use self::faults::{BrokenDrives, on_drive};
 use super::metadata_store::Selection;
 use super::mounts::reject_unmounted;
 use super::{
@@ -45,7 +48,7 @@ const FORMATTED_NAME: &str = "corelog.formatted";
 const PROBE_NAME: &str = "drive-probe";
 
 /// How long a start waits for a drive.
-const START_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Blocks until the seed brokers have a quorum, and returns the id of their cluster.
 pub type FindCluster<'a> = &'a dyn Fn() -> io::Result<ClusterId>;
@@ -66,10 +69,22 @@ pub struct Drive {
 }
 
 impl Drive {
+    /// Runs a step of the start with [`on_drive`], unless the broker has never had another drive.
+    pub(crate) fn run<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        if self.id == DriveId::ZERO {
+            return step(&self.path);
+        }
+        on_drive(&self.path, step)
+    }
+
     /// Adds the drive and the way to start without it to an I/O error. Damaged data and a lack of space have other remedies.
     pub(super) fn explain(&self, error: io::Error) -> io::Error {
         let (id, path, kind) = (self.id, self.path.display(), error.kind());
         if id == DriveId::ZERO
+            || BrokenDrives::of(&error).count() > 0
             || matches!(
                 kind,
                 io::ErrorKind::InvalidData | io::ErrorKind::StorageFull
@@ -84,7 +99,7 @@ impl Drive {
     }
 
     /// Marks a drive that a start finds broken. Returns a description.
-    fn fail(&mut self, error: &io::Error) -> String {
+    fn fail(&mut self, error: &dyn Display) -> String {
         self.is_failed = true;
         let (id, path) = (self.id, self.path.display());
         tracing::error!(%id, %path, %error, "the drive has failed");
@@ -137,6 +152,12 @@ impl Members {
         }
     }
 
+    /// Like [`Members::write_to`], as a step of the start.
+    fn write_at_start(&self, drive: &Drive) -> io::Result<()> {
+        let (members, target) = (self.clone(), drive.clone());
+        drive.run(move |_| members.write_to(&target))
+    }
+
     /// Makes the directory a member.
     fn add(&mut self, path: &Path) -> io::Result<Drive> {
         let drive = Drive {
@@ -146,7 +167,7 @@ impl Members {
         };
         self.drives.push(drive.clone());
         self.generation += 1;
-        self.write_to(&drive).map(|()| drive)
+        self.write_at_start(&drive).map(|()| drive)
     }
 
     fn from_list(list: &DriveList) -> Self {
@@ -212,6 +233,14 @@ impl Label {
     }
 }
 
+/// Why a start cannot use a member.
+enum Absence {
+    /// It is mounted and does not work.
+    Broken(String),
+    /// It may work once it is mounted or configured correctly.
+    Missing(String),
+}
+
 /// The contents of the configured directories.
 struct Survey {
     labels: Vec<Label>,
@@ -221,14 +250,19 @@ struct Survey {
 }
 
 impl Survey {
-    fn new(paths: &[PathBuf]) -> io::Result<Self> {
+    /// Does not read the `broken` directories.
+    fn new(paths: &[PathBuf], broken: &BrokenDrives) -> io::Result<Self> {
         let mut survey = Self {
             labels: Vec::new(),
             empty: Vec::new(),
             unreadable: Vec::new(),
         };
         for path in paths {
-            match with_timeout(path, Label::read) {
+            let label = match broken.cause(path) {
+                Some(cause) => Err(io::Error::other(cause)),
+                None => with_timeout(path, Label::read),
+            };
+            match label {
                 Ok(label) if label.is_empty() => survey.empty.push(label.path),
                 Ok(label) => survey.labels.push(label),
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => return Err(error),
@@ -242,28 +276,26 @@ impl Survey {
         self.labels.iter().find(|label| label.id() == Some(id))
     }
 
-    /// The error of a member that has no label, as one of `absent` such members. A broken directory cannot say which drive it is.
+    /// Why a member has no label, as one of `absent` such members. A broken directory cannot say which drive it is.
     /// It counts as the one that was last seen there, or as any if no other mount can be missing.
-    fn explain_absence(&self, last_path: &Path, absent: usize) -> io::Error {
+    fn explain_absence(&self, last_path: &Path, absent: usize) -> Absence {
         let broken = self.unreadable.iter().filter(|(_, error)| is_broken(error));
         let broken = Vec::from_iter(broken.map(|(path, _)| path.as_path()));
         let has_all_mounts = self.empty.is_empty()
             && broken.len() == self.unreadable.len()
             && broken.len() >= absent;
-        let kind = if has_all_mounts || broken.contains(&last_path) {
-            io::ErrorKind::Other
-        } else {
-            io::ErrorKind::NotFound
-        };
-        if self.unreadable.is_empty() {
-            return io::Error::new(kind, "none of the directories is this drive");
-        }
         let describe =
             |(path, error): &(PathBuf, io::Error)| format!("{}: {error}", path.display());
-        io::Error::new(
-            kind,
-            Vec::from_iter(self.unreadable.iter().map(describe)).join("; "),
-        )
+        let cause = if self.unreadable.is_empty() {
+            String::from("none of the directories is this drive")
+        } else {
+            Vec::from_iter(self.unreadable.iter().map(describe)).join("; ")
+        };
+        if has_all_mounts || broken.contains(&last_path) {
+            Absence::Broken(cause)
+        } else {
+            Absence::Missing(cause)
+        }
     }
 
     /// Whether each working drive has failed according to another. They have then run separately, and the generations of their
@@ -341,9 +373,11 @@ pub(super) struct DriveSet {
 impl DriveSet {
     /// Opens the drives at `paths`, adds the empty directories and forgets the `removed` drives. `identify` reads or creates
     /// the identity of a directory that is not yet a drive. `find_cluster` is `None` without seed brokers.
+    /// The `broken` drives are not touched.
     pub fn open(
         paths: &[PathBuf],
         removed: &[String],
+        broken: &BrokenDrives,
         broker: BrokerId,
         find_cluster: Option<FindCluster<'_>>,
         identify: impl Fn(&Path) -> io::Result<DataDirectoryIdentity>,
@@ -358,7 +392,7 @@ impl DriveSet {
             return Self::plain(only, lock(only)?);
         }
         let paths = absolute_paths(paths)?;
-        let mut survey = Survey::new(&paths)?;
+        let mut survey = Survey::new(&paths, broken)?;
         for label in &survey.labels {
             if let Some(identity) = &label.identity {
                 check_owner(&label.path, identity, broker)?;
@@ -370,7 +404,7 @@ impl DriveSet {
             let _lock = lock(first)?;
             identify(first)?;
             Members::default().add(first)?;
-            survey = Survey::new(&paths)?;
+            survey = Survey::new(&paths, broken)?;
         }
         let (members, removed) = survey.members(removed)?;
         let mut set = Self::assemble(&survey, members, find_cluster)?;
@@ -390,13 +424,13 @@ impl DriveSet {
             drive.is_released = false;
             // The mark must be durable before a list forgets the removed drive.
             if may_be_stale {
-                metadata_store::distrust(&drive.path)?;
+                drive.run(metadata_store::distrust)?;
             }
         }
         let identity = set.copy_identity(&survey)?;
         if has_all_members {
             for path in &survey.empty {
-                set.locks.push(lock_unchecked(path)?);
+                set.locks.push(on_drive(path, lock_unchecked)?);
                 let drive = set.members.add(path)?;
                 write_identity(&drive, identity)?;
                 tracing::info!(id = %drive.id, path = %path.display(), "added a drive");
@@ -405,10 +439,12 @@ impl DriveSet {
         // A drive that cannot store the list, because it is full, keeps an older one.
         set.members.generation += 1;
         for drive in set.members.working() {
-            create_all(&drive.path.join(CONTROL_NAME))?;
-            // A replica must be able to leave a drive that has no space for this directory.
-            ignore_full(create_all(&drive.path.join(transfer::OUTGOING_NAME)))?;
-            ignore_full(set.members.write_to(drive))?;
+            drive.run(|path| {
+                create_all(&path.join(CONTROL_NAME))?;
+                // A replica must be able to leave a drive that has no space for this directory.
+                ignore_full(create_all(&path.join(transfer::OUTGOING_NAME)))
+            })?;
+            ignore_full(set.members.write_at_start(drive))?;
         }
         Ok(set)
     }
@@ -423,7 +459,7 @@ impl DriveSet {
         let mut paths = Vec::from_iter(listed.map(|member| PathBuf::from(&member.path)));
         paths.sort();
         paths.dedup();
-        let mut survey = Survey::new(&paths)?;
+        let mut survey = Survey::new(&paths, &BrokenDrives::default())?;
         survey.labels.retain(|label| label.id() != own.id());
         survey.labels.push(own);
         let (members, _) = survey.members(&[])?;
@@ -460,7 +496,7 @@ impl DriveSet {
                 Some(label) => {
                     drive.path.clone_from(&label.path);
                     let is_returning = drive.is_failed;
-                    with_timeout(&drive.path, move |path| {
+                    let checked = with_timeout(&drive.path, move |path| {
                         let lock = lock_unchecked(path)?;
                         store_generation(&path.join(CONTROL_NAME))?;
                         list_names(&path.join(transfer::OUTGOING_NAME))?;
@@ -468,7 +504,15 @@ impl DriveSet {
                             read_probe(path)?;
                         }
                         write_probe(path).map(|()| lock)
-                    })
+                    });
+                    match checked {
+                        Ok(lock) => Ok(lock),
+                        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                            return Err(error);
+                        }
+                        Err(error) if is_broken(&error) => Err(Absence::Broken(error.to_string())),
+                        Err(error) => Err(Absence::Missing(error.to_string())),
+                    }
                 }
                 None => Err(survey.explain_absence(&drive.path, absent)),
             };
@@ -481,15 +525,14 @@ impl DriveSet {
                     drive.is_failed = false;
                     locks.push(lock);
                 }
-                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => return Err(error),
-                Err(error) if drive.is_failed => {
+                Err(Absence::Broken(error) | Absence::Missing(error)) if drive.is_failed => {
                     tracing::error!(%id, %path, %error, "continuing without a failed drive. {remedy}")
                 }
-                Err(error) if is_broken(&error) => {
+                Err(Absence::Broken(error)) => {
                     let description = drive.fail(&error);
                     failure = failure.or((!drive.is_released).then_some(description));
                 }
-                Err(error) => {
+                Err(Absence::Missing(error)) => {
                     return Err(invalid(format!(
                         "drive {id}, last seen at {path}, is missing: {error}. {remedy}"
                     )));
@@ -565,7 +608,9 @@ fn select_home(
             for drive in &mut members.drives {
                 drive.is_released = drive.is_failed;
                 if !drive.is_failed {
-                    metadata_store::give_up(&drive.path).map_err(|error| drive.explain(error))?;
+                    drive
+                        .run(metadata_store::give_up)
+                        .map_err(|error| drive.explain(error))?;
                 }
             }
             is_given_up = true;
@@ -595,7 +640,7 @@ fn absolute_paths(paths: &[PathBuf]) -> io::Result<Vec<PathBuf>> {
 
 fn write_identity(drive: &Drive, mut identity: DataDirectoryIdentity) -> io::Result<()> {
     identity.drive = Some(drive.id);
-    write_durably(&drive.path, IDENTITY_NAME, &identity.encode())
+    drive.run(move |path| write_durably(path, IDENTITY_NAME, &identity.encode()))
 }
 
 /// Creates the directory `path` if necessary, and lets a broker use it as a new drive. Returns `false`, and changes nothing,
@@ -633,6 +678,8 @@ pub(crate) fn reject_unformatted(path: &Path) -> io::Result<()> {
 }
 
 /// The former `data_dir` that a start with several `paths` would turn into a drive.
+///
+/// Any directory with files can decide, because [`DriveSet::open`] rejects a former `data_dir` unless all others are empty.
 pub(crate) fn directory_to_adopt(paths: &[PathBuf]) -> Option<PathBuf> {
     let label = find_on_any(paths, |path| {
         Label::read(path).ok().filter(|label| !label.is_empty())
@@ -711,7 +758,7 @@ fn ignore_full(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Whether an error is a reason to continue without its drive. The others have a cheaper remedy than a rebuild.
-pub(super) fn is_device_error(error: &io::Error) -> bool {
+pub(crate) fn is_device_error(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, OutOfMemory, PermissionDenied, Unsupported, WouldBlock};
     !is_full(error)
         && !is_process_limit(error)

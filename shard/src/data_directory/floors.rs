@@ -7,7 +7,7 @@ use std::path::Path;
 use corelog_engine::disk::CONTROL_NAME;
 use corelog_engine::log::{FLOORS_NAME, LogFloors};
 
-use super::write_durably;
+use super::{Members, write_durably};
 
 /// Maximum size of the file, in bytes. It suffices for five million logs.
 const FILE_BYTES_MAX: u64 = 256 << 20;
@@ -26,6 +26,17 @@ pub(super) fn read(root: &Path) -> io::Result<LogFloors> {
         tracing::warn!(%path, reason, "ignoring a corrupt file; this start cannot notice an older copy of a log");
         LogFloors::default()
     }))
+}
+
+/// Reads the floors from the first drive that can.
+pub(super) fn read_any(members: &Members) -> io::Result<LogFloors> {
+    let mut floors = members.drives[0].run(|root| Ok(read(root)))?;
+    for drive in members.working().skip(1) {
+        if let Err(error) = floors {
+            floors = drive.run(|root| Ok(read(root)))?.or(Err(error));
+        }
+    }
+    floors
 }
 
 /// Durably replaces the floors of the data directory `root`.

@@ -15,7 +15,7 @@ use corelog_engine::drive::DriveIndex;
 use corelog_engine::ids::{CoreIndex, PartitionId, Position};
 use corelog_engine::log::Replay;
 
-use super::drives::{Members, is_device_error};
+use super::drives::{Drive, Members, is_device_error};
 use super::list_names;
 use super::locations::list_logs;
 use super::trial::{ExpectedLog, JournalWrites, Trial};
@@ -55,15 +55,15 @@ pub(super) fn replay_intact(root: &Path, logs: &[ExpectedLog<'_>]) -> io::Result
 /// Collects the losses that `find` returns for each drive. A damaged journal affects only the logs of its own drive.
 pub(super) fn on_each_drive(
     members: &Members,
-    mut find: impl FnMut(&Path) -> io::Result<Vec<JournalLoss>>,
+    mut find: impl FnMut(&Drive) -> io::Result<Vec<JournalLoss>>,
 ) -> io::Result<Vec<JournalLoss>> {
     let mut losses = Vec::new();
     for drive in members.working() {
-        for mut loss in find(&drive.path).map_err(|error| drive.explain(error))? {
+        for mut loss in find(drive).map_err(|error| drive.explain(error))? {
             if members.drives.len() > 1 {
                 loss.cause.reason += &format!(" (on {})", drive.path.display());
                 if loss.partitions.is_none() {
-                    loss.partitions = Some(list_logs(&drive.path)?);
+                    loss.partitions = Some(drive.run(list_logs)?);
                 }
             }
             losses.push(loss);
@@ -72,21 +72,27 @@ pub(super) fn on_each_drive(
     Ok(losses)
 }
 
-/// Runs [`replay_intact`] on each drive. Also returns the drives that fail it with a device error, unless that leaves none. Their
+/// Runs `replay`, which calls [`replay_intact`], on each drive. Also returns the drives that fail it with a device error, unless that leaves none. Their
 /// logs may lack records until a later start has replayed the journals.
 pub(super) fn replay_drives(
     members: &Members,
-    logs: &[ExpectedLog<'_>],
+    replay: impl FnOnce(&Path) -> io::Result<Vec<JournalLoss>> + Clone + Send + 'static,
 ) -> io::Result<(Vec<JournalLoss>, Vec<DriveIndex>)> {
     let mut faulty = Vec::new();
-    let losses = on_each_drive(members, |root| match replay_intact(root, logs) {
-        Err(error) if is_device_error(&error) && faulty.len() + 1 < members.working().count() => {
-            tracing::error!(path = %root.display(), %error, "failed to replay the journals of a drive");
-            let mut indexes = DriveIndex::all(members.drives.len());
-            faulty.extend(indexes.find(|index| members.drives[index.get()].path == root));
-            Ok(Vec::new())
+    let losses = on_each_drive(members, |drive| {
+        let replay = replay.clone();
+        // Unlike a drive that hangs, one that returns an error can still give up its copy of the metadata store.
+        match drive.run(move |root| Ok(replay(root)))? {
+            Err(error)
+                if is_device_error(&error) && faulty.len() + 1 < members.working().count() =>
+            {
+                tracing::error!(path = %drive.path.display(), %error, "failed to replay the journals of a drive");
+                let mut indexes = DriveIndex::all(members.drives.len());
+                faulty.extend(indexes.find(|index| members.drives[index.get()].id == drive.id));
+                Ok(Vec::new())
+            }
+            result => result,
         }
-        result => result,
     })?;
     Ok((losses, faulty))
 }

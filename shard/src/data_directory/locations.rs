@@ -65,7 +65,10 @@ pub(crate) fn locate_logs(
     let mut found: BTreeMap<PartitionId, Vec<DriveIndex>> = BTreeMap::new();
     for (index, drive) in DriveIndex::all(drives.len()).zip(drives) {
         if drives.len() > 1 && !drive.is_failed {
-            for id in list_logs(&drive.path).map_err(|error| unreadable(index, error))? {
+            for id in drive
+                .run(list_logs)
+                .map_err(|error| unreadable(index, error))?
+            {
                 found.entry(id).or_default().push(index);
             }
         }
@@ -81,9 +84,9 @@ pub(crate) fn locate_logs(
         };
         let mut ranked = Vec::new();
         for index in candidates {
-            let drive = &drives[index.get()];
-            let fit = fit(&drive.path, id, replica).map_err(|error| unreadable(index, error))?;
-            ranked.push((fit, index));
+            let replica = *replica;
+            let fit = drives[index.get()].run(move |root| fit(root, id, &replica));
+            ranked.push((fit.map_err(|error| unreadable(index, error))?, index));
         }
         ranked.sort();
         // Below feature level 14, the metadata can name the wrong creator for an only replica, so only an exact fit can decide.

@@ -313,11 +313,11 @@ impl Acceptance<'_> {
         let logs = self.select_logs(image, identity.broker)?;
         let mut writes = JournalWrites::new();
         let members = self.members;
-        let journals = journal::on_each_drive(members, |root| {
+        let journals = journal::on_each_drive(members, |drive| {
             if self.is_dry_run {
-                journal::preview(root, &logs, &mut writes)
+                journal::preview(&drive.path, &logs, &mut writes)
             } else {
-                journal::replay_intact(root, &logs)
+                journal::replay_intact(&drive.path, &logs)
             }
         })?;
         let replicas = image.replicas_on(identity.broker);
@@ -455,7 +455,7 @@ impl Acceptance<'_> {
                  with `seed_brokers` to rebuild it from the others"
             )));
         };
-        let known = match &list_names(&store_drive(self.members).join(DEFAULT_DIRECTORY))?[..] {
+        let known = match &list_names(&store_drive(self.members)?.join(DEFAULT_DIRECTORY))?[..] {
             [name] => u128::from_str_radix(name, 16).ok().map(u128::to_be_bytes),
             _ => None,
         };
@@ -482,7 +482,7 @@ impl Acceptance<'_> {
     }
 
     fn recreate_object_store(&mut self, image: &Image, cluster: ClusterId) -> io::Result<()> {
-        let missing = missing_directory(store_drive(self.members), image, cluster);
+        let missing = missing_directory(store_drive(self.members)?, image, cluster);
         let has_default_store = image.brokers().count() == 1 && self.members.drives.len() == 1;
         if let Some(directory) = missing.filter(|_| has_default_store) {
             if !self.is_dry_run {

@@ -7,14 +7,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use corelog_control::{
-    ControlError, METADATA_FILE_NAME, OfflineStore, StoredState, is_store_stale, mark_store_stale,
-    restore_store, store_generation,
+    ControlError, METADATA_FILE_NAME, OfflineStore, StoreCopy, StoredState, is_store_stale,
+    mark_store_stale, store_generation,
 };
 use corelog_engine::disk::CONTROL_NAME;
 use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::DecodeError;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 
+use super::drives::faults::BrokenDrives;
 use super::drives::{Members, is_broken, with_timeout};
 use super::loss::remedy;
 use super::{
@@ -77,49 +78,48 @@ pub(super) enum Selection {
 /// Selects the first of the `members`, which gets an intact copy of the newest generation unless it has one or lacks the space.
 /// A store that `is_given_up` needs no intact copy.
 pub(super) fn select_copy(members: &Members, is_given_up: bool) -> io::Result<Selection> {
-    let roots = Vec::from_iter(members.working().map(|drive| drive.path.as_path()));
-    let has_all_drives = roots.len() == members.drives.len();
+    let drives = Vec::from_iter(members.working());
+    let has_all_drives = drives.len() == members.drives.len();
     let has_all_copies = members
         .drives
         .iter()
         .all(|drive| !drive.is_failed || drive.is_released);
-    let directories = Vec::from_iter(roots.iter().map(|root| root.join(CONTROL_NAME)));
-    let generations = members
-        .working()
-        .zip(&directories)
-        .map(|(drive, directory)| {
-            store_generation(directory).map_err(|error| drive.explain(error))
-        });
-    let generations = generations.collect::<io::Result<Vec<_>>>()?;
-    let is_newest = |index: &usize| generations.iter().max() == Some(&generations[*index]);
-    let mut stale = Vec::new();
-    for directory in &directories {
-        stale.push(is_store_stale(directory)?);
+    let (mut generations, mut stale) = (Vec::new(), Vec::new());
+    for drive in &drives {
+        let generation = drive.run(|root| store_generation(&root.join(CONTROL_NAME)));
+        generations.push(generation.map_err(|error| drive.explain(error))?);
+        stale.push(drive.run(is_stale)?);
     }
+    let is_newest = |index: &usize| generations.iter().max() == Some(&generations[*index]);
     let (mut unreadable, mut broken) = (None, None);
-    for index in (0..roots.len()).filter(|index| has_all_copies && is_newest(index)) {
+    for index in (0..drives.len()).filter(|index| has_all_copies && is_newest(index)) {
         // The errors of redb do not tell a device's fault from other causes.
-        if roots.len() > 1
-            && let Err(error) = with_timeout(roots[index], read_bytes)
+        if drives.len() > 1
+            && let Err(error) = with_timeout(&drives[index].path, read_bytes)
             && is_broken(&error)
         {
             broken = Some(Selection::Broken(index, error));
             continue;
         }
-        match read(roots[index]) {
+        match drives[index].run(read) {
             Ok(StoreFile::Intact(_)) => {}
             Ok(_) => continue,
+            Err(error) if BrokenDrives::of(&error).count() > 0 => return Err(error),
             Err(error) => {
                 unreadable = Some(error);
                 continue;
             }
         }
-        if index > 0
-            && let Err(error) = create_all(&directories[0])
-                .and_then(|()| restore_store(&directories[index], &directories[0]))
-        {
-            tracing::warn!(%error, path = %roots[0].display(), "failed to update a copy of the metadata store");
-            return Ok(Selection::Home(index));
+        if index > 0 {
+            let copy = drives[index].run(|root| StoreCopy::read(&root.join(CONTROL_NAME)))?;
+            let restored = drives[0].run(move |root| {
+                let directory = root.join(CONTROL_NAME);
+                Ok(create_all(&directory).and_then(|()| copy.write(&directory)))
+            })?;
+            if let Err(error) = restored {
+                tracing::warn!(%error, path = %drives[0].path.display(), "failed to update a copy of the metadata store");
+                return Ok(Selection::Home(index));
+            }
         }
         return Ok(Selection::Home(0));
     }
@@ -136,12 +136,12 @@ pub(super) fn select_copy(members: &Members, is_given_up: bool) -> io::Result<Se
     }
     if !is_newest(&0) {
         // An older generation may lack votes, so the store counts as lost.
-        ignore_not_found(discard(roots[0], "has no intact copy"))?;
+        drives[0].run(|root| ignore_not_found(discard(root, "has no intact copy")))?;
     }
     Ok(Selection::Home(0))
 }
 
-fn read_bytes(root: &Path) -> io::Result<u64> {
+pub(super) fn read_bytes(root: &Path) -> io::Result<u64> {
     io::copy(&mut File::open(path(root))?, &mut io::sink())
 }
 

@@ -1,5 +1,6 @@
 //! The location of a cluster's objects, and the default object store in the data directory.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use corelog_engine::ids::ClusterId;
@@ -20,11 +21,13 @@ pub fn prefix(image: &Image, cluster: ClusterId) -> String {
 }
 
 /// The directory of the drive with the objects of a default store, or else of the first drive.
-pub(crate) fn store_drive(members: &Members) -> &Path {
-    members
-        .working()
-        .find(|drive| contains_files(&drive.path.join(DEFAULT_DIRECTORY)))
-        .map_or(members.home(), |drive| drive.path.as_path())
+pub(crate) fn store_drive(members: &Members) -> io::Result<&Path> {
+    for drive in members.working() {
+        if drive.run(|root| Ok(contains_files(&root.join(DEFAULT_DIRECTORY))))? {
+            return Ok(&drive.path);
+        }
+    }
+    Ok(members.home())
 }
 
 /// The directory of the drive that contains the directory `store`.

@@ -23,6 +23,7 @@ use corelog_engine::ids::PartitionId;
 use corelog_runtime::clock::Stopwatch;
 use rustix::fs::{Advice, fadvise};
 
+use super::drives::faults::on_drive;
 use super::{LOST_NAME, create_all, ignore_not_found, list_names, parse_log_name};
 use crate::randomness::random_id;
 
@@ -247,50 +248,62 @@ impl DirectoryMove {
 /// all drives, because an absent one may have the other half.
 pub(super) fn settle(roots: &[&Path], has_all_drives: bool) -> io::Result<()> {
     for source in roots {
-        for name in list_names(&source.join(OUTGOING_NAME))? {
+        for name in on_drive(source, |root| list_names(&root.join(OUTGOING_NAME)))? {
             let Some(id) = parse_log_name(&name) else {
                 continue;
             };
-            // A killed process may have left either rename unsynced.
             for root in roots {
-                let destination = root.join(directory_path(&id));
-                for directory in [parent(&destination), &root.join(OUTGOING_NAME)] {
-                    ignore_not_found(
-                        File::open(directory).and_then(|directory| directory.sync_all()),
-                    )?;
-                }
+                on_drive(root, move |root| sync_renames(root, id))?;
             }
+            let mut has_log = false;
             for target in roots {
-                let (copy, destination) = (
-                    target.join(INCOMING_NAME).join(&name),
-                    target.join(directory_path(&id)),
-                );
-                // A directory that is already there belongs to the log's successor.
-                if copy.try_exists()? && !destination.try_exists()? {
-                    create_all(parent(&destination))?;
-                    rename_durably(&copy, &destination)?;
-                }
+                let name = name.clone();
+                has_log |= on_drive(target, move |root| complete_move(root, &name, id))?;
             }
             // The target was removed. The original may be outdated or incomplete, but also all that is left of the partition.
-            if has_all_drives
-                && !roots
-                    .iter()
-                    .any(|root| root.join(directory_path(&id)).exists())
-            {
-                let kept = source.join(LOST_NAME).join(&name);
-                create_all(parent(&kept))?;
-                rename_durably(&source.join(OUTGOING_NAME).join(&name), &kept)?;
-                tracing::warn!(path = %kept.display(), "keeping the original of a moved log, because no drive has its copy");
+            if has_all_drives && !has_log {
+                on_drive(source, move |root| keep_original(root, &name))?;
             }
         }
     }
     for name in [OUTGOING_NAME, INCOMING_NAME] {
         for root in roots.iter().filter(|_| has_all_drives) {
-            ignore_not_found(
-                fs::remove_dir_all(root.join(name)).and_then(|()| File::open(root)?.sync_all()),
-            )?;
+            on_drive(root, move |root| {
+                ignore_not_found(
+                    fs::remove_dir_all(root.join(name)).and_then(|()| File::open(root)?.sync_all()),
+                )
+            })?;
         }
     }
+    Ok(())
+}
+
+/// A killed process may have left either rename unsynced.
+fn sync_renames(root: &Path, id: PartitionId) -> io::Result<()> {
+    let destination = root.join(directory_path(&id));
+    for directory in [parent(&destination), &root.join(OUTGOING_NAME)] {
+        ignore_not_found(File::open(directory).and_then(|directory| directory.sync_all()))?;
+    }
+    Ok(())
+}
+
+/// Publishes the copy of the committed move `name`, if the drive has it. Returns whether the drive then has the log.
+fn complete_move(root: &Path, name: &str, id: PartitionId) -> io::Result<bool> {
+    let copy = root.join(INCOMING_NAME).join(name);
+    let destination = root.join(directory_path(&id));
+    // A directory that is already there belongs to the log's successor.
+    if copy.try_exists()? && !destination.try_exists()? {
+        create_all(parent(&destination))?;
+        rename_durably(&copy, &destination)?;
+    }
+    destination.try_exists()
+}
+
+fn keep_original(root: &Path, name: &str) -> io::Result<()> {
+    let kept = root.join(LOST_NAME).join(name);
+    create_all(parent(&kept))?;
+    rename_durably(&root.join(OUTGOING_NAME).join(name), &kept)?;
+    tracing::warn!(path = %kept.display(), "keeping the original of a moved log, because no drive has its copy");
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Removes the directories of deleted topics and of replicas that moved to other brokers.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,19 +34,26 @@ type Step = DeletionStep<DeleteRequest>;
 
 /// Moves unassigned logs away and finds the deletions that the previous process did not finish.
 /// `image` must include all changes committed before this start.
-pub(super) fn scan_data_directory(
+pub(super) async fn scan_data_directory(
     options: &SupportOptions,
     image: &Image,
     deleted: &[TopicId],
-) -> DeletionScan {
+) -> io::Result<DeletionScan> {
+    let (broker, known) = (
+        options.start.broker,
+        Arc::new((image.clone(), deleted.to_vec())),
+    );
+    let scans = options.drives.prepare(move |_, root| {
+        let (image, deleted) = &*known;
+        Ok(scan_drive(root, broker, image, deleted))
+    });
     let mut all = DeletionScan::default();
-    for (_, root) in options.drives.working() {
-        all.deleted
-            .extend(scan_drive(&root, options.start.broker, image, deleted).deleted);
+    for scan in scans.await? {
+        all.deleted.extend(scan.deleted);
     }
     all.deleted.sort();
     all.deleted.dedup();
-    all
+    Ok(all)
 }
 
 fn scan_drive(root: &Path, broker: BrokerId, image: &Image, deleted: &[TopicId]) -> DeletionScan {

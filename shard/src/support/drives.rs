@@ -3,6 +3,7 @@
 //! Invariant: once the cores run, no caller waits for a drive that has failed.
 
 mod moves;
+mod start;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +24,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use crate::data_directory::drives::probe;
-use crate::data_directory::locations::locate_logs;
+use crate::data_directory::locations::{LocateError, locate_logs};
 use crate::data_directory::objects::{DEFAULT_DIRECTORY, contains_files};
 use crate::data_directory::{DataDirectory, Drive, Members, move_unassigned_logs};
 use crate::mesh::{CoreSenders, ToCore};
@@ -221,26 +222,35 @@ impl Drives {
     /// A drive that cannot be read fails, unless it is the last.
     pub(super) async fn locate_logs(&self, image: &Image, broker: BrokerId) -> io::Result<()> {
         let mut found = loop {
-            let drives = self.0.members.lock().await.drives.clone();
-            let failure = match locate_logs(&drives, image, broker) {
-                Ok(found) => break found,
-                Err(failure) => failure,
-            };
-            let Some(drive) = failure.faulty.filter(|_| self.working().len() > 1) else {
-                return Err(failure.error);
-            };
-            tracing::error!(error = %failure.error, "failed to find the logs of a drive");
-            self.clone().fail(drive).await;
-        };
-        if !found.outdated.is_empty() {
+            let (drives, snapshot) = (self.0.members.lock().await.drives.clone(), image.clone());
+            let found =
+                match spawn_blocking(move || locate_logs(&drives, &snapshot, broker)).await? {
+                    Ok(found) => found,
+                    Err(LocateError {
+                        error,
+                        faulty: Some(drive),
+                    }) => {
+                        self.fail_at_start(drive, error).await?;
+                        continue;
+                    }
+                    Err(LocateError { error, .. }) => return Err(error),
+                };
+            if found.outdated.is_empty() {
+                break found;
+            }
             tracing::warn!(
                 logs = found.outdated.len(),
                 "removing logs that were replaced while their drive was away"
             );
-            for (drive, root) in self.working() {
-                move_unassigned_logs(&root, |id| found.outdated.contains(&(id, drive)))?;
+            let (outdated, working) = (Arc::new(found.outdated.clone()), self.working().len());
+            let moved = self.prepare(move |drive, root| {
+                move_unassigned_logs(root, |id| outdated.contains(&(id, drive)))
+            });
+            moved.await?;
+            if self.working().len() == working {
+                break found;
             }
-        }
+        };
         found
             .current
             .retain(|id, _| !is_reassigned(image, *id, broker));
@@ -417,7 +427,7 @@ impl Drives {
     }
 
     /// Stores the failure before it is reported, so that a broker with a failed drive can restart.
-    pub(super) async fn fail(self, drive: DriveIndex) {
+    async fn fail(self, drive: DriveIndex) {
         let (id, path) = (self.list()[drive.get()].id, self.path(drive).display());
         tracing::error!(%id, %path, "the drive has failed and is not used until the broker restarts; rebuilding its replicas");
         self.update(drive, |status| status.state = DriveState::Stalled);

@@ -77,9 +77,8 @@ pub(super) async fn discard_stale_replicas(
             .control_faults
             .lost_journals
             .fetch_add(count, Ordering::Relaxed);
-        for (_, root) in options.drives.working() {
-            discard_journals(&root).map_err(storage)?;
-        }
+        let discarded = options.drives.prepare(|_, root| discard_journals(root));
+        discarded.await.map_err(storage)?;
     }
     if !accepted.is_empty() {
         tracing::warn!("starting without the data whose loss was accepted");

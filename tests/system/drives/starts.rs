@@ -1,5 +1,7 @@
 //! Starts with drives that are unreadable, outdated or recovered.
 
+use std::os::unix::fs::OpenOptionsExt;
+
 use corelog_client::api::drives::DriveState;
 use corelog_harness::zones::leader;
 use corelog_wire::ErrorCode;
@@ -137,6 +139,110 @@ fn member_with_a_broken_drive_keeps_its_metadata_until_the_others_have_a_quorum(
         |drive| drive.partitions == [0, 1, 2, 3],
     );
     load.check();
+}
+
+/// A pipe in place of a file. Every access to it hangs.
+struct Hang(PathBuf);
+
+impl Hang {
+    fn new(file: PathBuf) -> Self {
+        let pipe = file.with_extension("pipe");
+        assert!(
+            Command::new("mkfifo")
+                .arg(&pipe)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let _ = fs::hard_link(&file, file.with_extension("intact"));
+        fs::rename(pipe, &file).unwrap();
+        Self(file)
+    }
+
+    /// Waits until the broker reads the file, and puts the original back. That read hangs until the result is dropped.
+    fn catch_reader(self) -> fs::File {
+        let mut options = fs::File::options();
+        options.write(true).custom_flags(libc::O_NONBLOCK);
+        let writer = wait::for_value("the broker reads the file", || options.open(&self.0).ok());
+        fs::remove_file(&self.0).unwrap();
+        let _ = fs::rename(self.0.with_extension("intact"), &self.0);
+        writer
+    }
+}
+
+/// Restarts a member and calls `fault` with its home, once that has passed the checks and a read of its floors hangs.
+/// The result of `fault` is dropped when the broker runs without the drive.
+fn check_fault_after_the_checks<T>(fault: impl FnOnce(&Path, fs::File) -> T) {
+    let (_scratch, home, other) = two_drives();
+    let mut cluster = start_zones(&[&home, &other]);
+    let load = start_load(&cluster);
+    cluster.brokers[0].kill9().unwrap();
+    set_seed(&mut cluster);
+    let floors = Hang::new(home.join("control/log-floors"));
+    cluster.brokers[0].spawn().unwrap();
+    let hung = fault(&home, floors.catch_reader());
+    let broker = &cluster.brokers[0];
+    wait::until("the broker is ready", || broker.is_ready());
+    assert_eq!(describe(broker, &home).state, DriveState::Failed);
+    assert!(other.join("control/metadata.discarded").exists());
+
+    drop(hung);
+    wait::for_state(
+        || describe(broker, &other),
+        |drive| drive.partitions == [0, 1, 2, 3],
+    );
+    cluster.create_topic("later", 1).unwrap();
+    load.check();
+}
+
+#[test]
+fn member_starts_if_its_home_fails_after_the_checks() {
+    check_fault_after_the_checks(|home, _read| break_file(home.join("control/metadata.redb")));
+}
+
+#[test]
+fn member_starts_if_its_home_hangs_after_the_checks() {
+    if !crate::is_long() {
+        return;
+    }
+    check_fault_after_the_checks(|home, read| (Hang::new(home.join("drive-probe")), read));
+}
+
+#[test]
+fn member_starts_if_its_home_hangs_while_the_metadata_store_opens() {
+    if !crate::is_long() {
+        return;
+    }
+    check_fault_after_the_checks(|home, read| {
+        let generation = Hang::new(home.join("control/metadata.generation"));
+        drop(read);
+        let read = generation.catch_reader();
+        (Hang::new(home.join("drive-probe")), read)
+    });
+}
+
+#[test]
+fn drive_that_hangs_while_the_logs_are_located_fails_alone() {
+    if !crate::is_long() {
+        return;
+    }
+    let (_scratch, home, other) = two_drives();
+    let mut cluster = start_standalone(&[&home, &other]);
+    start_load(&cluster).check();
+    let broker = &mut cluster.brokers[0];
+    move_replica(broker, 1, &other);
+    let predecessor = log_directory(broker, &home);
+    broker.kill9().unwrap();
+    fs::create_dir_all(&predecessor).unwrap();
+    let state = Hang::new(predecessor.join("state"));
+    broker.spawn().unwrap();
+    let _read = state.catch_reader();
+    Hang::new(home.join("drive-probe"));
+    wait::for_value("the other drive serves", || {
+        let fetched = broker.kafka().ok()?.fetch(TOPIC, 1, 0).ok()?;
+        (fetched.error_code == ErrorCode::NONE).then_some(())
+    });
+    assert_eq!(describe(broker, &home).state, DriveState::Failed);
 }
 
 #[test]

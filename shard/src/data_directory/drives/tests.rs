@@ -36,11 +36,35 @@ impl Mounts {
         removed: &[String],
         find_cluster: Option<FindCluster<'_>>,
     ) -> io::Result<Members> {
+        self.open_without(
+            &BrokenDrives::default(),
+            broker,
+            names,
+            removed,
+            find_cluster,
+        )
+    }
+
+    fn open_without(
+        &self,
+        broken: &BrokenDrives,
+        broker: u32,
+        names: &str,
+        removed: &[String],
+        find_cluster: Option<FindCluster<'_>>,
+    ) -> io::Result<Members> {
         let paths = Vec::from_iter(names.chars().map(|name| self.0.join(name.to_string())));
         let identify =
             |path: &Path| read_or_create_identity(path, BrokerId(broker), Some(CLUSTER), Wall(1));
-        DriveSet::open(&paths, removed, BrokerId(broker), find_cluster, identify)
-            .map(|set| set.members)
+        DriveSet::open(
+            &paths,
+            removed,
+            broken,
+            BrokerId(broker),
+            find_cluster,
+            identify,
+        )
+        .map(|set| set.members)
     }
 
     /// The drives `a` and `b` of a broker that shares its metadata with others.
@@ -230,6 +254,57 @@ fn broken_drive_fails_once_its_cluster_can_replace_the_metadata() {
 }
 
 #[test]
+fn drive_that_breaks_after_its_checks_is_broken_in_the_next_attempt() {
+    for (faulty, good) in [("a", "b"), ("b", "a")] {
+        let mounts = Mounts::of_member();
+        let file = format!("{faulty}/{LIST_NAME}.aside");
+        let error = mounts.while_broken(&file, || mounts.open_in_cluster("ab").unwrap_err());
+        let broken = BrokenDrives::of(&error);
+        let error = mounts
+            .open_without(&broken, 1, "ab", &[], None)
+            .unwrap_err();
+        assert!(error.to_string().contains("`seed_brokers`"), "{error}");
+        assert!(!mounts.is_stale(good));
+
+        let members = mounts.open_without(&broken, 1, "ab", &[], Some(&|| Ok(CLUSTER)));
+        let members = members.unwrap();
+        assert_eq!(members.home(), mounts.0.join(good));
+        assert!(members.drives[1].is_failed && members.drives[1].is_released);
+        assert!(mounts.is_stale(good) && !mounts.is_stale(faulty));
+    }
+}
+
+#[test]
+fn step_breaks_no_drive_without_a_device_error() {
+    let mounts = Mounts::new();
+    let home = mounts.open("ab").drives.remove(0);
+    let count = |error: io::Error| {
+        let error = home.run(move |_| Err::<(), _>(error)).unwrap_err();
+        BrokenDrives::of(&error).count()
+    };
+    assert_eq!(count(io::Error::from_raw_os_error(libc::EIO)), 1);
+    for code in [libc::ENOENT, libc::ENOSPC, libc::EACCES, libc::EMFILE] {
+        assert_eq!(count(io::Error::from_raw_os_error(code)), 0, "{code}");
+    }
+    assert_eq!(count(io::Error::other("a newer build wrote the store")), 0);
+}
+
+#[test]
+fn directory_is_not_adopted_while_another_has_files() {
+    let mounts = Mounts::new();
+    mounts.open("cd");
+    for name in ["a", "b"] {
+        read_or_create_identity(&mounts.0.join(name), BrokerId(1), None, Wall(1)).unwrap();
+    }
+    for names in ["ab", "ba", "acd", "cda"] {
+        mounts.open_as(1, names, &[]).unwrap_err();
+        for name in ["a", "b"] {
+            assert_eq!(Label::read(&mounts.0.join(name)).unwrap().id(), None);
+        }
+    }
+}
+
+#[test]
 fn missing_mount_is_not_taken_for_a_broken_drive() {
     let mounts = Mounts::of_member();
     mounts.swap("a", "d");
@@ -330,10 +405,10 @@ fn objects_of_a_former_default_store_are_found_on_any_drive() {
     let mounts = Mounts::new();
     let members = mounts.open("ab");
     let [home, other] = ["a", "b"].map(|name| mounts.0.join(name));
-    assert_eq!(objects::store_drive(&members), home);
+    assert_eq!(objects::store_drive(&members).unwrap(), home);
     fs::create_dir_all(other.join("objects/cluster")).unwrap();
     fs::write(other.join("objects/cluster/payload"), "content").unwrap();
-    assert_eq!(objects::store_drive(&members), other);
+    assert_eq!(objects::store_drive(&members).unwrap(), other);
 }
 
 #[test]
@@ -383,7 +458,7 @@ fn configured_mount_points_must_be_mounted() {
 fn returning_drive_that_fails_reads_stays_failed_or_is_named() {
     let mounts = Mounts::new();
     let mut members = mounts.open("ab");
-    let fail = |_: &Path| Err(io::Error::from_raw_os_error(libc::EIO));
+    let fail = |_: &Drive| Err(io::Error::from_raw_os_error(libc::EIO));
     let error = journal::on_each_drive(&members, fail).unwrap_err();
     let remedy = format!("{} to `removed_drives`", members.drives[0].id);
     assert!(error.to_string().contains(&remedy), "{error}");
