@@ -2,7 +2,7 @@
 //! ([`crate::metadata::slots`]).
 //!
 //! The coordinator removes these partitions from the assignment of a classic group's leader, and starts a rebalance when
-//! one of them is released. A consumer group omits them from its target assignment.
+//! one of them is released. A consumer group omits them from its target assignment. Kafka Streams is exempt.
 //!
 //! Invariants:
 //! 1. The decision depends only on the metadata and on the group's positions (`progress`).
@@ -26,8 +26,7 @@ use crate::metadata::{GroupType, Image, Topic};
 /// Deriving the withheld partitions decodes the assignments of all members, which is too costly for every heartbeat.
 const DERIVE_INTERVAL_MS: u64 = 1_000;
 
-/// The assignor of Kafka Streams, which assigns its internal topics right after creating them. Its members fail if a
-/// partition is removed from their assignment.
+/// The assignor of Kafka Streams. Its members fail if a partition is removed from their assignment.
 const STREAMS_PROTOCOL: &str = "stream";
 
 /// The partitions whose release starts a rebalance of a classic group.
@@ -66,7 +65,7 @@ impl Group {
         image: &Image,
         ctx: &mut Context<'_>,
     ) {
-        if !self.has_consumer_protocol() {
+        if !self.has_consumer_protocol() || self.is_streams() {
             return;
         }
         match (action, self.phase) {
@@ -116,6 +115,11 @@ impl Group {
     /// Whether the members' metadata and assignments are in Kafka's consumer protocol. Others are opaque.
     pub(super) fn has_consumer_protocol(&self) -> bool {
         self.protocol_type == GroupType::Consumer.name()
+    }
+
+    /// Whether this is the classic group of a Kafka Streams application.
+    pub(super) fn is_streams(&self) -> bool {
+        self.incremental.is_none() && self.protocol == STREAMS_PROTOCOL
     }
 
     /// The members of a classic group, if they are consumers.
@@ -182,7 +186,7 @@ impl Group {
                 let Some(topic) = self.topic(name, image) else {
                     // The topic may be new to this core, and a cutover may have added any partition but the first.
                     let may_be_added = |index: &u32| (1..TOPIC_PARTITIONS_MAX).contains(index);
-                    if self.protocol != STREAMS_PROTOCOL && indexes.iter().any(may_be_added) {
+                    if indexes.iter().any(may_be_added) {
                         indexes.retain(|index| !may_be_added(index));
                         removed.unknown_topics.insert(name.clone());
                         has_changed = true;

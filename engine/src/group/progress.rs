@@ -716,7 +716,8 @@ impl Group {
 
     pub(super) fn describe_progress(&self, image: &Image) -> GroupProgress {
         let mut withheld = Vec::new();
-        for topic in self.grown_topics(image) {
+        let topics = self.grown_topics(image).into_iter();
+        for topic in topics.filter(|_| !self.is_streams()) {
             let waits = self.positions().waits(topic);
             for waits in waits.chunk_by(|a, b| a.withheld.partition == b.withheld.partition) {
                 let open = waits.iter().find(|wait| !wait.is_over());

@@ -247,6 +247,18 @@ fn kafka_streams_keeps_a_topic_that_the_coordinator_does_not_know() {
 }
 
 #[test]
+fn kafka_streams_keeps_added_partitions() {
+    let mut harness = Harness::new();
+    harness.image = image_with_broker(1);
+    create(&mut harness.image, &request("t", 1), &mut || [1; 16]);
+    let streams = with_protocols(join("a"), &["stream"]);
+    let (leader, received) = assign_to_self(&mut harness, streams, vec![0, 1]);
+    assert_eq!(received, [0, 1]);
+    harness.restart();
+    assert_eq!(harness.heartbeat("g", &leader), Ok(()));
+}
+
+#[test]
 fn memory_for_trailing_partitions_does_not_depend_on_their_number() {
     let [narrow, wide] = [3, 100].map(|count| {
         let mut harness = Harness::new();
