@@ -19,6 +19,7 @@ use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use corelog_control::store_generation;
@@ -799,13 +800,19 @@ pub(super) fn with_timeout<T: Send + 'static>(
     path: &Path,
     operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let (owned, stopwatch) = (path.to_owned(), Stopwatch::start());
+    let owned = path.to_owned();
     let thread = std::thread::Builder::new().spawn(move || operation(&owned))?;
-    while !thread.is_finished() && stopwatch.elapsed() < START_TIMEOUT {
+    let result = finishes_within(&thread, START_TIMEOUT).then(|| thread.join().ok());
+    let result = result.flatten();
+    result.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
+}
+
+fn finishes_within<T>(thread: &JoinHandle<T>, timeout: Duration) -> bool {
+    let stopwatch = Stopwatch::start();
+    while !thread.is_finished() && stopwatch.elapsed() < timeout {
         std::thread::sleep(Duration::from_millis(1));
     }
-    let result = thread.is_finished().then(|| thread.join().ok()).flatten();
-    result.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
+    thread.is_finished()
 }
 
 fn invalid(message: String) -> io::Error {

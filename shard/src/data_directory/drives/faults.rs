@@ -7,11 +7,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 use std::{fmt, io, thread};
 
-use super::{is_broken, metadata_store, read_probe, with_timeout, write_probe};
+use super::{finishes_within, is_broken, metadata_store, read_probe, with_timeout, write_probe};
 use crate::data_directory::ignore_not_found;
 
 /// The time between two probes of a drive while a step runs on it. The step itself may take any time.
@@ -68,17 +67,17 @@ pub(crate) fn on_drive<T: Send + 'static>(
     path: &Path,
     step: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let (owned, (sender, result)) = (path.to_owned(), sync_channel(1));
-    thread::Builder::new().spawn(move || drop(sender.send(step(&owned))))?;
-    loop {
-        match result.recv_timeout(PROBE_INTERVAL) {
-            Ok(result) => return result.map_err(|error| diagnose(path, error)),
-            Err(RecvTimeoutError::Timeout) => check_responds(path)?,
-            Err(RecvTimeoutError::Disconnected) => {
-                let message = format!("a thread panicked while it used {}", path.display());
-                return Err(io::Error::other(message));
-            }
-        }
+    let owned = path.to_owned();
+    let thread = thread::Builder::new().spawn(move || step(&owned))?;
+    while !finishes_within(&thread, PROBE_INTERVAL) {
+        check_responds(path)?;
+    }
+    match thread.join() {
+        Ok(result) => result.map_err(|error| diagnose(path, error)),
+        Err(_) => Err(io::Error::other(format!(
+            "a thread panicked while it used {}",
+            path.display()
+        ))),
     }
 }
 
