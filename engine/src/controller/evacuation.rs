@@ -113,8 +113,9 @@ impl Origin {
 #[derive(Debug, Default)]
 pub(super) struct Evacuation {
     origins: BTreeMap<PartitionId, Origin>,
-    /// Whether the next search looks for brokers whose partitions are missing from `origins`.
-    may_lack_origins: bool,
+    /// The brokers that may have been evacuated before this controller started, until it has chosen their origins.
+    missed: Vec<BrokerId>,
+    started_at: Monotonic,
     /// The partitions for the next waves.
     pending: VecDeque<PartitionId>,
     /// The unfinished transfers of the current wave, with their targets.
@@ -128,6 +129,24 @@ pub(super) struct Evacuation {
 }
 
 impl Evacuation {
+    /// A broker with less than half the average number of leaders counts as evacuated, unless it has crashed.
+    pub(super) fn new(image: &Image, now: Monotonic) -> Self {
+        let holders = || image.brokers().filter(|(_, info)| info.replica_count() > 0);
+        let sum: u64 = holders()
+            .map(|(_, info)| u64::from(info.leader_count()))
+            .sum();
+        let count = holders().count() as u64;
+        let missed = holders().filter(|(_, info)| {
+            let has_crashed = info.fenced && info.leader_exclusion().is_none();
+            !has_crashed && 2 * u64::from(info.leader_count()) * count < sum
+        });
+        Self {
+            missed: missed.map(|(id, _)| id).collect(),
+            started_at: now,
+            ..Self::default()
+        }
+    }
+
     /// Handles a change of a broker's registration, also on standby.
     pub(super) fn on_broker_changed(&mut self, id: BrokerId, image: &Image, now: Monotonic) {
         let broker = image.broker(id);
@@ -185,7 +204,6 @@ impl Evacuation {
     /// Searches for leaders to move in the next step.
     pub(super) fn restart(&mut self, now: Monotonic) {
         self.pending.clear();
-        self.may_lack_origins = true;
         (self.next_search, self.wake) = (now, Some(now));
     }
 
@@ -242,9 +260,7 @@ impl Evacuation {
                 LeaderFit::of(image, *id, *origin) <= LeaderFit::of(image, *id, partition.leader);
             is_away && !is_cordoned && is_fit && partition.replica_on(*origin).is_some()
         });
-        if core::mem::take(&mut self.may_lack_origins) {
-            self.fill_missing_origins(view);
-        }
+        self.fill_missing_origins(view);
         let origins = self.origins.iter();
         let returning = origins
             .filter(|(_, origin)| origin.retry_at <= view.now && is_back(origin.broker, view));
@@ -267,28 +283,28 @@ impl Evacuation {
         (self.searched_at, self.wave_size) = (view.now, 0);
     }
 
-    /// Chooses partitions to return to each broker that would otherwise end with less than half the average number of leaders.
+    /// Chooses partitions to return to the `missed` brokers, so that they end with as many leaders as the others.
     ///
-    /// This happens only during an evacuation or a return. At other times such a broker may have crashed, and `balance` waits
-    /// until it is stable.
+    /// This happens once, during the first evacuation or return that this controller performs. A broker that has been running for
+    /// a while is left to `balance`, which also considers its load.
     fn fill_missing_origins(&mut self, view: &View<'_>) {
         let image = view.image;
         let has_excluded = image.brokers().any(|(id, _)| view.exclusion(id).is_some());
         if !has_excluded && self.origins.is_empty() {
             return;
         }
+        let is_recent = view.now.ms_since(self.started_at) < view.settings.balance_after_ms;
+        let mut missed = core::mem::take(&mut self.missed);
+        missed.retain(|id| {
+            let may_return = (is_recent && view.is_live(*id)) || view.exclusion(*id).is_some();
+            may_return && image.broker(*id).is_some_and(|broker| !broker.cordoned)
+        });
+        if missed.is_empty() {
+            return;
+        }
         // Retry logs follow their sources.
         let topics = || image.topics().filter(|topic| !topic.is_retry_topic());
         let mut totals = self.count_final_leaders(topics().flat_map(|topic| topic.iter()));
-        let sum: usize = totals.values().sum();
-        let underused = Vec::from_iter(totals.iter().filter_map(|(id, count)| {
-            let may_return = view.is_live(*id) || view.exclusion(*id).is_some();
-            let is_cordoned = image.broker(*id).is_none_or(|broker| broker.cordoned);
-            (may_return && !is_cordoned && 2 * count * totals.len() < sum).then_some(*id)
-        }));
-        if underused.is_empty() {
-            return;
-        }
         // Moves that even out their topic come first, so that the last topics get their share.
         let passes = [1, 0].map(|margin| topics().map(move |topic| (topic, margin)));
         for (topic, margin) in passes.into_iter().flatten() {
@@ -296,7 +312,7 @@ impl Evacuation {
             for (id, partition) in topic.iter() {
                 let from = self.final_leader(id, partition);
                 let is_improvement = |to: &BrokerId| {
-                    underused.contains(to)
+                    missed.contains(to)
                         && totals[&from] > totals[to] + 1
                         && of_topic[&from] > of_topic[to] + margin
                         && LeaderFit::of(image, id, *to) <= LeaderFit::of(image, id, from)

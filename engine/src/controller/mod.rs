@@ -374,11 +374,11 @@ impl Controller {
             settings: settings.with_config(image.config()),
             startup_settings: settings,
             fenced_since: fenced.map(|(id, _)| (id, now.monotonic)).collect(),
+            evacuation: Evacuation::new(&image, now.monotonic),
             image,
             last_heartbeats: BTreeMap::new(),
             exited: BTreeMap::new(),
             demotions: Demotions::default(),
-            evacuation: Evacuation::default(),
             term: None,
             checks: CheckSchedule::default(),
         }

@@ -105,6 +105,31 @@ fn restarted_broker_gets_leaders_from_a_controller_that_missed_its_evacuation() 
 }
 
 #[test]
+fn restarted_controller_does_not_return_leaders_to_the_broker_that_only_held_them() {
+    let mut world = cluster(8);
+    world.append(stopping(&world, 1));
+    world.run_until(1_000, |world| counts(world) == [0, 12, 12]);
+    world.kill(1, true);
+    world.start(1);
+    // This controller sees broker 2 stop with four partitions of broker 1.
+    world.add_controller(ControllerSettings::default());
+    for broker in [2, 3] {
+        world.append(stopping(&world, broker));
+        world.run_until(3_000, |world| counts(world)[broker as usize - 1] == 0);
+        world.kill(broker, true);
+        world.start(broker);
+        world.run(if broker == 2 { 4_000 } else { 0 });
+    }
+    world.set_active(0, false);
+    world.set_active(1, true);
+    world.run(5_000);
+    // The partitions come from both of the others, so those can end one off.
+    let [first, second, third] = counts(&world);
+    assert_eq!(first, 8);
+    assert!(second.abs_diff(third) <= 2, "{second} and {third}");
+}
+
+#[test]
 fn drained_broker_gets_leaders_of_each_topic_from_a_restarted_controller() {
     let mut world = cluster(2);
     let placements = [&[1, 2, 3][..], &[2, 3, 1], &[3, 1, 2]].repeat(2);
@@ -134,6 +159,18 @@ fn crashed_broker_gets_no_leaders_early_from_a_restarted_controller() {
     restart_controller(&mut world);
     world.run(5_000);
     assert_eq!(counts(&world)[0], 0);
+}
+
+#[test]
+fn crashed_broker_gets_no_leaders_early_while_another_is_drained() {
+    let mut world = cluster(2);
+    drain(&mut world, 3, true);
+    world.run_until(1_000, |world| counts(world)[2] == 0);
+    world.kill(2, true);
+    world.run_until(1_000, |world| counts(world)[1] == 0);
+    world.start(2);
+    world.run(15_000);
+    assert_eq!(counts(&world), [6, 0, 0]);
 }
 
 #[test]
