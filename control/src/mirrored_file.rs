@@ -460,6 +460,12 @@ impl StoreMirrors {
         Ok(store)
     }
 
+    /// Whether the store is open with its copies, so that it can continue without any one of them.
+    pub fn is_open(&self) -> bool {
+        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        open.strong_count() > 0
+    }
+
     /// Makes all later operations on the copies fail, even if the store is still being opened. Returns the directories in which
     /// an operation is still running.
     pub fn abandon(&self) -> Vec<PathBuf> {

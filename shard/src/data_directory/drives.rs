@@ -497,15 +497,17 @@ impl DriveSet {
                 Some(label) => {
                     drive.path.clone_from(&label.path);
                     let is_returning = drive.is_failed;
-                    let checked = with_timeout(&drive.path, move |path| {
-                        let lock = lock_unchecked(path)?;
+                    let check = move |path: &Path| {
                         store_generation(&path.join(CONTROL_NAME))?;
                         list_names(&path.join(transfer::OUTGOING_NAME))?;
                         if is_returning {
                             read_probe(path)?;
                         }
-                        write_probe(path).map(|()| lock)
-                    });
+                        write_probe(path)
+                    };
+                    // A check that hangs must not keep the lock, which a repeated start needs.
+                    let checked = with_timeout(&drive.path, lock_unchecked)
+                        .and_then(|lock| with_timeout(&drive.path, check).map(|()| lock));
                     match checked {
                         Ok(lock) => Ok(lock),
                         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
@@ -708,7 +710,7 @@ pub fn probe(path: &Path) -> io::Result<()> {
     }
 }
 
-fn is_process_limit(error: &io::Error) -> bool {
+pub(super) fn is_process_limit(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
         Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM)
@@ -810,7 +812,8 @@ pub(super) fn with_timeout<T: Send + 'static>(
 fn finishes_within<T>(thread: &JoinHandle<T>, timeout: Duration) -> bool {
     let stopwatch = Stopwatch::start();
     while !thread.is_finished() && stopwatch.elapsed() < timeout {
-        std::thread::sleep(Duration::from_millis(1));
+        // A start may run a short operation for each of its logs.
+        std::thread::sleep((stopwatch.elapsed() / 4).min(Duration::from_millis(1)));
     }
     thread.is_finished()
 }

@@ -187,6 +187,10 @@ fn cores(root: &Path) -> io::Result<BTreeSet<CoreIndex>> {
 }
 
 fn failed(operation: &str, file: FileId, error: io::Error) -> io::Error {
+    // Without its code, the error would count as a fault of the drive.
+    if super::drives::is_process_limit(&error) {
+        return error;
+    }
     let message = format!(
         "failed to {operation} {file} to replay the journal: {error}. Free disk space, or copy the data directory to a healthy disk"
     );

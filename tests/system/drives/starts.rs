@@ -222,6 +222,54 @@ fn member_starts_if_its_home_hangs_while_the_metadata_store_opens() {
 }
 
 #[test]
+fn start_is_repeated_although_the_check_of_another_drive_still_hangs() {
+    if !crate::is_long() {
+        return;
+    }
+    let (scratch, home, other) = two_drives();
+    let third = scratch.path().join("third");
+    let mut cluster = start_zones(&[&home, &other, &third]);
+    let load = start_load(&cluster);
+    cluster.brokers[0].kill9().unwrap();
+    set_seed(&mut cluster);
+    Hang::new(third.join("drive-probe"));
+    fs::create_dir(home.join("corelog.drives.aside")).unwrap();
+    cluster.brokers[0].spawn().unwrap();
+    let broker = &cluster.brokers[0];
+    wait::until("the broker is ready", || broker.is_ready());
+    for drive in [&home, &third] {
+        assert_eq!(describe(broker, drive).state, DriveState::Failed);
+    }
+    load.check();
+}
+
+#[test]
+fn member_that_waits_for_a_quorum_keeps_its_store_if_a_probe_fails() {
+    let (_scratch, home, other) = two_drives();
+    let mut cluster = start_zones(&[&home, &other]);
+    for broker in &mut cluster.brokers {
+        broker.kill9().unwrap();
+    }
+    set_seed(&mut cluster);
+    fs::remove_file(cluster.brokers[0].log_path()).unwrap();
+    cluster.brokers[0].spawn().unwrap();
+    let log_path = cluster.brokers[0].log_path();
+    let count_waits = || {
+        let log = fs::read_to_string(&log_path).unwrap_or_default();
+        log.matches("waiting for the control plane").count()
+    };
+    wait::until("the broker waits for a quorum", || count_waits() > 0);
+    let (probe, waits) = (home.join("drive-probe"), count_waits());
+    fs::remove_file(&probe).unwrap();
+    fs::create_dir(&probe).unwrap();
+    wait::until("the broker continues to wait", || count_waits() > waits);
+    fs::remove_dir(&probe).unwrap();
+    cluster.brokers[1].spawn().unwrap();
+    wait::until("the broker is ready", || cluster.brokers[0].is_ready());
+    assert!(!other.join("control/metadata.discarded").exists());
+}
+
+#[test]
 fn drive_that_hangs_while_the_logs_are_located_fails_alone() {
     if !crate::is_long() {
         return;

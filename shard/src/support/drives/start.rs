@@ -33,8 +33,12 @@ impl Drives {
         let watch = async {
             loop {
                 tokio::time::sleep(PROBE_INTERVAL).await;
-                let home = home.clone();
-                if let Ok(Err(error)) = spawn_blocking(move || check_responds(&home)).await {
+                // `open` also waits for a quorum, which may need this broker. An open store can do without the home.
+                let (home, mirrors) = (home.clone(), &self.0.mirrors);
+                if !mirrors.is_open()
+                    && let Ok(Err(error)) = spawn_blocking(move || check_responds(&home)).await
+                    && !mirrors.is_open()
+                {
                     return error;
                 }
             }
