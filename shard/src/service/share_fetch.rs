@@ -570,7 +570,8 @@ impl ShareFetcher<'_> {
         timeout(grace, poll_fn(|context| poll_all(&mut fetches, context))).await;
         let watches_idle = uses_watches && fetches.iter().any(|fetch| fetch.result.has_messages());
         for fetch in &fetches {
-            let is_late = fetch.response.is_some() && !is_interrupted;
+            // A core that is late only with its leases may be unable to commit, and would stall the fetches that wait for it.
+            let is_late = fetch.is_probe() && fetch.response.is_some() && !is_interrupted;
             // Renewing a watch without a probe would let a backlog on another core starve its logs.
             let is_idle = !fetch.is_skipped && fetch.result.logs.is_empty();
             if is_late || (watches_idle && is_idle) {
