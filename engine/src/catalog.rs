@@ -257,6 +257,16 @@ impl<'a> Placement<'a> {
         self.0.offsets_topic().map(Topic::partition_count)
     }
 
+    /// Whether the view shows that the leader in the image is outdated, as it can be while there is no controller.
+    pub fn has_outdated_leader(
+        self,
+        view: &ClusterView,
+        id: PartitionId,
+        partition: &Partition,
+    ) -> bool {
+        view.controller.is_none() && view.active_leader(self.0, id, partition).is_none()
+    }
+
     /// See [`ClusterView::is_in_sync`].
     pub fn is_in_sync(
         self,

@@ -326,12 +326,17 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
         let stable = stable
             .zip(kafka_offsets)
             .map(|(stable, offsets)| stable.latest.min(offsets.latest));
+        // Without a controller, Metadata still names a leader that is down or has lost its quorum.
+        let has_lost_quorum = 2 * metadata.in_sync_replicas.len() <= metadata.replicas.len()
+            && state.is_some_and(|state| {
+                let mut replicas = state.replicas.iter();
+                replicas.all(|replica| replica.role != ReplicaRole::Leader)
+            });
         PartitionDescription {
             partition: *partition,
-            // Without a controller, Metadata still names a leader that is down.
             leader: metadata
                 .leader
-                .filter(|leader| metadata.in_sync_replicas.contains(leader)),
+                .filter(|leader| metadata.in_sync_replicas.contains(leader) && !has_lost_quorum),
             leader_epoch: metadata.leader_epoch,
             replicas: metadata.replicas.clone(),
             in_sync_replicas: metadata.in_sync_replicas.clone(),

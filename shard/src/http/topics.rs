@@ -232,6 +232,7 @@ fn replica_states(
     };
     let leader = placement
         .active_leader(partition)
+        .filter(|_| !placement.has_outdated_leader(view, id, partition))
         .map(|replica| replica.log_id);
     let state = |replica: &Replica| {
         let match_offset = match_offsets

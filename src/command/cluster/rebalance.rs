@@ -48,8 +48,13 @@ pub struct RebalanceArguments {
 
 pub(super) fn run(arguments: &RebalanceArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.connection.discover()?;
-    // The requests below wait for an election.
     if status(&brokers).is_ok_and(|status| status.controller_id.is_none()) {
+        if arguments.status {
+            return Err(Failure::new(format!(
+                "the progress is unknown: {NO_CONTROLLER}; see `corelog cluster health`"
+            )));
+        }
+        // The requests below wait for an election.
         output.note(&format!("waiting: {NO_CONTROLLER}"));
     }
     if arguments.dry_run {

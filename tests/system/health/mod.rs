@@ -179,6 +179,16 @@ fn usage_is_unknown_without_a_quorum() {
         || cli(&[&zones.brokers[0]], "cluster status").1,
         |status| status["brokers"][1].get("leader_count") == Some(&Value::Null),
     );
+    let survivor = [&zones.brokers[0]];
+    wait::for_state(
+        || cli(&survivor, &format!("topic describe {TOPIC}")).1,
+        |topic| {
+            let has_no_leader = |partition: &Value| partition["leader"].is_null();
+            let partitions = topic["partitions"].as_array();
+            partitions.is_some_and(|partitions| partitions.iter().all(has_no_leader))
+        },
+    );
+    assert_eq!(cli(&survivor, "cluster rebalance --status").0, 1);
     zones.start_stopped().unwrap();
     wait::for_state(
         || usage(&zones.brokers[0]),
