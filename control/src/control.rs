@@ -27,6 +27,7 @@ use crate::members::Members;
 use crate::network::Network;
 use crate::options::ControlOptions;
 use crate::proposer::{Change, PendingProposal, Proposer};
+use crate::quorum::QuorumReader;
 use crate::rpc::{QuorumDescription, Request, Response};
 use crate::rpc_client::Identity;
 use crate::server::Server;
@@ -35,7 +36,7 @@ use crate::store::Store;
 use crate::transfer::LeadershipTransfer;
 use crate::types::TypeConfig;
 use crate::validation::Receiver;
-use crate::{discovery, log_size, quorum, transfer};
+use crate::{discovery, log_size, transfer};
 
 /// A standalone broker elects itself immediately, so reaching this timeout indicates a failure.
 const STANDALONE_ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,6 +59,7 @@ pub struct Control {
     members: Members,
     network: Network,
     transfer: LeadershipTransfer,
+    quorum: QuorumReader,
     peers: Option<(Caller, mpsc::Sender<Inbound>)>,
     leader: watch::Receiver<Option<BrokerId>>,
     /// Owned by the tasks, so that a remaining handle does not keep the store open after a shutdown.
@@ -115,6 +117,7 @@ impl Control {
             .map_err(stopped)?;
         let members = Members::new(raft.clone(), shared.clone(), network.clone());
         let transfer = LeadershipTransfer::new(options.timeouts());
+        let quorum = QuorumReader::new(raft.clone(), network.clone());
         let mut tasks = Vec::new();
         let (peers, admission) = match (&options.peers, identity) {
             (Some(peers), Some(identity)) => {
@@ -130,6 +133,7 @@ impl Control {
                 ));
                 let server = Server {
                     transfer: transfer.clone(),
+                    quorum: quorum.clone(),
                     timeouts: options.timeouts(),
                     shared: shared.clone(),
                     raft: raft.clone(),
@@ -219,6 +223,7 @@ impl Control {
             members,
             network,
             transfer,
+            quorum,
             peers,
             leader,
             admission: admission.as_ref().map(Arc::downgrade).unwrap_or_default(),
@@ -395,7 +400,7 @@ impl Control {
     /// # Errors
     /// [`ControlError::Unreachable`] if no leader has a quorum.
     pub fn describe_quorum(&self) -> BoxFuture<'_, Result<QuorumDescription, ControlError>> {
-        Box::pin(quorum::describe(&self.raft, &self.network))
+        Box::pin(self.quorum.describe())
     }
 
     /// Waits until the local image includes every entry that was committed before the call.

@@ -25,6 +25,7 @@ use crate::incarnations::Incarnations;
 use crate::members::Members;
 use crate::pending::PendingSockets;
 use crate::proposer::{LEADER_TIMEOUT, NO_QUORUM};
+use crate::quorum::QuorumReader;
 use crate::rpc::{Request, Response, decode, encode, read_frame, write_frame};
 use crate::rpc_client::Identity;
 use crate::sockets;
@@ -62,6 +63,7 @@ pub(crate) struct Server {
     pub(crate) raft: Raft<TypeConfig>,
     pub(crate) members: Members,
     pub(crate) transfer: LeadershipTransfer,
+    pub(crate) quorum: QuorumReader,
     pub(crate) shared: Shared,
     pub(crate) identity: Arc<Identity>,
     pub(crate) inbound: mpsc::Sender<Inbound>,
@@ -283,9 +285,7 @@ impl Server {
                 level if level > feature_level_max => Response::FeatureLevelRequired(level),
                 _ => self.members.join(sender, address).await,
             }),
-            Request::DescribeQuorum => Ok(Response::Quorum(
-                crate::quorum::describe_as_leader(&self.raft).await,
-            )),
+            Request::DescribeQuorum => Ok(Response::Quorum(self.quorum.describe_as_leader().await)),
             Request::Message(payload) => {
                 self.incarnations
                     .record_activity(from.broker, from.incarnation, Instant::now());
