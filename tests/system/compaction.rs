@@ -131,7 +131,7 @@ fn returning_replica_does_not_restore_a_deleted_key() {
     create_topic(&fixture);
     publish(&fixture, &["a=1", "b=1"]);
     fixture.cluster.wait_converged(TOPIC).unwrap();
-    let leader = leader(&fixture.cluster.addresses(), TOPIC, 0).unwrap();
+    let leader = crate::wait_for_leader(&fixture.cluster.addresses(), TOPIC, 0);
     let controller = fixture.cluster.controller_index().unwrap();
     let is_follower = |index: &usize| {
         *index != controller && fixture.cluster.brokers[*index].kafka_address() != leader

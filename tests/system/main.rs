@@ -57,3 +57,10 @@ mod zones;
 fn is_long() -> bool {
     std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
 }
+
+/// The address of a partition's leader. Even without an injected fault it can briefly have none, as during a transfer.
+fn wait_for_leader(addresses: &[String], topic: &str, partition: i32) -> String {
+    corelog_harness::wait::for_value("the partition has a leader", || {
+        corelog_harness::zones::leader(addresses, topic, partition)
+    })
+}

@@ -12,7 +12,7 @@ use corelog_harness::kafka::Connection;
 use corelog_harness::object_store::{Fault, S3Server, directory_arguments, files};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
-use corelog_harness::zones::{BrokerSpec, TestCluster, leader};
+use corelog_harness::zones::{BrokerSpec, TestCluster};
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::transactions::transact;
 use corelog_steps::payloads::{
@@ -134,7 +134,7 @@ fn read(fixture: &Fixture, offsets: std::ops::Range<u64>) -> Vec<Value> {
 /// Checks that the first fetch from a partition succeeds, and its log start offset.
 #[track_caller]
 fn assert_ready(fixture: &Fixture, index: i32, start: i64) {
-    let address = leader(&fixture.cluster.addresses(), "events", index).unwrap();
+    let address = crate::wait_for_leader(&fixture.cluster.addresses(), "events", index);
     let mut connection = Connection::open(&address).unwrap();
     let fetched = connection.fetch("events", index, start).unwrap();
     assert_eq!(

@@ -129,7 +129,7 @@ fn pass_through_all_paths(memory: &str, published: &[Bytes]) {
     source.cluster.wait_converged(&topic).unwrap();
 
     let addresses = source.cluster.addresses();
-    let first_leader = leader(&addresses, &topic, 0).unwrap();
+    let first_leader = crate::wait_for_leader(&addresses, &topic, 0);
     let follower = addresses
         .iter()
         .rposition(|address| *address != first_leader)

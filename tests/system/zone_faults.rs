@@ -643,7 +643,7 @@ fn publish_retried_after_failover_is_stored_once() {
     zones.create_topic(TOPIC, 1).unwrap();
     let mut expected = Vec::new();
     for round in 0..rounds().max(4) {
-        let address = leader(&zones.addresses(), TOPIC, 0).unwrap();
+        let address = crate::wait_for_leader(&zones.addresses(), TOPIC, 0);
         let mut connection = Connection::open(&address).unwrap();
         let producer = connection.init_producer().unwrap();
         let [first, second] = [0, 1].map(|number| batch(producer, number));

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use corelog_client::core::{Message, Nack, ShareCounts};
 use corelog_client::tokio::Tokio;
 use corelog_client::transport::Worker;
-use corelog_harness::zones;
 use corelog_steps::delivery::LONG_LEASE_MS;
 use corelog_steps::delivery::native_client::{consumer, fill, until};
 
@@ -26,7 +25,7 @@ fn leases_and_key_order_survive_a_leader_failure() {
     let fixture = Fixture::zones();
     for (topic, signal) in [("frozen", libc::SIGSTOP), ("killed", libc::SIGKILL)] {
         fill(&fixture, topic, 3, 16, 160);
-        let leader = zones::leader(&fixture.cluster.addresses(), topic, 0).unwrap();
+        let leader = crate::wait_for_leader(&fixture.cluster.addresses(), topic, 0);
         let leader = fixture
             .cluster
             .brokers

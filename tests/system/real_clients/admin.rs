@@ -8,7 +8,6 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::clients::{Client, Load};
 use corelog_harness::kafka;
 use corelog_harness::wait;
-use corelog_harness::zones::leader;
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
@@ -40,7 +39,7 @@ pub fn publish_timestamped_records(cluster: &ClusterFixture) {
         let batch: Bytes = builder.build().unwrap().freeze();
         let deadline = Instant::now() + wait::TIMEOUT;
         loop {
-            let address = leader(&addresses, TIMESTAMP_TOPIC, 0).unwrap();
+            let address = crate::wait_for_leader(&addresses, TIMESTAMP_TOPIC, 0);
             let mut connection = kafka::Connection::open(&address).unwrap();
             let response = connection
                 .produce(TIMESTAMP_TOPIC, 0, batch.clone())

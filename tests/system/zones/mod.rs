@@ -320,7 +320,7 @@ fn record_deletion_survives_leader_failover() {
         let topic = format!("deleted-{round}");
         zones.create_topic(&topic, 1).unwrap();
         let addresses = zones.addresses();
-        let old_leader = leader(&addresses, &topic, 0).unwrap();
+        let old_leader = crate::wait_for_leader(&addresses, &topic, 0);
         let leader_index = addresses
             .iter()
             .position(|address| *address == old_leader)
@@ -477,7 +477,7 @@ fn kafka_api_elects_leaders_and_reassigns_replicas() {
 fn every_replica_finds_offsets_by_log_append_time() {
     let zones = start_cluster();
     let connect = || {
-        let leader = leader(&zones.addresses(), TOPIC, 0).unwrap();
+        let leader = crate::wait_for_leader(&zones.addresses(), TOPIC, 0);
         Connection::open(&leader).unwrap()
     };
     let append_time = AlterConfigsRequest {

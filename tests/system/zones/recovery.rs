@@ -287,7 +287,7 @@ fn partitions_without_a_surviving_replica_can_be_restarted_empty() {
         .unwrap();
     publish(&zones, "single", new_producer(&zones.brokers[0]), 0);
     let host = |partition| {
-        let address = leader(&zones.addresses(), "single", partition).unwrap();
+        let address = crate::wait_for_leader(&zones.addresses(), "single", partition);
         1 + zones
             .addresses()
             .iter()
@@ -324,7 +324,7 @@ fn partitions_without_a_surviving_replica_can_be_restarted_empty() {
 fn only_replica_restarts_empty_after_the_loss_of_its_disk() {
     let mut zones = TestCluster::start().unwrap();
     zones.create_topic_with_replicas("single", 1, 1).unwrap();
-    let address = leader(&zones.addresses(), "single", 0).unwrap();
+    let address = crate::wait_for_leader(&zones.addresses(), "single", 0);
     let index = zones
         .addresses()
         .iter()

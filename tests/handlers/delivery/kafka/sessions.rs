@@ -273,7 +273,7 @@ fn former_leader_redirects_fetches_and_accepts_acknowledgments() {
     let [mut member, _] = members(&fixture, "jobs", "pause-partition");
     assert_eq!(member.acquire(1), [(0, 1)]);
     let addresses = fixture.cluster.addresses();
-    let leader = zones::leader(&addresses, "jobs", 0).unwrap();
+    let leader = wait::for_value("a leader", || zones::leader(&addresses, "jobs", 0));
     let next = addresses
         .iter()
         .position(|address| *address != leader)
