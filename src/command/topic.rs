@@ -327,11 +327,10 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             .zip(kafka_offsets)
             .map(|(stable, offsets)| stable.latest.min(offsets.latest));
         // Without a controller, Metadata still names a leader that is down or has lost its quorum.
-        let has_lost_quorum = 2 * metadata.in_sync_replicas.len() <= metadata.replicas.len()
-            && state.is_some_and(|state| {
-                let mut replicas = state.replicas.iter();
-                replicas.all(|replica| replica.role != ReplicaRole::Leader)
-            });
+        let has_lost_quorum = state.is_some_and(|state| {
+            let mut replicas = state.replicas.iter();
+            replicas.all(|replica| replica.role != ReplicaRole::Leader)
+        });
         PartitionDescription {
             partition: *partition,
             leader: metadata
