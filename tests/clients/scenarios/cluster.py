@@ -8,7 +8,7 @@ import pathlib
 import threading
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
 
 import processes
 
@@ -110,6 +110,11 @@ class Cluster:
     def create(self, topic, settings=None):
         self.admin.create_topics([NewTopic(topic, PARTITIONS, config=settings or {})])[topic].result()
         wait_for(f"topic {topic}", lambda: topic in self.topics())
+
+    def grow(self, topic, partitions):
+        self.admin.create_partitions([NewPartitions(topic, partitions)])[topic].result()
+        wait_for(f"{partitions} partitions of {topic}",
+                 lambda: len(self.producer.list_topics(topic, TIMEOUT_S).topics[topic].partitions) == partitions)
 
     def configure(self, topic, settings):
         entries = [ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET) for name, value in settings.items()]

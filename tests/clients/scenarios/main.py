@@ -16,10 +16,10 @@ from debezium import debezium
 from migration import migration
 from processes import progress
 from transform import transform
-from word_count import word_count
+from word_count import word_count, word_count_after_cutover
 
 _, brokers, directory, name, *arguments = sys.argv
-scenarios = {scenario.__name__: scenario for scenario in (debezium, migration, transform, word_count)}
+scenarios = {scenario.__name__: scenario for scenario in (debezium, migration, transform, word_count, word_count_after_cutover)}
 os.chdir(directory)
 try:
     scenarios[name](Cluster(brokers), *arguments)

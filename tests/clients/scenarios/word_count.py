@@ -49,6 +49,25 @@ def word_count(cluster, program):
         process = launch(program, cluster.brokers, state)
         reader.wait_for_more(500, process)
     publish(0)
+    check_counts(cluster, reader, process, expected)
+
+
+def word_count_after_cutover(cluster, program):
+    """The new application has committed nothing, so an ordinary group would not get the added partitions yet."""
+    cluster.create("lines", {"corelog.key_order": "strict", "corelog.partitioner": "client"})
+    cluster.create("counts")
+
+    def publish(partitions):
+        cluster.publish("lines", [(partition, f"key-{partition}", " ".join(WORDS)) for partition in range(partitions)])
+
+    publish(PARTITIONS)
+    cluster.grow("lines", 2 * PARTITIONS)
+    publish(2 * PARTITIONS)
+    process = launch(program, cluster.brokers, os.path.abspath("state"))
+    check_counts(cluster, cluster.reader("counts"), process, collections.Counter(WORDS * 3 * PARTITIONS))
+
+
+def check_counts(cluster, reader, process, expected):
     wait_for("all counts", lambda: reader.poll() >= expected.total(), process)
     cluster.wait_for_transactions("counts", process)
     kill(process)

@@ -228,12 +228,21 @@ impl Client {
     /// # Panics
     /// If the client fails.
     pub fn produce(&self, brokers: &str, load: &Load) {
+        self.produce_during(brokers, load, |_| {});
+    }
+
+    /// Like [`Self::produce`], and calls `action` with the client's process once it has started.
+    ///
+    /// # Panics
+    /// If the client fails.
+    pub fn produce_during(&self, brokers: &str, load: &Load, action: impl FnOnce(&Child)) {
         let codecs = load.codecs.join(",");
         let (count, pause) = (load.count.to_string(), load.pause_ms.to_string());
         let arguments = [load.topic, load.prefix, &codecs, &count, &pause];
         let mut process = Process::start(self, "produce", brokers, &arguments);
         // Keep the pipe open so that the client's writes to stdout succeed.
         let _output = process.take_output();
+        action(&process.child);
         process.wait();
     }
 

@@ -86,6 +86,12 @@ fn kafka_streams_counts_exactly_once_and_restores_its_state() {
 }
 
 #[test]
+#[ignore = "requires the full client matrix, Maven"]
+fn kafka_streams_reads_an_ordered_topic_that_has_grown() {
+    run_in_three_zones(&["word_count_after_cutover", "streams"]);
+}
+
+#[test]
 #[ignore = "requires the full client matrix"]
 fn quix_streams_counts_exactly_once_and_restores_its_state() {
     run_in_three_zones(&["word_count", "quix"]);
