@@ -9,7 +9,6 @@ use std::{fmt, io};
 use corelog_control::handshake::Secret;
 use corelog_engine::controller::{BrokerStart, ControllerSettings, StartupConfig, TopicDefaults};
 use corelog_engine::core_state::CoreSettings;
-use corelog_engine::drive::DriveIndex;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::{Address, ClusterSetting};
 use corelog_engine::partition::compaction::CompactionSettings;
@@ -32,7 +31,7 @@ use crate::connection_limit::Protocol;
 use crate::cpus::Cpus;
 use crate::data_directory::drives::{any_exists, directory_to_adopt, reject_unformatted};
 use crate::data_directory::loss::remedy;
-use crate::data_directory::objects::{drive_containing, missing_directory, store_drive};
+use crate::data_directory::objects::{StorePaths, missing_directory};
 use crate::data_directory::{BrokenDrives, DataDirectory, FindCluster};
 use crate::event_loop::{self, CoreAddresses, CoreSetup};
 use crate::http::ConsoleFiles;
@@ -418,21 +417,23 @@ impl Broker {
         let directory =
             directory.map_or_else(|| open_directory(&options, broken, &certificates), Ok)?;
         options.data_dir = directory.path().to_owned();
-        let store_root = store_drive(directory.members()).map_err(|error| {
-            BrokerError::from_io("failed to configure the object store", &error)
-        })?;
+        let store_error =
+            |error| BrokerError::from_io("failed to configure the object store", &error);
+        let store_paths = StorePaths::resolve(directory.members()).map_err(store_error)?;
         let has_default_store = options.cluster.is_none() && directory.members().drives.len() == 1;
-        let store_options = resolve_store(&options, store_root, has_default_store)?;
+        let settings = options.clone();
+        let store_options = store_paths
+            .drive
+            .run(move |root| Ok(resolve_store(&settings, root, has_default_store)))
+            .map_err(store_error)??;
         let (members, settings) = (&directory.members().drives, options.clone());
         let resources = members[0]
             .run(move |_| settings.resolve_resources())
             .map_err(|error| {
                 BrokerError::from_io("failed to read the size of the data volume", &error)
             })?;
-        let working = DriveIndex::all(members.len())
-            .zip(members)
-            .filter(|(_, drive)| !drive.is_failed);
-        cpus.locate_drives(working.map(|(index, drive)| (index, drive.path.as_path())));
+        cpus.locate_drives(members)
+            .map_err(|error| BrokerError::from_io("failed to find the devices", &error))?;
         let mut notices = Vec::new();
         if io_backend != IoBackend::Epoll
             && let Err(shortfall) = check_locked_memory(options.cores, resources.io_memory_bytes)
@@ -500,7 +501,8 @@ impl Broker {
         }
         if has_default_store
             && options.object_store.url.is_empty()
-            && let Some(missing) = missing_directory(store_root, &image, directory.cluster())
+            && let Some(missing) =
+                missing_directory(&store_paths.drive.path, &image, directory.cluster())
         {
             let cause = format!(
                 "{} is missing. {}",
@@ -510,14 +512,15 @@ impl Broker {
             return Err(BrokerError::new("failed to open the object store", cause));
         }
         let prefix = object_store::prefix(&image, directory.cluster());
+        let default_store = store_paths.default_store.as_deref();
         api_settings.store =
-            object_store::open(store_options, prefix, &image, store_root, &mut notices)
+            object_store::open(store_options, prefix, &image, default_store, &mut notices)
                 .map_err(|error| BrokerError::new("failed to open the object store", error))?;
         if let Some(store) = api_settings
             .store
             .as_ref()
             .and_then(|store| store.directory())
-            && let Some(drive) = drive_containing(directory.members(), &store)
+            && let Some(drive) = store_paths.drive_containing(&store)
         {
             drives.set_store_root(drive);
             if members.len() > 1 {

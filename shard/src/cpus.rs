@@ -7,12 +7,15 @@
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use corelog_engine::drive::DriveIndex;
 use corelog_runtime::{CoreOptions, confine_threads, nearest_existing_directory};
 use corelog_tuning::probe::readings::{DEVICE_PATTERNS, TOPOLOGY_PATTERNS, format_cpu_list};
 use corelog_tuning::probe::{DeviceNumber, MachineShare, Placement, Readings, Storage, Topology};
 use corelog_tuning::sysfs;
+
+use crate::data_directory::Drive;
 
 /// Reads the topology. Once a broker runs in this process, only its support CPUs appear as usable.
 pub fn read_topology() -> Topology {
@@ -22,7 +25,12 @@ pub fn read_topology() -> Topology {
 /// The CPUs of a broker with `cores` and the directory `data`, for benchmarks. Empty if there are too few.
 pub fn core_cpus(cores: usize, data: Option<&Path>) -> Vec<usize> {
     let mut cpus = Cpus::automatic(cores, MachineShare::WHOLE);
-    cpus.locate_drives(data.map(|path| (DriveIndex(0), path)));
+    let drive = data.map(|path| Drive {
+        path: path.to_owned(),
+        ..Drive::default()
+    });
+    // Only one of several drives can be found broken.
+    let _ = cpus.locate_drives(drive.as_slice());
     cpus.placement.core_cpus
 }
 
@@ -71,22 +79,29 @@ impl Cpus {
         }
     }
 
-    /// Finds the nodes and interrupts of `drives`. It accesses them, so they must not hang.
-    pub fn locate_drives<'a>(&mut self, drives: impl IntoIterator<Item = (DriveIndex, &'a Path)>) {
+    /// Finds the nodes and interrupts of the working `drives`.
+    ///
+    /// # Errors
+    /// If a drive breaks meanwhile.
+    pub fn locate_drives(&mut self, drives: &[Drive]) -> io::Result<()> {
         if self.placement.core_cpus.is_empty() {
-            return;
+            return Ok(());
         }
-        let readings = sysfs::read(Path::new("/"), DEVICE_PATTERNS);
+        let readings = Arc::new(sysfs::read(Path::new("/"), DEVICE_PATTERNS));
         let mut disk_cpu = None;
-        for (drive, path) in drives {
-            let storage = storage_of(&readings, path).unwrap_or_default();
+        let indexed = DriveIndex::all(drives.len()).zip(drives);
+        for (index, drive) in indexed.filter(|(_, drive)| !drive.is_failed) {
+            let readings = Arc::clone(&readings);
+            let storage =
+                drive.run(move |path| Ok(storage_of(&readings, path).unwrap_or_default()))?;
             self.drive_nodes
-                .extend(storage.numa_node().map(|node| (drive, node)));
+                .extend(storage.numa_node().map(|node| (index, node)));
             disk_cpu = disk_cpu.or(storage.interrupt_cpu());
         }
         if let Some(share) = self.share {
             self.placement = Placement::automatic(&self.topology, self.cores, share, disk_cpu);
         }
+        Ok(())
     }
 
     /// Moves all threads of the process to the support CPUs, which later threads inherit. Call it before the cores

@@ -46,11 +46,12 @@ pub(crate) fn resolve(
 }
 
 /// Opens the store without contacting it, and adds a notice if existing objects are out of reach.
+/// `default_store` is the canonical path of the default store, if it has objects.
 pub(crate) fn open(
     options: Option<StoreOptions>,
     prefix: String,
     image: &Image,
-    data_dir: &Path,
+    default_store: Option<&Path>,
     notices: &mut Vec<String>,
 ) -> Result<Option<Store>, corelog_store::Error> {
     let is_tiered = image
@@ -87,11 +88,10 @@ pub(crate) fn open(
     if let Some(Err(error)) = directory.map(|directory| create_all(&directory.join(prefix))) {
         notices.push(format!("failed to create {}: {error}", store.url()));
     }
-    let default = data_dir.join(DEFAULT_DIRECTORY);
-    let in_use = store
-        .directory()
-        .and_then(|directory| directory.canonicalize().ok());
-    if in_use != default.canonicalize().ok() && contains_files(&default) {
+    let in_use = || store.directory()?.canonicalize().ok();
+    if let Some(default) = default_store
+        && in_use().as_deref() != Some(default)
+    {
         notices.push(format!(
             "{} contains objects that the broker no longer reads; move them to {}",
             default.display(),

@@ -6,7 +6,7 @@
 //! Invariants:
 //! 1. A broker starts without a member only if it has recorded that drive's failure, finds it broken, or an operator has removed it.
 //! 2. An empty directory becomes a member only while no member is absent, because it may be the mount point of that one.
-//! 3. A list names a drive only after that drive has its own list.
+//! 3. A list names a working drive only after that drive has its own list.
 //! 4. An adopted directory has the identity file of a drive, which older builds reject, before a second drive is added.
 //! 5. An empty directory becomes a member only after [`format_drive`], because it may be the mount point of a missing drive.
 //! 6. The metadata store is trusted only if every absent member is released. Any other may have continued the store alone.
@@ -19,7 +19,6 @@ use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use corelog_control::store_generation;
@@ -29,7 +28,7 @@ use corelog_engine::ids::{BrokerId, ClusterId, DriveId};
 use corelog_engine::metadata::identity_file::{DataDirectoryIdentity, DriveList, DriveMember};
 use corelog_runtime::clock::Stopwatch;
 
-use self::faults::{BrokenDrives, on_drive};
+use self::faults::{BrokenDrives, StartWatch};
 use super::metadata_store::Selection;
 use super::mounts::reject_unmounted;
 use super::{
@@ -48,8 +47,8 @@ const FORMATTED_NAME: &str = "corelog.formatted";
 /// The file that [`probe`] writes.
 const PROBE_NAME: &str = "drive-probe";
 
-/// How long a start waits for a drive.
-pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a start waits for a drive while another works.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Blocks until the seed brokers have a quorum, and returns the id of their cluster.
 pub type FindCluster<'a> = &'a dyn Fn() -> io::Result<ClusterId>;
@@ -67,10 +66,12 @@ pub struct Drive {
     pub is_draining: bool,
     /// Whether the metadata store has given up its copy on this drive.
     pub is_released: bool,
+    /// Watches the steps of the start.
+    pub(crate) watch: StartWatch,
 }
 
 impl Drive {
-    /// Runs a step of the start with [`on_drive`], unless the broker has never had another drive.
+    /// Runs a step of the start with [`StartWatch::run`], unless the broker has never had another drive.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         step: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -78,7 +79,7 @@ impl Drive {
         if self.id == DriveId::ZERO {
             return step(&self.path);
         }
-        on_drive(&self.path, step)
+        self.watch.run(&self.path, step)
     }
 
     /// Adds the drive and the way to start without it to an I/O error. Damaged data and a lack of space have other remedies.
@@ -159,16 +160,17 @@ impl Members {
         drive.run(move |_| members.write_to(&target))
     }
 
-    /// Makes the directory a member.
-    fn add(&mut self, path: &Path) -> io::Result<Drive> {
+    /// Makes the directory a member, without changing any drive.
+    fn add(&mut self, path: &Path, watch: &StartWatch) -> Drive {
         let drive = Drive {
             id: DriveId(random_id()),
             path: path.to_owned(),
+            watch: watch.clone(),
             ..Drive::default()
         };
         self.drives.push(drive.clone());
         self.generation += 1;
-        self.write_at_start(&drive).map(|()| drive)
+        drive
     }
 
     fn from_list(list: &DriveList) -> Self {
@@ -178,6 +180,7 @@ impl Members {
             is_failed: member.is_failed,
             is_draining: member.is_draining,
             is_released: member.is_released,
+            watch: StartWatch::default(),
         };
         Self {
             drives: list.members.iter().map(drive).collect(),
@@ -248,6 +251,7 @@ struct Survey {
     empty: Vec<PathBuf>,
     /// The directories that cannot be read.
     unreadable: Vec<(PathBuf, io::Error)>,
+    watch: StartWatch,
 }
 
 impl Survey {
@@ -257,11 +261,12 @@ impl Survey {
             labels: Vec::new(),
             empty: Vec::new(),
             unreadable: Vec::new(),
+            watch: StartWatch::new(paths),
         };
         for path in paths {
             let label = match broken.cause(path) {
                 Some(cause) => Err(io::Error::other(cause)),
-                None => with_timeout(path, Label::read),
+                None => survey.watch.with_timeout(path, Label::read),
             };
             match label {
                 Ok(label) if label.is_empty() => survey.empty.push(label.path),
@@ -404,7 +409,9 @@ impl DriveSet {
             let first = survey.labels.first().map_or(&paths[0], |label| &label.path);
             let _lock = lock(first)?;
             identify(first)?;
-            Members::default().add(first)?;
+            let mut members = Members::default();
+            let drive = members.add(first, &survey.watch);
+            members.write_at_start(&drive)?;
             survey = Survey::new(&paths, broken)?;
         }
         let (members, removed) = survey.members(removed)?;
@@ -431,11 +438,9 @@ impl DriveSet {
         let identity = set.copy_identity(&survey)?;
         if has_all_members {
             for path in &survey.empty {
-                set.locks.push(on_drive(path, lock_unchecked)?);
-                let drive = set.members.add(path)?;
-                write_identity(&drive, identity)?;
-                tracing::info!(id = %drive.id, path = %path.display(), "added a drive");
+                set.add(path, identity, &survey.watch)?;
             }
+            set.members.drives.sort_by_key(|drive| drive.is_failed);
         }
         // A drive that cannot store the list, because it is full, keeps an older one.
         set.members.generation += 1;
@@ -448,6 +453,35 @@ impl DriveSet {
             ignore_full(set.members.write_at_start(drive))?;
         }
         Ok(set)
+    }
+
+    /// Makes an empty directory a member. If its drive breaks meanwhile, it becomes a failed one.
+    fn add(
+        &mut self,
+        path: &Path,
+        identity: DataDirectoryIdentity,
+        watch: &StartWatch,
+    ) -> io::Result<()> {
+        let position = self.members.drives.len();
+        let drive = self.members.add(path, watch);
+        let added = drive.run(lock_unchecked).and_then(|lock| {
+            self.members.write_at_start(&drive)?;
+            write_identity(&drive, identity).map(|()| lock)
+        });
+        match added {
+            Ok(lock) => {
+                self.locks.push(lock);
+                tracing::info!(id = %drive.id, path = %path.display(), "added a drive");
+            }
+            Err(error) if BrokenDrives::of(&error).count() > 0 => {
+                let drive = &mut self.members.drives[position];
+                drive.fail(&error);
+                // It has never had a copy of the metadata store.
+                drive.is_released = true;
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Opens all drives of the stopped broker that has one at `path`. The others must be where the broker last had them.
@@ -493,6 +527,7 @@ impl DriveSet {
         let absent = members.drives.iter().filter(is_absent).count();
         let (mut locks, mut failure) = (Vec::new(), None);
         for drive in &mut members.drives {
+            drive.watch = survey.watch.clone();
             let locked = match survey.find(drive.id) {
                 Some(label) => {
                     drive.path.clone_from(&label.path);
@@ -506,8 +541,12 @@ impl DriveSet {
                         write_probe(path)
                     };
                     // A check that hangs must not keep the lock, which a repeated start needs.
-                    let checked = with_timeout(&drive.path, lock_unchecked)
-                        .and_then(|lock| with_timeout(&drive.path, check).map(|()| lock));
+                    let checked = drive
+                        .watch
+                        .with_timeout(&drive.path, lock_unchecked)
+                        .and_then(|lock| {
+                            drive.watch.with_timeout(&drive.path, check).map(|()| lock)
+                        });
                     match checked {
                         Ok(lock) => Ok(lock),
                         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
@@ -547,9 +586,8 @@ impl DriveSet {
             return Err(invalid(format!("all drives have failed{cause}")));
         }
         members.drives.sort_by_key(|drive| drive.is_failed);
-        let roots = Vec::from_iter(members.working().map(|drive| drive.path.as_path()));
-        let has_all_drives = roots.len() == members.drives.len();
-        transfer::settle(&roots, has_all_drives)?;
+        let working = Vec::from_iter(members.working());
+        transfer::settle(&working, working.len() == members.drives.len())?;
         let home = select_home(survey, &mut members, failure, find_cluster)?;
         members.drives.swap(0, home);
         Ok(Self { members, locks })
@@ -740,6 +778,10 @@ fn write_probe(path: &Path) -> io::Result<()> {
         .create(true)
         .truncate(false)
         .open(path.join(PROBE_NAME));
+    write_probe_with(file)
+}
+
+fn write_probe_with(file: io::Result<File>) -> io::Result<()> {
     ignore_full(file.and_then(|mut file| {
         file.write_all(&random_id())?;
         file.sync_data()
@@ -786,8 +828,12 @@ pub(super) fn is_broken(error: &io::Error) -> bool {
 fn find_on_any<T: Send + 'static>(paths: &[PathBuf], find: fn(&Path) -> Option<T>) -> Option<T> {
     let spawn = |path: PathBuf| std::thread::Builder::new().spawn(move || find(&path)).ok();
     let mut threads = Vec::from_iter(paths.iter().cloned().filter_map(spawn));
-    let stopwatch = Stopwatch::start();
+    let (count, mut stopwatch) = (threads.len(), Stopwatch::start());
     while !threads.is_empty() && stopwatch.elapsed() < START_TIMEOUT {
+        // A stall of all drives says nothing about their contents.
+        if threads.len() == count {
+            stopwatch = Stopwatch::start();
+        }
         std::thread::sleep(Duration::from_millis(1));
         let mut finished = threads.extract_if(.., |thread| thread.is_finished());
         if let Some(found) = finished.find_map(|thread| thread.join().ok().flatten()) {
@@ -795,27 +841,6 @@ fn find_on_any<T: Send + 'static>(paths: &[PathBuf], find: fn(&Path) -> Option<T
         }
     }
     None
-}
-
-/// Runs `operation` on a thread that is left behind if the drive hangs.
-pub(super) fn with_timeout<T: Send + 'static>(
-    path: &Path,
-    operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let owned = path.to_owned();
-    let thread = std::thread::Builder::new().spawn(move || operation(&owned))?;
-    let result = finishes_within(&thread, START_TIMEOUT).then(|| thread.join().ok());
-    let result = result.flatten();
-    result.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
-}
-
-fn finishes_within<T>(thread: &JoinHandle<T>, timeout: Duration) -> bool {
-    let stopwatch = Stopwatch::start();
-    while !thread.is_finished() && stopwatch.elapsed() < timeout {
-        // A start may run a short operation for each of its logs.
-        std::thread::sleep((stopwatch.elapsed() / 4).min(Duration::from_millis(1)));
-    }
-    thread.is_finished()
 }
 
 fn invalid(message: String) -> io::Error {

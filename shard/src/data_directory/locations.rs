@@ -76,18 +76,30 @@ pub(crate) fn locate_logs(
     found.retain(|id, _| image.partition(*id).is_some());
     let has_failed_drive = drives.iter().any(|drive| drive.is_failed);
     let mut locations = LogLocations::default();
+    let mut ambiguous: BTreeMap<DriveIndex, Vec<(PartitionId, Replica)>> = BTreeMap::new();
     for (id, candidates) in found {
         let is_ambiguous = candidates.len() > 1 || has_failed_drive;
         let Some(replica) = image.replica(id, broker).filter(|_| is_ambiguous) else {
             locations.current.insert(id, candidates[0]);
             continue;
         };
-        let mut ranked = Vec::new();
         for index in candidates {
-            let replica = *replica;
-            let fit = drives[index.get()].run(move |root| fit(root, id, &replica));
-            ranked.push((fit.map_err(|error| unreadable(index, error))?, index));
+            ambiguous.entry(index).or_default().push((id, *replica));
         }
+    }
+    let mut fits = BTreeMap::new();
+    for (index, logs) in ambiguous {
+        let fit_all = move |root: &Path| -> io::Result<Vec<_>> {
+            let fit_one = |(id, replica)| Ok((id, replica, fit(root, id, &replica)?));
+            logs.into_iter().map(fit_one).collect()
+        };
+        let of_drive = drives[index.get()].run(fit_all);
+        for (id, replica, fit) in of_drive.map_err(|error| unreadable(index, error))? {
+            let (_, ranked) = fits.entry(id).or_insert((replica, Vec::new()));
+            ranked.push((fit, index));
+        }
+    }
+    for (id, (replica, mut ranked)) in fits {
         ranked.sort();
         // Below feature level 14, the metadata can name the wrong creator for an only replica, so only an exact fit can decide.
         let is_only_voter = image

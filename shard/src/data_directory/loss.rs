@@ -97,7 +97,11 @@ impl LossList {
     /// # Errors
     /// File system errors.
     pub fn remove(root: &Path) -> io::Result<()> {
-        ignore_not_found(fs::remove_file(root.join(ACCEPTED_NAME)))?;
+        let path = root.join(ACCEPTED_NAME);
+        if !path.try_exists()? {
+            return Ok(());
+        }
+        fs::remove_file(path)?;
         File::open(root)?.sync_all()
     }
 
@@ -455,7 +459,8 @@ impl Acceptance<'_> {
                  with `seed_brokers` to rebuild it from the others"
             )));
         };
-        let known = match &list_names(&store_drive(self.members)?.join(DEFAULT_DIRECTORY))?[..] {
+        let known = match &list_names(&store_drive(self.members)?.path.join(DEFAULT_DIRECTORY))?[..]
+        {
             [name] => u128::from_str_radix(name, 16).ok().map(u128::to_be_bytes),
             _ => None,
         };
@@ -482,7 +487,7 @@ impl Acceptance<'_> {
     }
 
     fn recreate_object_store(&mut self, image: &Image, cluster: ClusterId) -> io::Result<()> {
-        let missing = missing_directory(store_drive(self.members)?, image, cluster);
+        let missing = missing_directory(&store_drive(self.members)?.path, image, cluster);
         let has_default_store = image.brokers().count() == 1 && self.members.drives.len() == 1;
         if let Some(directory) = missing.filter(|_| has_default_store) {
             if !self.is_dry_run {

@@ -16,7 +16,7 @@ use corelog_engine::metadata::DecodeError;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 
 use super::drives::faults::BrokenDrives;
-use super::drives::{Members, is_broken, with_timeout};
+use super::drives::{Members, is_broken};
 use super::loss::remedy;
 use super::{
     DataDirectory, IDENTITY_NAME, TOPICS_NAME, create_all, ignore_not_found, list_names,
@@ -95,7 +95,9 @@ pub(super) fn select_copy(members: &Members, is_given_up: bool) -> io::Result<Se
     for index in (0..drives.len()).filter(|index| has_all_copies && is_newest(index)) {
         // The errors of redb do not tell a device's fault from other causes.
         if drives.len() > 1
-            && let Err(error) = with_timeout(&drives[index].path, read_bytes)
+            && let Err(error) = drives[index]
+                .watch
+                .with_timeout(&drives[index].path, read_bytes)
             && is_broken(&error)
         {
             broken = Some(Selection::Broken(index, error));

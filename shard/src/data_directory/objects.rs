@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use corelog_engine::ids::ClusterId;
 use corelog_engine::metadata::Image;
 
-use super::drives::Members;
+use super::drives::{Drive, Members};
 
 /// The subdirectory of the data directory that is the default store of a standalone broker with one drive.
 pub const DEFAULT_DIRECTORY: &str = "objects";
@@ -20,25 +20,53 @@ pub fn prefix(image: &Image, cluster: ClusterId) -> String {
         .to_string()
 }
 
-/// The directory of the drive with the objects of a default store, or else of the first drive.
-pub(crate) fn store_drive(members: &Members) -> io::Result<&Path> {
+/// The drive with the objects of a default store, or else the first drive.
+pub(crate) fn store_drive(members: &Members) -> io::Result<&Drive> {
     for drive in members.working() {
         if drive.run(|root| Ok(contains_files(&root.join(DEFAULT_DIRECTORY))))? {
-            return Ok(&drive.path);
+            return Ok(drive);
         }
     }
-    Ok(members.home())
+    Ok(&members.drives[0])
 }
 
-/// The directory of the drive that contains the directory `store`.
-pub(crate) fn drive_containing<'a>(members: &'a Members, store: &Path) -> Option<&'a Path> {
-    let mut roots = members.working().map(|drive| drive.path.as_path());
-    roots.find(|root| {
-        store.starts_with(root)
-            || root
-                .canonicalize()
-                .is_ok_and(|root| store.starts_with(root))
-    })
+/// The paths on the drives with which a store's directory is compared. A start resolves them while it can still be repeated.
+pub(crate) struct StorePaths<'a> {
+    /// The result of [`store_drive`].
+    pub drive: &'a Drive,
+    /// The canonical path of the default store, if it has objects.
+    pub default_store: Option<PathBuf>,
+    /// The configured and the canonical path of each working drive.
+    roots: Vec<(&'a Path, PathBuf)>,
+}
+
+impl<'a> StorePaths<'a> {
+    pub(crate) fn resolve(members: &'a Members) -> io::Result<Self> {
+        let canonical = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let drive = store_drive(members)?;
+        let default_store = drive.run(move |root| {
+            let directory = root.join(DEFAULT_DIRECTORY);
+            Ok(contains_files(&directory).then(|| canonical(&directory)))
+        })?;
+        let mut roots = Vec::new();
+        for drive in members.working() {
+            let root = drive.run(move |root| Ok(canonical(root)))?;
+            roots.push((drive.path.as_path(), root));
+        }
+        Ok(Self {
+            drive,
+            default_store,
+            roots,
+        })
+    }
+
+    /// The directory of the drive that contains the directory `store`.
+    pub(crate) fn drive_containing(&self, store: &Path) -> Option<&'a Path> {
+        let mut roots = self.roots.iter();
+        let found =
+            roots.find(|(root, canonical)| store.starts_with(root) || store.starts_with(canonical));
+        found.map(|(root, _)| *root)
+    }
 }
 
 /// The directory of the default store, if it is missing although the metadata refers to objects.

@@ -23,7 +23,7 @@ use corelog_engine::ids::PartitionId;
 use corelog_runtime::clock::Stopwatch;
 use rustix::fs::{Advice, fadvise};
 
-use super::drives::faults::on_drive;
+use super::drives::Drive;
 use super::{LOST_NAME, create_all, ignore_not_found, list_names, parse_log_name};
 use crate::randomness::random_id;
 
@@ -244,31 +244,31 @@ impl DirectoryMove {
     }
 }
 
-/// Completes the committed moves that a crash has interrupted. The remains of the others are removed only if the `roots` are
-/// all drives, because an absent one may have the other half.
-pub(super) fn settle(roots: &[&Path], has_all_drives: bool) -> io::Result<()> {
-    for source in roots {
-        for name in on_drive(source, |root| list_names(&root.join(OUTGOING_NAME)))? {
+/// Completes the committed moves that a crash has interrupted. The remains of the others are removed only if the `drives` are
+/// all of the broker, because an absent one may have the other half.
+pub(super) fn settle(drives: &[&Drive], has_all_drives: bool) -> io::Result<()> {
+    for source in drives {
+        for name in source.run(|root| list_names(&root.join(OUTGOING_NAME)))? {
             let Some(id) = parse_log_name(&name) else {
                 continue;
             };
-            for root in roots {
-                on_drive(root, move |root| sync_renames(root, id))?;
+            for drive in drives {
+                drive.run(move |root| sync_renames(root, id))?;
             }
             let mut has_log = false;
-            for target in roots {
+            for target in drives {
                 let name = name.clone();
-                has_log |= on_drive(target, move |root| complete_move(root, &name, id))?;
+                has_log |= target.run(move |root| complete_move(root, &name, id))?;
             }
             // The target was removed. The original may be outdated or incomplete, but also all that is left of the partition.
             if has_all_drives && !has_log {
-                on_drive(source, move |root| keep_original(root, &name))?;
+                source.run(move |root| keep_original(root, &name))?;
             }
         }
     }
     for name in [OUTGOING_NAME, INCOMING_NAME] {
-        for root in roots.iter().filter(|_| has_all_drives) {
-            on_drive(root, move |root| {
+        for drive in drives.iter().filter(|_| has_all_drives) {
+            drive.run(move |root| {
                 ignore_not_found(
                     fs::remove_dir_all(root.join(name)).and_then(|()| File::open(root)?.sync_all()),
                 )

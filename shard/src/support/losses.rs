@@ -82,8 +82,10 @@ pub(super) async fn discard_stale_replicas(
     }
     if !accepted.is_empty() {
         tracing::warn!("starting without the data whose loss was accepted");
-        LossList::remove(root).map_err(storage)?;
     }
+    // A drive that failed before its list was removed must not accept another loss when it is the home again.
+    let removed = options.drives.prepare(|_, root| LossList::remove(root));
+    removed.await.map_err(storage)?;
     Ok(())
 }
 

@@ -275,6 +275,27 @@ fn drive_that_breaks_after_its_checks_is_broken_in_the_next_attempt() {
 }
 
 #[test]
+fn drive_that_breaks_while_it_is_added_fails_alone() {
+    for name in ["lock", "corelog.drives.aside", "corelog.identity.aside"] {
+        let mounts = Mounts::new();
+        mounts.open("ab");
+        let members = mounts.while_broken(&format!("c/{name}"), || mounts.open("abcd"));
+        let failed = &members.drives[3];
+        assert_eq!(members.working().count(), 3, "{name}");
+        assert_eq!(failed.path, mounts.0.join("c"));
+        assert!(failed.is_released && !mounts.is_stale("a"));
+        assert_eq!(mounts.open("abd").working().count(), 3, "{name}");
+
+        // It is replaced like any failed drive.
+        fs::remove_dir_all(&failed.path).unwrap();
+        format_drive(&failed.path).unwrap();
+        let members = mounts.open_as(1, "abcd", &[failed.id.to_string()]);
+        assert_eq!(members.unwrap().working().count(), 4, "{name}");
+        assert!(!mounts.is_stale("a"));
+    }
+}
+
+#[test]
 fn step_breaks_no_drive_without_a_device_error() {
     let mounts = Mounts::new();
     let home = mounts.open("ab").drives.remove(0);
@@ -372,7 +393,11 @@ fn interrupted_move_leaves_exactly_one_current_directory() {
 
         // Starts without one of the drives must not destroy their half.
         for root in &roots {
-            transfer::settle(&[root.as_path()], false).unwrap();
+            let drive = Drive {
+                path: root.clone(),
+                ..Drive::default()
+            };
+            transfer::settle(&[&drive], false).unwrap();
         }
         mounts.open("ab");
         let owner = usize::from(done >= 2);
@@ -405,10 +430,10 @@ fn objects_of_a_former_default_store_are_found_on_any_drive() {
     let mounts = Mounts::new();
     let members = mounts.open("ab");
     let [home, other] = ["a", "b"].map(|name| mounts.0.join(name));
-    assert_eq!(objects::store_drive(&members).unwrap(), home);
+    assert_eq!(objects::store_drive(&members).unwrap().path, home);
     fs::create_dir_all(other.join("objects/cluster")).unwrap();
     fs::write(other.join("objects/cluster/payload"), "content").unwrap();
-    assert_eq!(objects::store_drive(&members).unwrap(), other);
+    assert_eq!(objects::store_drive(&members).unwrap().path, other);
 }
 
 #[test]

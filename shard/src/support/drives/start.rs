@@ -4,18 +4,16 @@
 
 use std::io;
 use std::path::Path;
-use std::time::Duration;
 
 use corelog_engine::disk::CONTROL_NAME;
 use corelog_engine::drive::{DriveIndex, DriveState};
-use corelog_runtime::clock::Stopwatch;
 use futures_util::future::join_all;
 use tokio::task::spawn_blocking;
 
 use super::Drives;
 use crate::data_directory::BrokenDrives;
-use crate::data_directory::drives::faults::{PROBE_INTERVAL, check_responds, diagnose};
-use crate::data_directory::drives::{START_TIMEOUT, is_device_error};
+use crate::data_directory::drives::faults::PROBE_INTERVAL;
+use crate::data_directory::drives::is_device_error;
 
 impl Drives {
     /// Runs `open`, which opens the metadata store on the home.
@@ -29,14 +27,15 @@ impl Drives {
         if self.working().len() == 1 {
             return open.await;
         }
-        let home = &self.list()[0].path;
+        let home = &self.list()[0];
         let watch = async {
             loop {
                 tokio::time::sleep(PROBE_INTERVAL).await;
                 // `open` also waits for a quorum, which may need this broker. An open store can do without the home.
                 let (home, mirrors) = (home.clone(), &self.0.mirrors);
                 if !mirrors.is_open()
-                    && let Ok(Err(error)) = spawn_blocking(move || check_responds(&home)).await
+                    && let Ok(Err(error)) =
+                        spawn_blocking(move || home.watch.check_responds(&home.path)).await
                     && !mirrors.is_open()
                 {
                     return error;
@@ -45,7 +44,7 @@ impl Drives {
         };
         tokio::select! {
             biased;
-            opened = open => opened.map_err(|error| diagnose(home, error)),
+            opened = open => opened.map_err(|error| home.watch.diagnose(&home.path, error)),
             error = watch => Err(error),
         }
     }
@@ -53,17 +52,20 @@ impl Drives {
     /// Keeps the threads of a start that has failed with `error` away from the copies of the metadata store. Returns the error, with
     /// any other drive on which one of them hangs.
     pub(crate) fn abandon_store(&self, error: io::Error) -> io::Error {
-        let (mut broken, stopwatch) = (BrokenDrives::of(&error), Stopwatch::start());
+        let mut broken = BrokenDrives::of(&error);
         if broken.count() == 0 {
             return error;
         }
-        for (_, path) in self.working() {
+        for (drive, path) in self.working() {
             let directory = path.join(CONTROL_NAME);
-            while self.0.mirrors.abandon().contains(&directory) && broken.cause(&path).is_none() {
-                if stopwatch.elapsed() > START_TIMEOUT {
-                    broken.insert(&path, &io::ErrorKind::TimedOut);
-                }
-                std::thread::sleep(Duration::from_millis(1));
+            let is_left_alone = || !self.0.mirrors.abandon().contains(&directory);
+            if !is_left_alone()
+                && broken.cause(&path).is_none()
+                && let Err(error) = self.list()[drive.get()]
+                    .watch
+                    .wait_for(&path, is_left_alone)
+            {
+                broken.insert(&path, &error);
             }
         }
         io::Error::other(broken)
@@ -104,9 +106,10 @@ impl Drives {
     ) -> io::Result<()> {
         let working = self.working();
         let checks = working.iter().cloned().map(|(drive, path)| async move {
+            let watch = self.list()[drive.get()].watch.clone();
             let is_broken = drive == faulty
                 || matches!(
-                    spawn_blocking(move || check_responds(&path)).await,
+                    spawn_blocking(move || watch.check_responds(&path)).await,
                     Ok(Err(_))
                 );
             is_broken.then_some(drive)
