@@ -142,6 +142,9 @@ impl DataDirectory {
             move |path: &Path| read_or_create_identity(path, broker, joined_cluster, now);
         let drives = DriveSet::open(paths, removed, broken, broker, find_cluster, identify)?;
         let (home, has_seeds) = (&drives.members.drives[0], find_cluster.is_some());
+        for drive in drives.members.working().skip(1) {
+            drive.run(LossList::reject_misplaced)?;
+        }
         let (accepted, identity, stored) = home.run(move |path| {
             recovery::reject_interrupted(path)?;
             let accepted = LossList::read_accepted(path)?;

@@ -6,7 +6,7 @@
 //! Invariants:
 //! 1. A broker starts without a member only if it has recorded that drive's failure, finds it broken, or an operator has removed it.
 //! 2. An empty directory becomes a member only while no member is absent, because it may be the mount point of that one.
-//! 3. A list names a working drive only after that drive has its own list.
+//! 3. A list names a drive only after that drive has its own list.
 //! 4. An adopted directory has the identity file of a drive, which older builds reject, before a second drive is added.
 //! 5. An empty directory becomes a member only after [`format_drive`], because it may be the mount point of a missing drive.
 //! 6. The metadata store is trusted only if every absent member is released. Any other may have continued the store alone.
@@ -29,6 +29,7 @@ use corelog_engine::metadata::identity_file::{DataDirectoryIdentity, DriveList, 
 use corelog_runtime::clock::Stopwatch;
 
 use self::faults::{BrokenDrives, StartWatch};
+use super::loss::LossList;
 use super::metadata_store::Selection;
 use super::mounts::reject_unmounted;
 use super::{
@@ -257,11 +258,12 @@ struct Survey {
 impl Survey {
     /// Does not read the `broken` directories.
     fn new(paths: &[PathBuf], broken: &BrokenDrives) -> io::Result<Self> {
+        let unbroken = paths.iter().filter(|path| broken.cause(path).is_none());
         let mut survey = Self {
             labels: Vec::new(),
             empty: Vec::new(),
             unreadable: Vec::new(),
-            watch: StartWatch::new(paths),
+            watch: StartWatch::new(unbroken),
         };
         for path in paths {
             let label = match broken.cause(path) {
@@ -364,7 +366,7 @@ impl Survey {
             None => self
                 .empty
                 .iter()
-                .try_for_each(|path| reject_unformatted(path)),
+                .try_for_each(|path| self.watch.run(path, reject_unformatted)),
         }
     }
 }
@@ -438,7 +440,7 @@ impl DriveSet {
         let identity = set.copy_identity(&survey)?;
         if has_all_members {
             for path in &survey.empty {
-                set.add(path, identity, &survey.watch)?;
+                set.add(path, identity)?;
             }
             set.members.drives.sort_by_key(|drive| drive.is_failed);
         }
@@ -455,31 +457,34 @@ impl DriveSet {
         Ok(set)
     }
 
-    /// Makes an empty directory a member. If its drive breaks meanwhile, it becomes a failed one.
-    fn add(
-        &mut self,
-        path: &Path,
-        identity: DataDirectoryIdentity,
-        watch: &StartWatch,
-    ) -> io::Result<()> {
-        let position = self.members.drives.len();
-        let drive = self.members.add(path, watch);
-        let added = drive.run(lock_unchecked).and_then(|lock| {
-            self.members.write_at_start(&drive)?;
-            write_identity(&drive, identity).map(|()| lock)
-        });
-        match added {
-            Ok(lock) => {
-                self.locks.push(lock);
-                tracing::info!(id = %drive.id, path = %path.display(), "added a drive");
+    /// Makes an empty directory a member. If its drive is broken, it is left to the next start.
+    fn add(&mut self, path: &Path, identity: DataDirectoryIdentity) -> io::Result<()> {
+        let watch = self.members.drives[0].watch.clone();
+        let drive = self.members.add(path, &watch);
+        let listed = drive
+            .run(lock_unchecked)
+            .and_then(|lock| self.members.write_at_start(&drive).map(|()| lock));
+        let is_broken = |error: &io::Error| BrokenDrives::of(error).count() > 0;
+        match listed {
+            Ok(lock) => self.locks.push(lock),
+            Err(error) if is_broken(&error) => {
+                tracing::error!(%error, "failed to add a drive; repair it and restart the broker, or take it out of `data_dirs`");
+                self.members.drives.pop();
+                return Ok(());
             }
-            Err(error) if BrokenDrives::of(&error).count() > 0 => {
-                let drive = &mut self.members.drives[position];
+            Err(error) => return Err(error),
+        }
+        match (
+            write_identity(&drive, identity),
+            self.members.drives.last_mut(),
+        ) {
+            (Ok(()), _) => tracing::info!(id = %drive.id, path = %path.display(), "added a drive"),
+            (Err(error), Some(drive)) if is_broken(&error) => {
                 drive.fail(&error);
                 // It has never had a copy of the metadata store.
                 drive.is_released = true;
             }
-            Err(error) => return Err(error),
+            (Err(error), _) => return Err(error),
         }
         Ok(())
     }
@@ -527,7 +532,6 @@ impl DriveSet {
         let absent = members.drives.iter().filter(is_absent).count();
         let (mut locks, mut failure) = (Vec::new(), None);
         for drive in &mut members.drives {
-            drive.watch = survey.watch.clone();
             let locked = match survey.find(drive.id) {
                 Some(label) => {
                     drive.path.clone_from(&label.path);
@@ -536,16 +540,17 @@ impl DriveSet {
                         store_generation(&path.join(CONTROL_NAME))?;
                         list_names(&path.join(transfer::OUTGOING_NAME))?;
                         if is_returning {
+                            LossList::reject_misplaced(path)?;
                             read_probe(path)?;
                         }
                         write_probe(path)
                     };
                     // A check that hangs must not keep the lock, which a repeated start needs.
-                    let checked = drive
+                    let checked = survey
                         .watch
                         .with_timeout(&drive.path, lock_unchecked)
                         .and_then(|lock| {
-                            drive.watch.with_timeout(&drive.path, check).map(|()| lock)
+                            survey.watch.with_timeout(&drive.path, check).map(|()| lock)
                         });
                     match checked {
                         Ok(lock) => Ok(lock),
@@ -586,6 +591,11 @@ impl DriveSet {
             return Err(invalid(format!("all drives have failed{cause}")));
         }
         members.drives.sort_by_key(|drive| drive.is_failed);
+        // Each probe of a hung drive would leave a thread behind.
+        let watch = StartWatch::new(members.working().map(|drive| &drive.path));
+        for drive in &mut members.drives {
+            drive.watch = watch.clone();
+        }
         let working = Vec::from_iter(members.working());
         transfer::settle(&working, working.len() == members.drives.len())?;
         let home = select_home(survey, &mut members, failure, find_cluster)?;
@@ -778,10 +788,6 @@ fn write_probe(path: &Path) -> io::Result<()> {
         .create(true)
         .truncate(false)
         .open(path.join(PROBE_NAME));
-    write_probe_with(file)
-}
-
-fn write_probe_with(file: io::Result<File>) -> io::Result<()> {
     ignore_full(file.and_then(|mut file| {
         file.write_all(&random_id())?;
         file.sync_data()

@@ -8,6 +8,7 @@
 //! 2. A broker does not start while the list is pending, and repeating the command completes it.
 //! 3. A segment, state file or journal is kept in `lost/` before it is changed.
 //! 4. A dry run changes no data, and reports what the command would. It opens the metadata store as a start does.
+//! 5. A list is used only before the broker next serves requests.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,6 +84,20 @@ impl LossList {
         Ok(Self::read(&root.join(ACCEPTED_NAME))?.unwrap_or_default())
     }
 
+    /// Fails if a drive that is not the home has a list. The broker may have run since, and would then lose later records by using it.
+    pub(super) fn reject_misplaced(root: &Path) -> io::Result<()> {
+        for file in [PENDING_NAME, ACCEPTED_NAME].map(|name| root.join(name)) {
+            if file.try_exists()? {
+                let message = format!(
+                    "{} is left from `corelog log accept-loss`: delete it if the broker has run since, and otherwise move it to the first drive",
+                    file.display()
+                );
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+            }
+        }
+        Ok(())
+    }
+
     fn read(path: &Path) -> io::Result<Option<Self>> {
         match fs::read(path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
@@ -97,11 +112,7 @@ impl LossList {
     /// # Errors
     /// File system errors.
     pub fn remove(root: &Path) -> io::Result<()> {
-        let path = root.join(ACCEPTED_NAME);
-        if !path.try_exists()? {
-            return Ok(());
-        }
-        fs::remove_file(path)?;
+        ignore_not_found(fs::remove_file(root.join(ACCEPTED_NAME)))?;
         File::open(root)?.sync_all()
     }
 

@@ -82,10 +82,11 @@ pub(super) async fn discard_stale_replicas(
     }
     if !accepted.is_empty() {
         tracing::warn!("starting without the data whose loss was accepted");
+        // A later start would accept another loss, so the broker must not continue without the home here.
+        let home = options.drives.list()[0].clone();
+        let removed = tokio::task::spawn_blocking(move || home.run(LossList::remove)).await;
+        removed.map_err(Into::into).flatten().map_err(storage)?;
     }
-    // A drive that failed before its list was removed must not accept another loss when it is the home again.
-    let removed = options.drives.prepare(|_, root| LossList::remove(root));
-    removed.await.map_err(storage)?;
     Ok(())
 }
 

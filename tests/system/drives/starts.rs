@@ -356,6 +356,16 @@ fn log_that_never_reached_the_metadata_yields_to_its_successor() {
 }
 
 #[test]
+fn list_of_accepted_losses_on_another_drive_is_not_ignored() {
+    let (_scratch, home, other) = two_drives();
+    let mut cluster = start_standalone(&[&home, &other]);
+    let broker = &mut cluster.brokers[0];
+    broker.kill9().unwrap();
+    fs::write(other.join("loss.accepted"), "").unwrap();
+    assert_start_fails(broker, &[&home, &other], "loss.accepted is left from");
+}
+
+#[test]
 fn several_drives_have_no_default_object_store() {
     let (_scratch, home, other) = two_drives();
     let cluster = start_standalone(&[&home, &other]);

@@ -8,21 +8,18 @@
 //! 2. As in a running broker, only time in which another drive completes writes counts against a drive that hangs.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use std::{fmt, io, thread};
+use std::{fmt, fs, io, thread};
 
 use corelog_engine::broker::DriveWatch;
 use corelog_engine::drive::{DriveIndex, DriveState};
 use corelog_runtime::clock::Stopwatch;
 
-use super::{
-    PROBE_NAME, START_TIMEOUT, is_broken, metadata_store, read_probe, write_probe, write_probe_with,
-};
-use crate::data_directory::ignore_not_found;
+use super::{FORMATTED_NAME, START_TIMEOUT, is_broken, metadata_store, read_probe, write_probe};
+use crate::data_directory::{IDENTITY_NAME, ignore_not_found};
 
 /// The time between two probes of a drive while a step runs on it. The step itself may take any time.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,9 +76,9 @@ pub(crate) struct StartWatch {
 
 impl StartWatch {
     /// Watches the directories at the absolute `paths`.
-    pub(super) fn new(paths: &[PathBuf]) -> Self {
+    pub(super) fn new<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Self {
         Self {
-            paths: paths.into(),
+            paths: paths.into_iter().cloned().collect(),
             timeout: START_TIMEOUT,
         }
     }
@@ -131,7 +128,7 @@ impl StartWatch {
                     watch.on_probe(index, matches!(ended.join(), Ok(Ok(()))));
                 }
                 if probe.is_none() {
-                    *probe = spawn(other, rewrite_probe).ok();
+                    *probe = spawn(other, probe_if_mounted).ok();
                 }
             }
             if watch
@@ -178,9 +175,10 @@ impl StartWatch {
     }
 }
 
-/// Like [`write_probe`], but creates no file, because the directory may not be a drive of this broker.
-fn rewrite_probe(path: &Path) -> io::Result<()> {
-    write_probe_with(File::options().write(true).open(path.join(PROBE_NAME)))
+/// Like [`write_probe`], but leaves alone a directory that may be the mount point of a missing drive.
+fn probe_if_mounted(path: &Path) -> io::Result<()> {
+    fs::metadata(path.join(IDENTITY_NAME)).or_else(|_| fs::metadata(path.join(FORMATTED_NAME)))?;
+    write_probe(path)
 }
 
 fn spawn<T: Send + 'static>(
@@ -217,11 +215,12 @@ fn blame(path: &Path, error: &io::Error) -> io::Error {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use std::fs;
+    use std::fs::File;
 
     use corelog_engine::ids::DriveId;
     use rustix::fs::{CWD, Mode, mkfifoat};
 
+    use super::super::PROBE_NAME;
     use super::*;
     use crate::randomness::random_id;
 
@@ -232,6 +231,7 @@ mod tests {
         for path in &paths {
             fs::create_dir_all(path).unwrap();
         }
+        fs::write(paths[1].join(FORMATTED_NAME), "").unwrap();
         // A pipe without a reader blocks its writers.
         let [hung, stalled] = [0, 1].map(|index| paths[index].join(PROBE_NAME));
         for probe in [&hung, &stalled] {
@@ -246,8 +246,7 @@ mod tests {
         assert!(!check.is_finished());
 
         let _reader = File::open(&stalled).unwrap();
-        fs::write(root.join("file"), "").unwrap();
-        fs::rename(root.join("file"), &stalled).unwrap();
+        fs::remove_file(&stalled).unwrap();
         let broken = BrokenDrives::of(&check.join().unwrap().unwrap_err());
         assert_eq!(Vec::from_iter(broken.0.keys()), [&paths[0]]);
         assert!(!paths[2].join(PROBE_NAME).exists());

@@ -275,24 +275,27 @@ fn drive_that_breaks_after_its_checks_is_broken_in_the_next_attempt() {
 }
 
 #[test]
-fn drive_that_breaks_while_it_is_added_fails_alone() {
+fn drive_that_breaks_while_it_is_added_joins_after_its_repair() {
     for name in ["lock", "corelog.drives.aside", "corelog.identity.aside"] {
         let mounts = Mounts::new();
         mounts.open("ab");
         let members = mounts.while_broken(&format!("c/{name}"), || mounts.open("abcd"));
-        let failed = &members.drives[3];
         assert_eq!(members.working().count(), 3, "{name}");
-        assert_eq!(failed.path, mounts.0.join("c"));
-        assert!(failed.is_released && !mounts.is_stale("a"));
         assert_eq!(mounts.open("abd").working().count(), 3, "{name}");
-
-        // It is replaced like any failed drive.
-        fs::remove_dir_all(&failed.path).unwrap();
-        format_drive(&failed.path).unwrap();
-        let members = mounts.open_as(1, "abcd", &[failed.id.to_string()]);
-        assert_eq!(members.unwrap().working().count(), 4, "{name}");
-        assert!(!mounts.is_stale("a"));
+        assert_eq!(mounts.open("abcd").working().count(), 4, "{name}");
+        assert!(!mounts.is_stale("a"), "{name}");
     }
+}
+
+#[test]
+fn drive_does_not_return_with_a_list_of_accepted_losses() {
+    let mounts = Mounts::of_member();
+    let list = mounts.0.join("a/loss.accepted");
+    fs::write(&list, "").unwrap();
+    mounts.while_broken("a/drive-probe", || mounts.open_in_cluster("ab").unwrap());
+    assert_eq!(mounts.open_in_cluster("ab").unwrap().working().count(), 1);
+    fs::remove_file(list).unwrap();
+    assert_eq!(mounts.open_in_cluster("ab").unwrap().working().count(), 2);
 }
 
 #[test]

@@ -104,6 +104,7 @@ impl Drives {
         faulty: DriveIndex,
         error: io::Error,
     ) -> io::Result<()> {
+        tracing::error!(path = %self.path(faulty).display(), %error, "failed to prepare a drive");
         let working = self.working();
         let checks = working.iter().cloned().map(|(drive, path)| async move {
             let watch = self.list()[drive.get()].watch.clone();
@@ -118,7 +119,6 @@ impl Drives {
         if broken.len() == working.len() {
             return Err(error);
         }
-        tracing::error!(path = %self.path(faulty).display(), %error, "failed to prepare a drive");
         for drive in &broken {
             self.update(*drive, |status| status.state = DriveState::Stalled);
         }
