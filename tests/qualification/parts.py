@@ -81,7 +81,13 @@ def broker_variable(programs):
 
 def system_steps(programs, groups):
     broker = broker_variable(programs)
-    return [test_step(group, "system", broker, f"TEST_FILTER=^(?!zones::upgrade::){group}::") for group in groups]
+
+    def step(group):
+        # One of these tests starts all clients at once, and several such tests starve the JVMs of a small machine.
+        threads = ["RUST_TEST_THREADS=2"] if group == "real_clients" else []
+        return test_step(group, "system", broker, *threads, f"TEST_FILTER=^(?!zones::upgrade::){group}::")
+
+    return [step(group) for group in groups]
 
 
 def seeds(programs):

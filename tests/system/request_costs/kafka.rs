@@ -46,16 +46,30 @@ fn wide_partitions() -> usize {
     if is_long() { 1_000 } else { 64 }
 }
 
-/// Every API, with those that end the transaction or delete something at the end.
+/// Every API, with those that delete something at the end. Those that use the transaction are adjacent, because all
+/// requests together can take longer than its timeout.
 fn schemas() -> Vec<Schema> {
     let mut apis = Vec::from_iter(API_VERSIONS.iter().map(|range| range.api));
     apis.sort_by_key(|api| {
         (
             deletes(*api),
+            uses_transaction(*api),
             matches!(api, ApiKey::EndTxn | ApiKey::DeleteTopics),
         )
     });
     apis.into_iter().flat_map(Schema::covering).collect()
+}
+
+fn uses_transaction(api: ApiKey) -> bool {
+    matches!(
+        api,
+        ApiKey::AddPartitionsToTxn
+            | ApiKey::AddOffsetsToTxn
+            | ApiKey::TxnOffsetCommit
+            | ApiKey::DescribeTransactions
+            | ApiKey::ListTransactions
+            | ApiKey::EndTxn
+    )
 }
 
 fn deletes(api: ApiKey) -> bool {
