@@ -562,9 +562,15 @@ fn drained(broker: u32, drained: bool) -> MetadataRecord {
 /// Transfers the leadership once while all members propose. Returns whether it has moved without failing a proposal of the leader.
 async fn transfer_under_load(controls: &[Control]) -> bool {
     let leads = |index: &usize| controls[*index].can_transfer_leadership();
-    let Some(index) = (0..controls.len()).find(leads) else {
-        return false;
+    let find_leader = async {
+        loop {
+            match (0..controls.len()).find(leads) {
+                Some(index) => return index,
+                None => sleep(Duration::from_millis(100)).await,
+            }
+        }
     };
+    let index = timeout(TIMEOUT, find_leader).await.unwrap();
     let (old, mut streams) = (&controls[index], tokio::task::JoinSet::new());
     for control in controls {
         let control = control.clone();
@@ -577,12 +583,17 @@ async fn transfer_under_load(controls: &[Control]) -> bool {
         });
     }
     let proposing = async {
+        // Each step has its own timeout, because all of them together take minutes on a busy machine.
         for _ in 0..30 {
-            old.append(drained(1, false)).await?;
+            timeout(TIMEOUT, old.append(drained(1, false)))
+                .await
+                .unwrap()?;
         }
         Ok::<_, ControlError>(())
     };
-    let (proposed, ()) = tokio::join!(proposing, old.transfer_leadership());
+    let (proposed, transferred) =
+        tokio::join!(proposing, timeout(TIMEOUT, old.transfer_leadership()));
+    transferred.unwrap();
     streams.shutdown().await;
     let leader = *old.leader().borrow();
     println!("from broker {} to {leader:?}: {proposed:?}", index + 1);
@@ -610,13 +621,11 @@ async fn five_voters_transfer_the_leadership_under_a_stream_of_proposals() {
     };
     rebalance_until(&controls, &HashMap::new(), || controls.iter().all(has_five)).await;
     for _ in 0..2 {
-        let transfer = async {
-            // The group may have no leader yet.
-            while !transfer_under_load(&controls).await {
-                sleep(Duration::from_millis(100)).await;
-            }
-        };
-        timeout(TIMEOUT, transfer).await.unwrap();
+        let mut failures = 0;
+        while !transfer_under_load(&controls).await {
+            failures += 1;
+            assert!(failures < 20, "no transfer has succeeded");
+        }
     }
     let transfers = async {
         // The only successor needs the votes of drained brokers.
