@@ -141,9 +141,10 @@ fn check_performance_tools(tools: &KafkaTools) {
         "--topic measured --num-records 20000 --record-size 100 --throughput -1",
     );
     assert!(produced.contains("20000 records sent"), "{produced}");
+    // The default timeout of 10 s includes the start of the consumer, which takes longer on a busy machine.
     let consumed = tools.run(
         "ConsumerPerformance",
-        "--topic measured --num-records 20000 --group performance",
+        "--topic measured --num-records 20000 --group performance --timeout 120000",
     );
     let columns: Vec<&str> = consumed
         .trim()
