@@ -31,7 +31,7 @@ use crate::connection_limit::Protocol;
 use crate::cpus::Cpus;
 use crate::data_directory::drives::{any_exists, directory_to_adopt, reject_unformatted};
 use crate::data_directory::loss::remedy;
-use crate::data_directory::objects::{StorePaths, missing_directory};
+use crate::data_directory::objects::{StorePaths, contains_files, missing_directory};
 use crate::data_directory::{BrokenDrives, DataDirectory, FindCluster};
 use crate::event_loop::{self, CoreAddresses, CoreSetup};
 use crate::http::ConsoleFiles;
@@ -374,10 +374,15 @@ impl Broker {
         }
         // Invalid settings are reported before a directory is created.
         if !options.object_store.url.is_empty() || options.data_dirs.len() == 1 {
-            resolve_store(&options, &options.data_dirs[0], options.cluster.is_none())?;
+            resolve_store(
+                &options,
+                &options.data_dirs[0],
+                options.cluster.is_none(),
+                contains_files,
+            )?;
         } else if let Some(directory) = directory_to_adopt(&options.data_dirs) {
             // An adoption cannot be undone.
-            resolve_store(&options, &directory, false)?;
+            resolve_store(&options, &directory, false, contains_files)?;
         }
         let peer_host = options
             .cluster
@@ -421,10 +426,14 @@ impl Broker {
             |error| BrokerError::from_io("failed to configure the object store", &error);
         let store_paths = StorePaths::resolve(directory.members()).map_err(store_error)?;
         let has_default_store = options.cluster.is_none() && directory.members().drives.len() == 1;
-        let settings = options.clone();
+        let (settings, has_objects) = (options.clone(), store_paths.default_store.is_some());
         let store_options = store_paths
             .drive
-            .run(move |root| Ok(resolve_store(&settings, root, has_default_store)))
+            .run(move |root| {
+                Ok(resolve_store(&settings, root, has_default_store, |_| {
+                    has_objects
+                }))
+            })
             .map_err(store_error)??;
         let (members, settings) = (&directory.members().drives, options.clone());
         let resources = members[0]
@@ -745,12 +754,14 @@ fn resolve_store(
     options: &BrokerOptions,
     root: &Path,
     has_default: bool,
+    has_objects: impl FnOnce(&Path) -> bool,
 ) -> Result<Option<StoreOptions>, BrokerError> {
     object_store::resolve(
         options.object_store.clone(),
         options.cores,
         root,
         has_default,
+        has_objects,
     )
     .map_err(|error| BrokerError::new("failed to configure the object store", error))
 }

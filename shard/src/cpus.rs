@@ -24,14 +24,10 @@ pub fn read_topology() -> Topology {
 
 /// The CPUs of a broker with `cores` and the directory `data`, for benchmarks. Empty if there are too few.
 pub fn core_cpus(cores: usize, data: Option<&Path>) -> Vec<usize> {
-    let mut cpus = Cpus::automatic(cores, MachineShare::WHOLE);
-    let drive = data.map(|path| Drive {
-        path: path.to_owned(),
-        ..Drive::default()
-    });
-    // Only one of several drives can be found broken.
-    let _ = cpus.locate_drives(drive.as_slice());
-    cpus.placement.core_cpus
+    let storage =
+        data.and_then(|path| storage_of(&sysfs::read(Path::new("/"), DEVICE_PATTERNS), path));
+    let disk_cpu = storage.and_then(|storage| storage.interrupt_cpu());
+    Placement::automatic(&read_topology(), cores, MachineShare::WHOLE, disk_cpu).core_cpus
 }
 
 /// The device of the file system that contains `path`.
@@ -60,23 +56,19 @@ pub(crate) struct Cpus {
 impl Cpus {
     /// Places the cores on the `listed` CPUs, or by the topology if the list is empty.
     pub fn choose(cores: usize, listed: &[usize], share: MachineShare) -> Result<Self, String> {
-        let mut cpus = Self::automatic(cores, share);
-        if !listed.is_empty() {
-            cpus.placement = Placement::explicit(&cpus.topology, listed)?;
-            cpus.share = None;
-        }
-        Ok(cpus)
-    }
-
-    fn automatic(cores: usize, share: MachineShare) -> Self {
         let topology = read_topology();
-        Self {
-            placement: Placement::automatic(&topology, cores, share, None),
+        let placement = if listed.is_empty() {
+            Placement::automatic(&topology, cores, share, None)
+        } else {
+            Placement::explicit(&topology, listed)?
+        };
+        Ok(Self {
             topology,
+            placement,
             cores,
-            share: Some(share),
+            share: listed.is_empty().then_some(share),
             drive_nodes: Vec::new(),
-        }
+        })
     }
 
     /// Finds the nodes and interrupts of the working `drives`.

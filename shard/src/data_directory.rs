@@ -143,7 +143,8 @@ impl DataDirectory {
         let drives = DriveSet::open(paths, removed, broken, broker, find_cluster, identify)?;
         let (home, has_seeds) = (&drives.members.drives[0], find_cluster.is_some());
         for drive in drives.members.working().skip(1) {
-            drive.run(LossList::reject_misplaced)?;
+            let home = home.path.clone();
+            drive.run(move |path| LossList::reject_misplaced(path, Some(&home)))?;
         }
         let (accepted, identity, stored) = home.run(move |path| {
             recovery::reject_interrupted(path)?;

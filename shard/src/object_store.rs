@@ -7,7 +7,7 @@ use corelog_engine::tier::format::Kind;
 use corelog_store::{Store, StoreOptions, directory_url};
 
 use crate::data_directory::create_all;
-use crate::data_directory::objects::{contains_files, is_in_use};
+use crate::data_directory::objects::is_in_use;
 
 pub use crate::data_directory::objects::{DEFAULT_DIRECTORY, prefix};
 
@@ -16,6 +16,7 @@ const MANIFEST_DIRECTORIES_MAX: usize = 8;
 
 /// Returns the validated options of the store, or `None` without `object_store_url`. Only a standalone broker with one
 /// drive `has_default`: with several, the loss of the store's drive would damage the partitions on the others.
+/// `has_objects` tells whether the directory of the default store contains any.
 ///
 /// # Errors
 /// If the options are invalid, or if a broker with objects no longer has a store.
@@ -24,6 +25,7 @@ pub(crate) fn resolve(
     cores: usize,
     data_dir: &Path,
     has_default: bool,
+    has_objects: impl FnOnce(&Path) -> bool,
 ) -> Result<Option<StoreOptions>, String> {
     store.threads = store.threads.max(cores.div_ceil(2).min(8));
     if !store.url.is_empty() {
@@ -34,7 +36,7 @@ pub(crate) fn resolve(
     if has_default {
         store.url = directory_url(&directory).map_err(|error| error.to_string())?;
         Ok(Some(store))
-    } else if contains_files(&directory) {
+    } else if has_objects(&directory) {
         Err(format!(
             "{} contains objects, but a broker with peers or several drives has no default store; move them to a shared or redundant store and \
              set object_store_url (docs/tiered-storage.md)",

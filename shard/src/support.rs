@@ -247,7 +247,7 @@ pub fn start(
     match image_receiver.recv() {
         Ok(Ok(image)) => Ok((SupportThread { thread }, image)),
         Ok(Err(error)) => {
-            if BrokenDrives::of(&error).count() > 0 {
+            if BrokenDrives::are_named_by(&error) {
                 // The next attempt needs the port of the control plane.
                 let _ = thread.join();
             }

@@ -87,7 +87,7 @@ impl Drive {
     pub(super) fn explain(&self, error: io::Error) -> io::Error {
         let (id, path, kind) = (self.id, self.path.display(), error.kind());
         if id == DriveId::ZERO
-            || BrokenDrives::of(&error).count() > 0
+            || BrokenDrives::are_named_by(&error)
             || matches!(
                 kind,
                 io::ErrorKind::InvalidData | io::ErrorKind::StorageFull
@@ -464,27 +464,26 @@ impl DriveSet {
         let listed = drive
             .run(lock_unchecked)
             .and_then(|lock| self.members.write_at_start(&drive).map(|()| lock));
-        let is_broken = |error: &io::Error| BrokenDrives::of(error).count() > 0;
         match listed {
             Ok(lock) => self.locks.push(lock),
-            Err(error) if is_broken(&error) => {
+            Err(error) if BrokenDrives::are_named_by(&error) => {
                 tracing::error!(%error, "failed to add a drive; repair it and restart the broker, or take it out of `data_dirs`");
                 self.members.drives.pop();
                 return Ok(());
             }
             Err(error) => return Err(error),
         }
-        match (
-            write_identity(&drive, identity),
-            self.members.drives.last_mut(),
-        ) {
-            (Ok(()), _) => tracing::info!(id = %drive.id, path = %path.display(), "added a drive"),
-            (Err(error), Some(drive)) if is_broken(&error) => {
+        // From here on, the drive's own list makes it a member, even if it breaks.
+        let position = self.members.drives.len() - 1;
+        let drive = &mut self.members.drives[position];
+        match write_identity(drive, identity) {
+            Ok(()) => tracing::info!(id = %drive.id, path = %path.display(), "added a drive"),
+            Err(error) if BrokenDrives::are_named_by(&error) => {
                 drive.fail(&error);
                 // It has never had a copy of the metadata store.
                 drive.is_released = true;
             }
-            (Err(error), _) => return Err(error),
+            Err(error) => return Err(error),
         }
         Ok(())
     }
@@ -540,7 +539,7 @@ impl DriveSet {
                         store_generation(&path.join(CONTROL_NAME))?;
                         list_names(&path.join(transfer::OUTGOING_NAME))?;
                         if is_returning {
-                            LossList::reject_misplaced(path)?;
+                            LossList::reject_misplaced(path, None)?;
                             read_probe(path)?;
                         }
                         write_probe(path)

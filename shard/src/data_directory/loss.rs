@@ -85,11 +85,19 @@ impl LossList {
     }
 
     /// Fails if a drive that is not the home has a list. The broker may have run since, and would then lose later records by using it.
-    pub(super) fn reject_misplaced(root: &Path) -> io::Result<()> {
+    /// `home` is `None` if the drive had failed, so that the broker has run without it.
+    pub(super) fn reject_misplaced(root: &Path, home: Option<&Path>) -> io::Result<()> {
         for file in [PENDING_NAME, ACCEPTED_NAME].map(|name| root.join(name)) {
             if file.try_exists()? {
+                let remedy = match home {
+                    Some(home) => format!(
+                        "delete it if the broker has run since, and otherwise move it to {}",
+                        home.display()
+                    ),
+                    None => String::from("delete it, and restart the broker"),
+                };
                 let message = format!(
-                    "{} is left from `corelog log accept-loss`: delete it if the broker has run since, and otherwise move it to the first drive",
+                    "{} is left from `corelog log accept-loss`: {remedy}",
                     file.display()
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));

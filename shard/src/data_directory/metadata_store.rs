@@ -106,7 +106,7 @@ pub(super) fn select_copy(members: &Members, is_given_up: bool) -> io::Result<Se
         match drives[index].run(read) {
             Ok(StoreFile::Intact(_)) => {}
             Ok(_) => continue,
-            Err(error) if BrokenDrives::of(&error).count() > 0 => return Err(error),
+            Err(error) if BrokenDrives::are_named_by(&error) => return Err(error),
             Err(error) => {
                 unreadable = Some(error);
                 continue;

@@ -22,12 +22,16 @@ pub fn prefix(image: &Image, cluster: ClusterId) -> String {
 
 /// The drive with the objects of a default store, or else the first drive.
 pub(crate) fn store_drive(members: &Members) -> io::Result<&Drive> {
+    Ok(find_objects(members)?.unwrap_or(&members.drives[0]))
+}
+
+fn find_objects(members: &Members) -> io::Result<Option<&Drive>> {
     for drive in members.working() {
         if drive.run(|root| Ok(contains_files(&root.join(DEFAULT_DIRECTORY))))? {
-            return Ok(drive);
+            return Ok(Some(drive));
         }
     }
-    Ok(&members.drives[0])
+    Ok(None)
 }
 
 /// The paths on the drives with which a store's directory is compared. A start resolves them while it can still be repeated.
@@ -43,18 +47,17 @@ pub(crate) struct StorePaths<'a> {
 impl<'a> StorePaths<'a> {
     pub(crate) fn resolve(members: &'a Members) -> io::Result<Self> {
         let canonical = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let drive = store_drive(members)?;
-        let default_store = drive.run(move |root| {
-            let directory = root.join(DEFAULT_DIRECTORY);
-            Ok(contains_files(&directory).then(|| canonical(&directory)))
-        })?;
+        let with_objects = find_objects(members)?;
+        let default_store = with_objects
+            .map(|drive| drive.run(move |root| Ok(canonical(&root.join(DEFAULT_DIRECTORY)))))
+            .transpose()?;
         let mut roots = Vec::new();
         for drive in members.working() {
             let root = drive.run(move |root| Ok(canonical(root)))?;
             roots.push((drive.path.as_path(), root));
         }
         Ok(Self {
-            drive,
+            drive: with_objects.unwrap_or(&members.drives[0]),
             default_store,
             roots,
         })

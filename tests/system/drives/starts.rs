@@ -362,7 +362,8 @@ fn list_of_accepted_losses_on_another_drive_is_not_ignored() {
     let broker = &mut cluster.brokers[0];
     broker.kill9().unwrap();
     fs::write(other.join("loss.accepted"), "").unwrap();
-    assert_start_fails(broker, &[&home, &other], "loss.accepted is left from");
+    let remedy = format!("otherwise move it to {}", home.display());
+    assert_start_fails(broker, &[&other, &home], &remedy);
 }
 
 #[test]

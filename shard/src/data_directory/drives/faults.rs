@@ -37,6 +37,11 @@ impl BrokenDrives {
         named.cloned().unwrap_or_default()
     }
 
+    /// Whether `error` names a drive.
+    pub(crate) fn are_named_by(error: &io::Error) -> bool {
+        Self::of(error).count() > 0
+    }
+
     pub(crate) fn insert(&mut self, path: &Path, cause: &dyn fmt::Display) {
         self.0.insert(path.to_owned(), cause.to_string());
     }
