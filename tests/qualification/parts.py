@@ -22,6 +22,8 @@ CLIENT_GROUPS = ["kafka", "kafka_tools", "languages", "native_client", "openapi"
 FAULT_GROUPS = ["fault_matrix", "crashes", "faults", "power_cut", "zone_faults"]
 # Steps that only compute give way to those with brokers, which have timeouts.
 LOW_PRIORITY = ["nice", "-n", "19"]
+# A step of a fixed duration does less on a busy machine, so its record includes the CPU time that it got.
+TIMED = ["bash", "-c", 'TIMEFORMAT="%0U CPU seconds"; time "$@"', "bash"]
 
 SIMULATOR_COUNTS = {"runs": r"^(\d+) runs, ", "violations": r" events, (\d+) violations$"}
 TEST_COUNTS = {
@@ -142,8 +144,8 @@ def fuzz(programs):
 
     def step(name):
         options = ["-max_total_time=600", "-timeout=120", "-print_final_stats=1", f"-artifact_prefix={OUTPUT}/{name}-"]
-        command = [*LOW_PRIORITY, "env", f"FUZZ_TARGET={name}", fuzzer, *options, OUTPUT / "corpus" / name]
-        return Step(name, command, {"inputs": r"^stat::number_of_executed_units: *(\d+)"})
+        command = [*LOW_PRIORITY, *TIMED, "env", f"FUZZ_TARGET={name}", fuzzer, *options, OUTPUT / "corpus" / name]
+        return Step(name, command, {"inputs": r"^stat::number_of_executed_units: *(\d+)", "CPU seconds": r"^(\d+) CPU seconds$"})
 
     fuzzer = programs.get("libfuzzer", build)
     with tempfile.TemporaryDirectory() as samples:
