@@ -17,6 +17,8 @@ pub enum Counter {
     ClientHandshake(Outcome),
     /// A new connection to or from another broker.
     PeerHandshake(Outcome),
+    /// An attempt to connect to another broker in order to forward requests.
+    ForwardingConnection,
     /// A Kafka connection closed because of a client error.
     KafkaConnectionError(CloseReason),
     /// An HTTP connection closed because of a client error.

@@ -34,7 +34,7 @@ use corelog_runtime::channel::{
 use corelog_runtime::{Stream, clock, spawn_local, timeout};
 
 use crate::core_context::CoreContext;
-use crate::counters::AdmissionRejection;
+use crate::counters::{AdmissionRejection, Counter};
 use crate::links::{connect, read_frame};
 use crate::mesh::Owner;
 use crate::reservation::Pools;
@@ -232,6 +232,8 @@ impl Forwarder {
             _ => (Route::Direct(owner), 1),
         };
         let connection = connections.entry(route).or_insert_with(|| {
+            let counters = &self.context.counters;
+            counters.increment(Counter::ForwardingConnection);
             let (connection, queue) = LeaderConnection::new(cores);
             spawn_local(run_connection(
                 Rc::clone(self),

@@ -317,9 +317,13 @@ fn waiting_http_fetch_reads_added_partitions_once_they_have_leaders() {
     cluster.wait_fully_replicated();
     let reads = || broker.counter("corelog_fetches_total").unwrap();
     thread::scope(|scope| {
-        let (before, started_at) = (reads(), Instant::now());
+        let before = reads();
         let fetch = scope.spawn(|| {
-            message_api::fetch(&mut broker.http().unwrap(), "readers", TOPIC, 10, 20_000)
+            // The client gives up before the wait ends, so only the record can complete the fetch.
+            let mut http = broker.http().unwrap();
+            http.set_read_timeout(wait::TIMEOUT).unwrap();
+            let max_wait_ms = 2 * wait::TIMEOUT.as_millis() as u64;
+            message_api::fetch(&mut http, "readers", TOPIC, 10, max_wait_ms)
         });
         let growth = json!({ "partitions": 24 }).to_string();
         // The fetch may have started before or after the growth, and must wait in both cases.
@@ -332,14 +336,7 @@ fn waiting_http_fetch_reads_added_partitions_once_they_have_leaders() {
         let message = json!({ "messages": [{ "partition": 23, "payload": "value" }] });
         http.post(&format!("/v1/topics/{TOPIC}/messages:publish"), &message)
             .unwrap();
-        // On a busy machine, the wait can end before the record is published or read.
-        let is_late = started_at.elapsed().as_secs() >= 10;
-        let messages = fetch.join().unwrap().unwrap();
-        let has_timed_out = messages.is_empty() && started_at.elapsed().as_secs() >= 20;
-        assert!(
-            messages.len() == 1 || (is_late && has_timed_out),
-            "{messages:?}"
-        );
+        assert_eq!(fetch.join().unwrap().unwrap().len(), 1);
     });
 }
 
@@ -418,43 +415,24 @@ fn only_a_new_cluster_uses_coordinator_partitions() {
 #[test]
 fn core_forwards_over_one_connection_per_broker() {
     const CORES: usize = 4;
-    // Direct connections would be four times as many. The margin is for those of the control plane, and
-    // another attempt for a busy machine, whose brokers reconnect after timeouts.
-    wait::for_state(
-        || count_connections_for_forwarding(CORES),
-        |opened| (2..=2 * 2 * CORES as u64).contains(opened),
-    );
-}
-
-/// Starts a cluster, and returns the peer connections that one broker opens for publishes to all partitions.
-fn count_connections_for_forwarding(cores: usize) -> u64 {
-    let cluster = Cluster::start_zones_with(|options| options.cores = cores);
+    let cluster = Cluster::start_zones_with(|options| options.cores = CORES);
     let broker = &cluster.brokers[0];
     message_api::create_topic(&mut broker.http().unwrap(), TOPIC, 24).unwrap();
     cluster.wait_fully_replicated();
-    let peer_handshakes = || -> u64 {
-        let metrics = broker
-            .http()
-            .unwrap()
-            .request("GET", "/metrics", b"")
-            .unwrap()
-            .body;
-        let metrics = String::from_utf8(metrics).unwrap();
-        let lines = metrics
-            .lines()
-            .filter(|line| line.starts_with("corelog_handshakes_total{listener=\"peer\""));
-        lines
-            .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
-            .sum()
-    };
-    let before = peer_handshakes();
     let keys = Vec::from_iter((0..200).map(|number| format!("key-{number}")));
     let messages = Vec::from_iter(keys.iter().map(|key| (key.as_str(), "value")));
-    let mut connections = Vec::from_iter((0..4 * cores).map(|_| broker.http().unwrap()));
+    let mut connections = Vec::from_iter((0..4 * CORES).map(|_| broker.http().unwrap()));
     for http in &mut connections {
         message_api::publish(http, TOPIC, &messages).unwrap();
     }
-    peer_handshakes() - before
+    // Direct connections would be four times as many.
+    let opened = broker
+        .counter("corelog_forwarding_connections_total")
+        .unwrap();
+    assert!(
+        (2..=2 * CORES as u64).contains(&opened),
+        "{opened} connections"
+    );
 }
 
 #[test]

@@ -204,6 +204,13 @@ impl Snapshot {
             self.counter_samples(|counter| (counter == Counter::InboxWait).then(Vec::new)),
         )?;
         out.counters(
+            "corelog_forwarding_connections",
+            "Attempts to connect to another broker in order to forward requests",
+            self.counter_samples(|counter| {
+                (counter == Counter::ForwardingConnection).then(Vec::new)
+            }),
+        )?;
+        out.counters(
             "corelog_commit_windows",
             "Commit windows in which small publishes waited for each other",
             self.counter_samples(|counter| (counter == Counter::CommitWindow).then(Vec::new)),

@@ -79,6 +79,7 @@ fn snapshot() -> Snapshot {
             (Counter::TraceState("known"), 1),
             (Counter::CommitWindow, 1),
             (Counter::InboxWait, 1),
+            (Counter::ForwardingConnection, 1),
             (Counter::LeaseReturned, 1),
             (Counter::ShareCoreRequest, 1),
             (Counter::PayloadUrl(Direction::Upload, "broker"), 1),
