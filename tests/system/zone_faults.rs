@@ -478,18 +478,38 @@ fn publishes_stop_at_lease_expiry_until_quorum_returns() {
     }
 }
 
+/// Creates a topic whose leaders the balancer leaves in the zone of the broker with the index `home`.
+fn create_topic_led_by(zones: &TestCluster, topic: &str, home: usize) {
+    let zone = ["a", "b", "c"][home];
+    let settings = json!({ "corelog.leader.zone": zone });
+    let body = json!({ "name": topic, "partitions": PARTITIONS, "settings": settings });
+    let mut connection = zones.brokers[home].http().unwrap();
+    connection.post("/v1/topics", &body).unwrap();
+    zones.wait_converged(topic).unwrap();
+}
+
+fn assert_has_first_leaders(zones: &TestCluster, topic: &str, home: usize) {
+    for state in partition_states(&zones.brokers[home], topic).unwrap() {
+        assert_eq!(leader_of(&state), Some(home as u64 + 1), "{state}");
+        assert_eq!(state["leader_epoch"], 0, "{state}");
+    }
+}
+
 #[test]
 #[ignore = "requires root"]
 fn leadership_is_stable_with_20_ms_inter_zone_latency() {
     let mut fixture = Fixture::start(&[]);
     let delay = Duration::from_millis(20);
     let _slow = fixture.delay_links(delay);
-    let load = Load::start(&fixture.zones.addresses(), TOPIC, PARTITIONS);
-    let before = epochs(&fixture.zones, 0);
+    let zones = &fixture.zones;
+    // The leaders' heartbeats cross a delayed link.
+    let (topic, home) = ("payments", (zones.controller_index().unwrap() + 1) % 3);
+    create_topic_led_by(zones, topic, home);
+    let load = Load::start(&zones.addresses(), topic, PARTITIONS);
     let started_at = Instant::now();
     sleep_secs(5.0 * rounds() as f64);
     let end = Instant::now();
-    assert_eq!(epochs(&fixture.zones, 0), before);
+    assert_has_first_leaders(zones, topic, home);
     let published = load.check();
     for history in &published {
         let count = history.count_between(started_at, end) as u32;
@@ -512,21 +532,13 @@ fn regions_80_ms_apart_keep_their_leaders_and_survive_the_loss_of_one() {
     let zones = &mut fixture.zones;
     // The region that fails has the controller and all leaders.
     let (topic, home) = ("payments", zones.controller_index().unwrap());
-    let zone = ["a", "b", "c"][home];
-    let settings = json!({ "corelog.leader.zone": zone });
-    let body = json!({ "name": topic, "partitions": PARTITIONS, "settings": settings });
-    let mut connection = zones.brokers[home].http().unwrap();
-    connection.post("/v1/topics", &body).unwrap();
-    zones.wait_converged(topic).unwrap();
+    create_topic_led_by(zones, topic, home);
 
     let load = Load::start(&zones.addresses(), topic, PARTITIONS);
     load.wait_for_progress();
     let started_at = Instant::now();
     sleep_secs(5.0 * rounds() as f64);
-    for state in partition_states(&zones.brokers[home], topic).unwrap() {
-        assert_eq!(leader_of(&state), Some(home as u64 + 1), "{state}");
-        assert_eq!(state["leader_epoch"], 0, "{state}");
-    }
+    assert_has_first_leaders(zones, topic, home);
     assert_eq!(zones.controller_index().unwrap(), home);
 
     // A region fails silently, so the others must rely on their timeouts.
