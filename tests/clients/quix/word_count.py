@@ -1,7 +1,9 @@
 """Writes the running count of each word in the topic "lines" to the topic "counts". Arguments: BROKERS STATE_DIRECTORY."""
 
+import os
 import sys
 
+from confluent_kafka import KafkaError, KafkaException
 from quixstreams import Application
 
 
@@ -23,4 +25,11 @@ application = Application(
 lines = application.dataframe(application.topic("lines", value_deserializer="str"))
 words = lines.apply(str.split, expand=True).group_by(lambda word: word, name="word", key_serializer="str", key_deserializer="str")
 words.apply(increment, stateful=True).to_topic(application.topic("counts", key_serializer="str", value_serializer="str"))
-application.run()
+try:
+    application.run()
+except KafkaException as error:
+    # Quix seeks before librdkafka has fetched the committed offsets, which fails (librdkafka issue 3959). That is likely while the
+    # open transaction of a killed process delays the offsets. Start again, as a supervisor would.
+    if error.args[0].code() != KafkaError._STATE or "Failed to seek" not in str(error):
+        raise
+    os.execv(sys.executable, [sys.executable, *sys.argv])
