@@ -22,8 +22,6 @@ CLIENT_GROUPS = ["kafka", "kafka_tools", "languages", "native_client", "openapi"
 FAULT_GROUPS = ["fault_matrix", "crashes", "faults", "power_cut", "zone_faults"]
 # Steps that only compute give way to those with brokers, which have timeouts.
 LOW_PRIORITY = ["nice", "-n", "19"]
-# A step of a fixed duration does less on a busy machine, so its record includes the CPU time that it got.
-TIMED = ["bash", "-c", 'TIMEFORMAT="%0U CPU seconds"; time "$@"', "bash"]
 
 SIMULATOR_COUNTS = {"runs": r"^(\d+) runs, ", "violations": r" events, (\d+) violations$"}
 TEST_COUNTS = {
@@ -131,7 +129,7 @@ def model(programs):
 
 
 def fuzz(programs):
-    """Ten minutes of coverage-guided fuzzing for each decoder and for recovery."""
+    """Coverage-guided fuzzing, with ten minutes of CPU time for each decoder and for recovery."""
 
     def build():
         triple = f"{platform.machine()}-unknown-linux-gnu"
@@ -143,9 +141,10 @@ def fuzz(programs):
         return TARGET / "fuzz" / triple / "release/libfuzzer"
 
     def step(name):
-        options = ["-max_total_time=600", "-timeout=120", "-print_final_stats=1", f"-artifact_prefix={OUTPUT}/{name}-"]
-        command = [*LOW_PRIORITY, *TIMED, "env", f"FUZZ_TARGET={name}", fuzzer, *options, OUTPUT / "corpus" / name]
-        return Step(name, command, {"inputs": r"^stat::number_of_executed_units: *(\d+)", "CPU seconds": r"^(\d+) CPU seconds$"})
+        options = ["-timeout=120", "-print_final_stats=1", f"-artifact_prefix={OUTPUT}/{name}-"]
+        ten_minutes = ["tests/qualification/stop-after-cpu", 600]
+        command = [*LOW_PRIORITY, *ten_minutes, "env", f"FUZZ_TARGET={name}", fuzzer, *options, OUTPUT / "corpus" / name]
+        return Step(name, command, {"inputs": r"^stat::number_of_executed_units: *(\d+)"})
 
     fuzzer = programs.get("libfuzzer", build)
     with tempfile.TemporaryDirectory() as samples:
