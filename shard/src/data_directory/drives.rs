@@ -563,16 +563,14 @@ impl DriveSet {
                 None => Err(survey.explain_absence(&drive.path, absent)),
             };
             let (id, path) = (drive.id, drive.path.display());
-            let remedy = format!(
-                "Mount it and list it in `data_dirs`, or give up its data by adding {id} to `removed_drives`"
-            );
+            let alternative = format!("give up its data by adding {id} to `removed_drives`");
             match locked {
                 Ok(lock) => {
                     drive.is_failed = false;
                     locks.push(lock);
                 }
                 Err(Absence::Broken(error) | Absence::Missing(error)) if drive.is_failed => {
-                    tracing::error!(%id, %path, %error, "continuing without a failed drive. {remedy}")
+                    tracing::error!(%id, %path, %error, "continuing without a failed drive. Fix the cause and restart the broker, or {alternative}")
                 }
                 Err(Absence::Broken(error)) => {
                     let description = drive.fail(&error);
@@ -580,7 +578,7 @@ impl DriveSet {
                 }
                 Err(Absence::Missing(error)) => {
                     return Err(invalid(format!(
-                        "drive {id}, last seen at {path}, is missing: {error}. {remedy}"
+                        "drive {id}, last seen at {path}, is missing: {error}. Mount it and list it in `data_dirs`, or {alternative}"
                     )));
                 }
             }
