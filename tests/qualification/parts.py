@@ -143,7 +143,8 @@ def fuzz(programs):
     def step(name):
         options = ["-timeout=120", "-print_final_stats=1", f"-artifact_prefix={OUTPUT}/{name}-"]
         ten_minutes = ["tests/qualification/stop-after-cpu", 600]
-        command = [*LOW_PRIORITY, *ten_minutes, "env", f"FUZZ_TARGET={name}", fuzzer, *options, OUTPUT / "corpus" / name]
+        # At the lowest priority, a busy machine would not grant them within the step's timeout.
+        command = ["nice", "-n", "10", *ten_minutes, "env", f"FUZZ_TARGET={name}", fuzzer, *options, OUTPUT / "corpus" / name]
         return Step(name, command, {"inputs": r"^stat::number_of_executed_units: *(\d+)"})
 
     fuzzer = programs.get("libfuzzer", build)

@@ -503,13 +503,15 @@ fn leadership_is_stable_with_20_ms_inter_zone_latency() {
     let _slow = fixture.delay_links(delay);
     let zones = &fixture.zones;
     // The leaders' heartbeats cross a delayed link.
-    let (topic, home) = ("payments", (zones.controller_index().unwrap() + 1) % 3);
+    let controller = zones.controller_index().unwrap();
+    let (topic, home) = ("payments", (controller + 1) % 3);
     create_topic_led_by(zones, topic, home);
     let load = Load::start(&zones.addresses(), topic, PARTITIONS);
     let started_at = Instant::now();
     sleep_secs(5.0 * rounds() as f64);
     let end = Instant::now();
     assert_has_first_leaders(zones, topic, home);
+    assert_eq!(zones.controller_index().unwrap(), controller);
     let published = load.check();
     for history in &published {
         let count = history.count_between(started_at, end) as u32;

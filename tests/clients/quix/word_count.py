@@ -30,6 +30,9 @@ try:
 except KafkaException as error:
     # Quix seeks before librdkafka has fetched the committed offsets, which fails (librdkafka issue 3959). That is likely while the
     # open transaction of a killed process delays the offsets. Start again, as a supervisor would.
-    if error.args[0].code() != KafkaError._STATE or "Failed to seek" not in str(error):
+    restarts = int(os.environ.get("RESTARTS", 0))
+    if error.args[0].code() != KafkaError._STATE or "Failed to seek" not in str(error) or restarts == 2:
         raise
-    os.execv(sys.executable, [sys.executable, *sys.argv])
+    print(f"restarting after {error}", flush=True)
+    os.environ["RESTARTS"] = str(restarts + 1)
+    os.execv(sys.executable, sys.orig_argv)

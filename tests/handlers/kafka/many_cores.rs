@@ -425,12 +425,12 @@ fn core_forwards_over_one_connection_per_broker() {
     for http in &mut connections {
         message_api::publish(http, TOPIC, &messages).unwrap();
     }
-    // Direct connections would be four times as many.
+    // Each core needs two, and would need eight without relays. The margin is for attempts that time out.
     let opened = broker
         .counter("corelog_forwarding_connections_total")
         .unwrap();
     assert!(
-        (2..=2 * CORES as u64).contains(&opened),
+        (2..=3 * CORES as u64).contains(&opened),
         "{opened} connections"
     );
 }
