@@ -255,6 +255,8 @@ mod tests {
         let broken = BrokenDrives::of(&check.join().unwrap().unwrap_err());
         assert_eq!(Vec::from_iter(broken.0.keys()), [&paths[0]]);
         assert!(!paths[2].join(PROBE_NAME).exists());
-        fs::remove_dir_all(root).unwrap();
+        // The last probe may still create its file during the first attempt.
+        let remove = || fs::remove_dir_all(&root);
+        remove().or_else(|_| remove()).unwrap();
     }
 }
