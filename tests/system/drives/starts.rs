@@ -362,8 +362,11 @@ fn list_of_accepted_losses_on_another_drive_is_not_ignored() {
     let broker = &mut cluster.brokers[0];
     broker.kill9().unwrap();
     fs::write(other.join("loss.accepted"), "").unwrap();
-    let remedy = format!("otherwise move it to {}", home.display());
-    assert_start_fails(broker, &[&other, &home], &remedy);
+    let message = format!(
+        "loss.accepted is left from `corelog log accept-loss`: delete it if the broker has run since, and otherwise move it to {}",
+        home.display()
+    );
+    assert_start_fails(broker, &[&other, &home], &message);
 }
 
 #[test]
