@@ -31,7 +31,9 @@ use crate::connection_limit::Protocol;
 use crate::cpus::Cpus;
 use crate::data_directory::drives::{any_exists, directory_to_adopt, reject_unformatted};
 use crate::data_directory::loss::remedy;
-use crate::data_directory::objects::{StorePaths, contains_files, missing_directory};
+use crate::data_directory::objects::{
+    DEFAULT_DIRECTORY, StorePaths, contains_files, missing_directory,
+};
 use crate::data_directory::{BrokenDrives, DataDirectory, FindCluster};
 use crate::event_loop::{self, CoreAddresses, CoreSetup};
 use crate::http::ConsoleFiles;
@@ -373,16 +375,14 @@ impl Broker {
                 .map_err(|error| BrokerError::new("failed to open the drives", error))?;
         }
         // Invalid settings are reported before a directory is created.
-        if !options.object_store.url.is_empty() || options.data_dirs.len() == 1 {
-            resolve_store(
-                &options,
-                &options.data_dirs[0],
-                options.cluster.is_none(),
-                contains_files,
-            )?;
-        } else if let Some(directory) = directory_to_adopt(&options.data_dirs) {
-            // An adoption cannot be undone.
-            resolve_store(&options, &directory, false, contains_files)?;
+        let configured_store = resolve_store(&options, &options.data_dirs[0], false)?;
+        // An adoption cannot be undone.
+        if configured_store.is_none()
+            && options.data_dirs.len() > 1
+            && let Some(directory) = directory_to_adopt(&options.data_dirs)
+            && contains_files(&directory.join(DEFAULT_DIRECTORY))
+        {
+            return Err(stranded_objects(&directory));
         }
         let peer_host = options
             .cluster
@@ -426,15 +426,14 @@ impl Broker {
             |error| BrokerError::from_io("failed to configure the object store", &error);
         let store_paths = StorePaths::resolve(directory.members()).map_err(store_error)?;
         let has_default_store = options.cluster.is_none() && directory.members().drives.len() == 1;
-        let (settings, has_objects) = (options.clone(), store_paths.default_store.is_some());
+        let settings = options.clone();
         let store_options = store_paths
             .drive
-            .run(move |root| {
-                Ok(resolve_store(&settings, root, has_default_store, |_| {
-                    has_objects
-                }))
-            })
+            .run(move |root| Ok(resolve_store(&settings, root, has_default_store)))
             .map_err(store_error)??;
+        if store_options.is_none() && store_paths.default_store.is_some() {
+            return Err(stranded_objects(&store_paths.drive.path));
+        }
         let (members, settings) = (&directory.members().drives, options.clone());
         let resources = members[0]
             .run(move |_| settings.resolve_resources())
@@ -754,16 +753,24 @@ fn resolve_store(
     options: &BrokerOptions,
     root: &Path,
     has_default: bool,
-    has_objects: impl FnOnce(&Path) -> bool,
 ) -> Result<Option<StoreOptions>, BrokerError> {
     object_store::resolve(
         options.object_store.clone(),
         options.cores,
         root,
         has_default,
-        has_objects,
     )
     .map_err(|error| BrokerError::new("failed to configure the object store", error))
+}
+
+/// The error of a broker that has no store, although the default store in `root` contains objects.
+fn stranded_objects(root: &Path) -> BrokerError {
+    let message = format!(
+        "{} contains objects, but a broker with peers or several drives has no default store; move them to a shared or redundant store and \
+         set object_store_url (docs/tiered-storage.md)",
+        root.join(DEFAULT_DIRECTORY).display()
+    );
+    BrokerError::new("failed to configure the object store", message)
 }
 
 /// Checks that every virtual node has a core, a unique ID and a port.

@@ -16,35 +16,25 @@ const MANIFEST_DIRECTORIES_MAX: usize = 8;
 
 /// Returns the validated options of the store, or `None` without `object_store_url`. Only a standalone broker with one
 /// drive `has_default`: with several, the loss of the store's drive would damage the partitions on the others.
-/// `has_objects` tells whether the directory of the default store contains any.
 ///
 /// # Errors
-/// If the options are invalid, or if a broker with objects no longer has a store.
+/// If the options are invalid.
 pub(crate) fn resolve(
     mut store: StoreOptions,
     cores: usize,
     data_dir: &Path,
     has_default: bool,
-    has_objects: impl FnOnce(&Path) -> bool,
 ) -> Result<Option<StoreOptions>, String> {
     store.threads = store.threads.max(cores.div_ceil(2).min(8));
     if !store.url.is_empty() {
         store.check().map_err(|error| error.to_string())?;
-        return Ok(Some(store));
-    }
-    let directory = data_dir.join(DEFAULT_DIRECTORY);
-    if has_default {
+    } else if has_default {
+        let directory = data_dir.join(DEFAULT_DIRECTORY);
         store.url = directory_url(&directory).map_err(|error| error.to_string())?;
-        Ok(Some(store))
-    } else if has_objects(&directory) {
-        Err(format!(
-            "{} contains objects, but a broker with peers or several drives has no default store; move them to a shared or redundant store and \
-             set object_store_url (docs/tiered-storage.md)",
-            directory.display()
-        ))
     } else {
-        Ok(None)
+        return Ok(None);
     }
+    Ok(Some(store))
 }
 
 /// Opens the store without contacting it, and adds a notice if existing objects are out of reach.
