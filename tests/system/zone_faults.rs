@@ -502,17 +502,20 @@ fn leadership_is_stable_with_20_ms_inter_zone_latency() {
     let delay = Duration::from_millis(20);
     let _slow = fixture.delay_links(delay);
     let zones = &fixture.zones;
-    // The leaders' heartbeats cross a delayed link.
     let controller = zones.controller_index().unwrap();
-    let (topic, home) = ("payments", (controller + 1) % 3);
-    create_topic_led_by(zones, topic, home);
-    let load = Load::start(&zones.addresses(), topic, PARTITIONS);
+    let topics = ["payments", "refunds", "invoices"];
+    for (home, topic) in topics.into_iter().enumerate() {
+        create_topic_led_by(zones, topic, home);
+    }
+    let loads = topics.map(|topic| Load::start(&zones.addresses(), topic, PARTITIONS));
     let started_at = Instant::now();
     sleep_secs(5.0 * rounds() as f64);
     let end = Instant::now();
-    assert_has_first_leaders(zones, topic, home);
+    for (home, topic) in topics.into_iter().enumerate() {
+        assert_has_first_leaders(zones, topic, home);
+    }
     assert_eq!(zones.controller_index().unwrap(), controller);
-    let published = load.check();
+    let published = Vec::from_iter(loads.into_iter().flat_map(Load::check));
     for history in &published {
         let count = history.count_between(started_at, end) as u32;
         // Each record takes a round trip to another zone. A higher rate means that the delay was
