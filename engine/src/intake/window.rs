@@ -13,8 +13,8 @@ use crate::time::Monotonic;
 
 /// The interval between trials of the window, in milliseconds.
 const TRIAL_INTERVAL_MS: u64 = 1_000;
-/// A window opens only if this many requests have arrived in the previous period of its width.
-const REQUESTS_MIN: usize = 3;
+/// A window opens only if the previous period had this many requests per width.
+const REQUESTS_MIN: u64 = 3;
 /// The window is kept while at least one in this many publishes arrives in its second half.
 const LATE_ONE_IN: usize = 4;
 /// The credit with which a trial starts, in windows that fall short of [`LATE_ONE_IN`].
@@ -38,11 +38,11 @@ pub(super) struct CommitWindow {
     next_trial: Monotonic,
 }
 
-/// The arrivals within one width.
+/// The arrivals within one width. The period lasts until the next arrival.
 #[derive(Debug, Default)]
 struct Period {
     start: Monotonic,
-    requests: usize,
+    requests: u64,
     /// Whether a request arrived before an earlier one had its response.
     has_overlap: bool,
 }
@@ -66,8 +66,9 @@ impl CommitWindow {
     pub fn observe(&mut self, overlaps: bool, at: Monotonic) {
         let elapsed_us = at.0.saturating_sub(self.period.start.0);
         if elapsed_us >= self.width_us {
+            // The count alone would not do, because three requests fit into a width if they are just under half of it apart.
             self.was_busy = elapsed_us < 2 * self.width_us
-                && self.period.requests >= REQUESTS_MIN
+                && self.period.requests * self.width_us >= REQUESTS_MIN * elapsed_us
                 && self.period.has_overlap;
             self.period = Period {
                 start: at,
@@ -136,8 +137,12 @@ mod tests {
         Paced(u64),
     }
 
-    /// The share of the requests in four seconds that wait in a window, in percent.
     fn waiting_percent(width_us: u64, clients: Clients) -> f64 {
+        waiting_percent_with(width_us, RESPONSE_US, clients)
+    }
+
+    /// The share of the requests in four seconds that wait in a window, in percent. A step responds after `response_us`.
+    fn waiting_percent_with(width_us: u64, response_us: u64, clients: Clients) -> f64 {
         let mut window = CommitWindow::new(width_us);
         let mut arrivals: BinaryHeap<Reverse<u64>> = match clients {
             Clients::Waiting(count) => (0..count).map(|index| Reverse(index * 50)).collect(),
@@ -156,7 +161,7 @@ mod tests {
             window.record(1, at);
             requests += 1;
             waiting += u32::from(open_until.is_some());
-            answered_at = open_until.unwrap_or(at).0 + RESPONSE_US;
+            answered_at = open_until.unwrap_or(at).0 + response_us;
             if let Clients::Waiting(_) = clients {
                 arrivals.push(Reverse(answered_at));
             }
@@ -174,6 +179,13 @@ mod tests {
     fn lone_and_infrequent_requests_never_wait() {
         assert_eq!(waiting_percent(4_000, Clients::Waiting(1)), 0.0);
         assert_eq!(waiting_percent(4_000, Clients::Paced(3_000)), 0.0);
+    }
+
+    #[test]
+    fn two_requests_per_window_do_not_wait_although_they_overlap() {
+        let percent = |interval_us| waiting_percent_with(4_000, 2_500, Clients::Paced(interval_us));
+        assert_eq!(percent(1_990), 0.0);
+        assert!(percent(1_300) > 99.0);
     }
 
     #[test]
