@@ -50,6 +50,7 @@ mod thread_bound;
 mod timers;
 mod tls;
 mod worker;
+mod yielding;
 
 pub use affinity::{check_locked_memory, confine_threads};
 pub use allocator::IoAllocator;

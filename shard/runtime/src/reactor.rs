@@ -17,6 +17,7 @@ use crate::backend::IoBackend;
 use crate::tasks::{self, Priority, RemoteHandle};
 use crate::test_clock::Follower;
 use crate::thread_bound::ThreadBound;
+use crate::yielding::YieldSchedule;
 use crate::{blocking_pool, clock, memory, ring, timers};
 
 /// An arbitrary upper bound on one sleep. Correctness does not depend on it.
@@ -114,15 +115,24 @@ impl Reactor {
         if let Some(follower) = Follower::of_this_thread() {
             tasks::spawn(Priority::Foreground, follow_test_clock(follower)).detach();
         }
+        let mut yields = YieldSchedule::default();
         loop {
+            let start_ns = clock::monotonic_ns();
             tasks::run_ready();
             if let Some(output) = output.take() {
                 return output;
             }
+            let is_yield_due = yields.record_run(start_ns, clock::monotonic_ns());
             if !tasks::has_ready_tasks(&self.remote) {
                 self.wait();
             } else if ring::needs_submit() {
                 ring::submit(None);
+            }
+            // This follows the submission, so that the disk works during the yield.
+            if is_yield_due && ring::disk_operations() > 0 {
+                let start_ns = clock::monotonic_ns();
+                std::thread::yield_now();
+                yields.record_yield(start_ns, clock::monotonic_ns());
             }
             ring::dispatch_completions();
             if let Some(now_us) = timers::expired() {
