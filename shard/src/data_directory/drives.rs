@@ -539,8 +539,8 @@ impl DriveSet {
                         store_generation(&path.join(CONTROL_NAME))?;
                         list_names(&path.join(transfer::OUTGOING_NAME))?;
                         if is_returning {
-                            LossList::reject_misplaced(path, None)?;
                             read_probe(path)?;
+                            LossList::discard_outdated(path)?;
                         }
                         write_probe(path)
                     };

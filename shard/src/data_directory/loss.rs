@@ -84,26 +84,31 @@ impl LossList {
         Ok(Self::read(&root.join(ACCEPTED_NAME))?.unwrap_or_default())
     }
 
-    /// Fails if a drive that is not the home has a list. The broker may have run since, and would then lose later records by using it.
-    /// `home` is `None` if the drive had failed, so that the broker has run without it.
-    pub(super) fn reject_misplaced(root: &Path, home: Option<&Path>) -> io::Result<()> {
+    /// Fails if a drive that is not the `home` has a list. The broker may have run since, and would then lose later records by using it.
+    pub(super) fn reject_misplaced(root: &Path, home: &Path) -> io::Result<()> {
         for file in [PENDING_NAME, ACCEPTED_NAME].map(|name| root.join(name)) {
             if file.try_exists()? {
-                let remedy = match home {
-                    Some(home) => format!(
-                        "delete it if the broker has run since, and otherwise move it to {}",
-                        home.display()
-                    ),
-                    None => String::from("delete it, and restart the broker"),
-                };
                 let message = format!(
-                    "{} is left from `corelog log accept-loss`: {remedy}",
-                    file.display()
+                    "{} is left from `corelog log accept-loss`: delete it if the broker has run since, and otherwise move it to {}",
+                    file.display(),
+                    home.display()
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
         }
         Ok(())
+    }
+
+    /// Durably removes the lists from a drive that returns after a failure, because the broker has run without it (invariant 5).
+    pub(super) fn discard_outdated(root: &Path) -> io::Result<()> {
+        for file in [PENDING_NAME, ACCEPTED_NAME].map(|name| root.join(name)) {
+            if file.try_exists()? {
+                tracing::warn!(file = %file.display(), "removing an outdated list of accepted losses from a repaired drive");
+                fs::remove_file(file)?;
+            }
+        }
+        // An earlier removal may not have been synced.
+        File::open(root)?.sync_all()
     }
 
     fn read(path: &Path) -> io::Result<Option<Self>> {

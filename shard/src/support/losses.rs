@@ -82,10 +82,9 @@ pub(super) async fn discard_stale_replicas(
     }
     if !accepted.is_empty() {
         tracing::warn!("starting without the data whose loss was accepted");
-        // A later start would accept another loss, so the broker must not continue without the home here.
-        let home = options.drives.list()[0].clone();
-        let removed = tokio::task::spawn_blocking(move || home.run(LossList::remove)).await;
-        removed.map_err(Into::into).flatten().map_err(storage)?;
+        // A later start would accept another loss with the list. A home that is recorded as failed loses it when it returns.
+        let removed = options.drives.prepare_home(LossList::remove);
+        removed.await.map_err(storage)?;
     }
     Ok(())
 }

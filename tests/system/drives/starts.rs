@@ -1,5 +1,6 @@
 //! Starts with drives that are unreadable, outdated or recovered.
 
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 
 use corelog_client::api::drives::DriveState;
@@ -367,6 +368,38 @@ fn list_of_accepted_losses_on_another_drive_is_not_ignored() {
         home.display()
     );
     assert_start_fails(broker, &[&other, &home], &message);
+}
+
+#[test]
+fn home_that_cannot_remove_the_list_of_accepted_losses_fails_alone() {
+    let (_scratch, home, other) = two_drives();
+    let mut cluster = start_standalone(&[&home, &other]);
+    let load = start_load(&cluster);
+    let broker = &mut cluster.brokers[0];
+    move_replica(broker, 1, &other);
+    let state = log_directory(broker, &other).join("state");
+    assert!(broker.stop().unwrap().success());
+    fs::remove_file(state).unwrap();
+    run_offline("log accept-loss --data-dir", &[&home]);
+
+    let list = home.join("loss.accepted");
+    let contents = fs::read(&list).unwrap();
+    let read = Hang::new(list.clone());
+    broker.spawn().unwrap();
+    let mut read = read.catch_reader();
+    let repair = break_file(list.clone());
+    read.write_all(&contents).unwrap();
+    drop(read);
+    wait::until("the broker is ready", || broker.is_ready());
+    assert_eq!(describe(broker, &home).state, DriveState::Failed);
+
+    broker.kill9().unwrap();
+    repair();
+    broker.restart().unwrap();
+    assert!(!list.exists());
+    let log = fs::read_to_string(broker.log_path()).unwrap();
+    assert_eq!(log.matches("whose loss was accepted").count(), 1, "{log}");
+    load.check();
 }
 
 #[test]
