@@ -29,7 +29,7 @@ try:
     application.run()
 except KafkaException as error:
     # Quix seeks before librdkafka has fetched the committed offsets, which fails (librdkafka issue 3959). That is likely while the
-    # open transaction of a killed process delays the offsets. Start again, as a supervisor would.
+    # open transaction of a killed process delays the offsets, also with Apache Kafka 4.4.0. Start again, as a supervisor would.
     restarts = int(os.environ.get("RESTARTS", 0))
     if error.args[0].code() != KafkaError._STATE or "Failed to seek" not in str(error) or restarts == 2:
         raise
