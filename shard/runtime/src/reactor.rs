@@ -122,17 +122,15 @@ impl Reactor {
             if let Some(output) = output.take() {
                 return output;
             }
-            let is_yield_due = yields.record_run(start_ns, clock::monotonic_ns());
+            let end_ns = clock::monotonic_ns();
+            if yields.record_run(start_ns, end_ns) && ring::disk_operations() > 0 {
+                std::thread::yield_now();
+                yields.record_yield(end_ns, clock::monotonic_ns());
+            }
             if !tasks::has_ready_tasks(&self.remote) {
                 self.wait();
             } else if ring::needs_submit() {
                 ring::submit(None);
-            }
-            // This follows the submission, so that the disk works during the yield.
-            if is_yield_due && ring::disk_operations() > 0 {
-                let start_ns = clock::monotonic_ns();
-                std::thread::yield_now();
-                yields.record_yield(start_ns, clock::monotonic_ns());
             }
             ring::dispatch_completions();
             if let Some(now_us) = timers::expired() {

@@ -4,15 +4,17 @@
 //! If a core keeps that CPU busy, each wakeup can wait for the next scheduler tick (`docs/decisions/0003-dsync-writes.md`).
 //!
 //! Invariants:
-//! 1. A core that shares its CPU with another busy thread gives that thread only about 1% of its time in this way.
+//! 1. Long yields, which give the CPU to another busy thread, take about 1% of a core's time.
 
 /// The time for which a core runs tasks between two yields, in nanoseconds.
 const RUN_NS: u64 = 100_000;
 /// A yield that takes longer has run more than the completion of a write, in nanoseconds.
 const SHORT_YIELD_NS_MAX: u64 = 250_000;
-/// After a long yield, the core does not yield for this many times its duration.
+/// A long yield is paid for with a pause of this many times its duration.
 const PAUSE_FACTOR: u64 = 100;
-/// The longest such pause, in nanoseconds. The process may have been stopped during the yield.
+/// Pauses are first taken from up to this much past time, in nanoseconds, because a hypervisor also prolongs a yield now and then.
+const CREDIT_NS_MAX: u64 = 2_000_000_000;
+/// The longest pause, in nanoseconds. The process may have been stopped during the yield.
 const PAUSE_NS_MAX: u64 = 1_000_000_000;
 
 /// The yields of one core. All times are monotonic nanoseconds.
@@ -34,7 +36,10 @@ impl YieldSchedule {
         self.run_ns = 0;
         let yield_ns = end_ns - start_ns;
         if yield_ns > SHORT_YIELD_NS_MAX {
-            self.paused_until_ns = end_ns + (yield_ns * PAUSE_FACTOR).min(PAUSE_NS_MAX);
+            let from_ns = self
+                .paused_until_ns
+                .max(end_ns.saturating_sub(CREDIT_NS_MAX));
+            self.paused_until_ns = (from_ns + yield_ns * PAUSE_FACTOR).min(end_ns + PAUSE_NS_MAX);
         }
     }
 }
@@ -64,7 +69,15 @@ mod tests {
 
     #[test]
     fn busy_thread_gets_a_hundredth_of_the_time() {
-        assert_eq!(count_yields(4_000_000) * 4, 100);
+        let yielded_ms = count_yields(4_000_000) * 4;
+        assert!((100..=104).contains(&yielded_ms), "{yielded_ms}");
+    }
+
+    #[test]
+    fn single_long_yield_causes_no_pause() {
+        let (mut schedule, now_ns) = (YieldSchedule::default(), 5_000_000_000);
+        schedule.record_yield(now_ns - 6_000_000, now_ns);
+        assert!(schedule.record_run(now_ns, now_ns + RUN_NS));
     }
 
     #[test]
