@@ -325,11 +325,9 @@ async fn register(
     inbound_receiver: mpsc::Receiver<Inbound>,
 ) -> Result<Opened, ControlError> {
     let progress = tokio::spawn(startup::log_registration_wait(control.clone()));
-    let (start, loss) = (
-        options.start.clone(),
-        options.losses.accepted.accepted_loss(),
-    );
+    let (start, accepted) = (options.start.clone(), options.losses.accepted.clone());
     let (registered, ()) = decide_with_retry(&control, None, move |image| {
+        let loss = accepted.accepted_loss(image);
         let mut records = decisions::accept_loss(image, start.broker, &loss);
         records.extend(decisions::start_broker(image, &start)?);
         Ok((records, ()))

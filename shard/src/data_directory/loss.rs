@@ -8,7 +8,8 @@
 //! 2. A broker does not start while the list is pending, and repeating the command completes it.
 //! 3. A segment, state file or journal is kept in `lost/` before it is changed.
 //! 4. A dry run changes no data, and reports what the command would. It opens the metadata store as a start does.
-//! 5. A list is used only before the broker next serves requests.
+//! 5. The loss of a partition is recorded once, even if a drive fails before its list is removed.
+//! 6. A drive that returns after a failure loses its list, because the broker may have served later records without it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,6 +69,9 @@ pub(crate) fn remedy(root: &Path) -> String {
 pub struct LossList {
     /// Each is `TOPIC_ID/PARTITION`.
     partitions: BTreeSet<String>,
+    /// The leader epoch of each of the `partitions` when its loss was accepted. Earlier builds did not write it.
+    #[serde(default)]
+    leader_epochs: BTreeMap<String, u32>,
     /// The logs that may lack the records of a journal, and are copied from other replicas.
     stale_replicas: BTreeSet<String>,
     pub(super) is_rolled_back: bool,
@@ -99,7 +103,7 @@ impl LossList {
         Ok(())
     }
 
-    /// Durably removes the lists from a drive that returns after a failure, because the broker has run without it (invariant 5).
+    /// Durably removes the lists from a drive that returns after a failure (invariant 6).
     pub(super) fn discard_outdated(root: &Path) -> io::Result<()> {
         for file in [PENDING_NAME, ACCEPTED_NAME].map(|name| root.join(name)) {
             if file.try_exists()? {
@@ -144,24 +148,40 @@ impl LossList {
         self.stale_replicas.contains(&list_entry(id))
     }
 
-    /// The part that the metadata records.
-    pub fn accepted_loss(&self) -> AcceptedLoss {
-        let parse = |name: &String| {
-            let (topic, partition) = name.split_once('/')?;
-            Some(PartitionId {
-                topic: parse_topic_id(topic)?,
-                partition: parse_partition_index(partition)?,
-            })
+    /// The part that the metadata must record, and that `image` does not have yet.
+    pub fn accepted_loss(&self, image: &Image) -> AcceptedLoss {
+        let unrecorded = |entry: &String| {
+            let id = parse_list_entry(entry)?;
+            let loss_epoch = image.partition(id)?.loss_epoch;
+            let is_recorded = (loss_epoch.zip(self.leader_epochs.get(entry)))
+                .is_some_and(|(loss_epoch, accepted_in)| loss_epoch.0 > *accepted_in);
+            (!is_recorded).then_some(id)
         };
         AcceptedLoss {
-            partitions: self.partitions.iter().filter_map(parse).collect(),
+            partitions: self.partitions.iter().filter_map(unrecorded).collect(),
             is_rolled_back: self.is_rolled_back,
         }
+    }
+
+    fn set_leader_epochs(&mut self, image: &Image) {
+        let with_epoch = |entry: &String| {
+            let partition = image.partition(parse_list_entry(entry)?)?;
+            Some((entry.clone(), partition.leader_epoch.0))
+        };
+        self.leader_epochs = self.partitions.iter().filter_map(with_epoch).collect();
     }
 }
 
 fn list_entry(id: PartitionId) -> String {
     format!("{}/{}", id.topic, id.partition)
+}
+
+fn parse_list_entry(entry: &str) -> Option<PartitionId> {
+    let (topic, partition) = entry.split_once('/')?;
+    Some(PartitionId {
+        topic: parse_topic_id(topic)?,
+        partition: parse_partition_index(partition)?,
+    })
 }
 
 fn partition_name(image: &Image, id: PartitionId) -> String {
@@ -208,7 +228,7 @@ impl PartitionLoss {
 /// drops their corrupt batches. With `is_dry_run`, only the report is made.
 ///
 /// # Errors
-/// If the broker is running, other brokers can restore the metadata, a newer build wrote a file, or the disk fails.
+/// If the broker is running, other brokers can restore the metadata, a newer build wrote a file, or a drive has failed.
 pub fn accept(root: &Path, named: &[String], is_dry_run: bool) -> io::Result<LossReport> {
     let names = [IDENTITY_NAME, CONTROL_NAME, TOPICS_NAME];
     if !names.iter().any(|name| root.join(name).exists()) {
@@ -230,6 +250,12 @@ pub fn accept(root: &Path, named: &[String], is_dry_run: bool) -> io::Result<Los
         )));
     }
     let root = drives.members.home();
+    if drives.returned.contains(&drives.members.drives[0].id) {
+        return Err(io::Error::other(format!(
+            "{} has the newest metadata store, but is recorded as failed: try to start the broker once, and repeat this command",
+            root.display()
+        )));
+    }
     let identity = read_intact(root)?;
     recovery::reject_interrupted(root)?;
     let mut acceptance = Acceptance {
@@ -332,6 +358,9 @@ impl Acceptance<'_> {
         self.recreate_object_store(image, identity.cluster)?;
         let pending = LossList::read(&root.join(PENDING_NAME))?;
         let mut list = pending.map_or_else(|| LossList::read_accepted(root), Ok)?;
+        // A start may have ended before it removed the list.
+        let unrecorded = list.accepted_loss(image).partitions;
+        list.partitions = unrecorded.into_iter().map(list_entry).collect();
         list.is_rolled_back |=
             metadata_store::is_rolled_back(stored, &identity) || metadata_store::is_stale(root)?;
         if list.is_rolled_back {
@@ -388,6 +417,7 @@ impl Acceptance<'_> {
         if list.is_empty() {
             return Ok(());
         }
+        list.set_leader_epochs(image);
         self.write_pending(&list)?;
         for (log, outcome) in logs.iter().zip(outcomes) {
             if list.partitions.contains(&list_entry(log.id)) {

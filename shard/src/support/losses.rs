@@ -82,8 +82,7 @@ pub(super) async fn discard_stale_replicas(
     }
     if !accepted.is_empty() {
         tracing::warn!("starting without the data whose loss was accepted");
-        // A later start would accept another loss with the list. A home that is recorded as failed loses it when it returns.
-        let removed = options.drives.prepare_home(LossList::remove);
+        let removed = options.drives.prepare(|_, root| LossList::remove(root));
         removed.await.map_err(storage)?;
     }
     Ok(())

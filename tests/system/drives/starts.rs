@@ -4,7 +4,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 
 use corelog_client::api::drives::DriveState;
-use corelog_harness::zones::leader;
+use corelog_harness::zones::{leader, partition_states};
 use corelog_wire::ErrorCode;
 use serde_json::json;
 
@@ -370,19 +370,46 @@ fn list_of_accepted_losses_on_another_drive_is_not_ignored() {
     assert_start_fails(broker, &[&other, &home], &message);
 }
 
+/// Stops the broker, and accepts the loss of the state file of partition 1 on the drive `other`. Returns the path of the list.
+fn accept_a_loss(broker: &mut Broker, home: &Path, other: &Path) -> PathBuf {
+    move_replica(broker, 1, other);
+    let state = log_directory(broker, other).join("state");
+    assert!(broker.stop().unwrap().success());
+    fs::remove_file(state).unwrap();
+    run_offline("log accept-loss --data-dir", &[home]);
+    home.join("loss.accepted")
+}
+
+#[test]
+fn accepted_loss_is_recorded_once() {
+    let (_scratch, home, other) = two_drives();
+    let mut cluster = start_standalone(&[&home, &other]);
+    let load = start_load(&cluster);
+    let broker = &mut cluster.brokers[0];
+    let list = accept_a_loss(broker, &home, &other);
+    let contents = fs::read(&list).unwrap();
+    // A start begins a new epoch in every partition, and a recorded loss begins another.
+    let start = |broker: &mut Broker| {
+        broker.restart().unwrap();
+        let states = wait::for_value("the topic is described", || partition_states(broker, TOPIC));
+        let epoch = |partition: usize| states[partition]["leader_epoch"].as_i64().unwrap();
+        epoch(1) - epoch(0)
+    };
+    let lead = start(broker);
+    broker.kill9().unwrap();
+    fs::write(&list, contents).unwrap();
+    assert_eq!(start(broker), lead);
+    assert!(!list.exists());
+    load.check();
+}
+
 #[test]
 fn home_that_cannot_remove_the_list_of_accepted_losses_fails_alone() {
     let (_scratch, home, other) = two_drives();
     let mut cluster = start_standalone(&[&home, &other]);
     let load = start_load(&cluster);
     let broker = &mut cluster.brokers[0];
-    move_replica(broker, 1, &other);
-    let state = log_directory(broker, &other).join("state");
-    assert!(broker.stop().unwrap().success());
-    fs::remove_file(state).unwrap();
-    run_offline("log accept-loss --data-dir", &[&home]);
-
-    let list = home.join("loss.accepted");
+    let list = accept_a_loss(broker, &home, &other);
     let contents = fs::read(&list).unwrap();
     let read = Hang::new(list.clone());
     broker.spawn().unwrap();
