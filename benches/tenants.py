@@ -103,10 +103,9 @@ class Cluster(Launched):
         path.touch(0o600)
         path.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in profile.items()))
         options = dict(topic="load", seconds=SECONDS) | (dict(warm_up_seconds=1) if kind == "publish" else {}) | options
-        process = subprocess.Popen([CORELOG, "bench", kind, "--json", "--profile", path, *flags(options)],
-                                   stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-        self.place(process.pid, is_neighbor)
-        return process
+        # Even the start of a program on the broker's CPU would show in the p99.
+        return subprocess.Popen([CORELOG, "bench", kind, "--json", "--profile", path, *flags(options)], text=True,
+                                stdout=subprocess.PIPE, stderr=subprocess.PIPE, preexec_fn=lambda: self.place(0, is_neighbor))
 
     def place(self, pid, is_neighbor):
         os.sched_setaffinity(pid, self.generator_cpus)
