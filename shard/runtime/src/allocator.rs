@@ -1,8 +1,8 @@
 //! Backs disk I/O memory with huge pages.
 //!
 //! On 4 KiB pages, a 1 MiB buffer consists of up to 256 physical segments that the kernel pins and
-//! passes to the device separately. On a huge page it is one segment. See docs/performance.md for
-//! measurements.
+//! passes to the device separately. On a huge page it is one segment. See
+//! `docs/decisions/0006-huge-pages.md` for measurements.
 
 use std::alloc::{GlobalAlloc, Layout};
 

@@ -31,8 +31,8 @@ const CANCELED_BACKOFF: Duration = Duration::from_millis(10);
 /// The mechanism that makes a write durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SyncMode {
-    /// Writes with `RWF_DSYNC`, which takes one request instead of two. See docs/performance.md for
-    /// measurements.
+    /// Writes with `RWF_DSYNC`, which takes one request instead of two. See
+    /// `docs/decisions/0003-dsync-writes.md` for measurements.
     #[default]
     SyncedWrites,
     /// A plain write followed by `fdatasync`. Exists for comparison in benchmarks.
