@@ -144,7 +144,7 @@ impl DataDirectory {
         let (home, has_seeds) = (&drives.members.drives[0], find_cluster.is_some());
         for drive in drives.members.working().skip(1) {
             let home = home.path.clone();
-            drive.run(move |path| LossList::reject_misplaced(path, &home))?;
+            drive.run(move |path| LossList::reject_misplaced(path, Some(&home)))?;
         }
         let (accepted, identity, stored) = home.run(move |path| {
             recovery::reject_interrupted(path)?;

@@ -375,8 +375,6 @@ impl Survey {
 #[derive(Debug)]
 pub(super) struct DriveSet {
     pub members: Members,
-    /// The drives that work although their list records them as failed.
-    pub returned: Vec<DriveId>,
     locks: Vec<File>,
 }
 
@@ -434,9 +432,6 @@ impl DriveSet {
             .filter(|drive| !drive.is_failed)
         {
             drive.is_released = false;
-            if set.returned.contains(&drive.id) {
-                drive.run(LossList::discard_outdated)?;
-            }
             // The mark must be durable before a list forgets the removed drive.
             if may_be_stale {
                 drive.run(metadata_store::distrust)?;
@@ -520,7 +515,6 @@ impl DriveSet {
                 drives: vec![drive],
                 generation: 0,
             },
-            returned: Vec::new(),
             locks: vec![lock],
         })
     }
@@ -535,7 +529,7 @@ impl DriveSet {
         members.drives.sort_by_key(|drive| drive.is_failed);
         let is_absent = |drive: &&Drive| survey.find(drive.id).is_none();
         let absent = members.drives.iter().filter(is_absent).count();
-        let (mut locks, mut returned, mut failure) = (Vec::new(), Vec::new(), None);
+        let (mut locks, mut failure) = (Vec::new(), None);
         for drive in &mut members.drives {
             let locked = match survey.find(drive.id) {
                 Some(label) => {
@@ -545,6 +539,7 @@ impl DriveSet {
                         store_generation(&path.join(CONTROL_NAME))?;
                         list_names(&path.join(transfer::OUTGOING_NAME))?;
                         if is_returning {
+                            LossList::reject_misplaced(path, None)?;
                             read_probe(path)?;
                         }
                         write_probe(path)
@@ -571,9 +566,7 @@ impl DriveSet {
             let alternative = format!("give up its data by adding {id} to `removed_drives`");
             match locked {
                 Ok(lock) => {
-                    if std::mem::take(&mut drive.is_failed) {
-                        returned.push(id);
-                    }
+                    drive.is_failed = false;
                     locks.push(lock);
                 }
                 Err(Absence::Broken(error) | Absence::Missing(error)) if drive.is_failed => {
@@ -604,11 +597,7 @@ impl DriveSet {
         transfer::settle(&working, working.len() == members.drives.len())?;
         let home = select_home(survey, &mut members, failure, find_cluster)?;
         members.drives.swap(0, home);
-        Ok(Self {
-            members,
-            returned,
-            locks,
-        })
+        Ok(Self { members, locks })
     }
 
     /// Gives all drives the first intact identity, and returns it.

@@ -8,8 +8,8 @@
 //! 2. A broker does not start while the list is pending, and repeating the command completes it.
 //! 3. A segment, state file or journal is kept in `lost/` before it is changed.
 //! 4. A dry run changes no data, and reports what the command would. It opens the metadata store as a start does.
-//! 5. The loss of a partition is recorded once, even if a drive fails before its list is removed.
-//! 6. A drive that returns after a failure loses its list, because the broker may have served later records without it.
+//! 5. A broker serves requests only after it has removed the list or recorded the failure of its drive, which cannot return with it.
+//! 6. The loss of a partition is recorded once, even if a start finds the list again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,31 +88,20 @@ impl LossList {
         Ok(Self::read(&root.join(ACCEPTED_NAME))?.unwrap_or_default())
     }
 
-    /// Fails if a drive that is not the `home` has a list. The broker may have run since, and would then lose later records by using it.
-    pub(super) fn reject_misplaced(root: &Path, home: &Path) -> io::Result<()> {
+    /// Fails if a drive that is not the home has a list. The broker may have run since, and would then lose later records by using it.
+    /// `home` is `None` if it has not been selected yet.
+    pub(super) fn reject_misplaced(root: &Path, home: Option<&Path>) -> io::Result<()> {
         for file in [PENDING_NAME, ACCEPTED_NAME].map(|name| root.join(name)) {
             if file.try_exists()? {
+                let target = home.map_or("a working drive".into(), Path::to_string_lossy);
                 let message = format!(
-                    "{} is left from `corelog log accept-loss`: delete it if the broker has run since, and otherwise move it to {}",
-                    file.display(),
-                    home.display()
+                    "{} is left from `corelog log accept-loss`: delete it if the broker has run since, and otherwise move it to {target}",
+                    file.display()
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
         }
         Ok(())
-    }
-
-    /// Durably removes the lists from a drive that returns after a failure (invariant 6).
-    pub(super) fn discard_outdated(root: &Path) -> io::Result<()> {
-        for file in [PENDING_NAME, ACCEPTED_NAME].map(|name| root.join(name)) {
-            if file.try_exists()? {
-                tracing::warn!(file = %file.display(), "removing an outdated list of accepted losses from a repaired drive");
-                fs::remove_file(file)?;
-            }
-        }
-        // An earlier removal may not have been synced.
-        File::open(root)?.sync_all()
     }
 
     fn read(path: &Path) -> io::Result<Option<Self>> {
@@ -250,12 +239,6 @@ pub fn accept(root: &Path, named: &[String], is_dry_run: bool) -> io::Result<Los
         )));
     }
     let root = drives.members.home();
-    if drives.returned.contains(&drives.members.drives[0].id) {
-        return Err(io::Error::other(format!(
-            "{} has the newest metadata store, but is recorded as failed: try to start the broker once, and repeat this command",
-            root.display()
-        )));
-    }
     let identity = read_intact(root)?;
     recovery::reject_interrupted(root)?;
     let mut acceptance = Acceptance {
@@ -381,6 +364,7 @@ impl Acceptance<'_> {
         let initialized =
             replicas.filter_map(|hosted| hosted.replica.initialized.then_some(hosted.id));
         self.list_journal_losses(&journals, &logs, initialized, &mut list);
+        list.set_leader_epochs(image);
         self.write_pending(&list)?;
         let mut disks = Vec::new();
         for drive in &members.drives {

@@ -82,7 +82,7 @@ pub(super) async fn discard_stale_replicas(
     }
     if !accepted.is_empty() {
         tracing::warn!("starting without the data whose loss was accepted");
-        let removed = options.drives.prepare(|_, root| LossList::remove(root));
+        let removed = options.drives.prepare_home(LossList::remove);
         removed.await.map_err(storage)?;
     }
     Ok(())

@@ -423,7 +423,14 @@ fn home_that_cannot_remove_the_list_of_accepted_losses_fails_alone() {
     broker.kill9().unwrap();
     repair();
     broker.restart().unwrap();
-    assert!(!list.exists());
+    assert_eq!(describe(broker, &home).state, DriveState::Failed);
+    let log = fs::read_to_string(broker.log_path()).unwrap();
+    let remedy = "delete it if the broker has run since, and otherwise move it to a working drive";
+    assert!(log.contains(remedy), "{log}");
+
+    broker.kill9().unwrap();
+    fs::remove_file(list).unwrap();
+    broker.restart().unwrap();
     let log = fs::read_to_string(broker.log_path()).unwrap();
     assert_eq!(log.matches("whose loss was accepted").count(), 1, "{log}");
     load.check();

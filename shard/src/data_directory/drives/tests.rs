@@ -288,14 +288,14 @@ fn drive_that_breaks_while_it_is_added_joins_after_its_repair() {
 }
 
 #[test]
-fn drive_returns_without_its_list_of_accepted_losses() {
+fn drive_does_not_return_with_a_list_of_accepted_losses() {
     let mounts = Mounts::of_member();
     let list = mounts.0.join("a/loss.accepted");
     fs::write(&list, "").unwrap();
     mounts.while_broken("a/drive-probe", || mounts.open_in_cluster("ab").unwrap());
-    assert!(list.exists());
+    assert_eq!(mounts.open_in_cluster("ab").unwrap().working().count(), 1);
+    fs::remove_file(list).unwrap();
     assert_eq!(mounts.open_in_cluster("ab").unwrap().working().count(), 2);
-    assert!(!list.exists());
 }
 
 #[test]

@@ -95,6 +95,22 @@ impl Drives {
         Ok(results)
     }
 
+    /// Runs `step` on the home. On success, either the step has completed or another drive has recorded the failure of the home.
+    ///
+    /// # Errors
+    /// As for [`Drives::prepare`], or if the failure cannot be recorded.
+    pub(crate) async fn prepare_home(&self, step: fn(&Path) -> io::Result<()>) -> io::Result<()> {
+        let on_home = move |drive: DriveIndex, root: &Path| match drive.get() {
+            0 => step(root).map(|()| true),
+            _ => Ok(false),
+        };
+        if self.prepare(on_home).await?.contains(&true) {
+            return Ok(());
+        }
+        // A drive also fails if that cannot be recorded.
+        self.store(&mut *self.0.members.lock().await).await
+    }
+
     /// Fails a drive because of `error`, and with it all others that do not respond, because the failure is written to the rest.
     ///
     /// # Errors
