@@ -180,8 +180,14 @@ impl Load {
             while acknowledged_count(producer) == before {
                 assert!(
                     started_at.elapsed() < PROGRESS_TIMEOUT && !producer.thread.is_finished(),
-                    "partition {} no longer accepts records",
-                    producer.partition
+                    "partition {} no longer accepts records after {before}; the leaders according to {:?} are {:?}",
+                    producer.partition,
+                    self.addresses,
+                    Vec::from_iter(self.addresses.chunks(1).map(|address| leader(
+                        address,
+                        &self.topic,
+                        producer.partition
+                    )))
                 );
                 thread::sleep(RETRY_BACKOFF);
             }
