@@ -9,7 +9,7 @@
 //! 3. A segment, state file or journal is kept in `lost/` before it is changed.
 //! 4. A dry run changes no data, and reports what the command would. It opens the metadata store as a start does.
 //! 5. A broker serves requests only after it has removed the list or recorded the failure of its drive, which cannot return with it.
-//! 6. The loss of a partition is recorded once, even if a start finds the list again.
+//! 6. The loss of a listed partition is recorded once, even if a start finds the list again. A rollback is recorded by each such start.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,8 +142,10 @@ impl LossList {
         let unrecorded = |entry: &String| {
             let id = parse_list_entry(entry)?;
             let loss_epoch = image.partition(id)?.loss_epoch;
-            let is_recorded = (loss_epoch.zip(self.leader_epochs.get(entry)))
-                .is_some_and(|(loss_epoch, accepted_in)| loss_epoch.0 > *accepted_in);
+            let is_recorded = match (loss_epoch, self.leader_epochs.get(entry)) {
+                (Some(loss_epoch), Some(accepted_in)) => loss_epoch.0 > *accepted_in,
+                _ => false,
+            };
             (!is_recorded).then_some(id)
         };
         AcceptedLoss {
@@ -364,8 +366,7 @@ impl Acceptance<'_> {
         let initialized =
             replicas.filter_map(|hosted| hosted.replica.initialized.then_some(hosted.id));
         self.list_journal_losses(&journals, &logs, initialized, &mut list);
-        list.set_leader_epochs(image);
-        self.write_pending(&list)?;
+        self.write_pending(&mut list, image)?;
         let mut disks = Vec::new();
         for drive in &members.drives {
             let (root, writes) = (drive.path.as_path(), &writes);
@@ -401,8 +402,7 @@ impl Acceptance<'_> {
         if list.is_empty() {
             return Ok(());
         }
-        list.set_leader_epochs(image);
-        self.write_pending(&list)?;
+        self.write_pending(&mut list, image)?;
         for (log, outcome) in logs.iter().zip(outcomes) {
             if list.partitions.contains(&list_entry(log.id)) {
                 let epoch_max = (!list.is_rolled_back).then_some(log.partition.leader_epoch);
@@ -430,7 +430,8 @@ impl Acceptance<'_> {
         File::open(root)?.sync_all()
     }
 
-    fn write_pending(&self, list: &LossList) -> io::Result<()> {
+    fn write_pending(&self, list: &mut LossList, image: &Image) -> io::Result<()> {
+        list.set_leader_epochs(image);
         if self.is_dry_run || list.is_empty() {
             return Ok(());
         }

@@ -107,7 +107,7 @@ impl Drives {
         if self.prepare(on_home).await?.contains(&true) {
             return Ok(());
         }
-        // A drive also fails if that cannot be recorded.
+        // `fail` only logs an error in storing the list of drives, so store it again.
         self.store(&mut *self.0.members.lock().await).await
     }
 
