@@ -350,7 +350,7 @@ settings! {
     /// 64 MiB. A larger window raises their total throughput and the latency of quiet tenants.
     shared_disk_window_bytes: usize = 256 << 10, "CORELOG_SHARED_DISK_WINDOW_BYTES", "start";
     /// How long a core may collect small publishes before it writes them, in microseconds, up to 50,000; 0 disables it. A core
-    /// waits only while at least three requests arrive in that time, and rarely unless clients keep sending during the wait.
+    /// waits only while requests arrive at a rate of at least three in that time, and rarely unless clients keep sending during the wait.
     commit_window_us: usize = 4_000, "CORELOG_COMMIT_WINDOW_US", "start";
     /// File written by `corelog tune calibrate` on this machine; empty for none. Its values apply
     /// to settings that are not set explicitly.
