@@ -365,6 +365,7 @@ fn backing_directory_receives_only_durable_state() {
     });
     fixture.create_durable_file("after", b"synced");
     fs::write(fixture.path("unsynced"), b"lost").unwrap();
+    let _open = File::open(fixture.path("after")).unwrap();
     fixture.disk.take().unwrap().unmount().unwrap();
     assert_eq!(fs::read(directory.join("before")).unwrap(), b"kept");
     assert_eq!(fs::read(directory.join("after")).unwrap(), b"synced");

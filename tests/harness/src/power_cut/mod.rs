@@ -26,6 +26,7 @@ pub mod rng;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -151,14 +152,28 @@ impl PowerCut {
     /// Unmounts and writes the durable state to the backing directory, if there is one.
     ///
     /// # Errors
-    /// Fails if a file is still open or the backing directory cannot be written.
+    /// Fails if the backing directory cannot be written.
     pub fn unmount(mut self) -> io::Result<()> {
-        if let Some(session) = self.session.take() {
-            session.umount_and_join()?;
-        }
+        self.detach();
         match &self.backing {
             Some(directory) => backing::store(&lock(&self.disk), directory),
             None => Ok(()),
         }
+    }
+
+    /// Unmounts even if a file is open. A process that another thread starts holds all open files until it executes its program.
+    fn detach(&mut self) {
+        let Some(_session) = self.session.take() else {
+            return;
+        };
+        // For other users than root this fails, and dropping the session does the same through `fusermount3`.
+        let mut command = Command::new("umount");
+        let _ = command.arg("--lazy").arg(&self.mount_point).output();
+    }
+}
+
+impl Drop for PowerCut {
+    fn drop(&mut self) {
+        self.detach();
     }
 }
