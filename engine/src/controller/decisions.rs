@@ -29,6 +29,8 @@ pub(super) struct Decisions<'a> {
     pub(super) targets: Targets,
     /// Also outlasts the pass.
     pub(super) promotions: PromotionPace,
+    /// For each election that has ended or timed out, the broker that was meant to win it and whether that has promised the epoch.
+    pub(super) preferred_leaders: Vec<(BrokerId, bool)>,
     elections: Vec<ElectionStarted>,
     /// Elections of empty partitions, whose leaders are assigned in the same entry.
     immediate: Vec<(ElectionStarted, LeaderAssigned)>,
@@ -50,6 +52,7 @@ impl<'a> Decisions<'a> {
             leader_counts,
             targets: Targets::default(),
             promotions: PromotionPace::default(),
+            preferred_leaders: Vec::new(),
             elections: Vec::new(),
             immediate: Vec::new(),
             leaders: Vec::new(),

@@ -369,6 +369,11 @@ impl Controller {
         }
         let with_space = self.demotions.observe(&self.image, reports, now);
         let Some(term) = &mut self.term else { return };
+        for (broker, vitals) in reports {
+            if vitals.disk_level == DiskLevel::Full {
+                term.sessions.mark_unfit(*broker, now);
+            }
+        }
         for broker in with_space {
             for (id, state) in term.queue.iter_mut() {
                 if let Some(replica) = self.image.replica(id, broker) {

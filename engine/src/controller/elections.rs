@@ -17,7 +17,7 @@ use super::leader_zones::is_outside_leader_zone;
 use super::reconcile::PartitionReconciler;
 use super::view::View;
 use super::work_queue::Requeue;
-use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId};
+use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{ElectionStarted, LeaderAssigned, Partition, Replica};
 use crate::mutations::{Rule, holds};
 use crate::partition::protocol::Promised;
@@ -59,6 +59,8 @@ impl PartitionReconciler {
             if view.now < until && self.awaits_promises(partition, view) {
                 return Requeue::At(until);
             }
+            out.preferred_leaders
+                .extend(self.preferred_promise(partition, view));
             out.leader_counts.transfer(partition.leader, leader.broker);
             out.assign_leader(leader);
             return self.await_proposal(view);
@@ -78,11 +80,26 @@ impl PartitionReconciler {
         if view.now < deadline {
             return Requeue::At(deadline);
         }
+        let preferred = self.preferred_promise(partition, view);
         let next = self.start_election(id, partition, view, out);
         if next != Requeue::OnEvent {
+            out.preferred_leaders.extend(preferred);
             self.failed_elections = self.failed_elections.saturating_add(1);
         }
         next
+    }
+
+    /// The broker that was meant to win the election, and whether it has promised the epoch.
+    fn preferred_promise(
+        &self,
+        partition: &Partition,
+        view: &View<'_>,
+    ) -> Option<(BrokerId, bool)> {
+        let preferred = partition.replica_of(self.preferred?)?;
+        Some((
+            preferred.broker,
+            self.valid_promise(preferred, view).is_some(),
+        ))
     }
 
     /// Starts an election, or waits for the backoff after repeated failures.

@@ -790,6 +790,10 @@ impl Controller {
         term.rebalancer.step(&view, &mut out);
         term.targets = core::mem::take(&mut out.targets);
         term.promotions = core::mem::take(&mut out.promotions);
+        let preferred_leaders = core::mem::take(&mut out.preferred_leaders);
         out.flush(effects);
+        for (broker, has_promised) in preferred_leaders {
+            term.sessions.record_election(broker, has_promised, now);
+        }
     }
 }

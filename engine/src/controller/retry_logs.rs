@@ -109,7 +109,6 @@ fn follow_source<'a>(
         return Some(());
     }
     let target = log.replica_on(source.leader)?;
-    let may_lead = view.accepts_replicas(source.leader) && view.exclusion(source.leader).is_none();
-    (is_colocated && log.leader != source.leader && may_lead)
+    (is_colocated && log.leader != source.leader && view.can_take_leaders(source.leader))
         .then(|| queue.enqueue(id, log, view.now).handover_target = Some(target.log_id))
 }

@@ -15,10 +15,31 @@ use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::metadata::Image;
 use crate::time::Monotonic;
 
+/// A broker is unfit to lead once it has missed all elections that it was meant to win for this long. A shorter stall is harmless.
+const MISSED_ELECTIONS_MS: u64 = 1_500;
+
+/// Missed elections that are further apart are unrelated.
+const MISSED_ELECTIONS_GAP_MS: u64 = 10_000;
+
 #[derive(Clone, Copy, Debug)]
 struct Session {
     incarnation: IncarnationId,
     state: State,
+    /// The times of the first and the last of the consecutive elections that the broker has missed.
+    missed: Option<(Monotonic, Monotonic)>,
+    /// When the broker was last seen to be unable to lead.
+    unfit_at: Option<Monotonic>,
+}
+
+impl Session {
+    fn new(incarnation: IncarnationId, state: State) -> Self {
+        Self {
+            incarnation,
+            state,
+            missed: None,
+            unfit_at: None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +78,8 @@ impl Sessions {
             since: now,
             expires_at,
         };
-        self.sessions.insert(broker, Session { incarnation, state });
+        self.sessions
+            .insert(broker, Session::new(incarnation, state));
         self.next_expiry = Some(
             self.next_expiry
                 .map_or(expires_at, |expiry| expiry.min(expires_at)),
@@ -75,7 +97,8 @@ impl Sessions {
             since,
             ignore_until: since,
         };
-        self.sessions.insert(broker, Session { incarnation, state });
+        self.sessions
+            .insert(broker, Session::new(incarnation, state));
     }
 
     /// Renews a session. Returns whether this revived an expired session.
@@ -173,6 +196,38 @@ impl Sessions {
         match self.sessions.get(&broker)?.state {
             State::Live { since, .. } => Some(since),
             State::Expired { .. } => None,
+        }
+    }
+
+    /// When the broker was last seen to be unable to lead in its current session.
+    pub(super) fn unfit_at(&self, broker: BrokerId) -> Option<Monotonic> {
+        self.sessions.get(&broker)?.unfit_at
+    }
+
+    /// Records that the broker could not lead now, although it is live.
+    pub(super) fn mark_unfit(&mut self, broker: BrokerId, now: Monotonic) {
+        if let Some(session) = self.sessions.get_mut(&broker) {
+            session.unfit_at = Some(now);
+        }
+    }
+
+    /// Records whether the broker has promised the epoch of an election that it was meant to win. It cannot while its metadata
+    /// store is blocked.
+    pub(super) fn record_election(&mut self, broker: BrokerId, has_promised: bool, now: Monotonic) {
+        let Some(session) = self.sessions.get_mut(&broker) else {
+            return;
+        };
+        if has_promised {
+            session.missed = None;
+            return;
+        }
+        let first = match session.missed {
+            Some((first, last)) if now.ms_since(last) < MISSED_ELECTIONS_GAP_MS => first,
+            _ => now,
+        };
+        session.missed = Some((first, now));
+        if now.ms_since(first) >= MISSED_ELECTIONS_MS {
+            session.unfit_at = Some(now);
         }
     }
 

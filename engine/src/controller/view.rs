@@ -59,6 +59,13 @@ impl<'a> View<'a> {
     pub(super) fn accepts_leaders(&self, broker: BrokerId) -> bool {
         let since = self.sessions.live_since(broker);
         since.is_some_and(|since| self.now.ms_since(since) >= self.settings.balance_after_ms)
+            && self.can_take_leaders(broker)
+    }
+
+    /// Like [`View::accepts_leaders`], but also for a broker that has only just started.
+    pub(super) fn can_take_leaders(&self, broker: BrokerId) -> bool {
+        let unfit_at = self.sessions.unfit_at(broker);
+        unfit_at.is_none_or(|at| self.now.ms_since(at) >= self.settings.balance_after_ms)
             && self.accepts_replicas(broker)
             && self.exclusion(broker).is_none()
     }

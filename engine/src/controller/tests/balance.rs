@@ -75,3 +75,25 @@ fn failed_handover_starts_no_election() {
     assert!(world.requests.len() < 100, "{} moves", world.requests.len());
     assert_eq!(world.count(is_election), before);
 }
+
+#[test]
+fn balancing_pauses_while_its_target_takes_no_part_in_elections() {
+    let mut world = after_broker_restart();
+    world.tick_ms = 20;
+    world.run(5_000);
+    world.without_metadata.insert(BrokerId(1));
+    let epochs = |world: &World| -> u32 {
+        let partitions = world.image.partitions();
+        partitions
+            .map(|(_, partition)| partition.leader_epoch.0)
+            .sum()
+    };
+    let before = epochs(&world);
+    world.run(180_000);
+    let elections = epochs(&world) - before;
+    // A few seconds of attempts in each minute.
+    assert!((1..=48).contains(&elections), "{elections} elections");
+    world.without_metadata.clear();
+    world.run(80_000);
+    assert!(leader_counts(&world)[0] >= 9);
+}

@@ -272,6 +272,22 @@ fn leader_leaves_the_last_full_disk_when_another_has_space_again() {
 }
 
 #[test]
+fn balancing_moves_no_leader_to_a_full_disk() {
+    let mut cluster = Cluster::new(1);
+    cluster.world.create_topic("other", &[&[2, 3, 1][..]; 9]);
+    cluster.full_disks = vec![1];
+    let leaders = |cluster: &Cluster| {
+        let broker = cluster.world.image.broker(BrokerId(1));
+        broker.unwrap().leader_count()
+    };
+    cluster.run(90, &[]);
+    assert_eq!(leaders(&cluster), 0);
+    cluster.full_disks.clear();
+    cluster.run(70, &[]);
+    assert!(leaders(&cluster) >= 2);
+}
+
+#[test]
 fn recovered_or_stopped_broker_yields_to_a_sick_one_in_another_zone() {
     let mut cluster = Cluster::new(3);
     cluster.run(8, &[(1, SlowDisk)]);

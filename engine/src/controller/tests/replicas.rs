@@ -77,6 +77,9 @@ impl World {
         let Some(log) = self.logs.get_mut(&log_id) else {
             return;
         };
+        if self.without_metadata.contains(&log.broker) {
+            return;
+        }
         let id = log.partition;
         let partition = self.image.partition(id);
         let found = partition.and_then(|found| Some((found, found.replica_of(log_id)?)));

@@ -64,6 +64,8 @@ pub(super) struct World {
     pub(super) running: BTreeMap<BrokerId, IncarnationId>,
     /// Brokers that can reach only the controllers.
     pub(super) isolated: BTreeSet<BrokerId>,
+    /// Brokers that replicate and send heartbeats, but apply no metadata.
+    pub(super) without_metadata: BTreeSet<BrokerId>,
     /// Pairs of brokers that cannot replicate to each other, with the lower id first.
     pub(super) blocked_links: BTreeSet<(BrokerId, BrokerId)>,
     /// Disables the simulated replicas, so that the test sends all reports.
@@ -100,6 +102,7 @@ impl World {
             nodes: Vec::new(),
             running: BTreeMap::new(),
             isolated: BTreeSet::new(),
+            without_metadata: BTreeSet::new(),
             blocked_links: BTreeSet::new(),
             is_scripted: false,
             changed: None,
