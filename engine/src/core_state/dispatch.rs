@@ -45,7 +45,7 @@ use crate::tier::Tier;
 use crate::time::Monotonic;
 use crate::transaction;
 
-/// Interval between deadline checks of pending publishes, in milliseconds.
+/// Interval between deadline checks of pending publishes and of failed logs, in milliseconds.
 const TIMEOUT_CHECK_INTERVAL_MS: u64 = 100;
 
 /// Interval between maintenance passes (segment rolling, retention, checkpoints), in milliseconds.
@@ -512,6 +512,7 @@ impl Subsystems {
         if cx.now >= self.next_timeout_check {
             self.next_timeout_check = cx.now.plus_ms(TIMEOUT_CHECK_INTERVAL_MS);
             partitions.expire_requests(cx);
+            partitions.reopen_failed_logs(cx);
             cache.readahead.expire(cx);
         }
         if cx.now >= self.next_maintenance {
@@ -777,7 +778,8 @@ impl Subsystems {
     pub fn next_wake(&self, resources: &Resources, now: Monotonic) -> Monotonic {
         let scheduler = &resources.scheduler;
         let deadlines = [
-            (!scheduler.waiting().is_empty()).then_some(self.next_timeout_check),
+            (!scheduler.waiting().is_empty() || self.partitions.has_logs_to_reopen())
+                .then_some(self.next_timeout_check),
             scheduler.next_deadline(),
             resources.links.next_deadline(),
             self.fetches.next_deadline(),

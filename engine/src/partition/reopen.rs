@@ -98,11 +98,18 @@ impl FailedLogs {
         }
     }
 
-    /// Returns the logs that the caller must reopen now, and saves the state of their replicas.
+    pub fn has_due(&self, now: Monotonic) -> bool {
+        let mut logs = self.logs.values();
+        logs.any(|state| state.due.is_some_and(|due| due <= now))
+    }
+
+    /// Returns the logs that the caller must reopen now, and saves the state of their replicas. A log for which `take_slot`
+    /// returns false stays due.
     pub fn take_due(
         &mut self,
         replicas: &PartitionMap<Box<Replica>>,
         now: Monotonic,
+        mut take_slot: impl FnMut(&Replica) -> bool,
     ) -> Vec<PartitionId> {
         let mut due = Vec::new();
         self.logs.retain(|id, state| {
@@ -116,7 +123,7 @@ impl FailedLogs {
                 // The log was discarded or deleted.
                 return false;
             };
-            if !replica.store.log.is_writing() {
+            if !replica.store.log.is_writing() && take_slot(replica) {
                 state.due = None;
                 // The replica may have been elected since it failed.
                 state.leadership_epochs = replica.leadership_epochs;
@@ -138,6 +145,12 @@ impl FailedLogs {
         if let Some(state) = self.logs.get_mut(&id) {
             state.leadership_epochs.elected = epoch;
         }
+    }
+
+    /// The partition's log, if it has failed. One that [`FailedLogs::save`] has stored does not count.
+    pub fn failed_log(&self, id: PartitionId) -> Option<LogId> {
+        let state = self.logs.get(&id)?;
+        (state.backoff_ms > 0).then_some(state.log_id)
     }
 
     pub fn contains(&self, id: PartitionId) -> bool {

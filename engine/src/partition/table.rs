@@ -24,6 +24,7 @@ mod locations;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::{String, ToString};
+use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::{Bound, RangeInclusive};
 
@@ -42,7 +43,7 @@ use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{CONCURRENT_RECOVERIES_MAX, DELETIONS_WAITING_MAX};
 use crate::log::{LogError, LogFloors, LogPhase, LogProgress, PreallocationBudget};
 use crate::metadata::record::CoreMoved;
-use crate::metadata::{Applied, FeatureLevel};
+use crate::metadata::{Applied, FeatureLevel, Leadership};
 use crate::partition_map::PartitionMap;
 use crate::quota::UsageTable;
 use crate::rejection::Rejection;
@@ -50,6 +51,10 @@ use crate::report::Report;
 
 /// Maximum number of logs in one maintenance pass.
 const MAINTENANCE_LOGS_MAX: usize = 256;
+
+/// Maximum number of failed logs that are reopened at once, in equal shares for the drives. On a full drive, a recovery may wait
+/// until space is freed, and must not keep other logs from opening.
+const REOPENING_MAX: usize = CONCURRENT_RECOVERIES_MAX / 2;
 
 /// The partition table of one core.
 #[derive(Debug)]
@@ -67,6 +72,8 @@ pub(crate) struct Partitions {
     /// The open replicas that are the only voter of their partition, and have no segments left.
     missing: BTreeSet<PartitionId>,
     failed_logs: FailedLogs,
+    /// Whether failed logs were due at the last attempt to reopen them.
+    has_logs_to_reopen: bool,
     activity: Activity,
     moving: Option<CoreMove>,
     locations: Locations,
@@ -93,6 +100,7 @@ impl Partitions {
             retained: BTreeMap::new(),
             missing: BTreeSet::new(),
             failed_logs: FailedLogs::default(),
+            has_logs_to_reopen: false,
             activity: Activity::default(),
             moving: None,
             locations: drive_failure::initial_locations(env, drives),
@@ -668,6 +676,66 @@ impl Partitions {
         }
     }
 
+    /// Asks the controller to replace the leaders that cannot ask themselves, because their logs are closed or recovering. On a
+    /// full drive, that can last until space is freed.
+    fn report_closed_leaders(&self, cx: &mut Context) {
+        for replica in self.removing.values() {
+            let (id, log_id) = (replica.partition(), replica.log().log_id());
+            if let Some(epoch) = led_epoch(id, log_id, cx.env)
+                && replica.leadership_epochs.last_led >= Some(epoch)
+            {
+                let report = ReplicaReport::Resigned { epoch };
+                cx.emit(PartitionEffect::ReportToController(id, log_id, report));
+            }
+        }
+        for (id, log_id) in self.reopening() {
+            let (image, broker) = (&cx.env.image, cx.env.settings.broker);
+            // Unlike a resignation, this starts no election that would need the promise of this log.
+            if let Some(epoch) = led_epoch(id, log_id, cx.env)
+                && image
+                    .partition(id)
+                    .is_some_and(|partition| partition.has_voter_besides(broker))
+            {
+                let report = ReplicaReport::Stuck { epoch };
+                cx.emit(PartitionEffect::ReportToController(id, log_id, report));
+            }
+        }
+    }
+
+    /// The logs that have failed, and are now queued for opening or recovering.
+    fn reopening(&self) -> impl Iterator<Item = (PartitionId, LogId)> {
+        let opening = self.opening();
+        opening.filter_map(|id| Some((id, self.failed_logs.failed_log(id)?)))
+    }
+
+    /// Whether [`Partitions::reopen_failed_logs`] should be called again soon.
+    pub fn has_logs_to_reopen(&self) -> bool {
+        self.has_logs_to_reopen
+    }
+
+    /// Queues the failed logs whose backoff has elapsed for reopening, up to a limit for each drive.
+    pub fn reopen_failed_logs(&mut self, cx: &mut Context) {
+        self.has_logs_to_reopen = !cx.env.is_stopping && self.failed_logs.has_due(cx.now);
+        if !self.has_logs_to_reopen {
+            return;
+        }
+        let drives = cx.env.drives.len();
+        let mut slots = vec![REOPENING_MAX.div_ceil(drives); drives];
+        for (id, _) in self.reopening() {
+            let free = &mut slots[self.drive_of(id).get()];
+            *free = free.saturating_sub(1);
+        }
+        let take_slot = |replica: &Replica| {
+            let free = &mut slots[replica.store.drive.get()];
+            core::mem::replace(free, free.saturating_sub(1)) > 0
+        };
+        for id in self.failed_logs.take_due(&self.replicas, cx.now, take_slot) {
+            self.close(id, Rejection::NotLeader, cx);
+            self.to_open.push_back(id);
+            cx.counters.logs_reopened += 1;
+        }
+    }
+
     /// Resumes the followers that were waiting for a free read slot.
     fn resume_catch_ups(&mut self, cx: &mut Context) {
         while let Some((id, to)) = cx.peer_reads.next_resumable(cx.env) {
@@ -707,10 +775,10 @@ impl Partitions {
         }
     }
 
-    /// Retries failed removals, reclaims preallocated space, and queues the failed logs whose
-    /// backoff has elapsed for reopening.
+    /// Repeats reports to the controller, retries failed removals and reclaims preallocated space.
     pub fn maintain_storage(&mut self, cx: &mut Context) {
         self.report_missing_logs(cx);
+        self.report_closed_leaders(cx);
         self.advance_move(cx);
         for (id, replica) in &mut self.removing {
             replica.store.log.tick(cx.env.now, cx.disk(*id));
@@ -721,13 +789,6 @@ impl Partitions {
                 if let Some(replica) = self.replicas.get_mut(&id) {
                     budget.reclaim(&mut replica.store.log, cx.disk(id));
                 }
-            }
-        }
-        if !cx.env.is_stopping {
-            for id in self.failed_logs.take_due(&self.replicas, cx.now) {
-                self.close(id, Rejection::NotLeader, cx);
-                self.to_open.push_back(id);
-                cx.counters.logs_reopened += 1;
             }
         }
     }
@@ -852,6 +913,13 @@ impl Partitions {
             );
         }
     }
+}
+
+/// The current leader epoch, if the metadata names this log as its leader.
+fn led_epoch(id: PartitionId, log: LogId, env: &Environment) -> Option<LeaderEpoch> {
+    let partition = env.image.partition(id)?;
+    let leads = matches!(partition.leadership, Leadership::Held { log_id, .. } if log_id == log);
+    leads.then_some(partition.leader_epoch)
 }
 
 /// The log that the metadata assigns to this core for the partition.

@@ -1,10 +1,13 @@
 //! Repair of corrupt batches from peers, and reopening of failed logs.
 
+use alloc::vec::Vec;
+
 use super::cluster::{Cluster, log_of, orders};
 use super::harness::{Broker, ORDERS, partition};
 use crate::disk::{DiskError, DiskRequest, LogFile};
 use crate::effect::Report;
-use crate::ids::Offset;
+use crate::ids::{LeaderEpoch, Offset, TopicId};
+use crate::limits::CONCURRENT_RECOVERIES_MAX;
 use crate::log::LogPhase;
 use crate::partition::protocol::ReplicaReport;
 use crate::rejection::Rejection;
@@ -112,6 +115,44 @@ fn unreplicated_log_is_reopened_after_write_failure() {
     broker.advance_ms(3_000);
     broker.publish(orders, 1).unwrap();
     assert_eq!(broker.core.counters().logs_reopened, 1);
+}
+
+/// The controller may have missed the earlier reports, for example because it had the same full disk.
+#[test]
+fn failed_leaders_keep_reporting_while_their_logs_cannot_recover() {
+    let mut cluster = Cluster::empty(3, |_| {});
+    let create_topic = |cluster: &mut Cluster, number: u8| {
+        let topic = TopicId([number; 16]);
+        cluster.create_topic(topic, &std::format!("topic-{number}"), &[1, 2, 3]);
+        partition(topic, 0)
+    };
+    let count = CONCURRENT_RECOVERIES_MAX as u8 + 1;
+    let failing = Vec::from_iter((1..=count).map(|number| create_topic(&mut cluster, number)));
+    cluster.advance_ms(1_000);
+    for id in &failing {
+        cluster.disk(1, *id).fail_next = Some((is_batch_write, DiskError::Full));
+        cluster.send_publish(1, *id, 0);
+    }
+    cluster.run();
+    cluster.stall(1, true);
+    cluster.advance_ms(3_000);
+    assert!(cluster.core(1).counters().logs_reopened > 0);
+    cluster.controller_reports.clear();
+    cluster.advance_ms(2_000);
+    for id in &failing {
+        let epoch = LeaderEpoch(0);
+        let stuck = (1, log_of(id.topic, 1), ReplicaReport::Stuck { epoch });
+        assert!(cluster.controller_reports.contains(&stuck), "{id}");
+    }
+    // Their recoveries leave room for that of a new log.
+    let new = create_topic(&mut cluster, count + 1);
+    cluster.advance_ms(100);
+    assert_eq!(cluster.replica(1, new).log().phase(), LogPhase::Recovering);
+    cluster.stall(1, false);
+    cluster.advance_ms(1_000);
+    for id in failing {
+        assert_eq!(cluster.replica(1, id).log().phase(), LogPhase::Ready);
+    }
 }
 
 #[test]

@@ -414,7 +414,7 @@ impl Partitions {
     fn close_for_move(&mut self, current: DriveMove, cx: &mut Context) {
         let mut replica = self.close(current.id, Rejection::NotLeader, cx);
         if replica.role.leader().is_some() {
-            // If this report is lost, the reopened replica repeats it.
+            // The next maintenance repeats this report.
             let report = ReplicaReport::Resigned {
                 epoch: replica.epoch(),
             };
