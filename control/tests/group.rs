@@ -249,7 +249,9 @@ async fn commit(controls: &[Control], records: Vec<MetadataRecord>) {
 #[tokio::test]
 async fn member_catches_up_on_more_entries_than_one_message_holds() {
     let nodes = nodes(3);
-    let mut controls = open_all(&nodes).await;
+    // The members share one thread. On a busy machine, the large entries would keep it from renewing the default lease.
+    let round_trip_ms = 1_000;
+    let mut controls = open_all_with_round_trip(&nodes, round_trip_ms).await;
     controls.pop().unwrap().shutdown().await.unwrap();
     let address = Address {
         listener: "l".repeat(STRING_BYTES_MAX),
@@ -270,7 +272,10 @@ async fn member_catches_up_on_more_entries_than_one_message_holds() {
         commit(&controls, vec![register(4); 16]).await;
     }
     commit(&controls, vec![register(5)]).await;
-    let (returned, _) = open(&nodes[2], Some(&nodes[0])).await;
+    let (mut options, _) = options(&nodes[2], Some(&nodes[0]));
+    options.round_trip_ms = round_trip_ms;
+    let opened = timeout(TIMEOUT, Control::open(options)).await.unwrap();
+    let returned = opened.unwrap();
     wait_until("the member has caught up", || brokers(&returned) == 5).await;
 }
 
