@@ -468,8 +468,7 @@ impl Evacuation {
 fn is_back(broker: BrokerId, view: &View<'_>) -> bool {
     let since = view.sessions.live_since(broker);
     since.is_some_and(|since| view.now.ms_since(since) >= RETURN_AFTER_MS)
-        && view.accepts_replicas(broker)
-        && view.exclusion(broker).is_none()
+        && view.can_take_leaders(broker)
 }
 
 #[cfg(test)]

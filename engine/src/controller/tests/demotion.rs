@@ -288,6 +288,28 @@ fn balancing_moves_no_leader_to_a_full_disk() {
 }
 
 #[test]
+fn evacuated_leader_returns_only_to_a_disk_with_space() {
+    let mut cluster = Cluster::new(1);
+    let drain = |cluster: &mut Cluster, drained| {
+        let broker = BrokerId(1);
+        let record = MetadataRecord::BrokerDrained { broker, drained };
+        cluster.world.append(vec![record]);
+    };
+    let epoch = |cluster: &Cluster| cluster.world.partition(cluster.partition).leader_epoch;
+    drain(&mut cluster, true);
+    cluster.run(5, &[]);
+    cluster.full_disks = vec![1];
+    cluster.run(1, &[]);
+    let evacuated = epoch(&cluster);
+    drain(&mut cluster, false);
+    cluster.run(30, &[]);
+    assert_eq!(epoch(&cluster), evacuated);
+    cluster.full_disks.clear();
+    cluster.run(70, &[]);
+    assert_eq!(cluster.leader(), Some(1));
+}
+
+#[test]
 fn recovered_or_stopped_broker_yields_to_a_sick_one_in_another_zone() {
     let mut cluster = Cluster::new(3);
     cluster.run(8, &[(1, SlowDisk)]);
