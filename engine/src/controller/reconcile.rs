@@ -640,8 +640,7 @@ pub(super) fn is_relevant(
         return false;
     };
     let is_leader_of = |epoch: LeaderEpoch| {
-        let is_leader = matches!(partition.leadership, Leadership::Held { log_id, .. } if log_id == reporter.log_id);
-        is_leader && epoch == partition.leader_epoch
+        partition.is_led_by(reporter.log_id) && epoch == partition.leader_epoch
     };
     match report {
         ReplicaReport::Promised(promised) => {

@@ -27,7 +27,7 @@ use crate::load::{LoadMeter, Traffic};
 use crate::log::{
     DiskQueue, EpochStart, Log, LogFloor, LogPhase, LogProgress, Preceding, Recovered,
 };
-use crate::metadata::{Leadership, Partition, RemoteLog, TimestampType};
+use crate::metadata::{Partition, RemoteLog, TimestampType};
 use crate::mutations::{Rule, holds};
 use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat, TransactionTable};
 use crate::time::Monotonic;
@@ -159,8 +159,7 @@ impl Store {
     }
 
     pub(super) fn is_assigned_leader(&self, env: &Environment) -> bool {
-        let leadership = &self.metadata(env).leadership;
-        matches!(leadership, Leadership::Held { log_id, .. } if *log_id == self.log.log_id())
+        self.metadata(env).is_led_by(self.log.log_id())
     }
 
     pub(crate) fn has_failed(&self) -> bool {

@@ -32,6 +32,7 @@ use self::drive_move::DriveMoves;
 use self::locations::Locations;
 use super::Replica;
 use super::core_move::CoreMove;
+use super::election::LeadershipEpochs;
 use super::idle::Activity;
 use super::protocol::{ControlRequest, ReplicaReport};
 use super::reopen::FailedLogs;
@@ -42,8 +43,8 @@ use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, Reques
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{CONCURRENT_RECOVERIES_MAX, DELETIONS_WAITING_MAX};
 use crate::log::{LogError, LogFloors, LogPhase, LogProgress, PreallocationBudget};
-use crate::metadata::record::CoreMoved;
-use crate::metadata::{Applied, FeatureLevel, Leadership};
+use crate::metadata::record::{CoreMoved, ReplicaAssignment};
+use crate::metadata::{self, Applied, FeatureLevel};
 use crate::partition_map::PartitionMap;
 use crate::quota::UsageTable;
 use crate::rejection::Rejection;
@@ -292,8 +293,8 @@ impl Partitions {
         while self.recovering.len() < CONCURRENT_RECOVERIES_MAX
             && let Some(id) = self.to_open.pop_front()
         {
-            // The replica may have been reassigned while it was queued.
             let Some(assigned) = cx.env.image.replica(id, cx.env.settings.broker) else {
+                self.discard_queued(id, cx);
                 continue;
             };
             let drive = self
@@ -312,6 +313,26 @@ impl Partitions {
             self.recovering.insert(id);
             self.activity.on_opened(id);
         }
+    }
+
+    /// Frees the directory of a replica that was removed or marked lost while it was queued for opening.
+    fn discard_queued(&mut self, id: PartitionId, cx: &mut Context) {
+        let has_failed = |drive| cx.env.drive(drive).state == DriveState::Failed;
+        let drive = self.locations.get(id).filter(|drive| !has_failed(*drive));
+        // The broker removes the directories of deleted topics.
+        let Some((drive, _)) = drive.zip(cx.env.image.partition(id)) else {
+            return self.locations.remove(id);
+        };
+        // The log is discarded before it reads its state, so its ID does not matter.
+        let former = metadata::Replica::voter(&ReplicaAssignment {
+            broker: cx.env.settings.broker,
+            log_id: LogId::ZERO,
+            core: cx.env.settings.core,
+        });
+        let mut replica = Replica::open(id, &former, LeadershipEpochs::default(), cx);
+        replica.store.drive = drive;
+        discard_log(&mut replica, cx);
+        self.removing.insert(id, replica.into());
     }
 
     /// Handles a change of the metadata image.
@@ -438,12 +459,14 @@ impl Partitions {
 
     /// Applies a metadata change that may have added a replica, removed one, or marked one lost.
     fn reconcile(&mut self, id: PartitionId, cx: &mut Context) {
+        if self.failed_logs.contains(id) && assigned_log(id, cx.env).is_none() {
+            self.failed_logs.remove(id);
+        }
         if (self.moving.as_ref())
             .is_some_and(|moving| moving.partition == id && moving.is_complete(cx))
         {
             cx.counters.core_moves += 1;
             self.locations.remove(id);
-            self.failed_logs.remove(id);
             return drop(self.close(id, Rejection::NotLeader, cx));
         }
         match self.get_mut(id) {
@@ -918,8 +941,7 @@ impl Partitions {
 /// The current leader epoch, if the metadata names this log as its leader.
 fn led_epoch(id: PartitionId, log: LogId, env: &Environment) -> Option<LeaderEpoch> {
     let partition = env.image.partition(id)?;
-    let leads = matches!(partition.leadership, Leadership::Held { log_id, .. } if log_id == log);
-    leads.then_some(partition.leader_epoch)
+    partition.is_led_by(log).then_some(partition.leader_epoch)
 }
 
 /// The log that the metadata assigns to this core for the partition.

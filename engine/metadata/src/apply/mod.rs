@@ -795,7 +795,7 @@ impl Image {
 
 impl Replica {
     /// Creates a replica that is a member of all voter sets.
-    pub(crate) fn voter(assigned: &ReplicaAssignment) -> Self {
+    pub fn voter(assigned: &ReplicaAssignment) -> Self {
         Self {
             broker: assigned.broker,
             log_id: assigned.log_id,

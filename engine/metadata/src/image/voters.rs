@@ -76,6 +76,11 @@ impl Partition {
             .find(|replica| replica.log_id == log_id)
     }
 
+    /// Whether `log` is the leader of the newest epoch. Its broker may have restarted since.
+    pub fn is_led_by(&self, log: LogId) -> bool {
+        matches!(self.leadership, Leadership::Held { log_id, .. } if log_id == log)
+    }
+
     /// Whether another broker than `broker` has a voter that is not marked as lost.
     pub fn has_voter_besides(&self, broker: BrokerId) -> bool {
         let mut others = self.replicas.iter().filter(|other| other.broker != broker);

@@ -9,6 +9,7 @@ use crate::effect::Report;
 use crate::ids::{LeaderEpoch, Offset, TopicId};
 use crate::limits::CONCURRENT_RECOVERIES_MAX;
 use crate::log::LogPhase;
+use crate::metadata::MetadataRecord;
 use crate::partition::protocol::ReplicaReport;
 use crate::rejection::Rejection;
 use crate::request::Request;
@@ -152,6 +153,61 @@ fn failed_leaders_keep_reporting_while_their_logs_cannot_recover() {
     cluster.advance_ms(1_000);
     for id in failing {
         assert_eq!(cluster.replica(1, id).log().phase(), LogPhase::Ready);
+    }
+}
+
+#[test]
+fn failed_log_that_is_lost_while_it_is_queued_is_removed() {
+    let mut cluster = uncached_cluster(1);
+    cluster.advance_ms(1_000);
+    cluster.disk(3, orders()).fail_next = Some((is_batch_write, DiskError::Full));
+    cluster.publish(1, 1).unwrap();
+    // The recoveries of new logs occupy all slots.
+    cluster.stall(3, true);
+    for number in 0..CONCURRENT_RECOVERIES_MAX as u8 {
+        let name = std::format!("topic-{number}");
+        cluster.create_topic(TopicId([100 + number; 16]), &name, &[1, 2, 3]);
+    }
+    cluster.advance_ms(3_000);
+    assert_eq!(cluster.core(3).counters().logs_reopened, 1);
+    cluster.commit(MetadataRecord::LogMarkedLost {
+        partition: orders(),
+        log_id: log_of(ORDERS, 3),
+        keeps_last_voter: None,
+    });
+    cluster.stall(3, false);
+    cluster.advance_ms(1_000);
+    assert!(cluster.disk(3, orders()).files.is_none());
+    assert!(cluster.core(3).has_reopened());
+}
+
+#[test]
+fn logs_that_are_lost_while_their_broker_starts_are_removed() {
+    let mut cluster = Cluster::empty(3, |_| {});
+    let numbers = 1..=CONCURRENT_RECOVERIES_MAX as u8 + 1;
+    let ids = Vec::from_iter(numbers.map(|number| partition(TopicId([number; 16]), 0)));
+    for (number, id) in ids.iter().enumerate() {
+        cluster.create_topic(id.topic, &std::format!("topic-{number}"), &[1, 2, 3]);
+    }
+    cluster.advance_ms(1_000);
+    for id in &ids {
+        cluster.send_publish(1, *id, 0);
+    }
+    cluster.advance_ms(1_000);
+    cluster.stall(3, true);
+    cluster.restart(3);
+    for id in ids.iter().rev() {
+        assert!(cluster.disk(3, *id).files.is_some());
+        cluster.commit(MetadataRecord::LogMarkedLost {
+            partition: *id,
+            log_id: log_of(id.topic, 3),
+            keeps_last_voter: None,
+        });
+    }
+    cluster.stall(3, false);
+    cluster.advance_ms(1_000);
+    for id in ids {
+        assert!(cluster.disk(3, id).files.is_none(), "{id}");
     }
 }
 
