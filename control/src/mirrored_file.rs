@@ -574,6 +574,13 @@ impl StorageBackend for MirroredFile {
 mod tests {
     use super::*;
 
+    /// Waits until no thread writes to the directories. The mark of a stale copy outlasts the operation that caused it.
+    fn stop(mirrors: &StoreMirrors) {
+        while !mirrors.abandon().is_empty() {
+            std::thread::yield_now();
+        }
+    }
+
     #[test]
     fn rebuilt_store_outranks_an_absent_copy() {
         let root = std::env::temp_dir().join(format!("corelog-rebuilt-{}", std::process::id()));
@@ -604,9 +611,7 @@ mod tests {
         let open = || mirrors.open(File::create(home.join(METADATA_FILE_NAME))?, &home);
         let store = open().unwrap();
         store.write(0, b"old").unwrap();
-        while !mirrors.abandon().is_empty() {
-            std::thread::yield_now();
-        }
+        stop(&mirrors);
         let contents =
             || [METADATA_FILE_NAME, GENERATION_NAME].map(|name| fs::read(good.join(name)).ok());
         let before = contents();
@@ -624,7 +629,8 @@ mod tests {
             fs::create_dir_all(directory).unwrap();
         }
         let file = File::create_new(directories[0].join(METADATA_FILE_NAME)).unwrap();
-        let store = MirroredFile::new(file, &directories, &Arc::default()).unwrap();
+        let mirrors = StoreMirrors::new(directories[1..].to_vec());
+        let store = mirrors.open(file, &directories[0]).unwrap();
         let write = |content: &[u8]| {
             store.write(0, content).unwrap();
             let generations = directories
@@ -690,6 +696,7 @@ mod tests {
 
         fail(2);
         assert!(store.write(0, b"four").is_err());
+        stop(&mirrors);
         fs::remove_dir_all(root).unwrap();
     }
 }
