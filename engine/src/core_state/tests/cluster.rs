@@ -13,6 +13,7 @@ use super::harness::{OFFSETS, ORDERS, partition};
 use crate::controller::{BrokerStart, initialize_log, start_broker};
 use crate::core_state::{CoreSettings, CoreState};
 use crate::disk::OperationId;
+use crate::drive::{DriveStatus, Transfer};
 use crate::effect::{CallId, Effect, Effects, Event, Report};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, TopicId};
 use crate::metadata::{
@@ -68,6 +69,8 @@ pub struct Cluster {
     pub reports: Vec<(u32, Report)>,
     /// Requests to other partitions, to which the test responds.
     pub calls: Vec<(u32, CallId)>,
+    /// Steps of moves between drives, to which the test responds.
+    pub transfers: Vec<(u32, Transfer)>,
     pub controller_reports: Vec<(u32, LogId, ReplicaReport)>,
     /// Whether elections complete automatically.
     pub auto_assign_leaders: bool,
@@ -100,6 +103,17 @@ impl Cluster {
         cluster
     }
 
+    /// Three brokers without topics, each with two drives.
+    pub fn with_two_drives() -> Self {
+        let status = DriveStatus {
+            spare_bytes: 1 << 40,
+            ..DriveStatus::default()
+        };
+        Self::empty(3, |settings| {
+            settings.drives.statuses = std::vec![status; 2]
+        })
+    }
+
     /// Brokers without topics.
     pub fn empty(brokers: u32, configure: impl Fn(&mut CoreSettings)) -> Self {
         let mut cluster = Self {
@@ -110,6 +124,7 @@ impl Cluster {
             blocked_links: BTreeSet::new(),
             reports: Vec::new(),
             calls: Vec::new(),
+            transfers: Vec::new(),
             controller_reports: Vec::new(),
             auto_assign_leaders: true,
             topic_settings: TopicSettings::default(),
@@ -305,10 +320,8 @@ impl Cluster {
                 Effect::Call { id, .. } => self.calls.push((broker, id)),
                 // The store of a tiered topic never responds.
                 Effect::Store { .. } if self.topic_settings.is_tiered() => {}
-                Effect::CreateDeadLetterTopic(_)
-                | Effect::Transfer(_)
-                | Effect::Store { .. }
-                | Effect::Notify(..) => {
+                Effect::Transfer(transfer) => self.transfers.push((broker, transfer)),
+                Effect::CreateDeadLetterTopic(_) | Effect::Store { .. } | Effect::Notify(..) => {
                     unreachable!("the test has no share groups, no store and no watchers")
                 }
                 Effect::ReportToController(partition, log_id, report) => {

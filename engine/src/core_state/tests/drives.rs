@@ -1,14 +1,17 @@
-//! A core that starts with a failed drive.
+//! Cores with several drives.
 
 use std::string::String;
 use std::vec::Vec;
 
+use super::cluster::{Cluster, log_of, orders};
+use super::harness::ORDERS;
 use crate::controller::{BrokerStart, start_broker};
 use crate::core_state::{CoreSettings, CoreState};
-use crate::drive::{DriveIndex, DriveState, DriveStatus};
-use crate::effect::Effects;
-use crate::ids::{CoreIndex, IncarnationId};
+use crate::drive::{DriveIndex, DriveState, DriveStatus, TransferOutcome, TransferStep};
+use crate::effect::{Effects, Event};
+use crate::ids::{CoreIndex, IncarnationId, LeaderEpoch};
 use crate::metadata::{FeatureLevel, Image, MetadataRecord};
+use crate::partition::protocol::ReplicaReport;
 use crate::tests::metadata::{BROKER, create, request, sequential_ids};
 use crate::time::Now;
 
@@ -42,4 +45,33 @@ fn only_replica_is_created_again_only_if_late_proposals_are_fenced() {
         let core = CoreState::new(settings, image, Now::default(), &mut Effects::new());
         assert_eq!(Vec::from_iter(core.replica_drives()), [(id, expected)]);
     }
+}
+
+#[test]
+fn leader_keeps_resigning_while_it_is_closed_for_a_move() {
+    let mut cluster = Cluster::with_two_drives();
+    cluster.create_topic(ORDERS, "orders", &[1, 2, 3]);
+    cluster.advance_ms(1_000);
+    cluster.publish(1, 0).unwrap();
+    let core = cluster.core_mut(1);
+    core.request_drive_move(orders(), DriveIndex(1)).unwrap();
+    let last_step = |cluster: &Cluster| cluster.transfers.last().unwrap().1.step;
+    cluster.advance_ms(2_000);
+    assert_eq!(last_step(&cluster), TransferStep::Copy);
+    cluster.step(1, Event::Transferred(TransferOutcome::Done));
+
+    // The controller misses both the request for a handover and the first resignation.
+    cluster.advance_ms(4_000);
+    assert_eq!(last_step(&cluster), TransferStep::Commit);
+    cluster.controller_reports.clear();
+    cluster.advance_ms(2_000);
+    let epoch = LeaderEpoch(0);
+    let resigned = (1, log_of(ORDERS, 1), ReplicaReport::Resigned { epoch });
+    assert!(cluster.controller_reports.contains(&resigned));
+
+    cluster.elect(orders());
+    cluster.controller_reports.clear();
+    cluster.advance_ms(2_000);
+    let mut reports = cluster.controller_reports.iter();
+    assert!(reports.all(|(broker, ..)| *broker != 1));
 }

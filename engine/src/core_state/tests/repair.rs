@@ -5,8 +5,9 @@ use alloc::vec::Vec;
 use super::cluster::{Cluster, log_of, orders};
 use super::harness::{Broker, ORDERS, partition};
 use crate::disk::{DiskError, DiskRequest, LogFile};
+use crate::drive::DriveIndex;
 use crate::effect::Report;
-use crate::ids::{LeaderEpoch, Offset, TopicId};
+use crate::ids::{LeaderEpoch, Offset, PartitionId, TopicId};
 use crate::limits::CONCURRENT_RECOVERIES_MAX;
 use crate::log::LogPhase;
 use crate::metadata::MetadataRecord;
@@ -29,6 +30,23 @@ fn uncached_cluster(batches: i32) -> Cluster {
         cluster.publish(1, sequence).unwrap();
     }
     cluster
+}
+
+/// Creates a numbered topic that broker 1 leads, and returns its partition.
+fn create_topic(cluster: &mut Cluster, number: u8) -> PartitionId {
+    let topic = TopicId([number; 16]);
+    cluster.create_topic(topic, &std::format!("topic-{number}"), &[1, 2, 3]);
+    partition(topic, 0)
+}
+
+/// Lets a write to each of these logs of broker 1 fail, and then stalls its disks.
+fn fill_disks(cluster: &mut Cluster, failing: &[PartitionId]) {
+    for id in failing {
+        cluster.disk(1, *id).fail_next = Some((is_batch_write, DiskError::Full));
+        cluster.send_publish(1, *id, 0);
+    }
+    cluster.run();
+    cluster.stall(1, true);
 }
 
 fn segment_of(cluster: &mut Cluster, broker: u32) -> std::vec::Vec<u8> {
@@ -122,20 +140,10 @@ fn unreplicated_log_is_reopened_after_write_failure() {
 #[test]
 fn failed_leaders_keep_reporting_while_their_logs_cannot_recover() {
     let mut cluster = Cluster::empty(3, |_| {});
-    let create_topic = |cluster: &mut Cluster, number: u8| {
-        let topic = TopicId([number; 16]);
-        cluster.create_topic(topic, &std::format!("topic-{number}"), &[1, 2, 3]);
-        partition(topic, 0)
-    };
     let count = CONCURRENT_RECOVERIES_MAX as u8 + 1;
     let failing = Vec::from_iter((1..=count).map(|number| create_topic(&mut cluster, number)));
     cluster.advance_ms(1_000);
-    for id in &failing {
-        cluster.disk(1, *id).fail_next = Some((is_batch_write, DiskError::Full));
-        cluster.send_publish(1, *id, 0);
-    }
-    cluster.run();
-    cluster.stall(1, true);
+    fill_disks(&mut cluster, &failing);
     cluster.advance_ms(3_000);
     assert!(cluster.core(1).counters().logs_reopened > 0);
     cluster.controller_reports.clear();
@@ -157,6 +165,29 @@ fn failed_leaders_keep_reporting_while_their_logs_cannot_recover() {
 }
 
 #[test]
+fn failed_logs_of_one_drive_do_not_delay_the_reopening_of_those_of_another() {
+    let mut cluster = Cluster::with_two_drives();
+    for number in 1..=2 * CONCURRENT_RECOVERIES_MAX as u8 {
+        create_topic(&mut cluster, number);
+    }
+    cluster.advance_ms(1_000);
+    let logs_on = |drive| {
+        let drives = cluster.core(1).replica_drives();
+        drives.filter_map(move |(id, other)| (other == drive).then_some(id))
+    };
+    let crowded = Vec::from_iter(logs_on(DriveIndex(0)));
+    assert_eq!(crowded.len(), CONCURRENT_RECOVERIES_MAX);
+    // Logs that are due at the same time are considered in the order of their ids.
+    let last = logs_on(DriveIndex(1)).max().unwrap();
+    fill_disks(&mut cluster, &[crowded, std::vec![last]].concat());
+    cluster.advance_ms(3_000);
+    assert_eq!(cluster.replica(1, last).log().phase(), LogPhase::Recovering);
+    // Failed logs get half of the recoveries, and each drive gets half of those.
+    let share = CONCURRENT_RECOVERIES_MAX as u64 / 4;
+    assert_eq!(cluster.core(1).counters().logs_reopened, share + 1);
+}
+
+#[test]
 fn failed_log_that_is_lost_while_it_is_queued_is_removed() {
     let mut cluster = uncached_cluster(1);
     cluster.advance_ms(1_000);
@@ -165,8 +196,7 @@ fn failed_log_that_is_lost_while_it_is_queued_is_removed() {
     // The recoveries of new logs occupy all slots.
     cluster.stall(3, true);
     for number in 0..CONCURRENT_RECOVERIES_MAX as u8 {
-        let name = std::format!("topic-{number}");
-        cluster.create_topic(TopicId([100 + number; 16]), &name, &[1, 2, 3]);
+        create_topic(&mut cluster, 100 + number);
     }
     cluster.advance_ms(3_000);
     assert_eq!(cluster.core(3).counters().logs_reopened, 1);
@@ -185,10 +215,7 @@ fn failed_log_that_is_lost_while_it_is_queued_is_removed() {
 fn logs_that_are_lost_while_their_broker_starts_are_removed() {
     let mut cluster = Cluster::empty(3, |_| {});
     let numbers = 1..=CONCURRENT_RECOVERIES_MAX as u8 + 1;
-    let ids = Vec::from_iter(numbers.map(|number| partition(TopicId([number; 16]), 0)));
-    for (number, id) in ids.iter().enumerate() {
-        cluster.create_topic(id.topic, &std::format!("topic-{number}"), &[1, 2, 3]);
-    }
+    let ids = Vec::from_iter(numbers.map(|number| create_topic(&mut cluster, number)));
     cluster.advance_ms(1_000);
     for id in &ids {
         cluster.send_publish(1, *id, 0);
