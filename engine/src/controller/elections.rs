@@ -203,19 +203,20 @@ impl PartitionReconciler {
         })
     }
 
-    /// Prefers uncordoned brokers, then the topic's leader zone, then brokers with fewer leaders.
+    /// Prefers brokers that are fit to lead, then uncordoned ones, then the topic's leader zone, then brokers with fewer leaders.
     fn tie_breaker(
         &self,
         id: PartitionId,
         candidate: &Replica,
         view: &View<'_>,
         out: &Decisions<'_>,
-    ) -> (bool, Reverse<(bool, i64, u32)>) {
+    ) -> (bool, bool, Reverse<(bool, i64, u32)>) {
         let broker = view.image.broker(candidate.broker);
         let leader_count = out.leader_counts.get(candidate.broker, view.image);
         let is_uncordoned = broker.is_some_and(|broker| !broker.cordoned);
         let is_outside = is_outside_leader_zone(view.image, id, candidate.broker);
         (
+            view.is_fit(candidate.broker),
             is_uncordoned,
             Reverse((is_outside, leader_count, candidate.broker.0)),
         )

@@ -64,10 +64,13 @@ impl<'a> View<'a> {
 
     /// Like [`View::accepts_leaders`], but also for a broker that has only just started.
     pub(super) fn can_take_leaders(&self, broker: BrokerId) -> bool {
+        self.is_fit(broker) && self.accepts_replicas(broker) && self.exclusion(broker).is_none()
+    }
+
+    /// Whether the broker has recently neither had a full disk nor missed its elections.
+    pub(super) fn is_fit(&self, broker: BrokerId) -> bool {
         let unfit_at = self.sessions.unfit_at(broker);
         unfit_at.is_none_or(|at| self.now.ms_since(at) >= self.settings.balance_after_ms)
-            && self.accepts_replicas(broker)
-            && self.exclusion(broker).is_none()
     }
 
     /// Why the broker should not lead, if there is a reason.

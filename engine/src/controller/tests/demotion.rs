@@ -272,6 +272,36 @@ fn leader_leaves_the_last_full_disk_when_another_has_space_again() {
 }
 
 #[test]
+fn failover_prefers_a_disk_with_space() {
+    for (full, other) in [(2, 3), (3, 2)] {
+        let mut cluster = Cluster::new(1);
+        cluster.full_disks = vec![full];
+        cluster.run(2, &[]);
+        cluster.world.kill(1, true);
+        cluster.run(10, &[]);
+        assert_eq!(cluster.leader(), Some(other));
+    }
+}
+
+#[test]
+fn evacuation_prefers_a_disk_with_space() {
+    for (full, other) in [(2, 3), (3, 2)] {
+        let mut cluster = Cluster::new(1);
+        cluster.full_disks = vec![full];
+        cluster.run(2, &[]);
+        let epoch = |cluster: &Cluster| cluster.world.partition(cluster.partition).leader_epoch.0;
+        let before = epoch(&cluster);
+        cluster.world.append(vec![MetadataRecord::BrokerDrained {
+            broker: BrokerId(1),
+            drained: true,
+        }]);
+        cluster.run(10, &[]);
+        assert_eq!(cluster.leader(), Some(other));
+        assert_eq!(epoch(&cluster), before + 1);
+    }
+}
+
+#[test]
 fn balancing_moves_no_leader_to_a_full_disk() {
     let mut cluster = Cluster::new(1);
     cluster.world.create_topic("other", &[&[2, 3, 1][..]; 9]);
