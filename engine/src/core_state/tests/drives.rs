@@ -7,6 +7,7 @@ use super::cluster::{Cluster, log_of, orders};
 use super::harness::ORDERS;
 use crate::controller::{BrokerStart, start_broker};
 use crate::core_state::{CoreSettings, CoreState};
+use crate::disk::{DiskError, DiskRequest};
 use crate::drive::{DriveIndex, DriveState, DriveStatus, TransferOutcome, TransferStep};
 use crate::effect::{Effects, Event};
 use crate::ids::{CoreIndex, IncarnationId, LeaderEpoch};
@@ -47,8 +48,8 @@ fn only_replica_is_created_again_only_if_late_proposals_are_fenced() {
     }
 }
 
-#[test]
-fn leader_keeps_resigning_while_it_is_closed_for_a_move() {
+/// A cluster whose leader, broker 1, has closed its log and waits for the commit of a move.
+fn cluster_with_closed_leader() -> Cluster {
     let mut cluster = Cluster::with_two_drives();
     cluster.create_topic(ORDERS, "orders", &[1, 2, 3]);
     cluster.advance_ms(1_000);
@@ -63,6 +64,32 @@ fn leader_keeps_resigning_while_it_is_closed_for_a_move() {
     // The controller misses both the request for a handover and the first resignation.
     cluster.advance_ms(4_000);
     assert_eq!(last_step(&cluster), TransferStep::Commit);
+    cluster
+}
+
+#[test]
+fn log_that_is_lost_while_it_is_closed_for_a_move_is_set_aside() {
+    let mut cluster = cluster_with_closed_leader();
+    cluster.commit(MetadataRecord::LogMarkedLost {
+        partition: orders(),
+        log_id: log_of(ORDERS, 1),
+        keeps_last_voter: None,
+    });
+    let deletes_files = |request: &DiskRequest| match request {
+        DiskRequest::RemoveDirectory { keeps_files, .. } => !keeps_files,
+        _ => false,
+    };
+    cluster.disk(1, orders()).fail_next = Some((deletes_files, DiskError::Full));
+    cluster.step(1, Event::Transferred(TransferOutcome::Done));
+    cluster.advance_ms(1_000);
+    let disk = cluster.disk(1, orders());
+    assert!(disk.fail_next.is_some(), "the files were to be deleted");
+    assert!(disk.files.is_none());
+}
+
+#[test]
+fn leader_keeps_resigning_while_it_is_closed_for_a_move() {
+    let mut cluster = cluster_with_closed_leader();
     cluster.controller_reports.clear();
     cluster.advance_ms(2_000);
     let epoch = LeaderEpoch(0);

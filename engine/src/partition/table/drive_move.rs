@@ -463,7 +463,7 @@ impl Partitions {
             self.failed_logs.save(&replica);
             self.queue_replacement(id, cx.env);
         } else {
-            replica.store.log.discard(cx.disk(id));
+            super::discard_log(&mut replica, cx);
             self.removing.insert(id, replica);
         }
     }
