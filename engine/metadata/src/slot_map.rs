@@ -13,12 +13,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use corelog_base::encoding::bounded;
+use corelog_base::encoding::{bounded, check_limit};
 use corelog_base::ids::Offset;
 use corelog_base::partitioner::KeyHashes;
 use corelog_base::rejection::{DetailedRejection, Rejection};
 use corelog_batch::{ROUTED_SLOTS, SlotRange, SlotTable};
-use minicbor::{Decode, Encode};
+use minicbor::{Decode, Decoder, Encode, decode};
 
 use super::{PARTITIONS_MAX, Partitioner, RemoteLog};
 
@@ -31,7 +31,7 @@ pub struct SlotMap {
     #[cbor(n(0), with = "table")]
     table: Arc<SlotTable>,
     /// The cutover at index `n` started slot epoch `n + 1`.
-    #[cbor(n(1), decode_with = "bounded::<PARTITIONS_MAX, _, _>")]
+    #[cbor(n(1), decode_with = "decode_cutovers")]
     cutovers: Vec<Cutover>,
 }
 
@@ -49,6 +49,23 @@ struct Cutover {
     /// The earlier values of the offsets that have changed to zero.
     #[n(3)]
     deleted: Option<BTreeMap<u32, Offset>>,
+}
+
+/// Limits the size of all cutovers together. A client of GrowMirror chooses the input, of which two bytes can allocate 80.
+fn decode_cutovers<C>(decoder: &mut Decoder<'_>, _: &mut C) -> Result<Vec<Cutover>, decode::Error> {
+    // A source has up to three entries. This only bounds the memory; `SlotMap::is_bounded` has the exact limit.
+    const ENTRIES_MAX: usize = 4 * SOURCES_PER_TOPIC_MAX;
+    let (mut cutovers, mut partitions, mut entries) = (Vec::new(), 0, 0);
+    for cutover in decoder.array_iter::<Cutover>()? {
+        let cutover = cutover?;
+        partitions += cutover.sources.len().max(1);
+        entries += cutover.sources.iter().map(BTreeSet::len).sum::<usize>();
+        entries += cutover.offsets.len() + cutover.deleted.as_ref().map_or(0, BTreeMap::len);
+        check_limit("added partitions", partitions as u64, PARTITIONS_MAX as u64)?;
+        check_limit("cutover entries", entries as u64, ENTRIES_MAX as u64)?;
+        cutovers.push(cutover);
+    }
+    Ok(cutovers)
 }
 
 /// One source of a cutover.
@@ -584,6 +601,27 @@ mod tests {
             assert_eq!(map.clone().restored(&logs[..2]), None);
             let sources = Vec::from_iter(map.restored(&logs).unwrap().sources(2));
             assert_eq!(sources, [(0, Some(Offset(first))), (1, Some(Offset(4)))]);
+        }
+    }
+
+    #[test]
+    fn decoding_limits_the_size_of_all_cutovers() {
+        use corelog_base::encoding;
+
+        for (partitions, sources) in [(PARTITIONS_MAX, 1), (1, SOURCES_PER_TOPIC_MAX as u32)] {
+            let cutover = Cutover {
+                first: 1,
+                sources: vec![BTreeSet::from_iter(0..sources); partitions],
+                offsets: BTreeMap::new(),
+                deleted: None,
+            };
+            let is_decoded = |count| {
+                let mut map = routed(1);
+                map.cutovers = vec![cutover.clone(); count];
+                encoding::decode::<SlotMap>(&encoding::encode(&map, 0)).is_ok()
+            };
+            assert!(is_decoded(1));
+            assert!(!is_decoded(5));
         }
     }
 
