@@ -121,7 +121,7 @@ pub(super) async fn publish(
             .begin(context.arrived_at, now, PUBLISH_TIMEOUT_MS, false)?;
     let mut outcomes = Vec::with_capacity(plan.batches.len());
     let mut backoff = CUTOVER_BACKOFF_MIN;
-    let mut resumed = BTreeSet::new();
+    let mut repeated = BTreeSet::new();
     let header = plan
         .batches
         .first()
@@ -142,7 +142,7 @@ pub(super) async fn publish(
             &current,
             batches,
             may_resume,
-            &mut resumed,
+            &repeated,
         );
         outcomes.extend(sent.await);
         let Some(source) = &retained else { break };
@@ -164,6 +164,9 @@ pub(super) async fn publish(
             results.partition(|(_, outcome)| awaits_cutover(outcome, &current));
         (plan.batches, outcomes) = kept.into_iter().unzip();
         let rejected = Vec::from_iter(rejected.into_iter().map(|(batch, _)| batch));
+        if !service.is_standalone() {
+            repeated.extend(rejected.iter().map(|batch| batch.partition));
+        }
         (current.partitions, current.routing) = (next.partitions, next.routing);
         let (source, current) = (source.clone(), current.clone());
         let planned = offload_if_large(service, source.work(), move || {
@@ -171,6 +174,13 @@ pub(super) async fn publish(
             Ok::<_, Problem>(plan)
         });
         plan = planned.await?;
+    }
+    for (batch, outcome) in plan.batches.iter().zip(&mut outcomes) {
+        // Only the producer can restore the order, so it gets an error that makes it resend its oldest batch.
+        let is_gap = matches!(outcome, Err(Rejection::OutOfOrderSequence(_)));
+        if is_gap && repeated.contains(&batch.partition) {
+            *outcome = Err(Rejection::NotLeader);
+        }
     }
     let work = entry_work(plan.messages.len());
     Ok(offload_if_large(service, work, move || publish_response(&plan, &outcomes)).await)
@@ -219,10 +229,10 @@ fn awaits_cutover(outcome: &Result<Published, Rejection>, planned: &PublishConte
 }
 
 /// Publishes batches that were built with the context `planned`, and returns their outcomes. While `may_resume` holds, a
-/// batch may be repeated to the leader that has rejected it. `resumed` carries the partitions of such batches to the next call.
+/// batch may be repeated to the leader that has rejected it.
 ///
 /// A leader also uses `NotLeader` to make an unknown producer resend its oldest batch, which the broker cannot do in its place.
-/// A resumed batch is therefore marked, so that the leader accepts it only if it can check the sequence.
+/// The batches of the `repeated` partitions are therefore marked, so that the leader accepts them only if it can check the sequence.
 async fn send(
     service: &Service,
     produce: &mut Produce,
@@ -230,7 +240,7 @@ async fn send(
     planned: &PublishContext,
     batches: &mut [PlannedBatch],
     may_resume: impl Fn() -> bool,
-    resumed: &mut BTreeSet<PartitionIndex>,
+    repeated: &BTreeSet<PartitionIndex>,
 ) -> Vec<Result<Published, Rejection>> {
     let partitions = batches.iter().map(|batch| batch.partition);
     service
@@ -257,7 +267,7 @@ async fn send(
             // Move the buffer instead of cloning it: with a single owner, the base offset and epoch are
             // written in place.
             let bytes = std::mem::take(&mut batches[index].bytes);
-            let follows_rejected = resumed.contains(&batches[index].partition)
+            let follows_rejected = repeated.contains(&batches[index].partition)
                 && BatchHeader::parse(&bytes).is_ok_and(|header| header.base_sequence > 0);
             pending.push(
                 match produce.target(topic, batches[index].partition.get()) {
@@ -307,26 +317,17 @@ async fn send(
             Err(Rejection::OutOfOrderSequence(_)) if interrupted.contains(partition) => {
                 *outcome = Err(Rejection::NotLeader);
             }
-            // Only the producer can restore the order, so it gets the original error.
-            Err(Rejection::OutOfOrderSequence(_)) if resumed.contains(partition) => {
-                *outcome = Err(Rejection::NotLeader);
-                settled.insert(*partition);
-            }
             _ => {}
         }
     }
-    resumed.clear();
     // A handover is a pause too. A batch is sent again only with all later ones of its partition, which keeps their order.
     for (index, outcome) in outcomes.iter_mut().enumerate().rev() {
         let partition = batches[index].partition;
         let may_repeat = *outcome == Err(Rejection::NotLeader)
             && planned.routing.is_none()
             && !settled.contains(&partition);
-        if may_repeat && leaders.has_changed(index).await {
+        if may_repeat && (leaders.has_changed(index).await || may_resume()) {
             *outcome = Err(Rejection::SlotPaused);
-        } else if may_repeat && may_resume() {
-            *outcome = Err(Rejection::SlotPaused);
-            resumed.insert(partition);
         } else {
             settled.insert(partition);
         }

@@ -145,7 +145,8 @@ fn drain_redirects_kafka_clients_and_fails_no_http_publish() {
 /// Publishes one message of an idempotent producer to partition 0, and returns its outcome.
 fn publish_sequence(http: &mut http::Connection, producer: &Value, sequence: u32) -> Value {
     let mut body = producer.clone();
-    body["messages"] = json!([{ "partition": 0, "sequence": sequence, "payload": "x" }]);
+    body["messages"] =
+        json!([{ "partition": 0, "message_key": "k", "sequence": sequence, "payload": "x" }]);
     let path = "/v1/topics/orders/messages:publish";
     let response = http.request("POST", path, body.to_string().as_bytes());
     response.unwrap().json().unwrap()["messages"][0].clone()
@@ -187,9 +188,24 @@ fn cancelled_handover_fails_no_idempotent_http_publish() {
 
 #[test]
 fn repeated_http_publish_does_not_overtake_a_batch_for_the_previous_leader() {
-    let zones = start_cluster();
+    check_order_of_first_batches(&start_cluster());
+}
+
+#[test]
+fn repeated_http_publish_does_not_overtake_a_batch_of_an_ordered_topic() {
+    let zones = TestCluster::start().unwrap();
+    let settings = json!({ "corelog.key_order": "strict" });
+    let topic = json!({ "name": TOPIC, "partitions": 1, "settings": settings });
+    let mut http = zones.brokers[0].http().unwrap();
+    http.post("/v1/topics", &topic).unwrap();
+    zones.wait_fully_replicated().unwrap();
+    check_order_of_first_batches(&zones);
+}
+
+/// Sends a producer's second batch to a new leader before its first.
+fn check_order_of_first_batches(zones: &TestCluster) {
     zones.spread_leaders(TOPIC, 1).unwrap();
-    cluster_command(&zones, "drain", 0);
+    cluster_command(zones, "drain", 0);
     let mut http = zones.brokers[0].http().unwrap();
     let producer = http.post("/v1/producers", &json!({})).unwrap();
 
