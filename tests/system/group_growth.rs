@@ -2,11 +2,13 @@
 
 use corelog_client::core::StartAt;
 use corelog_harness::wait;
+use corelog_harness::zones::leader;
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::transactions::transact;
 use corelog_steps::group_growth::{Member, ordered_topic, start_after_history};
 use corelog_steps::native_client::block_on;
 use corelog_steps::partitions::{classic_member, commit, grow, key_of};
+use corelog_wire::{ErrorCode, OffsetFetchRequest, OffsetFetchRequestTopic};
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
@@ -104,4 +106,47 @@ fn running_group_reads_the_added_partitions_of_a_topic_that_gets_its_contract_la
         member.wait_for_both_partitions();
         assert_eq!(payloads(&member.fetch("latest")), ["new"]);
     }
+}
+
+#[test]
+fn added_partition_has_no_start_offset_while_its_log_start_is_unknown() {
+    let mut fixture = Fixture::zones();
+    let cluster = &fixture.cluster;
+    cluster.create_topic_with_replicas("t", 1, 1).unwrap();
+    let settings = json!({ "settings": { "corelog.key_order": "strict" } });
+    fixture.call("PATCH", "/v1/topics/t", &settings);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key_of(1, 2), "new")]);
+    commit(&fixture, "g", json!({}), 0, 0);
+    cluster.wait_fully_replicated().unwrap();
+    let addresses = cluster.addresses();
+    let owner = wait::for_value("t/1 has a leader", || leader(&addresses, "t", 1));
+    let is_owner = |address: &String| *address == owner;
+    let owner = addresses.iter().position(is_owner).unwrap();
+    fixture.cluster.brokers[owner].kill9().unwrap();
+
+    let request = OffsetFetchRequest {
+        group_id: "g".into(),
+        topics: Some(vec![OffsetFetchRequestTopic {
+            name: "t".into(),
+            partition_indexes: vec![1],
+        }]),
+        require_stable: true,
+        ..OffsetFetchRequest::default()
+    };
+    let ask_coordinator = |fixture: &Fixture| {
+        fixture.cluster.brokers.iter().find_map(|broker| {
+            let response = broker.kafka().ok()?.request(&request, 7).ok()?;
+            let partition = response.topics.first()?.partitions.first()?;
+            let result = (partition.error_code, partition.committed_offset);
+            response.error_code.is_none().then_some(result)
+        })
+    };
+    let unknown = wait::for_value("a coordinator responds", || ask_coordinator(&fixture));
+    assert_eq!(unknown, (ErrorCode::UNSTABLE_OFFSET_COMMIT, -1));
+    fixture.cluster.brokers[owner].restart().unwrap();
+    wait::for_state(
+        || ask_coordinator(&fixture),
+        |result| *result == Some((ErrorCode::NONE, 0)),
+    );
 }

@@ -90,6 +90,7 @@ async fn fetch_group(
     let count = partitions.as_ref().map_or(usize::MAX, Vec::len);
     let bytes_max = count.saturating_mul(OFFSET_METADATA_BYTES_MAX);
     call.reserve_read_of(bytes_max).await;
+    let is_listing = partitions.is_none();
     let query = OffsetFetch {
         fence: plan.fence.clone(),
         partitions: partitions.clone(),
@@ -100,7 +101,16 @@ async fn fetch_group(
         result = fetch_each(call, &mut plan, partitions).await;
     }
     if let Ok(offsets) = &mut result {
-        service.offsets().raise_initial(offsets).await;
+        let unavailable = service.offsets().raise_initial(offsets).await;
+        // A consumer names its partitions and must ask again. Only a client that requires stable offsets expects
+        // an error for single partitions.
+        if !is_listing && !unavailable.is_empty() {
+            if requires_stable {
+                plan.unstable.extend(unavailable);
+            } else {
+                result = Err(Rejection::CoordinatorLoading);
+            }
+        }
     }
     let stored = result.iter().flatten().map(|offset| &offset.partition);
     let stored = stored

@@ -152,20 +152,26 @@ impl Offsets<'_> {
 
     /// Raises the offsets that the coordinator has supplied for added partitions to their log start. A consumer would
     /// otherwise find them out of range, and might skip to the end.
-    pub async fn raise_initial(self, offsets: &mut [CommittedOffset]) {
+    ///
+    /// Returns the partitions whose log start is unknown for now, as during a failover.
+    pub async fn raise_initial(self, offsets: &mut [CommittedOffset]) -> Vec<PartitionId> {
         let initial = offsets.iter_mut().filter(|entry| entry.commit_time_ms == 0);
         let initial = Vec::from_iter(initial);
         if initial.is_empty() {
-            return;
+            return Vec::new();
         }
         let partitions = Vec::from_iter(initial.iter().map(|entry| entry.partition));
         let cluster = self.service.with_routing(Routing::ClusterWithoutRetries);
         let logs = cluster.partitions().describe(partitions.iter()).await;
+        let mut unavailable = Vec::new();
         for (entry, log) in initial.into_iter().zip(logs) {
-            if let (Some(offset), Ok(log)) = (entry.offset.position(), log) {
-                entry.offset = offset.max(log.log_start_offset).into();
+            match (entry.offset.position(), log) {
+                (Some(offset), Ok(log)) => entry.offset = offset.max(log.log_start_offset).into(),
+                (Some(_), Err(error)) if error.is_retriable() => unavailable.push(entry.partition),
+                _ => {}
             }
         }
+        unavailable
     }
 
     /// Returns the error for each offset that is past the end of its log or cannot be checked.
