@@ -177,7 +177,7 @@ fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure>
     let empty = comma_separated(&source.empty_partitions);
     if !empty.is_empty() {
         output.note(&format!(
-            "these partitions have no records in the store and start empty: {empty}"
+            "these partitions have no records or no intact manifest in the store, and start empty: {empty}"
         ));
     }
     let step = |page_token| {

@@ -728,6 +728,12 @@ fn restore_reports_a_lost_manifest_and_omits_topics_that_were_being_removed() {
     assert_eq!(succeed(&target, "list"), [Value::Null; 0]);
 
     fs::remove_file(marker).unwrap();
+    fs::write(&manifest, "corrupt").unwrap();
+    let (lines, error) = store(&target, "restore events --as copy");
+    assert!(error.unwrap().contains("--accept-loss"));
+    assert!(findings(directory, &lines).contains(&("corrupt".into(), manifest.clone())));
+    succeed(&target, "restore events --as copy --accept-loss");
+
     fs::remove_file(&manifest).unwrap();
     let (lines, error) = store(&target, "restore events");
     assert!(error.unwrap().contains("--accept-loss"));

@@ -268,11 +268,7 @@ impl Namespace<'_> {
 
     /// The manifest with the highest version, and the time at which it was written. It may not be committed, but its
     /// records are, and its objects were verified before it was written.
-    pub async fn newest_manifest(&self, id: PartitionId) -> Result<Option<(Manifest, i64)>> {
-        self.check_newest_manifest(id).await?.map_err(lost)
-    }
-
-    async fn check_newest_manifest(&self, id: PartitionId) -> Checked<Option<(Manifest, i64)>> {
+    pub async fn newest_manifest(&self, id: PartitionId) -> Checked<Option<(Manifest, i64)>> {
         let read = async |path: &str| self.manifest(path).await;
         self.read_newest(&Kind::Manifest.prefix(id), read).await
     }
@@ -306,9 +302,7 @@ impl Namespace<'_> {
         let indexes = names.into_iter().filter_map(|name| name.parse().ok());
         let read = |index: u32| async move {
             let partition = PartitionIndex(index);
-            let newest = self
-                .check_newest_manifest(PartitionId { topic, partition })
-                .await;
+            let newest = self.newest_manifest(PartitionId { topic, partition }).await;
             newest.map(|newest| (index, newest))
         };
         let mut reads = stream::iter(indexes.map(read)).buffered(REQUESTS_MAX);
@@ -362,7 +356,14 @@ impl Namespace<'_> {
         }
         // A running cluster writes a manifest before the state that names it, so the state must be read first.
         let newest = self.newest_state(topic).await?;
-        let manifests = self.manifests(topic).await?;
+        let mut manifests = self.intact_manifests(topic).await?;
+        // A restore reports a corrupt manifest, unless no other object describes the topic.
+        if let Some(finding) = manifests.corrupt.take()
+            && newest.is_err()
+            && manifests.logs.is_empty()
+        {
+            return Err(lost(finding));
+        }
         let (mut state, state_ms, state_finding) = match newest {
             Ok((state, time_ms)) => (state, time_ms, None),
             Err(finding) if finding.kind == FindingKind::Corrupt && manifests.logs.is_empty() => {

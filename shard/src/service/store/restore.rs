@@ -288,7 +288,7 @@ impl Restore<'_> {
                     topic: self.source_topic,
                     partition: PartitionIndex(index as u32),
                 });
-                let detail = "the newest manifest of the partition does not exist";
+                let detail = "the newest manifest of the partition does not exist or is corrupt";
                 let path = self.source.path(&directory);
                 progress
                     .findings
@@ -418,7 +418,8 @@ impl Restore<'_> {
             },
             PartitionId { topic, partition },
         );
-        let Some((mut manifest, staged)) = self.staged_manifest(from, to, cursor).await? else {
+        let Some((mut manifest, staged)) = self.staged_manifest(from, to, cursor, progress).await?
+        else {
             cursor.partition += 1;
             return Ok(());
         };
@@ -527,6 +528,7 @@ impl Restore<'_> {
         from: PartitionId,
         to: PartitionId,
         cursor: &mut Cursor,
+        progress: &mut Progress,
     ) -> Result<Option<(Manifest, String)>> {
         let path = |name: ObjectName| {
             self.target
@@ -539,8 +541,13 @@ impl Restore<'_> {
             }
         }
         (cursor.manifest, cursor.offset, cursor.references) = (None, 0, 0);
-        let Some((manifest, _)) = self.source.newest_manifest(from).await? else {
-            return Ok(None);
+        let manifest = match self.source.newest_manifest(from).await? {
+            Ok(Some((manifest, _))) => manifest,
+            Ok(None) => return Ok(None),
+            Err(finding) => {
+                progress.findings.push(finding);
+                return Ok(None);
+            }
         };
         let name = ObjectName::manifest_of(&manifest.log).ok_or_else(invalid_token)?;
         self.put(&path(name), manifest.clone()).await?;
