@@ -216,9 +216,11 @@ fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Entry>
     let (limit, mut entries) = (arguments.max_records, Vec::new());
     let brokers = connection.discover()?;
     let decoder = SchemaDecoder::new(brokers.clone());
-    for page in brokers.pages(dead_letters::list(group, &query)) {
+    for (index, page) in brokers.pages(dead_letters::list(group, &query)).enumerate() {
         let page = page?;
-        note_pending(page.dead_letters_pending.unwrap_or(0), output);
+        if index == 0 {
+            note_pending(page.dead_letters_pending, output);
+        }
         for entry in page.verbatim_items() {
             entries.push(decoder.attach(topic, entry, |entry| &entry.message));
         }
@@ -237,7 +239,11 @@ fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Entry>
 }
 
 /// Warns if the group has dead letters that their topic does not accept, since they cannot be selected.
-fn note_pending(pending: u64, output: &Output) {
+fn note_pending(pending: Option<u64>, output: &Output) {
+    let Some(pending) = pending else {
+        output.note("recent dead letters may not be included, because a partition of the group is unavailable; repeat the command when `corelog group describe` shows all partitions");
+        return;
+    };
     if pending > 0 {
         output.note(&format!(
             "{} not included, because the dead-letter topic is unavailable or behind; check that it exists, and the quotas `partitions` and `stored_bytes`",
@@ -420,11 +426,11 @@ fn redrive(arguments: &RedriveArguments, output: &Output) -> Result<(), Failure>
     let brokers = connection.discover()?;
     if arguments.dry_run {
         let preview = brokers.call(&dead_letters::preview_redrive(group, request).verbatim())?;
-        note_pending(preview.dead_letters_pending, output);
+        note_pending(Some(preview.dead_letters_pending), output);
         return output.result(&preview, |preview| format_preview(preview));
     }
     let redrive = brokers.call(&dead_letters::start_redrive(group, request).verbatim())?;
-    note_pending(redrive.dead_letters_pending.unwrap_or(0), output);
+    note_pending(redrive.dead_letters_pending, output);
     let id = &redrive.id;
     if arguments.wait {
         return wait(&brokers, group, id, output);

@@ -197,7 +197,7 @@ pub struct DeadLetterList<M = Message> {
     #[cfg_attr(feature = "openapi", schema(required))]
     pub next_page_token: Option<String>,
     /// Dead letters of the group and topic that are not included, because the dead-letter topic has not accepted them yet.
-    /// Null after the first page.
+    /// Null after the first page, and while a partition of the group is unavailable.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub dead_letters_pending: Option<u64>,
 }

@@ -177,7 +177,7 @@ pub struct StoredTopic {
     pub name: String,
     /// The partition count.
     pub partitions: u32,
-    /// The partitions without records in the store. A restore creates them empty.
+    /// The partitions without records or without an intact manifest in the store. A restore creates them empty.
     pub empty_partitions: Vec<u32>,
     /// The size of the segments in bytes, without large payloads.
     pub bytes: u64,

@@ -274,6 +274,20 @@ async fn alter_topic(
                 Ok((source.partition, offset.max(log.log_start_offset)))
             });
     let checked: Vec<Result<(PartitionIndex, Offset), Rejection>> = checked.collect();
+    // An added partition that is reset without its source would deliver the later messages of a moved key first.
+    let failure = sources
+        .iter()
+        .zip(&checked)
+        .find_map(|(source, result)| source.ok().zip(result.err()));
+    if let Some((failed, error)) = failure
+        && service.subscriptions().has_cutovers(failed.topic)
+    {
+        let detail = format!(
+            "no partition was reset, because the topic has moved keys and partition {} failed: {error}",
+            failed.partition
+        );
+        return vec![Err(DetailedRejection::new(error, detail)); checked.len()];
+    }
     let offsets: BTreeMap<PartitionIndex, Offset> = checked.iter().flatten().copied().collect();
     let mut errors: BTreeMap<PartitionIndex, DetailedRejection> = BTreeMap::new();
     if let Some(source) = sources

@@ -14,7 +14,9 @@ use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{FetchPartition, FetchRejection, GroupState, OffsetFetch, Sync};
+use corelog_engine::request::{
+    FetchPartition, FetchRejection, Fetched, GroupState, OffsetFetch, Sync,
+};
 use corelog_engine::share::{
     ConsumerFailure, Contract, DeadLetter, DeliveryEncoder, DescribeShare, FindRedrivable,
     FindRedriven, Message, RedriveCandidate, Settled, Stall, SubscriptionKind,
@@ -79,7 +81,7 @@ pub(super) struct Scope {
     pub topic: Option<TopicId>,
     /// The start and end offset of each partition.
     pub ranges: Vec<(Offset, Offset)>,
-    /// The dead letters that have not reached that topic, if the request has waited for them.
+    /// The dead letters that have not reached that topic, if the request has waited for them and all retry logs have responded.
     pub pending: Option<u64>,
 }
 
@@ -142,6 +144,7 @@ impl DeadLetters<'_> {
             dead_letter_topic: scope.topic_name.clone(),
             ranges: scope.ranges.clone(),
             pending: scope.pending.unwrap_or(0),
+            truncated: scope.pending.is_none(),
             ..RedriveCounts::default()
         };
         let deadline = self.service.shard.now().monotonic.plus_ms(PREVIEW_MS_MAX);
@@ -246,7 +249,10 @@ impl DeadLetters<'_> {
         if waits_for_outboxes {
             let mut pending = BTreeMap::new();
             timeout(OUTBOX_WAIT, self.until_outboxes_drain(&scope, &mut pending)).await;
-            scope.pending = Some(pending.into_values().fold(0, u64::saturating_add));
+            let logs = self.service.topics().partition_ids(scope.retry_topic);
+            scope.pending = logs.iter().try_fold(0, |total, log| {
+                Some(pending.get(log)?.saturating_add(total))
+            });
         }
         match self
             .service
@@ -361,7 +367,7 @@ impl DeadLetters<'_> {
             let fetched = self
                 .service
                 .meter
-                .offload(move || DeadLetter::read_fetched(&read, secret, 2 * READ_BYTES))
+                .offload(move || DeadLetter::read_fetched(&read.batches, secret, 2 * READ_BYTES))
                 .await;
             let (mut found, bytes) = (fetched.found, fetched.retained_bytes);
             let (_, scope_end) = scope.ranges[partition.get() as usize];
@@ -438,12 +444,13 @@ impl DeadLetters<'_> {
         }
     }
 
+    /// Reads once. The result can be empty below the high watermark, if memory is short or the remote tier is busy.
     pub(super) async fn read_batches(
         self,
         partition: PartitionId,
         offset: Offset,
         bytes_max: usize,
-    ) -> Result<(Vec<Bytes>, Reservation), FetchRejection> {
+    ) -> Result<(Fetched, Reservation), FetchRejection> {
         let requested = FetchPartition {
             partition,
             offset,
@@ -469,10 +476,7 @@ impl DeadLetters<'_> {
             .fetcher()
             .fetch(&[Ok(requested)], &parameters)
             .await;
-        Ok((
-            result.partitions.swap_remove(0)?.batches,
-            result.reservation,
-        ))
+        Ok((result.partitions.swap_remove(0)?, result.reservation))
     }
 
     /// Durably queues a message of a consumer group for its dead-letter topic.
@@ -503,11 +507,14 @@ impl DeadLetters<'_> {
             .read_batches(source, offset, 1)
             .await
             .map_err(|error| error.rejection)?;
+        if read.batches.is_empty() && offset < read.high_watermark {
+            return Err(Rejection::Overloaded.into());
+        }
         let permit = self.service.shard.validation_permits.acquire().await;
         let batch = self
             .service
             .meter
-            .offload(move || extract_message(read, source, offset))
+            .offload(move || extract_message(read.batches, source, offset))
             .await;
         drop(permit);
         let batch = batch.ok_or_else(|| {

@@ -281,6 +281,7 @@ impl ShareGroups<'_> {
                 let request = Request::Share(log, ShareAction::Describe);
                 let sent = self
                     .service
+                    .across_cluster()
                     .route(log)
                     .map(|owner| self.service.shard.send_from(origin, owner, request));
                 async move {

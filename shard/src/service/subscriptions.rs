@@ -299,6 +299,13 @@ impl Subscriptions<'_> {
             .await
     }
 
+    /// Whether keys of a topic have moved to added partitions.
+    pub fn has_cutovers(self, source: TopicId) -> bool {
+        self.service
+            .shard
+            .image(|image| image.slot_map(source).is_some_and(|map| map.epoch() > 0))
+    }
+
     /// HTTP workers are not members, so only their leases show that they are running. An unavailable
     /// retry log is ignored, so that a damaged subscription can be removed.
     pub(super) async fn require_no_leases(self, retry_topic: TopicId) -> Result<(), Rejection> {

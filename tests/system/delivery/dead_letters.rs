@@ -1,7 +1,9 @@
 //! Dead letters and redrives, as specified in `docs/dead-letters.md`.
 
 use corelog_harness::wait;
+use corelog_harness::zones::leader;
 use corelog_steps::delivery::dead_letters::{Group, numbers};
+use corelog_wire::{DeleteGroupsRequest, ErrorCode};
 use serde_json::{Value, json};
 
 use super::Fixture;
@@ -204,4 +206,53 @@ fn dead_letters_are_stored_after_an_unsafe_recovery_of_the_retry_log() {
     assert_eq!(numbers(&group.wait_listed(3)), [0, 1, 2]);
     assert_eq!(group.redrive(json!({})), [3, 0, 0]);
     assert_eq!(numbers(&group.lease(3)), [0, 1, 2]);
+}
+
+#[test]
+fn pending_dead_letters_are_unknown_while_a_retry_log_is_unavailable() {
+    let mut fixture = Fixture::zones();
+    let cluster = &fixture.cluster;
+    cluster.create_topic_with_replicas("t", 1, 1).unwrap();
+    fixture.publish("t", &[("a", "1")]);
+    fixture.lease("g", "t", 1);
+    let path = "/v1/groups/g/dead-letters?topic=t";
+    wait::for_state(
+        || fixture.get(path),
+        |page| page["dead_letters_pending"] == 0,
+    );
+
+    let addresses = cluster.addresses();
+    let owner = wait::for_value("t/0 has a leader", || leader(&addresses, "t", 0));
+    let brokers = &mut fixture.cluster.brokers;
+    brokers.sort_by_key(|broker| broker.kafka_address() != owner);
+    brokers[0].kill9().unwrap();
+    let page = wait::for_value("the listing succeeds", || {
+        let response = brokers[1].http().ok()?.request("GET", path, b"").ok()?;
+        response.json().ok().filter(|_| response.status == 200)
+    });
+    assert_eq!(page.get("dead_letters_pending"), Some(&Value::Null));
+}
+
+/// The deletion would discard the group's retries and pending dead letters.
+#[test]
+fn kafka_client_cannot_delete_a_group_with_a_lease_on_any_broker() {
+    let fixture = Fixture::zones();
+    fixture.create_topic("t", 3, json!({}));
+    fixture.cluster.spread_leaders("t", 3).unwrap();
+    let request = DeleteGroupsRequest {
+        groups_names: vec!["g".into()],
+    };
+    for partition in 0..3 {
+        fixture.publish_json("t", json!([{ "partition": partition, "payload": "x" }]));
+        let leased = fixture.lease("g", "t", 1);
+        fixture.cluster.wait_fully_replicated().unwrap();
+        let code = wait::for_value("the coordinator responds", || {
+            fixture.cluster.brokers.iter().find_map(|broker| {
+                let response = broker.kafka().unwrap().request(&request, 2).unwrap();
+                Some(response.results[0].error_code).filter(|code| !code.is_retriable())
+            })
+        });
+        assert_eq!(code, ErrorCode::NON_EMPTY_GROUP, "partition {partition}");
+        fixture.ack("g", &leased);
+    }
 }

@@ -215,9 +215,9 @@ impl Tracer<'_> {
     async fn is_removed(&mut self, SourcePosition { partition, offset }: SourcePosition) -> bool {
         let (service, source) = (self.service, self.source(partition));
         match service.dead_letters().read_batches(source, offset, 1).await {
-            Ok((read, _reservation)) if !read.is_empty() => {
+            Ok((read, _reservation)) if !read.batches.is_empty() => {
                 let _permit = service.shard.validation_permits.acquire().await;
-                let is_missing = move || extract_message(read, source, offset).is_none();
+                let is_missing = move || extract_message(read.batches, source, offset).is_none();
                 service.meter.offload(is_missing).await
             }
             Err(error) if error.log_start_offset > Some(offset) => true,
