@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use corelog_api::problem::Problem;
 use corelog_api::search::{SearchPage, SearchRequest, search};
 use corelog_api::trace::{TracePage, TraceRequest, trace};
-use corelog_api::{Listing, Operation, Verbatim};
+use corelog_api::{Listing, Operation, Verbatim, cluster};
 use serde::de::DeserializeOwned;
 use ureq::Agent;
 use ureq::http::{Request, StatusCode, header};
@@ -99,7 +99,8 @@ impl AdminClient {
     }
 
     /// Sends a request to the first broker that is ready. Retries while the cluster is unavailable, as during a failover,
-    /// and while the tenant is throttled.
+    /// and while the tenant is throttled. A request that is not [repeatable](Operation::is_repeatable) is retried only if it
+    /// cannot have been applied.
     ///
     /// # Errors
     /// Any [`AdminError`]. A broker that does not respond is reported only if no other one does.
@@ -109,6 +110,7 @@ impl AdminClient {
             match self.call_first_ready(operation) {
                 Err(AdminError::Rejected(problem))
                     if problem.status == StatusCode::SERVICE_UNAVAILABLE.as_u16()
+                        && operation.is_repeatable()
                         && Instant::now() < deadline =>
                 {
                     thread::sleep(RETRY_BACKOFF);
@@ -292,6 +294,15 @@ impl AdminClient {
     fn call_first_ready<T>(&self, operation: &Operation<T>) -> Result<T, AdminError> {
         let mut failures = Vec::new();
         for address in &self.addresses {
+            // The error of the request itself would not show whether the broker has received it.
+            if !operation.is_repeatable()
+                && let Err(AdminError::Connection { address, error }) =
+                    self.send(address, &cluster::live(), STATUS_TIMEOUT)
+            {
+                let cause = FailureCause::Io(error);
+                failures.push(BrokerFailure { address, cause });
+                continue;
+            }
             let cause =
                 match self.send_until_admitted(address, operation, self.settings.request_timeout) {
                     Ok(reply) if reply.status.is_success() => {
@@ -303,7 +314,9 @@ impl AdminClient {
                         problem if problem.kind == "not_ready" => FailureCause::Problem(problem),
                         problem => return Err(AdminError::Rejected(problem)),
                     },
-                    Err(AdminError::Connection { error, .. }) => FailureCause::Io(error),
+                    Err(AdminError::Connection { error, .. }) if operation.is_repeatable() => {
+                        FailureCause::Io(error)
+                    }
                     Err(error) => return Err(error),
                 };
             failures.push(BrokerFailure {

@@ -1,23 +1,32 @@
 //! Runs the admin client against servers with scripted responses.
 #![allow(clippy::unwrap_used)]
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::thread::JoinHandle;
 
-use corelog_api::users;
+use corelog_api::{share, users};
 use serde_json::{Value, json};
 
 use super::*;
 
-/// Serves one request for each response. The thread returns the request lines.
+/// Serves one request for each response, and closes the connection for a null. The thread returns the request lines.
 fn serve(responses: Vec<Value>) -> (String, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let respond = move |body: Value| {
         let (mut stream, _) = listener.accept().unwrap();
-        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+        let mut reader = BufReader::new(&stream);
+        let lines = reader.by_ref().lines().map(Result::unwrap);
         let mut head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+        let length = head
+            .iter()
+            .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let mut request_body = vec![0; length.unwrap_or(0)];
+        reader.read_exact(&mut request_body).unwrap();
+        if body.is_null() {
+            return head.remove(0);
+        }
         let status = body["status"].as_u64().unwrap_or(200);
         let body = body.to_string();
         let length = body.len();
@@ -60,6 +69,30 @@ fn call_retries_only_while_unavailable_or_throttled() {
     let admin = AdminClient::new(vec![address], AdminSettings::default());
     let error = admin.call(&users::describe("ada")).unwrap_err();
     assert!(matches!(error, AdminError::Rejected(problem) if problem.kind == "unknown_user"));
+}
+
+#[test]
+fn skip_is_repeated_only_if_that_cannot_skip_another_message() {
+    let by_key = r#"{ "topic": "t", "message_key": "k" }"#;
+    let by_offset = r#"{ "topic": "t", "partition": 0, "offset": 1 }"#;
+    for (request, first_response, is_repeated) in [
+        (by_key, problem(503, "not_leader"), false),
+        (by_key, Value::Null, false),
+        (by_key, problem(503, "not_ready"), true),
+        (by_key, problem(429, "throttled"), true),
+        (by_offset, problem(503, "not_leader"), true),
+        (by_offset, Value::Null, true),
+    ] {
+        let mut responses = vec![json!({ "skipped": [] }); 3];
+        let liveness_checks = usize::from(request == by_key);
+        responses.insert(liveness_checks, first_response.clone());
+        let (address, _) = serve(responses);
+        let refusing = "127.0.0.1:1".to_owned();
+        let addresses = vec![refusing, address.clone(), address];
+        let admin = AdminClient::new(addresses, AdminSettings::default());
+        let result = admin.list(share::skip("g", &serde_json::from_str(request).unwrap()));
+        assert_eq!(result.is_ok(), is_repeated, "{request} {first_response}");
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ pub struct Operation<T> {
     method: &'static str,
     target: String,
     body: Option<Body>,
+    is_repeatable: bool,
     decode: fn(&[u8]) -> serde_json::Result<T>,
 }
 
@@ -41,6 +42,11 @@ impl<T> Operation<T> {
         self.body.as_ref()
     }
 
+    /// Whether a client may send the request again when its outcome is unknown.
+    pub const fn is_repeatable(&self) -> bool {
+        self.is_repeatable
+    }
+
     /// Decodes the body of a successful response.
     ///
     /// # Errors
@@ -61,6 +67,11 @@ impl<T> Operation<T> {
         };
         let separator = if self.target.contains('?') { '&' } else { '?' };
         self.target = format!("{}{separator}{query}", self.target);
+        self
+    }
+
+    pub(crate) const fn repeatable_if(mut self, is_repeatable: bool) -> Self {
+        self.is_repeatable = is_repeatable;
         self
     }
 
@@ -85,6 +96,7 @@ impl<T: DeserializeOwned> Operation<T> {
     pub fn verbatim(self) -> Operation<Verbatim<T>> {
         Operation {
             body: self.body,
+            is_repeatable: self.is_repeatable,
             ..Operation::new(self.method, self.target)
         }
     }
@@ -94,6 +106,7 @@ impl<T: DeserializeOwned> Operation<T> {
             method,
             target: path.into(),
             body: None,
+            is_repeatable: true,
             decode: decode_json,
         }
     }
@@ -122,6 +135,7 @@ impl Operation<Vec<u8>> {
             method: "GET",
             target: path.to_owned(),
             body: None,
+            is_repeatable: true,
             decode: |body| Ok(body.to_vec()),
         }
     }
@@ -133,6 +147,7 @@ impl<T> Clone for Operation<T> {
             method: self.method,
             target: self.target.clone(),
             body: self.body.clone(),
+            is_repeatable: self.is_repeatable,
             decode: self.decode,
         }
     }

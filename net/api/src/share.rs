@@ -33,6 +33,7 @@ pub fn paused_keys(group: &str, topic: &str) -> Operation<PausedKeyList> {
 /// Gives up the failed message that blocks a key or a partition.
 pub fn skip(group: &str, request: &SkipRequest<'_>) -> Operation<SkipResponse> {
     Operation::post(group_path(group, "/keys:skip"), request)
+        .repeatable_if(request.offset.is_some())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,8 @@ use crate::publish::PublishMessage;
 
 /// Publishes messages and commits offsets atomically.
 pub fn run(id: &str, request: &TransactionRequest<'_>) -> Operation<TransactionResult<'static>> {
-    Operation::post(resource_path("/v1/transactions", id, ""), request)
+    let is_empty = request.messages.is_empty() && request.offsets.is_empty();
+    Operation::post(resource_path("/v1/transactions", id, ""), request).repeatable_if(is_empty)
 }
 
 /// Lists the transactional ids.

@@ -4,6 +4,7 @@ use clap::Args;
 use corelog_api::Field;
 use corelog_api::groups::{self, ChangeGroupSettingsRequest};
 use corelog_api::share::{self, PausedKey, SkipRequest};
+use corelog_client::admin::AdminError;
 
 use crate::command::http_client::ConnectionArguments;
 use crate::command::topic_changes::changed_settings;
@@ -120,7 +121,12 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
         partition: arguments.partition,
         offset: arguments.offset,
     };
-    for skipped in connection.discover()?.list(share::skip(group, &request))? {
+    let result = connection.discover()?.list(share::skip(group, &request));
+    let messages = match result {
+        Err(error) if request.offset.is_none() => return Err(skip_failure(error)),
+        result => result?,
+    };
+    for skipped in messages {
         output.result(&skipped, |skipped| {
             format!(
                 "skipped {topic}/{} offset {}",
@@ -129,6 +135,20 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
         })?;
     }
     Ok(())
+}
+
+fn skip_failure(error: AdminError) -> Failure {
+    let may_be_applied = match &error {
+        AdminError::Connection { .. } | AdminError::InvalidResponse(_) => true,
+        AdminError::Rejected(problem) => problem.status >= 500,
+        _ => false,
+    };
+    if !may_be_applied {
+        return error.into();
+    }
+    Failure::new(format!(
+        "{error}; the message may have been skipped, so check `corelog group paused` before you repeat the command, or name the message with --partition and --offset, which also waits for a failover"
+    ))
 }
 
 /// Applies any changes, then prints the settings that the group overrides.
