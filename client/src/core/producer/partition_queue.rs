@@ -10,6 +10,7 @@
 //! 5. Only one batch is in flight until the partition has acknowledged a batch of the current
 //!    producer id and epoch. A partition accepts any sequence from an unknown producer, so a
 //!    transient rejection of the first batch could otherwise reorder it with the second.
+//!    A partition can forget an idle producer, so the acknowledgment must be recent.
 
 use std::collections::VecDeque;
 
@@ -25,6 +26,10 @@ use super::outcome::{PendingRecord, PublishId};
 use super::record::{BATCH_BYTES_MAX, EnqueueError, ProducerRecord};
 use super::settings::ProducerSettings;
 use crate::core::prepared_batch::stamp_producer;
+
+/// How long an acknowledgment permits several batches in flight (invariant 5). It is far below the default
+/// `producer_horizon_ms`, and its expiry costs one round trip.
+const CONFIRMATION_TTL_MS: u64 = 5_000;
 
 /// A batch that still accepts records.
 #[derive(Debug)]
@@ -120,8 +125,8 @@ pub(super) struct PartitionQueue {
     /// The producer id and epoch used for this partition. Epochs are per partition, so a bump does
     /// not affect other partitions.
     identity: Option<ProducerIdentity>,
-    /// Whether a batch of this producer id and epoch was acknowledged (invariant 5).
-    is_epoch_confirmed: bool,
+    /// When a batch of this producer id and epoch was last acknowledged (invariant 5).
+    confirmed_at_ms: Option<u64>,
     next_sequence: i32,
     /// The broker expects a sequence that will never be sent, so the remaining batches need a new
     /// epoch.
@@ -146,7 +151,7 @@ impl PartitionQueue {
             ready: VecDeque::new(),
             in_flight: VecDeque::new(),
             identity: None,
-            is_epoch_confirmed: false,
+            confirmed_at_ms: None,
             next_sequence: 0,
             needs_epoch_bump: false,
             is_held: false,
@@ -215,6 +220,8 @@ impl PartitionQueue {
                 }
             }
         }
+        self.confirmed_at_ms
+            .take_if(|at_ms| context.now_ms.saturating_sub(*at_ms) >= CONFIRMATION_TTL_MS);
         // Reserve slightly more than the last batch, so that similar batches do not reallocate.
         let reserve_bytes = self.last_batch_bytes + self.last_batch_bytes / 8;
         let options = BatchOptions {
@@ -324,7 +331,7 @@ impl PartitionQueue {
     /// The time at which the next batch can be sent. `None` if there is none or the in-flight limit
     /// is reached.
     pub fn due_ms(&self, settings: &ProducerSettings, in_flight_max: usize) -> Option<u64> {
-        let in_flight_max = if self.is_epoch_confirmed {
+        let in_flight_max = if self.confirmed_at_ms.is_some() {
             in_flight_max
         } else {
             1
@@ -384,7 +391,7 @@ impl PartitionQueue {
             Some(current) if current.id == producer.id || !self.in_flight.is_empty() => current,
             _ => {
                 self.next_sequence = 0;
-                self.is_epoch_confirmed = false;
+                self.confirmed_at_ms = None;
                 *self.identity.insert(producer)
             }
         }
@@ -404,8 +411,8 @@ impl PartitionQueue {
     }
 
     /// Records that the broker has accepted the current producer id and epoch.
-    pub fn on_acknowledged(&mut self) {
-        self.is_epoch_confirmed = true;
+    pub fn on_acknowledged(&mut self, now_ms: u64) {
+        self.confirmed_at_ms = Some(now_ms);
     }
 
     /// Schedules a retry of an in-flight batch.
@@ -473,7 +480,7 @@ impl PartitionQueue {
             }
         }
         self.identity = Some(next);
-        self.is_epoch_confirmed = false;
+        self.confirmed_at_ms = None;
         self.next_sequence = 0;
         self.needs_epoch_bump = false;
         unconfirmed.reverse();

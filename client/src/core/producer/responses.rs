@@ -118,7 +118,7 @@ impl ProducerCore {
         match code {
             // A duplicate means that an earlier attempt was stored.
             ErrorCode::NONE | ErrorCode::DUPLICATE_SEQUENCE_NUMBER => {
-                queue.on_acknowledged();
+                queue.on_acknowledged(now_ms);
                 let outcome = Outcome::Stored {
                     base_offset: Some(response.base_offset).filter(|offset| *offset >= 0),
                     durability: durability.unwrap_or_default(),

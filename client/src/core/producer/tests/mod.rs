@@ -330,6 +330,22 @@ fn pipelining_starts_after_first_acknowledgment() {
     assert_eq!(headers(&second)[0].1.base_sequence, 1);
 }
 
+/// The partition may have forgotten the producer, and would then accept the second batch without the first.
+#[test]
+fn pipelining_needs_a_new_acknowledgment_after_an_idle_period() {
+    let metadata = metadata();
+    let mut producer = established_producer(no_linger(), &metadata);
+    let now_ms = 60_000;
+    publish_to(&mut producer, 0, now_ms);
+    let first = producer.next_request(&metadata, now_ms).unwrap();
+    publish_to(&mut producer, 0, now_ms);
+    assert!(producer.next_request(&metadata, now_ms).is_none());
+    producer.on_response(first.id, &response_to(&first, |_| ErrorCode::NONE), now_ms);
+    producer.next_request(&metadata, now_ms).unwrap();
+    publish_to(&mut producer, 0, now_ms);
+    producer.next_request(&metadata, now_ms).unwrap();
+}
+
 #[test]
 fn at_most_five_batches_of_a_partition_are_in_flight() {
     let settings = ProducerSettings {
