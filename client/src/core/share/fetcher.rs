@@ -65,6 +65,8 @@ pub(crate) struct Fetcher {
     /// The number of messages that the fetches in flight may return.
     requested: usize,
     buffered: VecDeque<Message>,
+    /// Whether [`Self::return_expired`] has given back a message since the last delivery.
+    has_returned_messages: bool,
 }
 
 impl Fetcher {
@@ -78,6 +80,7 @@ impl Fetcher {
             next_broker: 0,
             requested: 0,
             buffered: VecDeque::new(),
+            has_returned_messages: false,
         }
     }
 
@@ -140,8 +143,24 @@ impl Fetcher {
 
     /// Removes the next buffered message whose lease is still held.
     pub fn next_message(&mut self, leases: &Leases) -> Option<Message> {
-        std::iter::from_fn(|| self.buffered.pop_front())
-            .find(|message| leases.contains(message.delivery))
+        let message = std::iter::from_fn(|| self.buffered.pop_front())
+            .find(|message| leases.contains(message.delivery))?;
+        self.has_returned_messages = false;
+        Some(message)
+    }
+
+    /// Gives back the buffered messages whose leases have expired here. After a slow fetch, they are still valid on the broker,
+    /// where their expiry would count as an attempt.
+    pub fn return_expired(&mut self, leases: &mut Leases, now_ms: u64) {
+        let count = self.buffered.len();
+        self.buffered
+            .retain(|message| !leases.return_if_expired(message.delivery, now_ms));
+        self.has_returned_messages |= self.buffered.len() < count;
+    }
+
+    pub fn stall_reason(&self) -> Option<&'static str> {
+        self.has_returned_messages
+            .then_some("leases expired before their messages were delivered; raise lease_ms")
     }
 
     /// Returns a request for a caller that can start `capacity` messages. Call until it returns `None`.

@@ -275,6 +275,21 @@ impl Leases {
         lease.settlement.is_none()
     }
 
+    /// Settles an expired lease as unprocessed, and returns whether it has expired. The settlement is retried for as
+    /// long as the broker can hold the lease.
+    pub(super) fn return_if_expired(&mut self, id: DeliveryId, now_ms: u64) -> bool {
+        let Some(lease) = self
+            .leases
+            .get(&id)
+            .filter(|lease| lease.deadline_ms <= now_ms)
+        else {
+            return false;
+        };
+        let deadline_ms = now_ms + u64::from(lease.grant.lease_ms);
+        self.settle(id, Err(Nack::unprocessed()), deadline_ms);
+        true
+    }
+
     /// The next time after `now_ms` at which a lease expires or needs a request.
     pub fn wake_at_ms(&self, now_ms: u64) -> u64 {
         let times = |lease: &Lease| [lease.deadline_ms, lease.retry_at_ms, lease.extend_at_ms()];

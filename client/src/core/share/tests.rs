@@ -19,6 +19,8 @@ struct Consumer {
     metadata: Metadata,
     fetcher: Fetcher,
     leases: Leases,
+    /// When fetch responses arrive.
+    received_at_ms: u64,
 }
 
 /// A batch with the offsets 0 to 9.
@@ -60,6 +62,7 @@ impl Consumer {
             metadata,
             fetcher,
             leases: Leases::new(0),
+            received_at_ms: 0,
         };
         for (pending, request) in probes {
             assert!(request.probe);
@@ -99,6 +102,9 @@ impl Consumer {
         };
         self.fetcher
             .on_response(pending, Some(response), &mut self.leases, 0);
+        self.fetcher
+            .return_expired(&mut self.leases, self.received_at_ms);
+        self.leases.expire(self.received_at_ms);
         std::iter::from_fn(|| self.fetcher.next_message(&self.leases)).collect()
     }
 
@@ -215,6 +221,17 @@ fn extension_is_timed_from_its_request_and_confirms_no_settlement() {
         consumer.complete(pending, &[OK]),
         [(1, LossReason::Expired)]
     );
+}
+
+#[test]
+fn messages_of_a_fetch_that_outlasts_their_lease_are_returned() {
+    let mut consumer = Consumer::new();
+    consumer.received_at_ms = 1_000;
+    assert!(consumer.lease(&[(0, 1)], batch()).is_empty());
+    let pending = consumer.send(1_000, &[(0, 1, 2)]);
+    assert_eq!(consumer.complete(pending, &[OK]), []);
+    assert_eq!(consumer.leases.counts(), Default::default());
+    assert!(consumer.fetcher.stall_reason().is_some());
 }
 
 #[test]

@@ -182,6 +182,7 @@ impl<R: Runtime> ShareConsumer<R> {
             .or(self.broker_errors.values().next())
             .or(self.queue.stall_reason())
             .map(String::as_str)
+            .or(self.fetcher.stall_reason())
     }
 
     fn now_ms(&self) -> u64 {
@@ -240,7 +241,9 @@ impl<R: Runtime> ShareConsumer<R> {
         });
         timeout_at::<R, _>(wake, progress).await;
         self.close_unresponsive();
-        self.leases.expire(self.now_ms());
+        let now_ms = self.now_ms();
+        self.fetcher.return_expired(&mut self.leases, now_ms);
+        self.leases.expire(now_ms);
         self.error.take().map_or(Ok(()), Err)
     }
 
