@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use corelog_client::core::{GroupSettings, Isolation, ProducerRecord, StartAt};
+use corelog_client::core::{GroupProtocol, GroupSettings, Isolation, ProducerRecord, StartAt};
 use corelog_client::tokio::Tokio;
 use corelog_client::transport::{
     Client, GroupOffsets, NewTopic, Runtime, TransactionError, TransactionSettings,
@@ -123,6 +123,40 @@ fn producer_survives_a_timeout_but_not_a_successor() {
             read_all::<Tokio>(address, TOPIC, Isolation::ReadCommitted).await,
             [3]
         );
+    });
+}
+
+#[test]
+fn rewind_after_a_rebalance_returns_to_the_first_start_offset() {
+    let broker = Broker::start();
+    let address = &broker.kafka_address();
+    on_tokio(async {
+        create::<Tokio>(address, TOPIC, 1).await;
+        create::<Tokio>(address, "other", 1).await;
+        let mut producer = init::<Tokio>(address, TransactionSettings::new("a")).await;
+        let join = async |topic| {
+            let mut settings = GroupSettings::new("g", &[topic]);
+            settings.protocol = GroupProtocol::Classic;
+            settings.commit_before_rebalance = false;
+            let mut member = consumer::<Tokio>(address, Isolation::ReadCommitted).await;
+            member.join(settings, StartAt::Latest);
+            member
+        };
+        let mut first = join(TOPIC).await;
+        while !first.is_at_end() {
+            first.next(20).await.unwrap();
+        }
+        begin(&mut producer, 0..3).await.commit().await.unwrap();
+        assert_eq!(sorted(results(&mut first, 3).await), [0, 1, 2]);
+
+        let mut second = join("other").await;
+        while !(first.is_at_end() && second.is_at_end()) {
+            first.next(20).await.unwrap();
+            second.next(20).await.unwrap();
+        }
+        first.take_offsets().unwrap_err();
+        first.rewind();
+        assert_eq!(sorted(results(&mut first, 3).await), [0, 1, 2]);
     });
 }
 

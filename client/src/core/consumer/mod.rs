@@ -213,18 +213,7 @@ impl ConsumerCore {
                 continue;
             };
             match (result.error_code, position.start) {
-                // No record is at or after the timestamp, so start at the end of the log.
-                (ErrorCode::NONE, Some(StartAt::Time(_))) if result.offset < 0 => {
-                    position.start = Some(StartAt::Latest);
-                    position.reset_backoff();
-                }
-                (ErrorCode::NONE, Some(_)) => {
-                    position.start = None;
-                    position.initial_offset.get_or_insert(result.offset);
-                    position.next_offset = result.offset;
-                    position.fetch_offset = result.offset;
-                    position.reset_backoff();
-                }
+                (ErrorCode::NONE, Some(start)) => position.on_offset(start, result.offset),
                 (ErrorCode::NONE, None) => {}
                 (code, _) => self.on_error(&key, code, now_ms),
             }

@@ -31,11 +31,21 @@ impl PartitionKey {
 /// the maximum fetch wait, its topic may have been recreated.
 const RESPONSE_LATENCY_MS: u64 = 300;
 
+/// The lookups that follow one for a timestamp which has found no record.
+#[derive(Clone, Copy, Debug)]
+enum Fallback {
+    /// Looks up the end of the log.
+    End { time_ms: i64 },
+    /// Looks up the timestamp again, because records may have arrived below `end` since the first time.
+    Recheck { end: i64 },
+}
+
 /// The fetch state of an assigned partition.
 #[derive(Debug, Default)]
 pub(super) struct PartitionState {
     /// The start position, until it is resolved to an offset.
     pub start: Option<StartAt>,
+    fallback: Option<Fallback>,
     /// The next offset to deliver.
     pub next_offset: i64,
     /// The next offset to fetch.
@@ -76,6 +86,30 @@ impl PartitionState {
             fetch_offset: offset.unwrap_or(0),
             ..Self::default()
         }
+    }
+
+    /// Applies the result of a lookup for `start`, which is negative if no record is at or after a timestamp.
+    pub fn on_offset(&mut self, start: StartAt, offset: i64) {
+        self.reset_backoff();
+        match (start, self.fallback.take()) {
+            (StartAt::Time(time_ms), None) if offset < 0 => {
+                self.start = Some(StartAt::Latest);
+                self.fallback = Some(Fallback::End { time_ms });
+            }
+            (StartAt::Latest, Some(Fallback::End { time_ms })) => {
+                self.start = Some(StartAt::Time(time_ms));
+                self.fallback = Some(Fallback::Recheck { end: offset });
+            }
+            (_, Some(Fallback::Recheck { end })) if offset < 0 => self.resolve_start(end),
+            _ => self.resolve_start(offset),
+        }
+    }
+
+    fn resolve_start(&mut self, offset: i64) {
+        self.start = None;
+        self.initial_offset.get_or_insert(offset);
+        self.next_offset = offset;
+        self.fetch_offset = offset;
     }
 
     /// Whether the start offset must be resolved. This also applies to paused partitions.

@@ -61,6 +61,8 @@ pub(super) struct Membership<R: Runtime> {
     is_unstable: bool,
     /// Where partitions without a committed offset resume after [`Consumer::rewind`].
     initial_offsets: BTreeMap<PartitionKey, i64>,
+    /// The first start offsets that rebalances have discarded since the last [`Consumer::rewind`].
+    revoked_offsets: BTreeMap<PartitionKey, i64>,
     /// The generation of the first delivery since [`Consumer::take_offsets`] or [`Consumer::rewind`].
     delivery_generation: Option<i32>,
     /// Whether the consumer protocol has revoked a partition since that delivery.
@@ -87,6 +89,7 @@ impl<R: Runtime> Membership<R> {
                 self.member.on_sync(response, now_ms)?;
                 self.pending_assignment = self.member.take_assignment();
                 self.assignment.clone_from(&self.pending_assignment);
+                self.save_start_offsets(consumer);
                 consumer.unassign_all();
                 Ok(())
             }
@@ -109,7 +112,14 @@ impl<R: Runtime> Membership<R> {
         }
     }
 
+    fn save_start_offsets(&mut self, consumer: &ConsumerCore) {
+        for (partition, offset) in consumer.initial_offsets() {
+            self.revoked_offsets.entry(partition).or_insert(offset);
+        }
+    }
+
     fn remove_partitions(&mut self, removed: &Assignment, consumer: &mut ConsumerCore) {
+        self.save_start_offsets(consumer);
         for (topic, partition) in assigned_partitions(removed) {
             consumer.unassign(topic, partition);
             self.is_delivery_revoked |= self.delivery_generation.is_some();
@@ -164,7 +174,7 @@ impl<R: Runtime> Membership<R> {
 
     pub fn stall_reason(&self) -> Option<&'static str> {
         (self.is_unstable && self.pending_assignment.is_some()).then_some(
-            "waiting for a transaction that commits offsets of the group; see `corelog transaction list`",
+            "waiting for a transaction that commits offsets of the group, or for a partition without a leader; see `corelog transaction list`",
         )
     }
 
@@ -197,6 +207,7 @@ impl<R: Runtime> Consumer<R> {
             assignment: None,
             is_unstable: false,
             initial_offsets: BTreeMap::new(),
+            revoked_offsets: BTreeMap::new(),
             delivery_generation: None,
             is_delivery_revoked: false,
         });
@@ -287,7 +298,8 @@ impl<R: Runtime> Consumer<R> {
         if let Some(membership) = &mut self.membership {
             // Resolving `StartAt::Latest` again would skip the aborted records.
             if membership.start != StartAt::Earliest {
-                (membership.initial_offsets).extend(self.core.initial_offsets());
+                membership.save_start_offsets(&self.core);
+                (membership.initial_offsets).append(&mut membership.revoked_offsets);
             }
             (membership.pending_assignment).clone_from(&membership.assignment);
             membership.is_delivery_revoked = false;

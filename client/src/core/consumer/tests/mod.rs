@@ -255,21 +255,20 @@ fn offsets_response(partition_index: i32, offset: i64) -> ListOffsetsResponse {
 }
 
 #[test]
-fn timestamp_after_last_record_starts_at_log_end() {
-    let mut consumer = ConsumerCore::new(ConsumerSettings::default(), 0);
-    consumer.assign("t", 0, StartAt::Time(5_000));
-    let query = consumer
-        .next_offset_query(&metadata(), 0, always_ready)
-        .unwrap();
-    assert_eq!(query.request.topics[0].partitions[0].timestamp, 5_000);
-    consumer.on_offsets(query.id, &offsets_response(0, -1), 0);
-    let query = consumer
-        .next_offset_query(&metadata(), 0, always_ready)
-        .unwrap();
-    assert_eq!(query.request.topics[0].partitions[0].timestamp, LATEST);
-    consumer.on_offsets(query.id, &offsets_response(0, 33), 0);
-    let fetch = consumer.next_fetch(&metadata(), 0, always_ready).unwrap();
-    assert_eq!(fetch_offset(&fetch.request), 33);
+fn timestamp_after_last_record_starts_at_log_end_unless_records_arrive_meanwhile() {
+    for (rechecked, expected) in [(-1, 33), (30, 30)] {
+        let mut consumer = ConsumerCore::new(ConsumerSettings::default(), 0);
+        consumer.assign("t", 0, StartAt::Time(5_000));
+        for (timestamp, offset) in [(5_000, -1), (LATEST, 33), (5_000, rechecked)] {
+            let query = consumer
+                .next_offset_query(&metadata(), 0, always_ready)
+                .unwrap();
+            assert_eq!(query.request.topics[0].partitions[0].timestamp, timestamp);
+            consumer.on_offsets(query.id, &offsets_response(0, offset), 0);
+        }
+        let fetch = consumer.next_fetch(&metadata(), 0, always_ready).unwrap();
+        assert_eq!(fetch_offset(&fetch.request), expected);
+    }
 }
 
 #[test]
