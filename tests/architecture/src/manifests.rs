@@ -43,7 +43,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "corelog-client",
         &["corelog-batch", "corelog-wire", "corelog-api"],
     ),
-    ("corelog-mirror", &["corelog-batch", "corelog-client"]),
+    (
+        "corelog-mirror",
+        &[
+            "corelog-batch",
+            "corelog-base",
+            "corelog-metadata",
+            "corelog-client",
+        ],
+    ),
     (
         "corelog-shard",
         &[
@@ -233,8 +241,24 @@ pub(super) fn external_dependencies(files: &[SourceFile]) -> Vec<(String, Value,
         .collect()
 }
 
+/// Returns the dependencies of the crates that can be published, which are those without a `publish` key.
+fn published_dependencies(files: &[SourceFile]) -> Vec<String> {
+    let mut names = Vec::new();
+    for (_, manifest) in manifests(files) {
+        let package = manifest.get("package");
+        if package.is_some_and(|package| package.get("publish").is_none()) {
+            let table = manifest.get("dependencies").and_then(Value::as_table);
+            names.extend(table.into_iter().flat_map(Table::keys).cloned());
+        }
+    }
+    names
+}
+
 /// Reports dependencies whose version is not pinned as `=x.y.z`.
+///
+/// Those of a published crate must not be pinned, because Cargo would hold the whole application at that version.
 pub fn check_versions_pinned(files: &[SourceFile]) -> Vec<Violation> {
+    let published = published_dependencies(files);
     external_dependencies(files)
         .into_iter()
         .filter_map(|(name, value, line)| {
@@ -245,8 +269,13 @@ pub fn check_versions_pinned(files: &[SourceFile]) -> Vec<Violation> {
             let pinned = version
                 .strip_prefix('=')
                 .is_some_and(|rest| rest.split('.').count() == 3);
-            let reason = format!("`{name}` must be pinned as `=x.y.z`, found \"{version}\"");
-            (!pinned).then(|| Violation::new("Cargo.toml", line, reason))
+            let rule = match (published.contains(&name), pinned) {
+                (true, true) => "must not be pinned, because a published crate uses it",
+                (false, false) => "must be pinned as `=x.y.z`",
+                _ => return None,
+            };
+            let reason = format!("`{name}` {rule}; found \"{version}\"");
+            Some(Violation::new("Cargo.toml", line, reason))
         })
         .collect()
 }
@@ -296,6 +325,16 @@ mod tests {
         let violations = check_versions_pinned(&[SourceFile::new("Cargo.toml", text)]);
         assert_eq!(violations.len(), 1);
         assert_eq!(violations[0].line, 2);
+    }
+
+    #[test]
+    fn detects_pinned_dependency_of_a_published_crate() {
+        let text = "[workspace.dependencies]\nloose = \"1.2.3\"\ntight = \"=1.2.3\"\n";
+        let uses = "[dependencies]\nloose.workspace = true\ntight.workspace = true\n";
+        let [client] = package("corelog-client", uses);
+        let violations = check_versions_pinned(&[SourceFile::new("Cargo.toml", text), client]);
+        assert_eq!(violations.len(), 1);
+        assert_eq!(violations[0].line, 3);
     }
 
     #[test]
