@@ -323,7 +323,7 @@ async fn switchover(arguments: &SwitchoverArguments, output: &Output) -> Result<
         "every record"
     };
     output.note(&format!(
-        "{target} is the primary and has {records}; move the clients, and run `corelog mirror run --source {target} --target {}`",
+        "{target} is the primary and has {records}; move the clients, and start `corelog mirror run` for the same topics with --source {target} --target {}",
         link.source,
         target = link.target.target
     ));

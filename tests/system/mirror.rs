@@ -11,6 +11,7 @@ use corelog_harness::{http, wait};
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::transactions::create_sparse_topic;
 use corelog_steps::kafka::transactions::Producer;
+use corelog_steps::partitions::{grow, key_of};
 use corelog_steps::security::{OPERATOR, batch};
 use corelog_wire::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
@@ -319,6 +320,29 @@ fn switchover_loses_nothing_in_either_direction() {
         lines
     };
     assert_eq!((consume(&east).len(), consume(&east)), (10, consume(&west)));
+}
+
+#[test]
+fn switchover_repeats_the_messages_of_a_moved_key_in_order() {
+    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    east.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    let (paused, moved) = (key_of(0, 2), key_of(1, 2));
+    east.publish("t", &[(&paused, "poison"), (&moved, "first")]);
+    let leased = east.lease("g", "t", 2);
+    east.nack("g", &leased[..1], "permanent", "invalid");
+    east.ack("g", &leased[1..]);
+    grow(&east, 2);
+    east.publish("t", &[(&moved, "second")]);
+    east.ack("g", &east.lease("g", "t", 1));
+
+    let _mirror = start(&east, &west);
+    wait_until_copied(&east, &west);
+    succeed("switchover t", Some(&east), &west);
+    west.publish("t", &[(&moved, "third")]);
+    let repeated = west.lease("g", "t", 2);
+    assert_eq!(payloads(&repeated), ["poison", "first"]);
+    west.ack("g", &repeated);
+    assert_eq!(payloads(&west.lease("g", "t", 1)), ["second"]);
 }
 
 #[test]

@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use corelog_base::encoding;
+use corelog_base::ids::Offset;
 use corelog_client::wire::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
@@ -13,6 +15,7 @@ use corelog_client::wire::{
     ListGroupsRequest, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequest, OffsetFetchRequestTopic, Uuid, WireString,
 };
+use corelog_metadata::slots::SlotMap;
 
 use crate::Mirror;
 use crate::cluster::{Cluster, Role, Topic, Topics, check};
@@ -334,7 +337,7 @@ async fn read_broker(
             {
                 if code == ErrorCode::UNSTABLE_OFFSET_COMMIT {
                     return Err(MirrorError::new(format!(
-                        "group {name} has offsets in an open transaction; see `corelog transaction list`"
+                        "group {name} has offsets in an open transaction, or in a partition without a leader; see `corelog transaction list`"
                     )));
                 }
                 check(|| format!("reading group {name}"), code, &None)?;
@@ -441,6 +444,10 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
                     .into(),
             );
         }
+        // Under this contract, the oldest unfinished message can precede the finished ones of keys that have moved on.
+        let passes_keys =
+            group.is_share && source.setting("corelog.on_failure") == Some("pause-key");
+        let mut repeated_from = BTreeMap::new();
         for (index, position) in &mut offsets {
             if position.offset < 0 {
                 continue;
@@ -458,13 +465,49 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
                 // The switchover verifies that these records have expired, or that their loss is accepted.
                 *position = Position::at(target.log.log_start_offset);
             }
-            if position.offset > target.log.high_watermark {
+            let is_ahead = position.offset > target.log.high_watermark;
+            if is_ahead {
                 *position = Position::at(target.log.high_watermark);
             }
+            if is_ahead || passes_keys {
+                repeated_from.insert(*index, position.offset.max(target.log.log_start_offset));
+            }
         }
+        rewind_added_partitions(&mut offsets, &repeated_from, &name, target)?;
         group.offsets.insert((name, target.id), offsets);
     }
     Ok(group)
+}
+
+/// Moves a group to the start of each added partition whose sources it repeats from before their cutover. A moved key would
+/// otherwise end with an older message. `repeated_from` has the offsets after which the group may have processed messages.
+fn rewind_added_partitions(
+    offsets: &mut Offsets,
+    repeated_from: &BTreeMap<i32, i64>,
+    name: &str,
+    target: &Topic,
+) -> Result<(), String> {
+    if repeated_from.is_empty() || target.slot_map.is_empty() {
+        return Ok(());
+    }
+    let slots: SlotMap = encoding::decode(&target.slot_map).map_err(|error| {
+        format!("the slot map of topic {name} is unreadable ({error}); upgrade the mirror")
+    })?;
+    let undrained = slots.undrained(|source| {
+        let offset = repeated_from.get(&source.cast_signed()).copied();
+        offset
+            .and_then(Offset::from_wire)
+            .unwrap_or(Offset(u64::MAX))
+    });
+    for index in undrained.into_iter().map(u32::cast_signed) {
+        if let (Some(position), Some(partition)) =
+            (offsets.get_mut(&index), target.partition(index))
+            && position.offset > partition.log.log_start_offset
+        {
+            *position = Position::at(partition.log.log_start_offset);
+        }
+    }
+    Ok(())
 }
 
 /// The `corelog.mirror.source` that a topic must have in the target.
