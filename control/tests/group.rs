@@ -249,7 +249,7 @@ async fn commit(controls: &[Control], records: Vec<MetadataRecord>) {
 #[tokio::test]
 async fn member_catches_up_on_more_entries_than_one_message_holds() {
     let nodes = nodes(3);
-    // The members share one thread. On a busy machine, the large entries would keep it from renewing the default lease.
+    // The members share one thread. On a busy machine, the large entries could keep it from renewing the default lease.
     let round_trip_ms = 1_000;
     let mut controls = open_all_with_round_trip(&nodes, round_trip_ms).await;
     controls.pop().unwrap().shutdown().await.unwrap();
@@ -626,10 +626,11 @@ async fn five_voters_transfer_the_leadership_under_a_stream_of_proposals() {
     };
     rebalance_until(&controls, &HashMap::new(), || controls.iter().all(has_five)).await;
     for _ in 0..2 {
+        // A transfer pauses proposals for a limited time, which a starved thread can exceed.
         let mut failures = 0;
         while !transfer_under_load(&controls).await {
             failures += 1;
-            assert!(failures < 20, "no transfer has succeeded");
+            assert!(failures < 3, "no transfer has succeeded");
         }
     }
     let transfers = async {

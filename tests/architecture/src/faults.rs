@@ -17,14 +17,9 @@ const SECTIONS: [&str; 8] = [
     "Authentication and authorization",
 ];
 
-/// Cell prefixes that exempt a row: the fault needs a cluster, or its test is deferred for a stated
-/// reason.
-const EXEMPTIONS: [&str; 2] = ["cluster", "later: "];
-
 /// Reports rows that reference no test or a nonexistent test.
 ///
-/// The last cell of a row must list `path` `name` pairs in backticks, or start with one of
-/// [`EXEMPTIONS`].
+/// The last cell of a row must list `path` `name` pairs in backticks.
 pub fn check_fault_coverage(files: &[SourceFile]) -> Vec<Violation> {
     let Some(document) = files.iter().find(|file| file.path == FAULTS) else {
         return vec![Violation::new(FAULTS, 1, "the list of faults is missing")];
@@ -63,12 +58,6 @@ pub fn check_fault_coverage(files: &[SourceFile]) -> Vec<Violation> {
 
 /// Returns an error message if the cell is invalid.
 fn check_tests_cell(tests: &str, files: &[SourceFile]) -> Option<String> {
-    if EXEMPTIONS
-        .iter()
-        .any(|exemption| tests.starts_with(exemption))
-    {
-        return None;
-    }
     let spans: Vec<&str> = tests.split('`').skip(1).step_by(2).collect();
     if spans.is_empty() || !spans.len().is_multiple_of(2) {
         return Some("expected tests as `path` `name` pairs".to_owned());
@@ -116,8 +105,7 @@ mod tests {
 
     #[test]
     fn referenced_function_must_exist_and_be_a_test() {
-        let rows = "| a | b | c | `tests/tests/it.rs` `it_holds` |\n| a | b | c | cluster |\n\
-                    | a | b | c | later: with the cluster's calibration |\n";
+        let rows = "| a | b | c | `tests/tests/it.rs` `it_holds` |\n";
         assert_eq!(check_fault_coverage(&files(rows)), []);
         for cell in [
             "",
