@@ -29,6 +29,9 @@ jobs:
           grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
           grep -Fx "## ${GITHUB_REF_NAME#v}" CHANGELOG.md
       - run: ./test --long --trial artifacts
+        env:
+          DEBFULLNAME: ${{ vars.DEBFULLNAME }}
+          DEBEMAIL: ${{ vars.DEBEMAIL }}
       - uses: actions/upload-artifact@v6
         with:
           name: release

@@ -194,7 +194,8 @@ fn warnings(plan: &ClusterPlan) -> Vec<String> {
         Vec::from_iter(written.filter(|path| !Path::new(path).starts_with(UNIT_DATA_DIR)));
     let mut overrides = Vec::new();
     if !outside.is_empty() {
-        overrides.push(format!("ReadWritePaths={}", outside.join(" ")));
+        // Without the prefix, systemd does not start the unit once a drive has been removed.
+        overrides.push(format!("ReadWritePaths=-{}", outside.join(" -")));
     }
     if plan.config_dir != UNIT_CONFIG_DIR {
         overrides.push(format!("--config {}/corelog.toml", plan.config_dir));
