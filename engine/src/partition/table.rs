@@ -130,11 +130,15 @@ impl Partitions {
         self.locations.get(directory).unwrap_or_default()
     }
 
-    /// The drive of each replica that is open, moving or offline.
+    /// The drive of each replica that has a directory, whether or not it is open.
     pub fn replica_drives(&self) -> impl Iterator<Item = (PartitionId, DriveIndex)> {
-        let closed = self
-            .offline
-            .keys()
+        let queued = self
+            .to_open
+            .iter()
+            .filter(|id| self.locations.get(**id).is_some());
+        let closed = queued
+            .chain(self.offline.keys())
+            .chain(self.retained.keys())
             .copied()
             .chain(self.drive_moves.closed());
         let all = self.iter().map(Replica::partition).chain(closed);

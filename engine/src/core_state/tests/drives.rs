@@ -1,5 +1,6 @@
 //! Cores with several drives.
 
+use std::collections::BTreeMap;
 use std::string::String;
 use std::vec::Vec;
 
@@ -11,9 +12,10 @@ use crate::disk::{DiskError, DiskRequest};
 use crate::drive::{DriveIndex, DriveState, DriveStatus, TransferOutcome, TransferStep};
 use crate::effect::{Effects, Event};
 use crate::ids::{CoreIndex, IncarnationId, LeaderEpoch};
+use crate::limits::CONCURRENT_RECOVERIES_MAX;
 use crate::metadata::{FeatureLevel, Image, MetadataRecord};
 use crate::partition::protocol::ReplicaReport;
-use crate::tests::metadata::{BROKER, create, request, sequential_ids};
+use crate::tests::metadata::{BROKER, create, image_with_broker, request, sequential_ids};
 use crate::time::Now;
 
 #[test]
@@ -46,6 +48,23 @@ fn only_replica_is_created_again_only_if_late_proposals_are_fenced() {
         let core = CoreState::new(settings, image, Now::default(), &mut Effects::new());
         assert_eq!(Vec::from_iter(core.replica_drives()), [(id, expected)]);
     }
+}
+
+#[test]
+fn replica_that_waits_for_its_recovery_counts_on_its_drive() {
+    let (mut image, count) = (image_with_broker(1), CONCURRENT_RECOVERIES_MAX + 1);
+    create(
+        &mut image,
+        &request("orders", count as i32),
+        &mut sequential_ids(),
+    );
+    let mut settings = CoreSettings::new(BROKER, CoreIndex(0));
+    settings.incarnation = IncarnationId([1; 16]);
+    settings.drives.statuses = std::vec![DriveStatus::default(); 2];
+    let locations = BTreeMap::from_iter(image.partitions().map(|(id, _)| (id, DriveIndex(1))));
+    settings.drives.locations = locations.clone();
+    let core = CoreState::new(settings, image, Now::default(), &mut Effects::new());
+    assert_eq!(BTreeMap::from_iter(core.replica_drives()), locations);
 }
 
 /// A cluster whose leader, broker 1, has closed its log and waits for the commit of a move.
