@@ -252,18 +252,26 @@ impl Image {
             return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
         }
         if settings.is_compacted() && !source.settings.is_compacted() {
-            let mut subscriptions =
-                self.retry_topics_in(&source.tenant)
-                    .filter_map(|retry_topic| {
-                        let policy = self.retry_policy(retry_topic.id)?;
-                        (retry_topic.subscription.as_deref())
-                            .filter(|_| policy.dead_letter_topic == source.name)
-                    });
-            if let Some(subscription) = subscriptions.next() {
-                return Err(compacted_dead_letters(&subscription.group, source));
+            let mut policies = self
+                .retry_topics_in(&source.tenant)
+                .filter_map(|retry_topic| self.retry_policy(retry_topic.id));
+            if policies.any(|policy| policy.dead_letter_topic == source.name) {
+                return Err(compacted_dead_letters(source));
             }
         }
         self.check_retry_logs(&source.tenant, count * added)
+    }
+
+    /// Checks that no group names `topic` as its dead-letter topic, even before it subscribes. This applies only to
+    /// proposals, because earlier versions have committed such changes.
+    pub fn check_may_compact(&self, topic: &Topic) -> Result<(), DetailedRejection> {
+        let tenant = self.registry.tenant_named(&topic.tenant);
+        let groups = tenant.and_then(|tenant| self.group_configs.get(&tenant.id));
+        let mut configs = groups.into_iter().flat_map(BTreeMap::values);
+        if configs.any(|config| config.dead_letter_topic() == Some(topic.name.as_str())) {
+            return Err(compacted_dead_letters(topic));
+        }
+        Ok(())
     }
 
     /// Whether `topic` and its source satisfy invariant 1, and its name is the one that invariant 2 relies on.
@@ -306,7 +314,7 @@ impl Image {
             .and_then(|name| self.topic_named(&tenant.name, name))
             && topic.settings.is_compacted()
         {
-            return Err(compacted_dead_letters(&change.group, topic));
+            return Err(compacted_dead_letters(topic));
         }
         if current.values().is_empty() && !config.values().is_empty() {
             let count = self.group_configs.get(&tenant.id).map_or(0, BTreeMap::len);
@@ -347,9 +355,10 @@ fn dead_letter_loop(group: &str, topic: &Topic) -> DetailedRejection {
     DetailedRejection::new(Rejection::InvalidConfig, detail)
 }
 
-fn compacted_dead_letters(group: &str, topic: &Topic) -> DetailedRejection {
+/// Does not name the group, which the author of a topic change may not be allowed to describe.
+fn compacted_dead_letters(topic: &Topic) -> DetailedRejection {
     let detail = format!(
-        "topic {} cannot both be compacted and store the dead letters of group {group}, because compaction would \
+        "topic {} cannot both be compacted and store the dead letters of a group, because compaction would \
          remove some of them; choose another corelog.dead_letter.topic or cleanup.policy",
         topic.name
     );

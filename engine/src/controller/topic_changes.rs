@@ -122,6 +122,9 @@ pub fn change_topic(
         None => Vec::new(),
     };
     image.check_source_change(topic, &settings, added.len())?;
+    if settings.is_compacted() && !topic.settings.is_compacted() {
+        image.check_may_compact(topic)?;
+    }
     let partitions = topic.partition_count() + added.len() as u32;
     check_settings_size(
         image,

@@ -2,10 +2,11 @@
 
 use corelog_engine::controller;
 use corelog_engine::ids::TopicId;
+use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::metadata::{GroupConfig, GroupConfigChange, GroupSetting, GroupType, Setting};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
-use corelog_runtime::tenants::retain_yielding;
+use corelog_runtime::tenants::{consume_budget, retain_yielding};
 
 use super::Service;
 use super::subscriptions::Subscribed;
@@ -89,6 +90,17 @@ impl GroupSettings<'_> {
             values,
         };
         self.service.refresh_metadata().await?;
+        // The errors of the validation reveal properties of the dead-letter topic.
+        for (name, value) in &change.values {
+            if let Some(topic) = value.as_deref().map(str::trim)
+                && GroupSetting::named(name).is_some_and(GroupSetting::names_dead_letter_topic)
+                && check_topic_name(topic).is_ok()
+            {
+                self.service
+                    .authorize(Action::Topic(TopicAccess::Write, topic))?;
+            }
+            consume_budget().await;
+        }
         let records = self
             .service
             .shard

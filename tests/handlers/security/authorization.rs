@@ -332,6 +332,30 @@ fn audit_entries_describe_list_edits_replacements_and_acls() {
 }
 
 #[test]
+fn dead_letter_topic_is_authorized_before_it_is_validated() {
+    let secured = two_tenants(Setup::standalone());
+    secured.create_user("shop", "bob", "user");
+    secured.allow("shop", "bob", "all", "group", "g");
+    let topic = json!({ "name": "secret", "settings": { "cleanup.policy": "compact" } });
+    let created = secured.request(0, &secured.user("shop"), "POST", "/v1/topics", &topic);
+    assert_eq!(created.status, 201);
+    for topic in ["secret", "absent"] {
+        let change = json!({ "settings": { "corelog.dead_letter.topic": topic } });
+        let response = secured.request(
+            0,
+            &secured.user("bob"),
+            "PATCH",
+            "/v1/groups/g/settings",
+            &change,
+        );
+        assert_eq!(
+            response.json().unwrap()["type"],
+            "topic_authorization_failed"
+        );
+    }
+}
+
+#[test]
 fn changes_of_cluster_settings_are_audited() {
     let secured = Setup::standalone().start();
     let change = json!({ "settings": { "log.retention.ms": "60000", "topics_max": null } });

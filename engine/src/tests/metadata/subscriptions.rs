@@ -498,6 +498,11 @@ fn dead_letter_topic_cannot_be_compacted() {
     compact(&mut shop, table).unwrap();
     let configured = shop.configure("billing", "corelog.dead_letter.topic=table");
     assert_eq!(configured, Err(Rejection::InvalidConfig));
+
+    let failures = shop.topic("failures", 1);
+    shop.configure("unsubscribed", "corelog.dead_letter.topic=failures")
+        .unwrap();
+    assert_eq!(compact(&mut shop, failures), Err(Rejection::InvalidConfig));
 }
 
 #[test]
