@@ -113,6 +113,9 @@ pub struct SwitchoverArguments {
     /// Give up the records that the target has deleted and the source still retains.
     #[arg(long)]
     accept_deleted: bool,
+    /// Switch over although a share group may receive messages again that it has skipped.
+    #[arg(long)]
+    accept_repeats: bool,
     #[command(flatten)]
     timeout: Timeout,
 }
@@ -314,8 +317,11 @@ fn print_offsets(promotions: &[Promotion], field: &str, output: &Output) -> Resu
 async fn switchover(arguments: &SwitchoverArguments, output: &Output) -> Result<(), Failure> {
     let link = &arguments.link;
     let mirror = link.connect(&arguments.exclusions, output).await?;
-    let promotions =
-        promotion::switchover(&mirror, arguments.accept_deleted, arguments.timeout.timeout).await?;
+    let accepted = promotion::Accepted {
+        deleted: arguments.accept_deleted,
+        repeats: arguments.accept_repeats,
+    };
+    let promotions = promotion::switchover(&mirror, accepted, arguments.timeout.timeout).await?;
     print_offsets(&promotions, "end_offset", output)?;
     let records = if arguments.accept_deleted {
         "every record that it has not deleted"

@@ -346,6 +346,40 @@ fn switchover_repeats_the_messages_of_a_moved_key_in_order() {
 }
 
 #[test]
+fn switchover_repeats_a_skipped_message_only_if_that_is_accepted() {
+    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let skip = |topic, key| {
+        east.post(
+            "/v1/groups/g/keys:skip",
+            json!({ "topic": topic, "message_key": key }),
+        )
+    };
+    for topic in ["accepted", "resumed"] {
+        east.create_topic(topic, 1, json!({ "corelog.on_failure": "pause-key" }));
+        east.publish(topic, &[("a", "paused"), ("b", "skipped")]);
+        east.nack("g", &east.lease("g", topic, 2), "permanent", "invalid");
+        skip(topic, "b");
+    }
+    let _mirror = start(&east, &west);
+    wait_until_copied(&east, &west);
+    let rejected = command("switchover resumed", Some(&east), &west)
+        .output()
+        .unwrap();
+    let error = String::from_utf8(rejected.stderr).unwrap();
+    assert!(error.contains("--accept-repeats"), "{error}");
+
+    skip("resumed", "a");
+    east.publish("resumed", &[("b", "next")]);
+    succeed("switchover resumed", Some(&east), &west);
+    assert_eq!(payloads(&west.lease("g", "resumed", 1)), ["next"]);
+    succeed("switchover accepted --accept-repeats", Some(&east), &west);
+    assert_eq!(
+        payloads(&west.lease("g", "accepted", 2)),
+        ["paused", "skipped"]
+    );
+}
+
+#[test]
 fn forced_promotion_reports_the_tail_and_failback_detects_divergence() {
     let (mut east, west) = (Fixture::standalone(), Fixture::standalone());
     for topic in ["complete", "orders"] {

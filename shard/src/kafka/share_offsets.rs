@@ -8,7 +8,7 @@ use corelog_engine::metadata::GroupType;
 use corelog_engine::operation::{DescribeGroup, DescribePartition};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::GroupState;
-use corelog_engine::share::{DescribeShare, SubscriptionKind};
+use corelog_engine::share::{Contract, DescribeShare, ShareStatus, SubscriptionKind};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::kafka::group_heartbeats::{coordinator_error, require_type};
 use corelog_net::kafka::{duplicate_entry, error_code_and_message, unique_by};
@@ -121,6 +121,20 @@ async fn describe_topic(
         .await;
     let sources = service.partitions().describe(logs.keys()).await;
     let is_shadow = logs.keys().any(|source| shadowed.contains(&source.topic));
+    // Only this contract lets a skipped message follow an unfinished one.
+    let passes_keys = logs.keys().next().is_some_and(|source| {
+        service.catalog(|catalog| {
+            let topic = catalog.topic(source.topic);
+            topic.is_ok_and(|topic| topic.settings.contract() == Contract::PauseKey)
+        })
+    });
+    let may_repeat_skipped = passes_keys
+        && !is_shadow
+        && statuses
+            .iter()
+            .flatten()
+            .any(|status| status.totals.skipped > 0)
+        && statuses.iter().flatten().any(may_be_overtaken);
     let mut states: BTreeMap<_, _> = logs.keys().zip(statuses.into_iter().zip(sources)).collect();
     let mut positions = Vec::new();
     for (&&partition, state) in &mut states {
@@ -166,11 +180,7 @@ async fn describe_topic(
                     entry.start_offset = status.start_offset.to_wire();
                     entry.is_shadow = is_shadow;
                     entry.has_pending_dead_letters = status.dead_letters_pending > 0;
-                    let is_parked = status.start_offset < status.source_cursor
-                        || status.delayed > 0
-                        || status.retrying > 0
-                        || status.paused_keys > 0;
-                    entry.has_deleted_messages = is_parked
+                    entry.has_deleted_messages = has_parked_messages(status)
                         && !source
                             .as_ref()
                             .is_ok_and(|source| source.log_start_offset <= status.start_offset);
@@ -189,7 +199,24 @@ async fn describe_topic(
         partitions: collect_yielding(partitions).await,
         topic_id: topic_id(service, &topic.topic_name),
         topic_name: topic.topic_name,
+        may_repeat_skipped,
     }
+}
+
+fn has_parked_messages(status: &ShareStatus) -> bool {
+    status.start_offset < status.source_cursor
+        || status.delayed > 0
+        || status.retrying > 0
+        || status.paused_keys > 0
+}
+
+/// Whether messages after the oldest unfinished one may be finished, here or in an added partition.
+fn may_be_overtaken(status: &ShareStatus) -> bool {
+    let read = status
+        .read_offset
+        .get()
+        .saturating_sub(status.start_offset.get());
+    read > status.unfinished || has_parked_messages(status)
 }
 
 /// AlterShareGroupOffsets. Creates the group and its subscriptions if necessary.

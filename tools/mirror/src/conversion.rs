@@ -227,6 +227,7 @@ impl Converter {
             ..BatchOptions::default()
         };
         let (start, mut open) = (self.end, None::<(i64, BatchBuilder)>);
+        let mut base_timestamp_ms = 0;
         let records = record_refs(header, &body).map_while(Result::ok);
         for record in records.filter(|record| record.offset(header) >= start) {
             let offset = record.offset(header);
@@ -237,8 +238,10 @@ impl Converter {
                     None => return self.finish(header, open).map(|()| false),
                 },
             };
+            let timestamp_ms = record.timestamp_ms(header).max(NO_TIMESTAMP);
             let is_full = |(base, builder): &mut (i64, BatchBuilder)| {
                 builder.bytes() + record.content_bytes() > ENCODED_BYTES_MAX
+                    || timestamp_ms.checked_sub(base_timestamp_ms).is_none()
                     || !builder.skip_to((offset - *base).unsigned_abs())
             };
             let full = open.take_if(is_full);
@@ -260,7 +263,6 @@ impl Converter {
                 .as_ref()
                 .map(|(reference, _)| reference.as_bytes())
                 .or(record.value);
-            let timestamp_ms = record.timestamp_ms(header).max(NO_TIMESTAMP);
             let headers = headers::without_repeats(headers.chain(id));
             let packed = if is_near_limit {
                 Packed::compact(headers.clone())
@@ -268,7 +270,10 @@ impl Converter {
                 Packed::new(headers.clone())
             };
             let headers = packed.replace(headers);
-            let (_, builder) = open.get_or_insert_with(|| (offset, BatchBuilder::new(options)));
+            let (_, builder) = open.get_or_insert_with(|| {
+                base_timestamp_ms = timestamp_ms;
+                (offset, BatchBuilder::new(options))
+            });
             let appended = builder.append_with(timestamp_ms, record.key, value, headers);
             appended.map_err(invalid)?;
         }
@@ -390,6 +395,19 @@ mod tests {
             assert!(converter.push(&header, &batch, &Copies::new()).unwrap());
             assert!(converter.end == 2 && converter.bytes <= batch.len());
         }
+    }
+
+    #[test]
+    fn timestamps_whose_difference_overflows_are_in_separate_batches() {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        for timestamp_ms in [0, NO_TIMESTAMP, i64::MAX] {
+            builder.append(timestamp_ms, None, None, &[]).unwrap();
+        }
+        let batch = builder.build().unwrap().freeze();
+        let mut converter = Converter::new([1; 16], 0, 1);
+        let pushed = converter.push(&BatchHeader::parse(&batch).unwrap(), &batch, &Copies::new());
+        assert!(pushed.unwrap());
+        assert_eq!(decode(&converter, 1).len(), 2);
     }
 
     #[test]

@@ -20,6 +20,7 @@ use corelog_metadata::slots::SlotMap;
 use crate::Mirror;
 use crate::cluster::{Cluster, Role, Topic, Topics, check};
 use crate::error::MirrorError;
+use crate::promotion::Accepted;
 
 /// Kafka's config resource type for groups, and its config source for defaults.
 const RESOURCE_GROUP: i8 = 32;
@@ -63,6 +64,8 @@ struct Group {
     has_pending_dead_letters: bool,
     /// The topics that have deleted a message which the group still has to deliver.
     incomplete_topics: BTreeSet<String>,
+    /// The topics in which a skipped message may follow the offsets.
+    topics_with_skips: BTreeSet<String>,
     settings: Settings,
     /// By the name and the id of the topic. The id is zero in the source.
     offsets: BTreeMap<(String, Uuid), Offsets>,
@@ -102,8 +105,12 @@ pub async fn sync(mirror: &Mirror, copied: &mut Copied) -> Result<(), MirrorErro
 /// running mirror can change its offsets afterwards.
 ///
 /// # Errors
-/// If an offset may be missing or is part of an open transaction, or a group would lose a message.
-pub async fn complete(mirror: &Mirror, names: &[String]) -> Result<(), MirrorError> {
+/// If an offset may be missing or is part of an open transaction, or a group would lose a message or repeat a skipped one.
+pub async fn complete(
+    mirror: &Mirror,
+    names: &[String],
+    accepted: Accepted,
+) -> Result<(), MirrorError> {
     let (described, targets) = mirror.describe().await?;
     let (mut sources, mut partitions) = (Sources::new(), Vec::new());
     for name in names {
@@ -132,21 +139,28 @@ pub async fn complete(mirror: &Mirror, names: &[String]) -> Result<(), MirrorErr
     }
     let (groups, outcome) = read(mirror, &partitions).await?;
     outcome?;
-    require_deliverable(&groups, |topic| sources.contains_key(topic))?;
+    require_deliverable(&groups, accepted, |topic| sources.contains_key(topic))?;
     copy(mirror, groups, &sources, &targets, &mut Copied::default()).await
 }
 
-/// Fails if a group is already known to lose a message of the named topics in a switchover. [`complete`] checks again, and
-/// also covers the groups that cannot be read now.
-pub async fn check_deliverable(mirror: &Mirror, names: &[String]) -> Result<(), MirrorError> {
+/// Fails if a group is already known to lose a message of the named topics in a switchover, or to repeat a skipped one.
+/// [`complete`] checks again, and also covers the groups that cannot be read now.
+pub async fn check_deliverable(
+    mirror: &Mirror,
+    names: &[String],
+    accepted: Accepted,
+) -> Result<(), MirrorError> {
     let Ok((groups, _)) = read(mirror, &[]).await else {
         return Ok(());
     };
-    require_deliverable(&groups, |topic| names.iter().any(|name| name == topic))
+    require_deliverable(&groups, accepted, |topic| {
+        names.iter().any(|name| name == topic)
+    })
 }
 
 fn require_deliverable(
     groups: &BTreeMap<String, Group>,
+    accepted: Accepted,
     is_switched: impl Fn(&str) -> bool,
 ) -> Result<(), MirrorError> {
     for (name, group) in groups {
@@ -154,6 +168,14 @@ fn require_deliverable(
         if let Some(topic) = topics.find(|topic| is_switched(topic)) {
             return Err(MirrorError::new(format!(
                 "group {name} has a delayed or failed message that topic {topic} has deleted, so the target cannot deliver it; process the message, or accept its loss with --exclude-group {name}"
+            )));
+        }
+        let mut topics = group.topics_with_skips.iter();
+        if let Some(topic) = topics.find(|topic| is_switched(topic))
+            && !accepted.repeats
+        {
+            return Err(MirrorError::new(format!(
+                "group {name} has skipped messages of topic {topic}, which the target could deliver again; resume the keys that `corelog group paused` lists and let the group catch up, or pass --accept-repeats"
             )));
         }
     }
@@ -387,6 +409,9 @@ async fn read_broker(
         let (mut codes, mut group) = (vec![described.error_code], Group::default());
         group.is_share = true;
         for topic in described.topics {
+            if topic.may_repeat_skipped {
+                group.topics_with_skips.insert(topic.topic_name.to_string());
+            }
             let key = (topic.topic_name.to_string(), Uuid::ZERO);
             let offsets = group.offsets.entry(key).or_default();
             for partition in topic

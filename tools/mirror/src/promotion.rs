@@ -488,14 +488,23 @@ async fn find_divergence(
     Ok(divergence)
 }
 
+/// The differences between the clusters that do not prevent a switchover.
+#[derive(Clone, Copy, Debug)]
+pub struct Accepted {
+    /// The target has deleted records that the source retains.
+    pub deleted: bool,
+    /// A share group may receive a message again that it has skipped.
+    pub repeats: bool,
+}
+
 /// Freezes the selected topics of the source, waits for the running mirror, promotes the target and reverses the roles.
 ///
 /// # Errors
-/// If a topic is not mirrored, a mirror has diverged or has deleted records and `accepts_deleted` is not set, or a step does not
+/// If a topic is not mirrored, a mirror has diverged or differs in a way that is not `accepted`, or a step does not
 /// succeed within `timeout`. A source topic whose mirror is not promoted is then writable again.
 pub async fn switchover(
     mirror: &Mirror,
-    accepts_deleted: bool,
+    accepted: Accepted,
     timeout: Duration,
 ) -> Result<Vec<Promotion>, MirrorError> {
     let (source, target, deadline) = (&mirror.source, &mirror.target, Instant::now() + timeout);
@@ -540,8 +549,8 @@ pub async fn switchover(
     };
     let mut promoted = Vec::new();
     let switched = async {
-        verify(mirror, &selection, &mirrored, accepts_deleted, deadline).await?;
-        groups::check_deliverable(mirror, &mirrored).await?;
+        verify(mirror, &selection, &mirrored, accepted.deleted, deadline).await?;
+        groups::check_deliverable(mirror, &mirrored, accepted).await?;
         let known = retry(deadline, async || history(source).await).await?;
         for name in &mirrored {
             let (old, new) = (pairs[name].source.id, pairs[name].target.id);
@@ -552,13 +561,13 @@ pub async fn switchover(
             let prepared = Promotion::prepare(name, old, new, known.latest(name)?);
             store(source, &prepared, deadline).await?;
         }
-        drain(mirror, &mirrored, deadline).await?;
-        verify(mirror, &selection, &mirrored, accepts_deleted, deadline).await?;
+        drain(mirror, &mirrored, accepted, deadline).await?;
+        verify(mirror, &selection, &mirrored, accepted.deleted, deadline).await?;
         // Until a mirror is frozen, `mirror run` can overwrite its group offsets with ones that it has read earlier.
         for name in &mirrored {
             set_role(target, name, Role::Frozen, Instant::now() + timeout).await?;
         }
-        let complete = async || groups::complete(mirror, &selection.included).await;
+        let complete = async || groups::complete(mirror, &selection.included, accepted).await;
         retry(Instant::now() + timeout, complete).await?;
         for (name, pair) in &pairs {
             promoted.extend(match pair.target.role {
@@ -605,7 +614,7 @@ pub async fn switchover(
         mirror,
         &selection,
         &[],
-        accepts_deleted,
+        accepted.deleted,
         Instant::now() + timeout,
     )
     .await?;
@@ -679,7 +688,12 @@ async fn verify(
 }
 
 /// Freezes source topics, and waits until their mirrors have all records, settings and group offsets.
-async fn drain(mirror: &Mirror, names: &[String], deadline: Instant) -> Result<(), MirrorError> {
+async fn drain(
+    mirror: &Mirror,
+    names: &[String],
+    accepted: Accepted,
+    deadline: Instant,
+) -> Result<(), MirrorError> {
     for name in names {
         set_role(&mirror.source, name, Role::Frozen, deadline).await?;
     }
@@ -708,7 +722,7 @@ async fn drain(mirror: &Mirror, names: &[String], deadline: Instant) -> Result<(
                 "failed to copy the settings of topic {name}"
             )));
         }
-        groups::complete(mirror, names).await
+        groups::complete(mirror, names, accepted).await
     })
     .await
 }

@@ -43,6 +43,8 @@ structures! {
         topic_name: WireString [0..];
         topic_id: Uuid [0..];
         partitions: Vec<DescribedShareOffsetsPartition> [0..];
+        /// A corelog extension: whether a restart at the start offsets may deliver a message that was skipped.
+        may_repeat_skipped: bool [0..] tag [10000];
     }
 
     /// The position of the group in one partition.

@@ -40,6 +40,7 @@ impl Source {
                 "is_shadow",
                 "has_pending_dead_letters",
                 "has_deleted_messages",
+                "may_repeat_skipped",
                 "mirror_source",
                 "mirror_topic",
                 "is_cluster_wide",
