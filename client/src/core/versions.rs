@@ -12,18 +12,16 @@ const fn version_min(api: ApiKey) -> i16 {
     }
 }
 
-/// The highest version that this client uses. It does not benefit from the versions that identify
-/// topics by id (Produce 13, OffsetCommit 10) or from the batched versions (FindCoordinator 4,
-/// OffsetFetch 8, LeaveGroup 3, DeleteTopics 6).
+/// The highest version that this client uses. It does not benefit from topic ids in Produce 13, or
+/// from the batched versions (FindCoordinator 4, OffsetFetch 8, LeaveGroup 3).
 const fn version_max(api: ApiKey) -> i16 {
     match api {
         ApiKey::Produce => 12,
         ApiKey::Fetch => 13,
-        ApiKey::OffsetCommit => 9,
         ApiKey::OffsetFetch => 7,
         ApiKey::FindCoordinator => 3,
         ApiKey::LeaveGroup => 2,
-        ApiKey::DeleteTopics | ApiKey::EndTxn | ApiKey::TxnOffsetCommit => 5,
+        ApiKey::EndTxn | ApiKey::TxnOffsetCommit => 5,
         api => api.versions().max,
     }
 }

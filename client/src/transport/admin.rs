@@ -4,19 +4,22 @@ use std::collections::BTreeMap;
 
 use corelog_wire::consumer_protocol::{assigned_partitions, decode_assignment};
 use corelog_wire::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, DeleteRecordsPartition,
-    DeleteRecordsRequest, DeleteRecordsTopic, DeleteTopicsRequest, DescribeConfigsRequest,
-    DescribeConfigsResource, DescribeConfigsResponse, DescribeGroupsRequest, DescribedGroup,
-    ErrorCode, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource,
-    IncrementalAlterableConfig, ListGroupsRequest, ListOffsetsPartition, ListOffsetsRequest,
-    ListOffsetsTopic, ListedGroup, OffsetFetchRequest,
+    ApiKey, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, DeleteRecordsPartition,
+    DeleteRecordsRequest, DeleteRecordsTopic, DeleteTopicState, DeleteTopicsRequest,
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
+    DescribeGroupsRequest, DescribedGroup, ErrorCode, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource, IncrementalAlterableConfig, ListGroupsRequest,
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic, ListedGroup, OffsetFetchRequest,
+    Uuid,
 };
 
 use super::client::Client;
 use super::error::ClientError;
 use super::runtime::Runtime;
-use crate::core::{CONSUMER_PROTOCOL_TYPE, Isolation};
+use crate::core::{CONSUMER_PROTOCOL_TYPE, Isolation, Metadata};
 
+/// The first version of DeleteTopics with topic ids (KIP-516).
+const DELETE_BY_ID_VERSION: i16 = 6;
 /// The broker-side timeout of admin requests.
 const ADMIN_TIMEOUT_MS: i32 = 30_000;
 /// Kafka's config resource type for topics.
@@ -145,18 +148,40 @@ impl<R: Runtime> Client<R> {
         Ok(())
     }
 
-    /// Deletes a topic and all its records.
+    /// Deletes a topic and all its records. If the broker has topic ids, a request that is resent after a disconnect
+    /// cannot delete a new topic of the same name.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the broker returns an error code, or a connection error.
     pub async fn delete_topic(&mut self, name: &str) -> Result<(), ClientError> {
-        let request = DeleteTopicsRequest {
-            topic_names: vec![name.into()],
+        let lookup = Metadata::request(Some(&[name]), false);
+        let described = self.call_with_failover(&lookup).await?;
+        let topic_id = described
+            .topics
+            .first()
+            .map_or(Uuid::ZERO, |topic| topic.topic_id);
+        let mut request = DeleteTopicsRequest {
             timeout_ms: ADMIN_TIMEOUT_MS,
             ..DeleteTopicsRequest::default()
         };
+        if topic_id != Uuid::ZERO
+            && self.version(ApiKey::DeleteTopics).await? >= Some(DELETE_BY_ID_VERSION)
+        {
+            request.topics.push(DeleteTopicState {
+                name: None,
+                topic_id,
+            });
+        } else {
+            request.topic_names.push(name.into());
+        }
+        self.was_resent = false;
         let response = self.call(&request).await?;
         let outcome = response.responses.first();
+        if self.was_resent
+            && outcome.is_some_and(|result| result.error_code == ErrorCode::UNKNOWN_TOPIC_ID)
+        {
+            return Ok(());
+        }
         ClientError::check_outcome(
             || format!("deleting topic {name}"),
             outcome.map(|result| (result.error_code, &result.error_message)),

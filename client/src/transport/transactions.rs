@@ -57,7 +57,8 @@ pub struct OpenTransaction {
     /// The epoch of the coordinator that wrote the producer's last marker.
     pub coordinator_epoch: i32,
     /// The transactional id whose coordinator will end the transaction. `None` if the transaction is
-    /// hanging, or if the principal may not describe its id. The HTTP API tells these cases apart.
+    /// hanging, if its coordinator has no leader, or if the principal may not describe its id. The HTTP API tells
+    /// these cases apart.
     pub id: Option<String>,
 }
 

@@ -25,19 +25,22 @@ use corelog_client::core::{
 use corelog_client::transport::{Client, ClientError, ClientSettings, Consumer, Producer, Runtime};
 use corelog_client::wire::frame::{decode_request_header, encode_any_response, take_frame};
 use corelog_client::wire::{
-    AnyRequest, AnyResponse, ApiKey, ApiVersionsResponse, DecodeLimits, DescribeConfigsResponse,
-    ErrorCode, FetchPartitionData, FetchResponse, FetchableTopicResponse, FindCoordinatorResponse,
-    HeartbeatResponse, InitProducerIdResponse, JoinGroupResponse, JoinGroupResponseMember,
-    LeaveGroupResponse, ListOffsetsPartitionResponse, ListOffsetsResponse,
-    ListOffsetsTopicResponse, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
-    MetadataResponseTopic, OffsetCommitResponse, OffsetCommitResponsePartition,
-    OffsetCommitResponseTopic, OffsetFetchResponse, PartitionProduceResponse, ProduceResponse,
-    Records, SyncGroupResponse, TopicProduceResponse,
+    AnyRequest, AnyResponse, ApiKey, ApiVersionsResponse, DecodeLimits, DeletableTopicResult,
+    DeleteTopicsResponse, DescribeConfigsResponse, ErrorCode, FetchPartitionData, FetchResponse,
+    FetchableTopicResponse, FindCoordinatorResponse, HeartbeatResponse, InitProducerIdResponse,
+    JoinGroupResponse, JoinGroupResponseMember, LeaveGroupResponse, ListOffsetsPartitionResponse,
+    ListOffsetsResponse, ListOffsetsTopicResponse, MetadataResponse, MetadataResponseBroker,
+    MetadataResponsePartition, MetadataResponseTopic, OffsetCommitResponse,
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchResponse,
+    PartitionProduceResponse, ProduceResponse, Records, SyncGroupResponse, TopicProduceResponse,
+    Uuid,
 };
 
 use runtimes::on_both_runtimes;
 
 const TOPIC: &str = "t";
+/// A topic with an id, which is gone by the time a deletion gets a response.
+const DELETED_TOPIC: &str = "deleted";
 const RECORDS: usize = 3;
 const MEMBER: &str = "m";
 /// The number of faults injected before the broker behaves correctly.
@@ -174,6 +177,32 @@ fn valid_response(request: &AnyRequest, port: u16) -> AnyResponse {
     match request {
         AnyRequest::ApiVersions(_) => {
             AnyResponse::ApiVersions(ApiVersionsResponse::advertising(|_| true))
+        }
+        AnyRequest::Metadata(request)
+            if request
+                .topics
+                .iter()
+                .flatten()
+                .any(|topic| topic.name.as_deref() == Some(DELETED_TOPIC)) =>
+        {
+            AnyResponse::Metadata(MetadataResponse {
+                topics: vec![MetadataResponseTopic {
+                    name: Some(DELETED_TOPIC.into()),
+                    topic_id: Uuid([1; 16]),
+                    ..MetadataResponseTopic::default()
+                }],
+                ..MetadataResponse::default()
+            })
+        }
+        AnyRequest::DeleteTopics(request) => {
+            assert_eq!(request.topics[0].topic_id, Uuid([1; 16]));
+            AnyResponse::DeleteTopics(DeleteTopicsResponse {
+                responses: vec![DeletableTopicResult {
+                    error_code: ErrorCode::UNKNOWN_TOPIC_ID,
+                    ..DeletableTopicResult::default()
+                }],
+                ..DeleteTopicsResponse::default()
+            })
         }
         AnyRequest::Metadata(_) => AnyResponse::Metadata(MetadataResponse {
             brokers: vec![MetadataResponseBroker {
@@ -418,6 +447,29 @@ async fn group_member_recovers_from_every_fault<R: Runtime>() {
     }
 }
 
+on_both_runtimes!(member_waits_for_a_broker_that_fails_after_the_assignment());
+async fn member_waits_for_a_broker_that_fails_after_the_assignment<R: Runtime>() {
+    let (is_assigned, lookups) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let address = serve_with(move |api| {
+        let is_assigned = is_assigned.fetch_or(api == ApiKey::SyncGroup, Ordering::Relaxed);
+        let is_lookup = is_assigned && api == ApiKey::Metadata;
+        (is_lookup && lookups.fetch_add(1, Ordering::Relaxed) < FAULT_COUNT)
+            .then_some(Fault::Disconnect)
+    });
+    let mut consumer = member::<R>(&address, settings_for(Fault::Disconnect)).await;
+    while consumer.next(10).await.unwrap().is_none() {}
+}
+
+on_both_runtimes!(deletion_is_resent_with_the_topic_id());
+async fn deletion_is_resent_with_the_topic_id<R: Runtime>() {
+    let address = serve(ApiKey::DeleteTopics, Fault::Disconnect, 1);
+    let mut client = Client::<R>::connect(&address, settings_for(Fault::Disconnect))
+        .await
+        .unwrap();
+    client.delete_topic(DELETED_TOPIC).await.unwrap();
+    client.delete_topic(DELETED_TOPIC).await.unwrap_err();
+}
+
 on_both_runtimes!(commit_and_leave_follow_coordinator_change());
 async fn commit_and_leave_follow_coordinator_change<R: Runtime>() {
     for fault in [Fault::Disconnect, Fault::NotCoordinator] {
@@ -427,6 +479,7 @@ async fn commit_and_leave_follow_coordinator_change<R: Runtime>() {
             while consumer.next(10).await.unwrap().is_none() {}
             consumer.commit().await.unwrap();
             consumer.leave().await.unwrap();
+            assert_eq!(consumer.positions().count(), 0);
         }
     }
 }

@@ -330,7 +330,7 @@ apis! {
         MetadataRequest => MetadataResponse;
     /// Commits the offsets of a group.
     OffsetCommit = 8, advertised 2 to 10, supported from 2, flexible from 8:
-        OffsetCommitRequest => OffsetCommitResponse;
+        OffsetCommitRequest => OffsetCommitResponse, limited by version_limit;
     /// Fetches the committed offsets of groups.
     OffsetFetch = 9, advertised 1 to 10, supported from 1, flexible from 6:
         OffsetFetchRequest => OffsetFetchResponse;
@@ -366,7 +366,7 @@ apis! {
         CreateTopicsRequest => CreateTopicsResponse;
     /// Deletes topics.
     DeleteTopics = 20, advertised 0 to 6, supported from 0, flexible from 4:
-        DeleteTopicsRequest => DeleteTopicsResponse;
+        DeleteTopicsRequest => DeleteTopicsResponse, limited by version_limit;
     /// Deletes records at the start of partitions.
     DeleteRecords = 21, advertised 0 to 2, supported from 0, flexible from 2:
         DeleteRecordsRequest => DeleteRecordsResponse;

@@ -6,7 +6,8 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use corelog_client::core::{
-    ConsumerSettings, FetchError, GroupError, GroupSettings, ProducerSettings, StartAt,
+    ConsumerSettings, FetchError, GroupError, GroupProtocol, GroupSettings, ProducerSettings,
+    StartAt,
 };
 use corelog_client::transport::{Client, ClientError, Consumer, NewTopic, Producer, Runtime};
 use corelog_fixture::Broker;
@@ -285,6 +286,42 @@ async fn topic_recreated_between_two_fetches_is_read_from_its_beginning<R: Runti
             Vec::from_iter(numbers)
         );
         admin.delete_topic(TOPIC).await.unwrap();
+    }
+}
+
+on_both_runtimes!(member_reads_a_recreated_topic_from_its_beginning(
+    corelog_fixture::Broker::start()
+));
+async fn member_reads_a_recreated_topic_from_its_beginning<R: Runtime>(broker: Broker) {
+    let mut admin: Client<R> = connect(&broker).await;
+    let start_producer =
+        async || Producer::<R>::start(connect(&broker).await, ProducerSettings::default());
+    admin.create_topic(&NewTopic::new(TOPIC, 1)).await.unwrap();
+    for (group, protocol) in [
+        ("a", GroupProtocol::Classic),
+        ("b", GroupProtocol::Consumer),
+    ] {
+        let mut member = Consumer::<R>::new(connect(&broker).await, ConsumerSettings::default());
+        let settings = GroupSettings {
+            protocol,
+            ..GroupSettings::new(group, &[TOPIC])
+        };
+        member.join(settings, StartAt::Latest);
+        while !member.is_at_end() {
+            member.next(20).await.unwrap();
+        }
+        publish(&start_producer().await, 0..10).await;
+        results(&mut member, 10).await;
+
+        admin.delete_topic(TOPIC).await.unwrap();
+        admin.create_topic(&NewTopic::new(TOPIC, 1)).await.unwrap();
+        publish(&start_producer().await, 10..50).await;
+        member.commit().await.unwrap_err();
+        member.rewind();
+        assert_eq!(
+            sorted(results(&mut member, 40).await),
+            Vec::from_iter(10..50)
+        );
     }
 }
 

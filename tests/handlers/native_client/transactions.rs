@@ -150,13 +150,22 @@ fn rewind_after_a_rebalance_returns_to_the_first_start_offset() {
         assert_eq!(sorted(results(&mut first, 3).await), [0, 1, 2]);
 
         let mut second = join("other").await;
-        while !(first.is_at_end() && second.is_at_end()) {
-            first.next(20).await.unwrap();
+        // The rebalance ends the pause.
+        first.pause(TOPIC, 0).unwrap();
+        begin(&mut producer, 3..5).await.commit().await.unwrap();
+        let mut received = 0;
+        while !(first.is_at_end() && second.is_at_end() && first.paused().count() == 0) {
+            received += first
+                .next(20)
+                .await
+                .unwrap()
+                .map_or(0, |batch| batch.records.len());
             second.next(20).await.unwrap();
         }
+        assert_eq!(received, 2);
         first.take_offsets().unwrap_err();
         first.rewind();
-        assert_eq!(sorted(results(&mut first, 3).await), [0, 1, 2]);
+        assert_eq!(sorted(results(&mut first, 5).await), [0, 1, 2, 3, 4]);
     });
 }
 

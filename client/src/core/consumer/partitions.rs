@@ -283,6 +283,13 @@ impl ConsumerCore {
             })
     }
 
+    /// The id of the topic in which a partition's position is valid, once a request has named it.
+    #[cfg(any(feature = "monoio", feature = "tokio"))]
+    pub(crate) fn topic_id(&self, topic: &str, partition: i32) -> Option<Uuid> {
+        let position = self.positions.get(&PartitionKey::new(topic, partition))?;
+        Some(position.topic_id).filter(|id| *id != Uuid::ZERO)
+    }
+
     /// The offsets to which start positions such as [`StartAt::Latest`] were resolved.
     #[cfg(any(feature = "monoio", feature = "tokio"))]
     pub(crate) fn initial_offsets(&self) -> impl Iterator<Item = (PartitionKey, i64)> {

@@ -416,7 +416,11 @@ impl GroupMember {
     ) -> Result<(), GroupError> {
         self.reset_coordinator_deadline(now_ms);
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-        let mut codes = partitions.map(|partition| partition.error_code);
+        // The caller knows topics by name, whichever version the request had.
+        let mut codes = partitions.map(|partition| match partition.error_code {
+            ErrorCode::UNKNOWN_TOPIC_ID => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            code => code,
+        });
         let Some(code) = codes.find(|code| !code.is_none()) else {
             self.attempts = 0;
             return Ok(());

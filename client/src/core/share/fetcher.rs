@@ -65,8 +65,8 @@ pub(crate) struct Fetcher {
     /// The number of messages that the fetches in flight may return.
     requested: usize,
     buffered: VecDeque<Message>,
-    /// Whether [`Self::return_expired`] has given back a message since the last delivery.
-    has_returned_messages: bool,
+    /// When [`Self::return_expired`] last gave back a message, unless one has been delivered since.
+    returned_at_ms: Option<u64>,
 }
 
 impl Fetcher {
@@ -80,7 +80,7 @@ impl Fetcher {
             next_broker: 0,
             requested: 0,
             buffered: VecDeque::new(),
-            has_returned_messages: false,
+            returned_at_ms: None,
         }
     }
 
@@ -145,7 +145,7 @@ impl Fetcher {
     pub fn next_message(&mut self, leases: &Leases) -> Option<Message> {
         let message = std::iter::from_fn(|| self.buffered.pop_front())
             .find(|message| leases.contains(message.delivery))?;
-        self.has_returned_messages = false;
+        self.returned_at_ms = None;
         Some(message)
     }
 
@@ -155,11 +155,14 @@ impl Fetcher {
         let count = self.buffered.len();
         self.buffered
             .retain(|message| !leases.return_if_expired(message.delivery, now_ms));
-        self.has_returned_messages |= self.buffered.len() < count;
+        if self.buffered.len() < count {
+            self.returned_at_ms = Some(now_ms);
+        }
     }
 
     pub fn stall_reason(&self) -> Option<&'static str> {
-        self.has_returned_messages
+        self.returned_at_ms
+            .is_some_and(|at_ms| !self.is_empty_since(at_ms))
             .then_some("leases expired before their messages were delivered; raise lease_ms")
     }
 

@@ -232,6 +232,15 @@ fn messages_of_a_fetch_that_outlasts_their_lease_are_returned() {
     assert_eq!(consumer.complete(pending, &[OK]), []);
     assert_eq!(consumer.leases.counts(), Default::default());
     assert!(consumer.fetcher.stall_reason().is_some());
+
+    // Another consumer has taken the messages.
+    while let Some((pending, _)) = consumer.fetcher.next_request(5, 2_000, |_| true) {
+        let empty = Some(ShareFetchResponse::default());
+        consumer
+            .fetcher
+            .on_response(pending, empty, &mut consumer.leases, 0);
+    }
+    assert_eq!(consumer.fetcher.stall_reason(), None);
 }
 
 #[test]

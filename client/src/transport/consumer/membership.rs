@@ -9,7 +9,7 @@ use std::mem::discriminant;
 use corelog_wire::consumer_protocol::{Assignment, assigned_partitions};
 use corelog_wire::{
     ApiKey, ErrorCode, FindCoordinatorRequest, JoinGroupRequest, OffsetCommitRequest,
-    OffsetFetchResponse, Request,
+    OffsetFetchResponse, Request, Uuid,
 };
 
 use super::coordinator::{CallResult, CoordinatorConnection, MembershipResponse};
@@ -44,6 +44,14 @@ pub struct GroupOffsets {
     pub offsets: Vec<(String, i32, i64)>,
 }
 
+/// What a member remembers of a subscribed topic.
+#[derive(Debug)]
+struct KnownTopic {
+    id: Uuid,
+    /// The number of partitions at the member's first assignment. Zero for a topic that was created later.
+    initial_partitions: u32,
+}
+
 #[derive(Debug)]
 pub(super) struct Membership<R: Runtime> {
     pub member: GroupMember,
@@ -51,18 +59,19 @@ pub(super) struct Membership<R: Runtime> {
     coordinator: CoordinatorConnection<R>,
     /// The start position of partitions without a committed offset.
     start: StartAt,
-    /// The number of partitions of each topic at this member's first assignment.
-    initial_partitions: BTreeMap<String, u32>,
+    topics: BTreeMap<String, KnownTopic>,
+    /// Whether the member has been part of any generation.
+    has_joined: bool,
     /// An assignment whose committed offsets have not been fetched yet.
     pending_assignment: Option<Assignment>,
     /// The assignment of the last generation.
     assignment: Option<Assignment>,
     /// Whether a transaction has pending offsets for `pending_assignment`.
     is_unstable: bool,
-    /// Where partitions without a committed offset resume after [`Consumer::rewind`].
+    /// The offsets to which `start` was first resolved. [`Consumer::rewind`] returns to them.
     initial_offsets: BTreeMap<PartitionKey, i64>,
-    /// The first start offsets that rebalances have discarded since the last [`Consumer::rewind`].
-    revoked_offsets: BTreeMap<PartitionKey, i64>,
+    /// Where those partitions resume if they still have no committed offset.
+    resume_offsets: BTreeMap<PartitionKey, i64>,
     /// The generation of the first delivery since [`Consumer::take_offsets`] or [`Consumer::rewind`].
     delivery_generation: Option<i32>,
     /// Whether the consumer protocol has revoked a partition since that delivery.
@@ -112,9 +121,19 @@ impl<R: Runtime> Membership<R> {
         }
     }
 
+    /// Resolving [`StartAt::Latest`] a second time would skip records.
     fn save_start_offsets(&mut self, consumer: &ConsumerCore) {
+        if self.start == StartAt::Earliest {
+            return;
+        }
         for (partition, offset) in consumer.initial_offsets() {
-            self.revoked_offsets.entry(partition).or_insert(offset);
+            self.initial_offsets.entry(partition).or_insert(offset);
+        }
+        for (topic, partition, position) in consumer.positions() {
+            let key = PartitionKey::new(topic, partition);
+            if self.initial_offsets.contains_key(&key) {
+                self.resume_offsets.insert(key, position);
+            }
         }
     }
 
@@ -143,10 +162,22 @@ impl<R: Runtime> Membership<R> {
                 Some(_) => metadata.partition_count(topic).map(u32::from),
                 None => Some(0),
             };
-            if let Some(count) = count {
-                self.initial_partitions
-                    .entry(topic.clone())
-                    .or_insert(count);
+            let Some(initial_partitions) = count else {
+                continue;
+            };
+            let id = topic_id(metadata, topic);
+            let known = self.topics.entry(topic.clone()).or_insert(KnownTopic {
+                id: id.unwrap_or(Uuid::ZERO),
+                initial_partitions,
+            });
+            if let Some(id) = id.filter(|id| *id != known.id) {
+                *known = KnownTopic {
+                    id,
+                    initial_partitions: 0,
+                };
+                for offsets in [&mut self.initial_offsets, &mut self.resume_offsets] {
+                    offsets.retain(|key, _| key.topic.as_str() != topic);
+                }
             }
         }
     }
@@ -154,13 +185,13 @@ impl<R: Runtime> Membership<R> {
     /// Where a partition without a committed offset starts.
     fn default_start(&self, topic: &str, partition: i32) -> StartAt {
         if let Some(offset) = self
-            .initial_offsets
+            .resume_offsets
             .get(&PartitionKey::new(topic, partition))
         {
             return StartAt::Offset(*offset);
         }
-        match self.initial_partitions.get(topic) {
-            Some(count) if i64::from(partition) >= i64::from(*count) => {
+        match self.topics.get(topic) {
+            Some(known) if i64::from(partition) >= i64::from(known.initial_partitions) => {
                 added_partition_start(self.start)
             }
             _ => self.start,
@@ -195,19 +226,22 @@ impl<R: Runtime> Consumer<R> {
     /// Joins a group, which assigns partitions to this consumer. Partitions without a committed
     /// offset are consumed from `start`. Partitions added while the consumer is a member are
     /// consumed from the earliest offset, or from `start` if it is a timestamp.
+    /// Any earlier assignment ends.
     pub fn join(&mut self, settings: GroupSettings, start: StartAt) {
         self.whole_topics.clear();
+        self.core.unassign_all();
         self.membership = Some(Membership {
             member: GroupMember::new(settings.clone(), random()),
             settings,
             coordinator: CoordinatorConnection::new(),
             start,
-            initial_partitions: BTreeMap::new(),
+            topics: BTreeMap::new(),
+            has_joined: false,
             pending_assignment: None,
             assignment: None,
             is_unstable: false,
             initial_offsets: BTreeMap::new(),
-            revoked_offsets: BTreeMap::new(),
+            resume_offsets: BTreeMap::new(),
             delivery_generation: None,
             is_delivery_revoked: false,
         });
@@ -220,7 +254,7 @@ impl<R: Runtime> Consumer<R> {
     /// [`ClientError::Group`] if the generation is stale or the coordinator rejects the commit, or
     /// a connection error. Records since the last commit may then be redelivered.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
-        let request = self.commit_request(|_, _, position| position)?;
+        let request = self.commit_request(self.valid_positions())?;
         self.send_commit(request).await
     }
 
@@ -240,13 +274,14 @@ impl<R: Runtime> Consumer<R> {
             let topic = topic.into();
             return Err(FetchError::NotAssigned { topic, partition }.into());
         }
-        let request = self.commit_request(|name, index, position| {
+        let positions = self.valid_positions().map(|(name, index, position)| {
             if is_target(name, index) {
-                next_offset
+                (name, index, next_offset)
             } else {
-                position
+                (name, index, position)
             }
-        })?;
+        });
+        let request = self.commit_request(positions)?;
         self.send_commit(request).await
     }
 
@@ -257,7 +292,7 @@ impl<R: Runtime> Consumer<R> {
     /// a record was delivered after the previous call. The positions no longer cover that record, so abort
     /// the transaction and call [`Consumer::rewind`].
     pub fn take_offsets(&mut self) -> Result<GroupOffsets, GroupError> {
-        let request = self.commit_request(|_, _, position| position)?;
+        let request = self.commit_request(self.valid_positions())?;
         let stale = |group: &str| GroupError::StaleGeneration {
             group: group.to_owned(),
             code: ErrorCode::ILLEGAL_GENERATION,
@@ -282,7 +317,7 @@ impl<R: Runtime> Consumer<R> {
             return Err(stale(&group));
         }
         membership.delivery_generation = None;
-        let positions = self.core.positions();
+        let positions = self.valid_positions();
         let offsets = positions.map(|(topic, partition, next)| (topic.to_owned(), partition, next));
         Ok(GroupOffsets {
             group,
@@ -296,11 +331,8 @@ impl<R: Runtime> Consumer<R> {
     /// a rebalance, no partition stays paused. Does nothing outside a group.
     pub fn rewind(&mut self) {
         if let Some(membership) = &mut self.membership {
-            // Resolving `StartAt::Latest` again would skip the aborted records.
-            if membership.start != StartAt::Earliest {
-                membership.save_start_offsets(&self.core);
-                (membership.initial_offsets).append(&mut membership.revoked_offsets);
-            }
+            membership.save_start_offsets(&self.core);
+            (membership.resume_offsets).clone_from(&membership.initial_offsets);
             (membership.pending_assignment).clone_from(&membership.assignment);
             membership.is_delivery_revoked = false;
             membership.delivery_generation = None;
@@ -336,19 +368,33 @@ impl<R: Runtime> Consumer<R> {
             .await
     }
 
-    /// Returns `None` if there is nothing to commit. `next_offset` maps a partition's position to
-    /// the offset to commit.
-    fn commit_request(
+    /// The positions, without those in the deleted predecessor of a recreated topic.
+    fn valid_positions(&self) -> impl Iterator<Item = (&str, i32, i64)> {
+        self.core.positions().filter(|&(topic, partition, _)| {
+            let current = topic_id(self.client.metadata(), topic);
+            let ids = current.zip(self.core.topic_id(topic, partition));
+            ids.is_none_or(|(current, consumed)| current == consumed)
+        })
+    }
+
+    /// Returns `None` if there is nothing to commit. The topic ids let the broker reject the positions in a
+    /// topic that was recreated since the last metadata refresh.
+    fn commit_request<'a>(
         &self,
-        next_offset: impl Fn(&str, i32, i64) -> i64,
+        positions: impl Iterator<Item = (&'a str, i32, i64)>,
     ) -> Result<Option<OffsetCommitRequest>, GroupError> {
         let Some(membership) = &self.membership else {
             return Ok(None);
         };
-        let positions = self.core.positions().map(|(topic, partition, position)| {
-            (topic, partition, next_offset(topic, partition, position))
-        });
-        membership.member.commit_request(positions)
+        let mut request = membership.member.commit_request(positions)?;
+        for topic in request.iter_mut().flat_map(|request| &mut request.topics) {
+            let mut partitions = topic.partitions.iter();
+            topic.topic_id = partitions
+                .find_map(|partition| self.core.topic_id(&topic.name, partition.partition_index))
+                .or_else(|| topic_id(self.client.metadata(), &topic.name))
+                .unwrap_or(Uuid::ZERO);
+        }
+        Ok(request)
     }
 
     /// Leaves the group, so that the other members need not wait for the session timeout.
@@ -357,7 +403,9 @@ impl<R: Runtime> Consumer<R> {
     /// A group or connection error. The member is then removed when its session expires.
     pub async fn leave(&mut self) -> Result<(), ClientError> {
         let result = self.send_leave().await;
-        self.membership = None;
+        if self.membership.take().is_some() {
+            self.core.unassign_all();
+        }
         result
     }
 
@@ -460,6 +508,7 @@ impl<R: Runtime> Consumer<R> {
             let Some(membership) = &mut self.membership else {
                 return Ok(());
             };
+            membership.has_joined |= membership.member.generation() >= 0;
             let action = membership.member.next_action(now_ms)?;
             // The steps that apply an assignment run once even after the deadline. With infrequent polls, a
             // heartbeat is due at the start of each poll and would always displace them.
@@ -569,7 +618,7 @@ impl<R: Runtime> Consumer<R> {
             Err(error) if error.is_connection_error() => {
                 membership.member.on_connection_lost(now_ms);
                 // Report a failure before the first join immediately. Later failures are retried.
-                if was_unknown && membership.member.generation() < 0 {
+                if was_unknown && membership.member.generation() < 0 && !membership.has_joined {
                     return Err(error);
                 }
                 Ok(())
@@ -585,10 +634,9 @@ impl<R: Runtime> Consumer<R> {
             return;
         };
         let positions = self
-            .core
-            .positions()
+            .valid_positions()
             .filter(|(topic, partition, _)| contains(revoked, topic, partition.cast_unsigned()));
-        let commit = membership.member.commit_request(positions);
+        let commit = self.commit_request(positions);
         if membership.settings.commit_before_rebalance
             && let Ok(Some(request)) = commit
         {
@@ -632,7 +680,7 @@ impl<R: Runtime> Consumer<R> {
         }) {
             // Try only once, because the other members are waiting. Uncommitted records are
             // redelivered.
-            if let Ok(Some(request)) = self.commit_request(|_, _, position| position)
+            if let Ok(Some(request)) = self.commit_request(self.valid_positions())
                 && let Ok(true) = self
                     .call_once(&request, GroupMember::on_commit, u64::MAX)
                     .await
@@ -688,11 +736,24 @@ impl<R: Runtime> Consumer<R> {
             .iter()
             .map(String::as_str)
             .collect();
-        self.client.refresh_metadata(Some(&topics)).await?;
+        let lookup = async {
+            self.client.refresh_metadata(Some(&topics)).await?;
+            self.client.version(ApiKey::OffsetFetch).await
+        };
+        let version = match lookup.await {
+            Err(error) if error.is_connection_error() => {
+                self.stall_reason = Some(error.to_string());
+                membership
+                    .member
+                    .on_connection_lost(self.client.clock.now_ms());
+                return Ok(());
+            }
+            version => version?,
+        };
+        self.stall_reason = None;
         membership.record_initial_partitions(self.client.metadata());
         let mut fetch = membership.member.offset_fetch_request(assignment);
-        fetch.require_stable =
-            self.client.version(ApiKey::OffsetFetch).await? >= Some(STABLE_OFFSET_FETCH_VERSION);
+        fetch.require_stable = version >= Some(STABLE_OFFSET_FETCH_VERSION);
         // Wait for a minimum time, or a caller with a zero wait would resend the request forever.
         let min_deadline_ms = self.client.clock.now_ms().saturating_add(LOOKUP_TIMEOUT_MS);
         let until_ms = deadline_ms.max(min_deadline_ms);
@@ -779,6 +840,11 @@ impl<R: Runtime> Consumer<R> {
             }
         }
     }
+}
+
+/// `None` if the topic is unknown, or the broker has no topic ids.
+fn topic_id(metadata: &Metadata, topic: &str) -> Option<Uuid> {
+    Some(metadata.topic(topic)?.id).filter(|id| *id != Uuid::ZERO)
 }
 
 /// Whether `assignment`, whose indexes are in ascending order, has the partition.

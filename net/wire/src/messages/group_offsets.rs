@@ -4,6 +4,16 @@ use crate::definition::structures;
 use crate::error_code::ErrorCode;
 use crate::primitives::{Uuid, WireString};
 
+impl OffsetCommitRequest {
+    /// Versions above 9 need the id of every topic (KIP-848).
+    pub(crate) fn version_limit(&self) -> Option<i16> {
+        let mut topics = self.topics.iter();
+        topics
+            .any(|topic| topic.topic_id == Uuid::ZERO)
+            .then_some(9)
+    }
+}
+
 structures! {
     /// Commits offsets for a group.
     OffsetCommitRequest {
@@ -17,8 +27,8 @@ structures! {
 
     /// The partitions of one topic.
     OffsetCommitRequestTopic {
-        name: WireString [0..=9] or reject;
-        topic_id: Uuid [10..] or reject;
+        name: WireString [0..=9];
+        topic_id: Uuid [10..];
         partitions: Vec<OffsetCommitRequestPartition> [0..];
         /// A corelog extension: if not empty, the request fails unless this is the `corelog.mirror.source` of the topic.
         mirror_source: WireString [8..=9] tag [10000] or reject;

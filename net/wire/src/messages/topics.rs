@@ -4,6 +4,13 @@ use crate::definition::structures;
 use crate::error_code::ErrorCode;
 use crate::primitives::{Uuid, WireString};
 
+impl DeleteTopicsRequest {
+    /// Versions above 5 have no list of names (KIP-516).
+    pub(crate) fn version_limit(&self) -> Option<i16> {
+        (!self.topic_names.is_empty()).then_some(5)
+    }
+}
+
 structures! {
     /// Topics to create.
     CreateTopicsRequest {
