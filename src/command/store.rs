@@ -177,7 +177,7 @@ fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure>
     let empty = comma_separated(&source.empty_partitions);
     if !empty.is_empty() {
         output.note(&format!(
-            "these partitions have no records or no intact manifest in the store, and start empty: {empty}"
+            "these partitions have no records in the store, and start empty: {empty}"
         ));
     }
     let step = |page_token| {
@@ -230,6 +230,16 @@ fn stored_topics(
     let topics = brokers.list(store::list_topics())?;
     let errors = topics.iter().filter_map(|topic| topic.error.as_ref());
     errors.for_each(|error| output.note(&format!("a topic cannot be restored: {error}")));
+    for topic in topics
+        .iter()
+        .filter(|topic| !topic.corrupt_partitions.is_empty())
+    {
+        output.note(&format!(
+            "these partitions of {} have a corrupt manifest, and their records cannot be restored until it is repaired: {}",
+            qualified_name(topic),
+            comma_separated(&topic.corrupt_partitions)
+        ));
+    }
     Ok(topics)
 }
 

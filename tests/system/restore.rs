@@ -332,6 +332,32 @@ fn restore_request(target: &Fixture) -> Value {
 }
 
 #[test]
+fn resumed_restore_replaces_the_copy_of_a_repaired_object() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    drop(create_source(arguments.clone()));
+    let part = files_named(directory, ".log").pop().unwrap();
+    let intact = fs::read(&part).unwrap();
+    fs::write(&part, vec![0; intact.len()]).unwrap();
+
+    let target = start(arguments, &[]);
+    let mut request = restore_request(&target);
+    request["accept_loss"] = json!(true);
+    loop {
+        let step = target.post("/v1/store:restore", request.clone());
+        if step["findings"] != json!([]) {
+            break;
+        }
+        request["page_token"] = json!(step["next_page_token"].as_str().unwrap());
+    }
+    // In a directory, the copy is a hard link.
+    fs::remove_file(&part).unwrap();
+    fs::write(&part, intact).unwrap();
+    succeed(&target, "restore events");
+    succeed(&target, "check events --deep");
+}
+
+#[test]
 fn unfinished_restore_is_listed_and_aborted() {
     let scratch = Scratch::new("corelog-restore").unwrap();
     let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
@@ -729,9 +755,15 @@ fn restore_reports_a_lost_manifest_and_omits_topics_that_were_being_removed() {
 
     fs::remove_file(marker).unwrap();
     fs::write(&manifest, "corrupt").unwrap();
+    let listed = succeed(&target, "list").remove(0);
+    assert_eq!(listed["corrupt_partitions"], json!([0]));
+    assert_eq!(listed["empty_partitions"], json!([]));
     let (lines, error) = store(&target, "restore events --as copy");
     assert!(error.unwrap().contains("--accept-loss"));
-    assert!(findings(directory, &lines).contains(&("corrupt".into(), manifest.clone())));
+    assert_eq!(
+        findings(directory, &lines),
+        [("corrupt".into(), manifest.clone())]
+    );
     succeed(&target, "restore events --as copy --accept-loss");
 
     fs::remove_file(&manifest).unwrap();

@@ -177,13 +177,16 @@ pub struct StoredTopic {
     pub name: String,
     /// The partition count.
     pub partitions: u32,
-    /// The partitions without records or without an intact manifest in the store. A restore creates them empty.
+    /// The partitions without records in the store. A restore creates them empty.
     pub empty_partitions: Vec<u32>,
+    /// The partitions whose newest manifest is corrupt. A restore with `accept_loss` creates them empty.
+    #[serde(default)]
+    pub corrupt_partitions: Vec<u32>,
     /// The size of the segments in bytes, without large payloads.
     pub bytes: u64,
     /// The time of the last change that has reached the store, in milliseconds since the Unix epoch.
     pub updated_at_ms: i64,
-    /// Set if a manifest or the state of the topic is unreadable. Only the ids are valid then.
+    /// Set if no intact manifest or state describes the topic. Only the ids are valid then.
     pub error: Option<String>,
 }
 

@@ -83,6 +83,7 @@ fn topic_view(topic: StoredTopic) -> json::StoredTopic {
         name: contents.name,
         partitions: contents.partitions,
         empty_partitions: contents.empty_partitions,
+        corrupt_partitions: contents.corrupt_partitions,
         bytes: contents.bytes,
         updated_at_ms: contents.updated_at_ms,
         error,

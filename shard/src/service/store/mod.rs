@@ -74,11 +74,14 @@ impl<'a> ObjectStore<'a> {
                     Ok(None) => {}
                     Ok(Some(stored)) => {
                         let logs = (0..).zip(stored.retained_logs());
-                        let empty = logs.filter(|(_, log)| log.manifest.is_none());
+                        let empty = logs.filter(|(index, log)| {
+                            log.manifest.is_none() && !stored.corrupt_partitions.contains(index)
+                        });
                         weight += stored.logs.len();
                         list.topics.push(topic(Ok(StoredContents {
                             empty_partitions: empty.map(|(index, _)| index).collect(),
                             bytes: stored.bytes(),
+                            corrupt_partitions: Vec::from_iter(stored.corrupt_partitions),
                             tenant: stored.state.description.tenant,
                             name: stored.state.description.name,
                             partitions: stored.state.description.partitions,

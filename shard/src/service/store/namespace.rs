@@ -1,6 +1,6 @@
 //! Reads the objects of one cluster, and enumerates those that a manifest needs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
@@ -41,6 +41,8 @@ pub(super) struct StoredLogs {
     pub state: TopicState,
     /// One per partition. It is empty if the partition has no manifest.
     pub logs: Vec<RemoteLog>,
+    /// The partitions whose log is empty because their newest manifest is corrupt.
+    pub corrupt_partitions: BTreeSet<u32>,
     pub updated_at_ms: i64,
     /// Set if the state is missing or corrupt, so that the description may be outdated.
     pub state_finding: Option<Finding>,
@@ -54,8 +56,8 @@ pub(super) struct Manifests {
     description: TopicDescription,
     described_at_ms: i64,
     updated_at_ms: i64,
-    /// The first manifest that was left out because it is corrupt.
-    corrupt: Option<Finding>,
+    /// The manifests that were left out because they are corrupt, by partition.
+    corrupt: BTreeMap<u32, Finding>,
 }
 
 impl Manifests {
@@ -286,8 +288,8 @@ impl Namespace<'_> {
 
     pub async fn manifests(&self, topic: TopicId) -> Result<Manifests> {
         let mut manifests = self.intact_manifests(topic).await?;
-        match manifests.corrupt.take() {
-            Some(finding) => Err(lost(finding)),
+        match manifests.corrupt.pop_first() {
+            Some((_, finding)) => Err(lost(finding)),
             None => Ok(manifests),
         }
     }
@@ -311,7 +313,7 @@ impl Namespace<'_> {
             match newest {
                 Ok(Some((manifest, time_ms))) => manifests.add(index, manifest, time_ms),
                 Ok(None) => {}
-                Err(finding) => _ = manifests.corrupt.get_or_insert(finding),
+                Err(finding) => _ = manifests.corrupt.insert(index, finding),
             }
         }
         Ok(manifests)
@@ -358,9 +360,9 @@ impl Namespace<'_> {
         let newest = self.newest_state(topic).await?;
         let mut manifests = self.intact_manifests(topic).await?;
         // A restore reports a corrupt manifest, unless no other object describes the topic.
-        if let Some(finding) = manifests.corrupt.take()
-            && newest.is_err()
+        if newest.is_err()
             && manifests.logs.is_empty()
+            && let Some((_, finding)) = manifests.corrupt.pop_first()
         {
             return Err(lost(finding));
         }
@@ -382,6 +384,7 @@ impl Namespace<'_> {
         let is_tiered = state.description.settings.is_tiered();
         Ok(is_tiered.then(|| StoredLogs {
             logs: manifests.logs(state.description.partitions),
+            corrupt_partitions: manifests.corrupt.into_keys().collect(),
             updated_at_ms: manifests.updated_at_ms.max(state_ms),
             state,
             state_finding,

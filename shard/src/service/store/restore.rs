@@ -283,12 +283,14 @@ impl Restore<'_> {
         progress.total_bytes = Some(original.bytes());
         progress.findings.extend(original.state_finding.take());
         for (index, log) in original.logs.iter().enumerate() {
-            if original.state.lacks_manifest(index, log) {
+            // The step that copies a partition reports its corrupt manifest.
+            let is_corrupt = original.corrupt_partitions.contains(&(index as u32));
+            if original.state.lacks_manifest(index, log) && !is_corrupt {
                 let directory = Kind::Manifest.prefix(PartitionId {
                     topic: self.source_topic,
                     partition: PartitionIndex(index as u32),
                 });
-                let detail = "the newest manifest of the partition does not exist or is corrupt";
+                let detail = "the newest manifest of the partition does not exist";
                 let path = self.source.path(&directory);
                 progress
                     .findings
@@ -459,6 +461,7 @@ impl Restore<'_> {
             .map(|payload| payload.reference.size)
             .sum();
         cursor.references = done;
+        findings.extend(self.repair_copies(from, to, &window).await?);
         let copy = |object: &Needed| {
             self.copy(
                 self.source.path(&object.name.path(from)),
@@ -466,17 +469,7 @@ impl Restore<'_> {
                 object.size,
             )
         };
-        // A later attempt would keep the copy of a corrupt part, even if the original had been repaired.
-        let is_copied = |object: &&Needed| {
-            self.options.accept_loss || window.damaged.iter().all(|(name, _)| *name != object.name)
-        };
-        findings.extend(
-            concurrently(
-                REQUESTS_MAX,
-                window.needed.iter().filter(is_copied).map(copy),
-            )
-            .await?,
-        );
+        findings.extend(concurrently(REQUESTS_MAX, window.needed.iter().map(copy)).await?);
         progress.objects += window.needed.len() as u64;
         progress.bytes += window
             .needed
@@ -562,6 +555,31 @@ impl Restore<'_> {
             .put(path, vec![bytes])
             .await
             .map_err(unavailable)
+    }
+
+    /// Replaces the corrupt parts that an earlier attempt has copied, if their originals have been repaired.
+    async fn repair_copies(
+        &self,
+        from: PartitionId,
+        to: PartitionId,
+        window: &Window,
+    ) -> Result<Vec<Option<Finding>>> {
+        let intact = window.needed.iter().filter(|object| {
+            object.name.kind == Kind::Part
+                && window.damaged.iter().all(|(name, _)| *name != object.name)
+        });
+        let repairs = intact.map(|part| async move {
+            let original = self.source.path(&part.name.path(from));
+            let copy = self.target.path(&part.name.path(to));
+            // A copy with the wrong size is replaced anyway.
+            if self.target.check_size(&copy, part.size).await?.is_ok()
+                && let ((), Some(_)) = self.target.scan_part(to, part, drop).await?
+            {
+                return Ok(found(&original, self.target.store.copy(&original, &copy).await)?.err());
+            }
+            Ok(None)
+        });
+        concurrently(READS_MAX, repairs).await
     }
 
     /// Copies an object, unless an earlier attempt has done so.

@@ -119,6 +119,8 @@ pub struct StoredContents {
     pub partitions: u32,
     /// The partitions without records in the store.
     pub empty_partitions: Vec<u32>,
+    /// The partitions whose newest manifest is corrupt.
+    pub corrupt_partitions: Vec<u32>,
     /// The size of the segments in bytes.
     pub bytes: u64,
     /// The time of the last change that has reached the store, in Unix milliseconds.
