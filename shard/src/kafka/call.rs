@@ -118,7 +118,7 @@ pub(super) enum Disconnect {
     /// A Produce request with `acks=0` was rejected. Closing the connection is the protocol's only
     /// way to signal this.
     Acks0Rejected(Rejection),
-    /// The control lease has ended. No error code is retriable in every API, but a closed connection is.
+    /// The control lease or the session has ended. No error code is retriable in every API, but a closed connection is.
     StaleCredentials,
     /// A response could not be encoded.
     Encode(corelog_wire::EncodeError),
@@ -204,7 +204,7 @@ impl fmt::Display for Disconnect {
             Self::Acks0Rejected(rejection) => {
                 write!(f, "produce request with acks=0 rejected: {rejection}")
             }
-            Self::StaleCredentials => f.write_str("the control lease has ended"),
+            Self::StaleCredentials => f.write_str("the control lease or the session has ended"),
             Self::Encode(error) => write!(f, "failed to encode response: {error}"),
             Self::Stopping => f.write_str("the broker is shutting down"),
         }

@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use corelog_runtime::tenants::ENTRIES_PER_POLL;
 use corelog_wire::{
-    ApiKey, ApiVersionsRequest, DecodeLimits, JoinGroupRequest, Message, Reader, Request,
-    WireString,
+    ApiKey, ApiVersionsRequest, DecodeLimits, JoinGroupRequest, Message, MetadataRequest, Reader,
+    Request, WireString,
 };
 
 use super::call::{Call, Disconnect, Pending, ResponseAction};
@@ -83,7 +83,11 @@ pub(super) async fn handle_request(
                 offsets::list_offsets(call, reader, request).await
             })?
         }
-        ApiKey::Metadata => deferred(call, body, cluster::metadata)?,
+        ApiKey::Metadata => {
+            let request: MetadataRequest = decode(body, version)?;
+            let is_listing = request.requests_all_topics(version);
+            defer(call, request, is_listing, cluster::metadata)
+        }
         ApiKey::OffsetCommit => group_offsets::commit(call, decode(body, version)?).await,
         ApiKey::OffsetFetch => deferred(call, body, group_offsets::fetch)?,
         ApiKey::FindCoordinator => deferred(call, body, cluster::find_coordinator)?,
@@ -199,14 +203,34 @@ fn deferred<R: Request + 'static>(
     handler: impl AsyncFnOnce(&Call, R) -> R::Response + 'static,
 ) -> Result<Pending, Disconnect> {
     let request = decode(body, call.version)?;
-    Ok(Pending::deferred(async move {
+    let is_listing = matches!(
+        R::API,
+        ApiKey::DescribeTopicPartitions
+            | ApiKey::ListConfigResources
+            | ApiKey::ListGroups
+            | ApiKey::ListTransactions
+    );
+    Ok(defer(call, request, is_listing, handler))
+}
+
+/// See [`deferred`]. A listing omits what the principal may not describe, which is everything once its session has ended.
+fn defer<R: Request + 'static>(
+    call: Call,
+    request: R,
+    is_listing: bool,
+    handler: impl AsyncFnOnce(&Call, R) -> R::Response + 'static,
+) -> Pending {
+    Pending::deferred(async move {
         // The lease may have ended while the earlier requests were running.
         if let Err(reason) = check_control_lease(&call, R::API) {
             return ResponseAction::Close(reason);
         }
-        call.reserve_and_respond(handler(&call, request).await)
-            .await
-    }))
+        let response = handler(&call, request).await;
+        if is_listing && call.service.require_session().is_err() {
+            return ResponseAction::Close(Disconnect::StaleCredentials);
+        }
+        call.reserve_and_respond(response).await
+    })
 }
 
 /// Decodes a request body. Trailing bytes are ignored, as in Kafka: librdkafka's Metadata request

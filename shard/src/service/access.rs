@@ -91,6 +91,12 @@ impl Service {
         }
     }
 
+    /// Fails if the credentials are stale or revoked, so that a list that is filtered by access may be incomplete.
+    pub fn require_session(&self) -> Result<(), Rejection> {
+        self.check_control_lease(false)?;
+        self.authorize(Action::DescribeBrokers)
+    }
+
     /// See [`Authorizer::may_create_topics`].
     pub fn may_create_topics(&self) -> bool {
         self.with_authorizer(|authorizer, _| authorizer.may_create_topics())

@@ -165,6 +165,8 @@ fn control_lease_ends_sessions() {
     assert!(secured.metrics(0).contains("credentials_stale"));
     let report = secured.cli(OPERATOR, "cluster health").output().unwrap();
     assert!(report.stdout.starts_with(b"unavailable"), "{report:?}");
+    let topics = secured.cli(OPERATOR, "topic list").output().unwrap();
+    assert!(!topics.status.success(), "{topics:?}");
     for path in ["/v1/users", "/v1/tenants", "/v1/topics", "/v1/cluster"] {
         let response = secured.request(0, &secured.user(OPERATOR), "GET", path, &Null);
         assert_eq!(response.json().unwrap()["type"], "credentials_stale");
