@@ -27,9 +27,11 @@ use corelog_net::operations::dead_letters::{
     RedriveRequest, Selection,
 };
 use corelog_net::operations::groups::is_assigned;
+use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::{sleep, timeout};
+use futures_util::{StreamExt, stream};
 
-use super::routing::RETRY_DELAY;
+use super::routing::{IN_FLIGHT_REQUESTS_MAX, RETRY_DELAY};
 use super::{Consumer, Delivery, FetchParameters, Service};
 use crate::counters::AdmissionRejection;
 use crate::reservation::{Pool, Reservation};
@@ -81,11 +83,18 @@ pub(super) struct Scope {
     pub topic: Option<TopicId>,
     /// The start and end offset of each partition.
     pub ranges: Vec<(Offset, Offset)>,
-    /// The dead letters that have not reached that topic, if the request has waited for them and all retry logs have responded.
-    pub pending: Option<u64>,
+    /// The dead letters that have not reached that topic, in the retry logs that have responded.
+    known_pending: u64,
+    /// Whether the request has asked the retry logs, and all have responded.
+    is_pending_complete: bool,
 }
 
 impl Scope {
+    /// The number of dead letters that have not reached the dead-letter topic, if it is known.
+    pub fn pending(&self) -> Option<u64> {
+        self.is_pending_complete.then_some(self.known_pending)
+    }
+
     /// The first position at or after `from` that has a record.
     fn seek(&self, from: PagePosition) -> Option<PagePosition> {
         self.ranges
@@ -143,8 +152,8 @@ impl DeadLetters<'_> {
         let mut preview = RedriveCounts {
             dead_letter_topic: scope.topic_name.clone(),
             ranges: scope.ranges.clone(),
-            pending: scope.pending.unwrap_or(0),
-            truncated: scope.pending.is_none(),
+            pending: scope.known_pending,
+            truncated: !scope.is_pending_complete,
             ..RedriveCounts::default()
         };
         let deadline = self.service.shard.now().monotonic.plus_ms(PREVIEW_MS_MAX);
@@ -236,7 +245,8 @@ impl DeadLetters<'_> {
                     .unwrap_or(policy.dead_letter_topic),
                 topic: None,
                 ranges: Vec::new(),
-                pending: None,
+                known_pending: 0,
+                is_pending_complete: false,
             })
         });
         let mut scope = scope.ok_or_else(|| {
@@ -250,9 +260,8 @@ impl DeadLetters<'_> {
             let mut pending = BTreeMap::new();
             timeout(OUTBOX_WAIT, self.until_outboxes_drain(&scope, &mut pending)).await;
             let logs = self.service.topics().partition_ids(scope.retry_topic);
-            scope.pending = logs.iter().try_fold(0, |total, log| {
-                Some(pending.get(log)?.saturating_add(total))
-            });
+            scope.is_pending_complete = logs.iter().all(|log| pending.contains_key(log));
+            scope.known_pending = pending.into_values().fold(0, u64::saturating_add);
         }
         match self
             .service
@@ -288,26 +297,25 @@ impl DeadLetters<'_> {
             false,
         );
         loop {
-            let statuses = self
-                .service
-                .share_groups()
-                .call_each(logs.iter().map(|log| (*log, DescribeShare)))
-                .await;
-            for (log, status) in logs.iter().zip(&statuses) {
-                if let Ok(status) = status {
-                    pending.insert(*log, status.dead_letters_pending);
+            // Each count is kept as it arrives, because the call to an unavailable log outlasts the wait.
+            let calls = stream::iter(std::mem::take(&mut logs)).map(|log| async move {
+                consume_budget().await;
+                (
+                    log,
+                    self.service.share_groups().call(log, DescribeShare).await,
+                )
+            });
+            let mut statuses = calls.buffer_unordered(IN_FLIGHT_REQUESTS_MAX);
+            while let Some((log, status)) = statuses.next().await {
+                let Ok(status) = status else {
+                    continue;
+                };
+                pending.insert(log, status.dead_letters_pending);
+                has_dead_letters |= status.totals.dead_lettered > 0;
+                if status.dead_letters_pending > 0 && status.stall != Some(Stall::DeadLetterTopic) {
+                    logs.push(log);
                 }
             }
-            has_dead_letters |= statuses
-                .iter()
-                .flatten()
-                .any(|status| status.totals.dead_lettered > 0);
-            let mut draining = statuses.into_iter().map(|status| {
-                status.is_ok_and(|status| {
-                    status.dead_letters_pending > 0 && status.stall != Some(Stall::DeadLetterTopic)
-                })
-            });
-            logs.retain(|_| draining.next() == Some(true));
             if logs.is_empty() {
                 break;
             }
@@ -408,7 +416,7 @@ impl DeadLetters<'_> {
                 dead_letter_topic: scope.topic_name.clone(),
                 entries,
                 next,
-                pending: scope.pending,
+                pending: scope.pending(),
             },
             reservation,
         ))

@@ -68,6 +68,7 @@ impl Redrives<'_> {
             }
             None => scope.retry_topic,
         };
+        let pending = scope.pending();
         let redrive = Redrive {
             id: RedriveId(u128::from_le_bytes(random_id()) as u64),
             origin: scope.retry_topic,
@@ -82,12 +83,12 @@ impl Redrives<'_> {
             redrive,
             topic: request.selection.topic,
             receiving_group: request.shadow_group.unwrap_or_else(|| group.to_owned()),
+            pending,
             dead_letter_topic: Some(scope.topic_name),
             partitions: vec![
                 Some(Default::default());
                 self.service.topics().partition_ids(receiver).len()
             ],
-            pending: scope.pending,
         };
         let propose = async || {
             self.propose_redrive(receiver, description.redrive.clone())

@@ -1,10 +1,10 @@
 //! `group paused|skip|settings`.
 
 use clap::Args;
-use corelog_api::Field;
 use corelog_api::groups::{self, ChangeGroupSettingsRequest};
-use corelog_api::share::{self, PausedKey, SkipRequest};
-use corelog_client::admin::AdminError;
+use corelog_api::share::{self, PausedKey, SkipRequest, SkippedMessage};
+use corelog_api::{Field, Verbatim};
+use corelog_client::admin::{AdminClient, AdminError};
 
 use crate::command::http_client::ConnectionArguments;
 use crate::command::topic_changes::changed_settings;
@@ -121,10 +121,16 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
         partition: arguments.partition,
         offset: arguments.offset,
     };
-    let result = connection.discover()?.list(share::skip(group, &request));
-    let messages = match result {
-        Err(error) if request.offset.is_none() => return Err(skip_failure(error)),
-        result => result?,
+    let brokers = connection.discover()?;
+    let located = match find_blocking_message(&brokers, arguments) {
+        Some(message) => skip_located(&brokers, group, &request, message)?,
+        None => None,
+    };
+    let send = || brokers.list(share::skip(group, &request));
+    let messages = match located {
+        Some(messages) => messages,
+        None if request.offset.is_some() => send()?,
+        None => send().map_err(skip_failure)?,
     };
     for skipped in messages {
         output.result(&skipped, |skipped| {
@@ -137,13 +143,69 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
     Ok(())
 }
 
-fn skip_failure(error: AdminError) -> Failure {
-    let may_be_applied = match &error {
+/// The partition and the offset of the message to skip, if the arguments have no offset and match one paused key.
+fn find_blocking_message(brokers: &AdminClient, arguments: &SkipArguments) -> Option<(u32, u64)> {
+    if arguments.offset.is_some() {
+        return None;
+    }
+    let SubscriptionArguments { group, topic, .. } = &arguments.subscription;
+    // The listing needs all partitions, but the skip needs only one.
+    let mut paused = brokers.list(share::paused_keys(group, topic)).ok()?;
+    paused.retain(|entry| {
+        let has_key = match (&arguments.key, &arguments.key_base64) {
+            (Some(_), _) => entry.message_key.as_ref() == Some(&arguments.key),
+            (_, Some(_)) => entry.message_key_base64 == arguments.key_base64,
+            (None, None) => true,
+        };
+        has_key
+            && entry.waits_for.is_none()
+            && arguments
+                .partition
+                .is_none_or(|partition| partition == entry.partition)
+    });
+    match paused.as_slice() {
+        [entry] => Some((entry.partition, entry.offset)),
+        _ => None,
+    }
+}
+
+/// Skips a message by its offset, which makes the request repeatable during a failover. Returns `None` if the cluster accepts
+/// no offsets, because its upgrade is not finalized.
+fn skip_located(
+    brokers: &AdminClient,
+    group: &str,
+    request: &SkipRequest<'_>,
+    (partition, offset): (u32, u64),
+) -> Result<Option<Vec<Verbatim<SkippedMessage>>>, Failure> {
+    let request = SkipRequest {
+        partition: Some(partition),
+        offset: Some(offset),
+        ..request.clone()
+    };
+    match brokers.list(share::skip(group, &request)) {
+        Err(AdminError::Rejected(problem)) if problem.kind == "unsupported_version" => Ok(None),
+        Err(AdminError::Rejected(problem)) if problem.kind == "not_paused" => {
+            Err(Failure::new(format!(
+                "partition {partition} offset {offset} blocks no matching key now, possibly because an interrupted attempt has skipped it; check `corelog group paused` before you repeat the command"
+            )))
+        }
+        Err(error) if may_be_applied(&error) => Err(Failure::new(format!(
+            "{error}; the message may have been skipped, so repeat the command only with --partition {partition} --offset {offset}"
+        ))),
+        result => Ok(Some(result?)),
+    }
+}
+
+fn may_be_applied(error: &AdminError) -> bool {
+    match error {
         AdminError::Connection { .. } | AdminError::InvalidResponse(_) => true,
         AdminError::Rejected(problem) => problem.status >= 500,
         _ => false,
-    };
-    if !may_be_applied {
+    }
+}
+
+fn skip_failure(error: AdminError) -> Failure {
+    if !may_be_applied(&error) {
         return error.into();
     }
     Failure::new(format!(

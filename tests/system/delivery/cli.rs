@@ -400,3 +400,22 @@ fn search_finds_stored_and_new_messages_under_the_ids_that_consumers_show() {
         { read -r ready; corelog publish t -K : b:other a:new >&2; cat; }";
     assert_eq!(run(&fixture, script), "new");
 }
+
+#[test]
+fn skip_by_key_waits_for_a_failover() {
+    let mut fixture = Fixture::zones();
+    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.publish("t", &[("a", "poison")]);
+    fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
+    fixture.cluster.wait_fully_replicated().unwrap();
+    let leader = crate::wait_for_leader(&fixture.cluster.addresses(), "t", 0);
+    let brokers = &mut fixture.cluster.brokers;
+    brokers.sort_by_key(|broker| broker.kafka_address() == leader);
+    brokers[2].kill9().unwrap();
+    assert_prints(
+        &fixture,
+        "group skip g -t t -k a",
+        0,
+        "skipped t/0 offset 0",
+    );
+}

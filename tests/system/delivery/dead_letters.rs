@@ -212,13 +212,19 @@ fn dead_letters_are_stored_after_an_unsafe_recovery_of_the_retry_log() {
 fn pending_dead_letters_are_unknown_while_a_retry_log_is_unavailable() {
     let mut fixture = Fixture::zones();
     let cluster = &fixture.cluster;
-    cluster.create_topic_with_replicas("t", 1, 1).unwrap();
-    fixture.publish("t", &[("a", "1")]);
-    fixture.lease("g", "t", 1);
+    cluster.create_topic_with_replicas("t", 2, 1).unwrap();
+    // Without its dead-letter topic, the failure in partition 1 stays pending.
+    fixture.create_topic("failed", 1, json!({}));
+    let settings = "corelog group settings g -c corelog.dead_letter.topic=failed";
+    crate::readme::run(settings, &fixture.broker().kafka_address());
+    fixture.publish_json("t", json!([{ "partition": 1, "payload": "1" }]));
+    let leased = fixture.lease("g", "t", 1);
+    fixture.call("DELETE", "/v1/topics/failed", &Value::Null);
+    fixture.nack("g", &leased, "permanent", "invalid");
     let path = "/v1/groups/g/dead-letters?topic=t";
     wait::for_state(
         || fixture.get(path),
-        |page| page["dead_letters_pending"] == 0,
+        |page| page["dead_letters_pending"] == 1,
     );
 
     let addresses = cluster.addresses();
@@ -231,6 +237,17 @@ fn pending_dead_letters_are_unknown_while_a_retry_log_is_unavailable() {
         response.json().ok().filter(|_| response.status == 200)
     });
     assert_eq!(page.get("dead_letters_pending"), Some(&Value::Null));
+    let dry_run = json!({ "topic": "t", "dry_run": true });
+    let preview = || {
+        let response = brokers[1]
+            .http()
+            .unwrap()
+            .post("/v1/groups/g/redrives", &dry_run);
+        response.unwrap_or_default()
+    };
+    wait::for_state(preview, |counts| {
+        counts["dead_letters_pending"] == 1 && counts["truncated"] == true
+    });
 }
 
 /// The deletion would discard the group's retries and pending dead letters.

@@ -280,6 +280,29 @@ fn failing_store_delays_only_uploads_and_remote_reads() {
 
 #[test]
 #[ignore = "requires MinIO"]
+fn dead_letter_can_be_retried_while_the_store_is_busy() {
+    let s3 = S3Server::minio().unwrap();
+    let fixture = start(s3.arguments(), None);
+    let mut partition = Partition::create(&fixture, "a");
+    partition.append(&fixture, 200);
+    partition.wait_until_tiered(&fixture);
+    let commit = json!({ "topic": TOPIC, "offsets": [{ "partition": 0, "offset": 0 }] });
+    fixture.post("/v1/groups/g/offsets:commit", commit);
+
+    // The index loads but the data does not, so the read is empty without an error.
+    s3.proxy.inject(Fault::Hang, &["GET ", ".log"]);
+    let path = "/v1/groups/g/messages:dead-letter";
+    let message = json!({ "topic": TOPIC, "partition": 0, "offset": 0 });
+    let error = fixture.error(path, message);
+    // The store counts as unavailable if the index has arrived within the first millisecond.
+    assert!(
+        error == "throttling_quota_exceeded" || error == "object_store_unavailable",
+        "{error}"
+    );
+}
+
+#[test]
+#[ignore = "requires MinIO"]
 fn credentials_rotate_without_a_restart_and_are_never_logged() {
     let (mut s3, fixture) = start_with_minio();
     let mut partition = Partition::create(&fixture, "a");
