@@ -171,6 +171,15 @@ pub struct ClusterOptions {
 }
 
 impl BrokerOptions {
+    /// Checks the listeners and the virtual nodes as a start does, but without binding a port.
+    ///
+    /// # Errors
+    /// The first conflict, with its remedy.
+    pub fn check_listeners(&self) -> Result<(), String> {
+        check_nodes(self)?;
+        check_ports(self)
+    }
+
     fn round_trip_ms(&self) -> u64 {
         self.cluster
             .as_ref()
@@ -807,6 +816,13 @@ fn check_ports(options: &BrokerOptions) -> Result<(), String> {
             "{kafka} is configured for both Kafka and HTTP: give each its own port"
         ));
     }
+    // The local port of a connection identifies its listener.
+    let (port, external) = (kafka.port(), options.external_kafka.as_ref());
+    if port != 0 && external.is_some_and(|listener| listener.bind.port() == port) {
+        return Err(format!(
+            "kafka_listen and external_kafka_listen both use port {port}: give each its own port"
+        ));
+    }
     if let Some(ClusterOptions { listen, .. }) = &options.cluster
         && (listen.port() == 0 || options.cores > usize::from(u16::MAX - listen.port()))
     {
@@ -836,18 +852,8 @@ fn bind_client_listeners(
         listener.bind = socket.address();
         sockets.push((socket, protocol));
     }
-    // The local port of a connection identifies its listener.
-    let port = options.kafka.bind.port();
-    if options
-        .external_kafka
-        .as_ref()
-        .is_some_and(|listener| listener.bind.port() == port)
-    {
-        let message = format!(
-            "kafka_listen and external_kafka_listen both use port {port}: give each its own port"
-        );
-        return Err(BrokerError::new("failed to listen", message));
-    }
+    // The kernel may have chosen the same port for two addresses.
+    check_ports(options).map_err(|message| BrokerError::new("failed to listen", message))?;
     Ok(sockets)
 }
 

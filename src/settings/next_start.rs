@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corelog_shard::cpus::read_topology;
-use corelog_shard::{SettingsLoader, StartSettings, is_read_once};
+use corelog_shard::{BrokerOptions, SettingsLoader, StartSettings, is_read_once};
 use corelog_tuning::probe::{Placement, Topology};
 
 use super::{SettingFlags, Settings};
@@ -43,7 +43,22 @@ fn load(
     }
     // Otherwise the seed brokers would be contacted.
     settings.create_cluster = false;
-    let cluster = settings.cluster()?;
+    let options = BrokerOptions {
+        broker: settings.broker_id,
+        cores: match settings.cores.max(cpus.len()) {
+            // The default depends on the limits of the next process, so it is assumed to suffice.
+            0 => usize::from(settings.virtual_nodes.max(1)),
+            configured => configured,
+        },
+        kafka: settings.kafka_listener()?,
+        external_kafka: settings.external_listener()?,
+        http: settings.http_listener()?,
+        nodes: settings.nodes()?,
+        cluster: settings.cluster()?,
+        ..BrokerOptions::new(&settings.data_dir)
+    };
+    options.check_listeners().map_err(Failure::usage)?;
+    let cluster = options.cluster;
     let has_seeds = cluster
         .as_ref()
         .is_some_and(|cluster| !cluster.seed_brokers.is_empty());

@@ -72,17 +72,22 @@ impl<'a> StorePaths<'a> {
     }
 }
 
+/// The directory of the default store within the data directory, if the metadata refers to objects.
+pub(crate) fn required_directory(image: &Image, cluster: ClusterId) -> Option<PathBuf> {
+    is_in_use(image).then(|| Path::new(DEFAULT_DIRECTORY).join(prefix(image, cluster)))
+}
+
 /// The directory of the default store, if it is missing although the metadata refers to objects.
 pub(crate) fn missing_directory(
     data_dir: &Path,
     image: &Image,
     cluster: ClusterId,
 ) -> Option<PathBuf> {
-    let directory = data_dir
-        .join(DEFAULT_DIRECTORY)
-        .join(prefix(image, cluster));
-    let is_missing = directory.try_exists().is_ok_and(|exists| !exists);
-    (is_missing && is_in_use(image)).then_some(directory)
+    let directory = data_dir.join(required_directory(image, cluster)?);
+    directory
+        .try_exists()
+        .is_ok_and(|exists| !exists)
+        .then_some(directory)
 }
 
 /// Whether the metadata refers to objects.

@@ -34,7 +34,10 @@ pub(super) async fn serve(
     request: DriveRequest,
 ) -> DriveResult {
     match request {
-        DriveRequest::Describe(topic) => describe(drives, &cores, topic).await,
+        DriveRequest::Describe(topic) => {
+            let contents = contents(drives.len(), &cores, topic).await?;
+            Ok(drives.into_iter().zip(contents).collect())
+        }
         DriveRequest::Change(name, command) => {
             let index = find(&drives, &name)?;
             ask(&cores[0], |reply| {
@@ -47,12 +50,12 @@ pub(super) async fn serve(
 }
 
 /// Fails unless all cores report, because a drive that looks empty may be removed.
-async fn describe(
-    drives: Vec<DriveHealth>,
+pub(super) async fn contents(
+    drives: usize,
     cores: &CoreSenders,
     topic: Option<TopicId>,
-) -> DriveResult {
-    let mut contents = vec![DriveContent::default(); drives.len()];
+) -> Result<Vec<DriveContent>, DetailedRejection> {
+    let mut contents = vec![DriveContent::default(); drives];
     for core in cores {
         let report = ask(core, ToCore::Report).await?;
         for (content, drive) in contents.iter_mut().zip(&report.drives) {
@@ -66,7 +69,7 @@ async fn describe(
             }
         }
     }
-    Ok(drives.into_iter().zip(contents).collect())
+    Ok(contents)
 }
 
 fn find(drives: &[DriveHealth], name: &str) -> Result<DriveIndex, DetailedRejection> {

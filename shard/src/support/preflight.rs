@@ -13,29 +13,31 @@ mod log_files;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_control::Control;
 use corelog_control::handshake::Secret;
 use corelog_engine::drive::{DriveIndex, DriveState};
-use corelog_engine::ids::BrokerId;
+use corelog_engine::ids::{BrokerId, DriveId};
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_store::StoreOptions;
 use futures_util::future::{join, join_all};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::SupportOptions;
 use super::controller::send_to_broker;
+use super::drive_requests;
 use super::drives::Drives;
 use super::health_monitor::HealthMonitor;
 use super::token_keys::{self, KeyReloader, OauthOptions};
 use crate::data_directory::DataDirectory;
 use crate::data_directory::drives::next_start;
-use crate::data_directory::objects::{DEFAULT_DIRECTORY, contains_files};
+use crate::data_directory::objects::{DEFAULT_DIRECTORY, contains_files, required_directory};
 use crate::mesh::{CoreSenders, PEER_LISTENER};
 use crate::password_hashing::read_password_file;
 use crate::tls::TlsOptions;
@@ -102,9 +104,31 @@ pub(crate) struct Preflight {
     pub(crate) token_keys: Option<KeyReloader>,
 }
 
+/// What the running broker knows about the contents of its drives.
+struct Usage {
+    drained: Vec<DriveId>,
+    /// The directory that a start with the default object store needs, relative to the drive.
+    store_directory: Option<PathBuf>,
+}
+
+/// The draining drives that are known to have no replicas.
+async fn drained_drives(drives: &Drives, cores: &CoreSenders) -> Vec<DriveId> {
+    let (statuses, mut drained) = (drives.statuses(), Vec::new());
+    if statuses.iter().any(|status| status.is_draining)
+        && let Ok(contents) = drive_requests::contents(statuses.len(), cores, None).await
+    {
+        for ((drive, status), content) in drives.list().iter().zip(statuses).zip(contents) {
+            if status.is_draining && content.replicas + content.incoming == 0 {
+                drained.push(drive.id);
+            }
+        }
+    }
+    drained
+}
+
 impl Preflight {
     /// Returns the first error of the next start. Blocks.
-    fn check(&self, drives: &Drives, checks_store: bool) -> Result<(), String> {
+    fn check(&self, drives: &Drives, usage: Usage, checks_store: bool) -> Result<(), String> {
         let running = &self.running;
         let next = match &self.loader {
             Some(SettingsLoader(load)) => load()?,
@@ -126,22 +150,31 @@ impl Preflight {
         let mut current = drives.list().to_vec();
         for (drive, status) in current.iter_mut().zip(drives.statuses()) {
             drive.is_failed = status.state == DriveState::Failed;
-            drive.is_draining = status.is_draining;
         }
         next_start::check(&current, &next.data_dirs, &next.removed_drives)
             .map_err(|error| error.to_string())?;
         if !next.has_seeds {
-            next_start::reject_undrained(&current, &next.removed_drives)
+            next_start::reject_undrained(&current, &usage.drained, &next.removed_drives)
                 .map_err(|error| error.to_string())?;
         }
         if let [only] = drives.list()
-            && next.data_dirs.len() > 1
             && next.store.url.is_empty()
-            && contains_files(&only.path.join(DEFAULT_DIRECTORY))
         {
-            return Err(String::from(
-                "the default object store is in use, but a broker with several drives has none; set object_store_url",
-            ));
+            let has_default_store = next.data_dirs.len() == 1 && next.secret.is_none();
+            if !has_default_store && contains_files(&only.path.join(DEFAULT_DIRECTORY)) {
+                return Err(String::from(
+                    "the default object store is in use, but a broker with several drives or with peer_listen has none; set object_store_url",
+                ));
+            }
+            if has_default_store
+                && let Some(directory) = usage.store_directory.map(|name| only.path.join(name))
+                && directory.try_exists().is_ok_and(|exists| !exists)
+            {
+                return Err(format!(
+                    "{} is missing, but the metadata refers to objects; restore it, or set object_store_url",
+                    directory.display()
+                ));
+            }
         }
         TlsFiles::check(&next.tls, next.peer_host)?;
         if let Some(path) = next.password_file.filter(|path| !is_read_once(path)) {
@@ -203,15 +236,33 @@ pub(super) fn spawn(
     cores: &CoreSenders,
     health: &HealthMonitor,
 ) {
-    let (preflight, drives) = (options.preflight.clone(), options.drives.clone());
-    let check = move |checks_store| preflight.check(&drives, checks_store);
+    let identity = options.identity;
+    let inputs = (
+        options.preflight.clone(),
+        options.drives.clone(),
+        control.clone(),
+        cores.clone(),
+    );
+    let check = move |checks_store| {
+        let (preflight, drives, control, cores) = inputs.clone();
+        async move {
+            let mut usage = Usage {
+                drained: drained_drives(&drives, &cores).await,
+                store_directory: None,
+            };
+            if preflight.running.secret.is_none() {
+                usage.store_directory =
+                    control.read(|image| required_directory(image, identity.cluster));
+            }
+            spawn_blocking(move || preflight.check(&drives, usage, checks_store)).await
+        }
+    };
     tokio::spawn(watch_start(
         check,
         CHECK_TIMEOUT,
         None,
         health.findings.clone(),
     ));
-    let identity = options.identity;
     for drive in DriveIndex::all(options.drives.list().len()) {
         tokio::spawn(watch_drive(
             options.drives.clone(),
@@ -241,9 +292,14 @@ async fn watch_drive(
     let root = drives.list()[drive.get()].path.clone();
     let mut scan = log_files::Scan::new(drive, root.clone(), cores.len());
     let check =
-        move |_| DataDirectory::check_reopen(&root, identity).map_err(|error| error.to_string());
+        move || DataDirectory::check_reopen(&root, identity).map_err(|error| error.to_string());
     while drives.statuses()[drive.get()].state != DriveState::Failed {
-        let start = watch_start(check.clone(), CHECK_TIMEOUT, Some(drive), findings.clone());
+        let start = watch_start(
+            |_| spawn_blocking(check.clone()),
+            CHECK_TIMEOUT,
+            Some(drive),
+            findings.clone(),
+        );
         let checks = join(start, log_files::watch_files(&mut scan, &cores, &findings));
         let _ = drives.while_online(drive, async { Ok(checks.await) }).await;
         findings.send_modify(|findings| {
@@ -254,8 +310,8 @@ async fn watch_drive(
 }
 
 /// Repeats the check of a `drive`, or that of the settings.
-async fn watch_start(
-    check: impl FnOnce(bool) -> Result<(), String> + Clone + Send + 'static,
+async fn watch_start<F: Future<Output = Result<Result<(), String>, JoinError>>>(
+    check: impl Fn(bool) -> F,
     limit: Duration,
     drive: Option<DriveIndex>,
     findings: watch::Sender<Findings>,
@@ -270,8 +326,7 @@ async fn watch_start(
     for round in 1_u64.. {
         sleep(CHECK_INTERVAL).await;
         let checks_store = previous.is_some() || round.is_multiple_of(STORE_CHECK_ROUNDS);
-        let check = check.clone();
-        let mut running = spawn_blocking(move || check(checks_store));
+        let mut running = pin!(check(checks_store));
         let finished = match timeout(limit, &mut running).await {
             Ok(finished) => finished,
             Err(_) => {
@@ -387,10 +442,11 @@ mod tests {
         let (findings, mut reported) = watch::channel(Findings::default());
         let disk = Arc::new(tokio::sync::Mutex::new(()));
         let hang = Arc::clone(&disk).lock_owned().await;
-        let check = move |_| {
+        let check = move || {
             drop(disk.blocking_lock());
             panic!("a defect");
         };
+        let check = move |_| spawn_blocking(check.clone());
         tokio::spawn(watch_start(check, Duration::ZERO, None, findings));
         let mut expect = async |text| {
             let found =

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use corelog_harness::broker::{Broker, Options};
@@ -143,6 +144,7 @@ fn each_setting_that_would_fail_a_start_is_reported() {
             "failed to load oauth_jwks",
         ),
         (&tls, "valid only from"),
+        ("virtual_nodes = 2", "the number of cores (1)"),
     ];
     // One broker for each case, so that their checks run at the same time.
     let config = |index: usize| scratch.path().join(index.to_string());
@@ -166,6 +168,32 @@ fn each_setting_that_would_fail_a_start_is_reported() {
     fs::write(brokers[1].data_directory().join("corelog.identity"), "x").unwrap();
     wait_for_health(&brokers[0], 3, "failed to configure the object store");
     wait_for_health(&brokers[1], 3, "identity");
+}
+
+#[test]
+fn default_object_store_that_a_start_would_not_find_is_reported() {
+    let scratch = Scratch::new("hazards").unwrap();
+    let [config, secret] = ["config", "secret"].map(|name| scratch.path().join(name));
+    fs::write(&config, "").unwrap();
+    fs::write(&secret, "0123456789abcdef".repeat(4)).unwrap();
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
+    let broker = start_standalone(&config);
+    let mut http = broker.http().unwrap();
+    message_api::create_topic(&mut http, TOPIC, 1).unwrap();
+    let upload = serde_json::json!({ "size": 1, "sha256": "00".repeat(32) });
+    http.post("/v1/topics/orders/uploads", &upload).unwrap();
+    let objects = broker.data_directory().join("objects");
+    fs::write(objects.join("payload"), "content").unwrap();
+
+    let expansion = format!(
+        "peer_listen = '127.0.0.1:9100'\nzone = 'a'\ncluster_secret_file = '{}'",
+        secret.display()
+    );
+    fs::write(&config, expansion).unwrap();
+    wait_for_health(&broker, 3, "the default object store is in use");
+    fs::write(&config, "").unwrap();
+    fs::remove_dir_all(objects).unwrap();
+    wait_for_health(&broker, 3, "is missing, but the metadata refers to objects");
 }
 
 #[test]

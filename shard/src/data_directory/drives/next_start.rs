@@ -7,14 +7,18 @@ use corelog_engine::ids::DriveId;
 
 use super::{Drive, Label, absolute_paths, invalid, reject_unformatted};
 
-/// Checks that the metadata store will have released each `removed` drive. Otherwise the start needs other brokers or an operator.
-pub(crate) fn reject_undrained(drives: &[Drive], removed: &[String]) -> io::Result<()> {
+/// Checks that each working drive that is `removed` has been `drained`. Otherwise the start needs other brokers or an operator.
+pub(crate) fn reject_undrained(
+    drives: &[Drive],
+    drained: &[DriveId],
+    removed: &[String],
+) -> io::Result<()> {
     let mut in_use = drives
         .iter()
-        .filter(|drive| !drive.is_failed && !drive.is_draining);
+        .filter(|drive| !drive.is_failed && !drained.contains(&drive.id));
     match in_use.find(|drive| removed.contains(&drive.id.to_string())) {
         Some(drive) => Err(invalid(format!(
-            "{} is in `removed_drives` but still in use: run `corelog cluster drive drain` first",
+            "{} is in `removed_drives` but still in use: run `corelog cluster drive drain` and wait until it is empty",
             drive.path.display()
         ))),
         None => Ok(()),
