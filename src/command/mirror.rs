@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use corelog_mirror::promotion::{self, FailbackState, Promotion};
-use corelog_mirror::{Cluster, Mirror, MirrorError, SameCluster, Scope, Selection, status};
+use corelog_mirror::{
+    Accepted, Cluster, Mirror, MirrorError, SameCluster, Scope, Selection, status,
+};
 use serde_json::json;
 
 use super::{Bootstrap, canary};
@@ -317,7 +319,7 @@ fn print_offsets(promotions: &[Promotion], field: &str, output: &Output) -> Resu
 async fn switchover(arguments: &SwitchoverArguments, output: &Output) -> Result<(), Failure> {
     let link = &arguments.link;
     let mirror = link.connect(&arguments.exclusions, output).await?;
-    let accepted = promotion::Accepted {
+    let accepted = Accepted {
         deleted: arguments.accept_deleted,
         repeats: arguments.accept_repeats,
     };

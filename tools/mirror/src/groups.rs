@@ -17,10 +17,9 @@ use corelog_client::wire::{
 };
 use corelog_metadata::slots::SlotMap;
 
-use crate::Mirror;
 use crate::cluster::{Cluster, Role, Topic, Topics, check};
 use crate::error::MirrorError;
-use crate::promotion::Accepted;
+use crate::{Accepted, Mirror};
 
 /// Kafka's config resource type for groups, and its config source for defaults.
 const RESOURCE_GROUP: i8 = 32;

@@ -63,6 +63,15 @@ pub struct Scope {
     pub settings: Selection,
 }
 
+/// The differences between the clusters that do not prevent a switchover.
+#[derive(Clone, Copy, Debug)]
+pub struct Accepted {
+    /// The target has deleted records that the source retains.
+    pub deleted: bool,
+    /// A share group may receive a message again that it has skipped.
+    pub repeats: bool,
+}
+
 /// A source topic and its mirror.
 #[derive(Debug)]
 struct Pair {

@@ -25,7 +25,7 @@ use crate::conversion::{Converter, Fetched};
 use crate::error::MirrorError;
 use crate::records::{Append, append};
 use crate::status::{self, Problem, TopicState};
-use crate::{Mirror, Pair, PartitionKey, groups, topics};
+use crate::{Accepted, Mirror, Pair, PartitionKey, groups, topics};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -486,15 +486,6 @@ async fn find_divergence(
         }
     }
     Ok(divergence)
-}
-
-/// The differences between the clusters that do not prevent a switchover.
-#[derive(Clone, Copy, Debug)]
-pub struct Accepted {
-    /// The target has deleted records that the source retains.
-    pub deleted: bool,
-    /// A share group may receive a message again that it has skipped.
-    pub repeats: bool,
 }
 
 /// Freezes the selected topics of the source, waits for the running mirror, promotes the target and reverses the roles.
