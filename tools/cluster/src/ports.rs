@@ -124,8 +124,11 @@ pub fn assign(
             directory.path().display()
         )));
     }
-    let listeners: Vec<u16> = ports.iter().flat_map(Ports::listeners).collect();
-    check_requested_ports(&listeners)?;
+    // New ports have just been probed. A process that another thread is spawning can still hold the probe's socket.
+    if !saved.is_empty() {
+        let listeners: Vec<u16> = ports.iter().flat_map(Ports::listeners).collect();
+        check_requested_ports(&listeners)?;
+    }
     let json = serde_json::to_vec(&ports).map_err(|error| Error::new(error.to_string()))?;
     fs::write(directory.ports_file(), json).map_err(file_error)?;
     Ok(ports)
