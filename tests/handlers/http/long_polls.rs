@@ -66,6 +66,11 @@ fn long_poll_notices_added_partitions() {
     assert_eq!(altered.status, 200);
     fixture.publish("t", json!([{ "partition": 2, "payload": "a" }]));
     assert_eq!(as_member.join().unwrap()["type"], "rebalance_in_progress");
-    let fetched = standalone.join().unwrap();
+    let mut fetched = standalone.join().unwrap();
+    // A fetch that finds the partition before its log is open reports that at once, so as not to delay the others.
+    let failed = &fetched["errors"][0];
+    if failed["partition"] == 2 && failed["error"]["type"] == "not_leader_or_follower" {
+        fetched = long_poll(&fixture, json!({ "topic": "t" })).join().unwrap();
+    }
     assert_eq!(payloads(&fetched), ["a"], "{fetched}");
 }
