@@ -1,9 +1,10 @@
 //! Dead letters and redrives, as specified in `docs/dead-letters.md`.
 
 use corelog_harness::wait;
-use corelog_harness::zones::leader;
 use corelog_steps::delivery::dead_letters::{Group, numbers};
-use corelog_wire::{DeleteGroupsRequest, ErrorCode};
+use corelog_wire::{
+    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest, DeleteGroupsRequest, ErrorCode,
+};
 use serde_json::{Value, json};
 
 use super::Fixture;
@@ -212,7 +213,26 @@ fn dead_letters_are_stored_after_an_unsafe_recovery_of_the_retry_log() {
 fn pending_dead_letters_are_unknown_while_a_retry_log_is_unavailable() {
     let mut fixture = Fixture::zones();
     let cluster = &fixture.cluster;
-    cluster.create_topic_with_replicas("t", 2, 1).unwrap();
+    // Partition 1 is on the broker that gets the requests, so it sees the deletion before the nack.
+    let assignments =
+        [(0, 3), (1, 1)].map(|(partition_index, broker)| CreatableReplicaAssignment {
+            partition_index,
+            broker_ids: vec![broker],
+        });
+    let request = CreateTopicsRequest {
+        topics: vec![CreatableTopic {
+            name: "t".into(),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments: assignments.into(),
+            ..CreatableTopic::default()
+        }],
+        timeout_ms: 30_000,
+        ..CreateTopicsRequest::default()
+    };
+    let created = fixture.broker().kafka().unwrap().request(&request, 5);
+    assert_eq!(created.unwrap().topics[0].error_code, ErrorCode::NONE);
+    cluster.wait_fully_replicated().unwrap();
     // Without its dead-letter topic, the failure in partition 1 stays pending.
     fixture.create_topic("failed", 1, json!({}));
     let settings = "corelog group settings g -c corelog.dead_letter.topic=failed";
@@ -227,11 +247,8 @@ fn pending_dead_letters_are_unknown_while_a_retry_log_is_unavailable() {
         |page| page["dead_letters_pending"] == 1,
     );
 
-    let addresses = cluster.addresses();
-    let owner = wait::for_value("t/0 has a leader", || leader(&addresses, "t", 0));
     let brokers = &mut fixture.cluster.brokers;
-    brokers.sort_by_key(|broker| broker.kafka_address() != owner);
-    brokers[0].kill9().unwrap();
+    brokers[2].kill9().unwrap();
     let page = wait::for_value("the listing succeeds", || {
         let response = brokers[1].http().ok()?.request("GET", path, b"").ok()?;
         response.json().ok().filter(|_| response.status == 200)
