@@ -304,11 +304,7 @@ impl Coordinators {
                     GroupEffect::AdvanceLogStart(offset) => {
                         if let Some(replica) = &mut replica {
                             // Only committed records may be deleted.
-                            let offset = if replica.is_unreplicated() {
-                                offset
-                            } else {
-                                offset.min(replica.high_watermark())
-                            };
+                            let offset = offset.min(replica.high_watermark());
                             replica.store.delete_before(offset, cx);
                         }
                     }
@@ -352,13 +348,13 @@ impl Coordinators {
     ) {
         let state = self.states.get_mut(&id).expect("unknown coordinator");
         let replica = partitions.expect_open(id);
-        // Recovered records are durable, and with a single voter they are therefore committed,
-        // even before the metadata marks the log as initialized.
-        let up_to = if replica.is_unreplicated() {
-            replica.log().durable_end()
-        } else {
-            replica.high_watermark()
-        };
+        let up_to = replica.high_watermark();
+        // Until the metadata marks the log as initialized, its loss would go undetected and take back offsets that were served.
+        let is_uninitialized = replica.is_unreplicated() && up_to < replica.log().durable_end();
+        // If a replica is added meanwhile, the records are committed with the leader's epoch entry.
+        if is_uninitialized || !replica.is_ready_leader() {
+            return;
+        }
         while !state.has_resigned
             && let Some(step) = state.loader.next_step(replica.log().start()..up_to)
         {
@@ -407,8 +403,8 @@ impl Coordinators {
         self.continue_load(id, partitions, cx);
     }
 
-    /// Repeats the reads that have failed. Called once a second. A corrupt log waits for [`Self::on_repaired`], because
-    /// each read of it would start another repair.
+    /// Continues the loads that wait for a commit or after a failed read. Called once a second. A corrupt log waits for
+    /// [`Self::on_repaired`], because each read of it would start another repair.
     pub fn retry_loads(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         let ids = self.select(|state| match state.load_state() {
             Some(LoadState::Loading) => true,

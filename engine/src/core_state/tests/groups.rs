@@ -1,7 +1,9 @@
-//! Limits shared by the group coordinators of one core.
+//! The loading of the group coordinators of one core, and the limits that they share.
 
-use super::harness::{BILLS, Broker, ORDERS, partition};
+use super::harness::{BILLS, Broker, OFFSETS, ORDERS, partition};
+use crate::ids::Offset;
 use crate::rejection::Rejection;
+use crate::request::{Commit, GroupAction, GroupRequest, OffsetToCommit, Request};
 
 #[test]
 fn group_memory_limit_is_shared_by_coordinators_of_a_core() {
@@ -36,4 +38,35 @@ fn group_count_limit_is_shared_by_coordinators_of_a_core() {
     assert_eq!(rejected.unwrap_err(), Rejection::Overloaded);
     broker.delete_group(0).unwrap();
     broker.commit_offset(1, partition(BILLS, 0)).unwrap();
+}
+
+#[test]
+fn recovered_offset_is_not_served_until_its_log_is_initialized() {
+    let mut broker = Broker::new();
+    broker.drops_initializations = true;
+    let commit = broker.send(Request::Group(GroupRequest {
+        tenant: None,
+        coordinator: partition(OFFSETS, 0),
+        group: "readers".into(),
+        action: GroupAction::Commit(Commit {
+            fence: None,
+            offsets: std::vec![OffsetToCommit {
+                partition: partition(BILLS, 0),
+                offset: Offset(1).into(),
+                leader_epoch: None,
+                metadata: "".into(),
+            }],
+            is_reset: false,
+        }),
+    }));
+    broker.run();
+    assert!(broker.take_response(commit).is_none());
+    broker.restart(|_| {});
+    assert_eq!(broker.committed(0), Err(Rejection::CoordinatorLoading));
+
+    broker.drops_initializations = false;
+    for _ in 0..5 {
+        broker.advance_ms(1_000);
+    }
+    assert_eq!(broker.committed(0).unwrap(), [BILLS]);
 }

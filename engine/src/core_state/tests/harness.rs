@@ -70,6 +70,8 @@ pub struct Broker {
     pub rejects_deletions: bool,
     /// Whether changes of the remote tier and of topics are lost.
     pub drops_proposals: bool,
+    /// Whether the proposals that mark a log as initialized are lost.
+    pub drops_initializations: bool,
     /// The requests and results of calls and of the store, which wait for the disks to be idle.
     events: VecDeque<Event>,
     calls: BTreeMap<RequestId, CallId>,
@@ -107,6 +109,7 @@ impl Broker {
             is_store_down: false,
             rejects_deletions: false,
             drops_proposals: false,
+            drops_initializations: false,
             events: VecDeque::new(),
             calls: BTreeMap::new(),
             settings,
@@ -260,6 +263,8 @@ impl Broker {
                 Effect::Propose(
                     MetadataRecord::RemoteLogChanged { .. } | MetadataRecord::TopicChanged { .. },
                 ) if self.drops_proposals => {}
+                Effect::Propose(MetadataRecord::LogInitialized { .. })
+                    if self.drops_initializations => {}
                 Effect::Propose(MetadataRecord::LogInitialized {
                     partition,
                     log_id,
