@@ -18,6 +18,10 @@ use super::segment_set::SegmentSet;
 use super::store::Store;
 use super::task::Task;
 
+/// Writes pause while this many segments wait for their seals. Small segments fill faster than they are closed, and the
+/// backlog keeps its indexes in memory and delays checkpoints, retention and a shutdown.
+pub(super) const CLOSING_SEGMENTS_MAX: u8 = 32;
+
 /// Closes one segment at a time, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Sealer {

@@ -47,6 +47,8 @@ pub(super) struct SegmentSet {
     pub swap: Swap,
     segments: VecDeque<Segment>,
     appenders: VecDeque<SegmentAppender>,
+    /// The number of segments that were filled since recovery. It saturates.
+    filled: u8,
     /// The log end while no segment is open.
     initial_end: Offset,
     last_append_ms: u64,
@@ -124,6 +126,15 @@ impl SegmentSet {
     /// The appenders of the open segments, oldest first.
     pub fn appenders(&self) -> impl ExactSizeIterator<Item = &SegmentAppender> {
         self.appenders.iter()
+    }
+
+    /// Whether the last `count` segments that were filled all wait for their seals. Recovery may close any number of earlier
+    /// segments again, and those do not count.
+    pub fn has_closing(&self, count: u8) -> bool {
+        let full = self.segments.iter().rev().skip(self.appenders.len());
+        self.filled >= count
+            && full.len() >= count.into()
+            && full.take(count.into()).all(Segment::is_closing)
     }
 
     pub fn appender(&self, base: Offset) -> Option<&SegmentAppender> {
@@ -225,6 +236,7 @@ impl SegmentSet {
             let (base, crc) = (self.appenders[0].base(), self.appenders[0].crc());
             self.appenders.pop_front();
             self[base].start_closing(crc);
+            self.filled = self.filled.saturating_add(1);
         }
     }
 

@@ -18,7 +18,7 @@ use crate::appender::SegmentAppender;
 use crate::io::Reply;
 use crate::progress::LogResult;
 use crate::reader::ReaderEvent;
-use crate::sealer::Sealer;
+use crate::sealer::{CLOSING_SEGMENTS_MAX, Sealer};
 use crate::task::Task;
 use crate::truncation::TruncationStatus;
 use crate::{DiskQueue, Log, LogError, LogPhase, LogProgress, retention};
@@ -187,8 +187,15 @@ impl Log {
             return self.sealer.advance(false, &mut self.store, queue);
         }
         let store = &mut self.store;
-        self.writer.flush(store, queue);
-        self.sealer.advance(true, store, queue);
+        let has_backlog = store.segments.has_closing(CLOSING_SEGMENTS_MAX);
+        if has_backlog {
+            self.sealer.advance(true, store, queue);
+        }
+        // A close that cannot start, as on a full disk, must not block the log.
+        if !has_backlog || self.sealer.is_idle() {
+            self.writer.flush(store, queue);
+            self.sealer.advance(true, store, queue);
+        }
         let is_sealing = !self.sealer.is_idle() || !self.rewriter.is_idle();
         self.checkpointer.advance(is_sealing, store, queue);
         self.repairer.advance(store, queue);

@@ -394,3 +394,24 @@ fn segment_is_not_closed_while_a_checkpoint_writes_its_index() {
     assert_eq!(harness.segments(), [0, 2]);
     assert_sealed(&harness);
 }
+
+#[test]
+fn writes_wait_for_a_backlog_of_seals() {
+    let mut harness = Harness::new(small_segments());
+    for fill in 0..100 {
+        harness.append(&[batch(20_000, fill)]);
+    }
+    let is_close = |request: &DiskRequest| matches!(request, DiskRequest::Replace { .. });
+    while !harness
+        .disk
+        .pending
+        .iter()
+        .all(|operation| is_close(&operation.1))
+    {
+        harness.complete_where(|request| !is_close(request));
+    }
+    assert_eq!(harness.log.durable_end(), Offset(32));
+    harness.run();
+    assert_eq!(harness.log.durable_end(), Offset(100));
+    assert_sealed(&harness);
+}
