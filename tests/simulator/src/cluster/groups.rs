@@ -604,7 +604,7 @@ impl World {
                 self.groups.record_rejection(group, partition, number)
             }
             PendingGroupRequest::OffsetFetch(_) => ensure(
-                !self.must_be_available || !is_intact,
+                self.may_be_unavailable() || !is_intact,
                 "a coordinator with an intact partition serves its groups",
                 details,
             )?,

@@ -92,6 +92,8 @@ impl World {
     /// Clears network and disk faults, and starts and uncordons every broker.
     pub fn clear_faults(&mut self) -> CheckResult {
         self.plan.disk_faults = DiskFaults::default();
+        // Producers can queue a thousand segments of 8 KiB, which the slowest disks would take 200 s to close.
+        self.plan.disk_latency_us = self.plan.disk_latency_us.min(30_000);
         self.network.reconnect_all();
         self.clear_rate_limits();
         self.release_messages();
@@ -280,10 +282,21 @@ impl World {
         })
     }
 
+    /// Whether a request for an intact partition may fail. A failed flush of the journal stops a log only at its next write,
+    /// which can be long after the faults have ended.
+    pub(super) fn may_be_unavailable(&self) -> bool {
+        let broker = &self.brokers[0];
+        let mut cores = broker.running_cores().iter().zip(&broker.disks);
+        !self.must_be_available
+            || cores.any(|(core, disk)| {
+                !disk.failed_partitions.is_empty() && !core.state.has_reopened()
+            })
+    }
+
     /// Waits before retrying a request that has failed since `since_us`, if a retry is permitted.
     pub(super) fn back_off(&mut self, since_us: u64, failure: &str) -> CheckResult {
         ensure(
-            !self.must_be_available && self.now_us < since_us + self.plan.liveness_timeout_us,
+            self.may_be_unavailable() && self.now_us < since_us + self.plan.liveness_timeout_us,
             INVARIANT_LIVENESS,
             || format!("{failure}; {}", self.describe_state()),
         )?;
