@@ -380,6 +380,32 @@ fn switchover_repeats_a_skipped_message_only_if_that_is_accepted() {
 }
 
 #[test]
+fn switchover_ignores_skips_and_resets_that_it_would_not_repeat() {
+    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    east.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    let pause = |payload| {
+        east.publish("t", &[("a", payload)]);
+        east.nack("g", &east.lease("g", "t", 1), "permanent", "invalid");
+    };
+    pause("reset");
+    east.post(
+        "/v1/groups/g/offsets:reset",
+        json!({ "topic": "t", "to": "latest" }),
+    );
+    pause("skipped");
+    east.post(
+        "/v1/groups/g/keys:skip",
+        json!({ "topic": "t", "message_key": "a" }),
+    );
+    pause("paused");
+
+    let _mirror = start(&east, &west);
+    wait_until_copied(&east, &west);
+    succeed("switchover t", Some(&east), &west);
+    assert_eq!(payloads(&west.lease("g", "t", 1)), ["paused"]);
+}
+
+#[test]
 fn forced_promotion_reports_the_tail_and_failback_detects_divergence() {
     let (mut east, west) = (Fixture::standalone(), Fixture::standalone());
     for topic in ["complete", "orders"] {

@@ -556,6 +556,24 @@ pub struct ShareTotals {
     /// Dead letters that a redrive made available again.
     #[n(8)]
     pub redriven: u64,
+    /// The offset after the highest message that was skipped by key since the last reset. `None` while `skipped` is zero, or if
+    /// an earlier build has counted it.
+    #[n(9)]
+    pub skip_end: Option<Offset>,
+}
+
+impl ShareTotals {
+    /// Whether a message at or after `offset` may have been skipped by key.
+    pub fn may_have_skipped_from(&self, offset: Offset) -> bool {
+        self.skipped > 0 && self.skip_end.is_none_or(|end| end > offset)
+    }
+
+    pub(super) fn count_skipped(&mut self, count: u64) {
+        if self.skipped == 0 && count > 0 {
+            self.skip_end = Some(Offset::ZERO);
+        }
+        self.skipped = self.skipped.saturating_add(count);
+    }
 }
 
 /// The progress of a redrive in one partition.

@@ -128,13 +128,12 @@ async fn describe_topic(
             topic.is_ok_and(|topic| topic.settings.contract() == Contract::PauseKey)
         })
     });
-    let may_repeat_skipped = passes_keys
-        && !is_shadow
-        && statuses
-            .iter()
-            .flatten()
-            .any(|status| status.totals.skipped > 0)
-        && statuses.iter().flatten().any(may_be_overtaken);
+    let has_cutovers = logs
+        .keys()
+        .next()
+        .is_some_and(|source| service.subscriptions().has_cutovers(source.topic));
+    let may_repeat_skipped =
+        passes_keys && !is_shadow && may_repeat_skipped(statuses.iter().flatten(), has_cutovers);
     let mut states: BTreeMap<_, _> = logs.keys().zip(statuses.into_iter().zip(sources)).collect();
     let mut positions = Vec::new();
     for (&&partition, state) in &mut states {
@@ -208,6 +207,21 @@ fn has_parked_messages(status: &ShareStatus) -> bool {
         || status.delayed > 0
         || status.retrying > 0
         || status.paused_keys > 0
+}
+
+/// Whether a mirror's copy of a group, which has only the start offsets of its partitions, may deliver a skipped message.
+fn may_repeat_skipped<'a>(
+    mut statuses: impl Iterator<Item = &'a ShareStatus> + Clone,
+    has_cutovers: bool,
+) -> bool {
+    if has_cutovers {
+        // The copy may return to the start of an added partition, which also undoes a reset.
+        statuses.clone().any(|status| status.totals.skipped > 0) && statuses.any(may_be_overtaken)
+    } else {
+        statuses.any(|status| {
+            status.totals.may_have_skipped_from(status.start_offset) && may_be_overtaken(status)
+        })
+    }
 }
 
 /// Whether messages after the oldest unfinished one may be finished, here or in an added partition.

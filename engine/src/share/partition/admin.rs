@@ -160,7 +160,9 @@ pub(super) fn skip(
     if state.window.outstanding(hash).is_some() {
         return Err(Rejection::MessageLeased);
     }
-    count_skipped(1, state);
+    let totals = &mut state.progress.totals;
+    totals.count_skipped(1);
+    totals.skip_end = totals.skip_end.map(|end| end.max(Offset(offset + 1)));
     delays::unpark(offset, hash, state, cx);
     Ok(Offset(offset))
 }
@@ -168,19 +170,15 @@ pub(super) fn skip(
 /// Counts the unfinished messages below `offset` as skipped. The offsets within a backlog are unknown,
 /// so the count is interpolated for a backlog that spans `offset`.
 pub(super) fn reset(Offset(offset): Offset, state: &mut State) {
-    let backlogs = state.backlogs.messages_below(offset);
-    count_skipped(backlogs, state);
-    count_skipped(state.window.messages_below(offset), state);
-    count_skipped(state.parked.messages_below(offset), state);
-    count_skipped(offset.saturating_sub(state.progress.frontier), state);
+    let totals = &mut state.progress.totals;
+    totals.count_skipped(state.backlogs.messages_below(offset));
+    totals.count_skipped(state.window.messages_below(offset));
+    totals.count_skipped(state.parked.messages_below(offset));
+    totals.count_skipped(offset.saturating_sub(state.progress.frontier));
+    totals.skip_end = (totals.skipped > 0).then_some(Offset::ZERO);
     state.progress.frontier = offset;
     state.write(Entry::Progress(state.progress.clone()));
     state.write(Entry::Reset);
-}
-
-fn count_skipped(count: u64, state: &mut State) {
-    let totals = &mut state.progress.totals;
-    totals.skipped = totals.skipped.saturating_add(count);
 }
 
 /// Whether a key or the partition waits for a redrive of this message.

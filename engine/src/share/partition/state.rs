@@ -181,8 +181,7 @@ impl State {
     /// Counts messages that are missing above the log start. In a compacted topic, that is not a loss.
     pub fn count_missing(&mut self, count: u64, cx: &ShareContext) {
         if cx.is_source_compacted() {
-            let totals = &mut self.progress.totals;
-            totals.skipped = totals.skipped.saturating_add(count);
+            self.progress.totals.count_skipped(count);
         } else {
             self.count_expired(count);
         }
