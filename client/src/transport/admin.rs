@@ -381,7 +381,7 @@ impl<R: Runtime> Client<R> {
     /// Lists the groups on all brokers, sorted by id.
     ///
     /// # Errors
-    /// [`ClientError::Rejected`] if the broker returns an error code, or a connection error.
+    /// [`ClientError::Rejected`] if a coordinator is unavailable, or a connection error.
     pub async fn groups(&mut self) -> Result<Vec<ListedGroup>, ClientError> {
         let mut retry = self.new_retry_state();
         loop {
@@ -394,6 +394,18 @@ impl<R: Runtime> Client<R> {
 
     async fn list_groups_once(&mut self) -> Result<Vec<ListedGroup>, ClientError> {
         self.refresh_metadata(Some(&[])).await?;
+        // The listings of the brokers omit a coordinator without a leader. The filter, from version 4, keeps this response small.
+        if self.version(ApiKey::ListGroups).await? >= Some(4) {
+            let probe = ListGroupsRequest {
+                is_cluster_wide: true,
+                states_filter: vec!["Dead".into()],
+                ..ListGroupsRequest::default()
+            };
+            ClientError::check(
+                || "listing groups".to_owned(),
+                self.call(&probe).await?.error_code,
+            )?;
+        }
         let brokers: Vec<i32> = self.metadata().brokers().keys().copied().collect();
         let mut groups = Vec::new();
         for broker in brokers {

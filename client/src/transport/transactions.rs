@@ -57,8 +57,7 @@ pub struct OpenTransaction {
     /// The epoch of the coordinator that wrote the producer's last marker.
     pub coordinator_epoch: i32,
     /// The transactional id whose coordinator will end the transaction. `None` if the transaction is
-    /// hanging, if its coordinator has no leader, or if the principal may not describe its id. The HTTP API tells
-    /// these cases apart.
+    /// hanging, or if the principal may not describe its id. The HTTP API tells these cases apart.
     pub id: Option<String>,
 }
 
@@ -66,7 +65,7 @@ impl<R: Runtime> Client<R> {
     /// Lists the transactional ids on all brokers, sorted by id.
     ///
     /// # Errors
-    /// [`ClientError::Rejected`] if a broker returns an error code, or a connection error.
+    /// [`ClientError::Rejected`], for example while a coordinator is unavailable, or a connection error.
     pub async fn transactions(&mut self) -> Result<Vec<TransactionListing>, ClientError> {
         let mut retry = self.new_retry_state();
         loop {
@@ -80,6 +79,16 @@ impl<R: Runtime> Client<R> {
     async fn list_transactions_once(&mut self) -> Result<Vec<TransactionListing>, ClientError> {
         self.refresh_metadata(Some(&[])).await?;
         let brokers: Vec<i32> = self.metadata().brokers().keys().copied().collect();
+        // The listings of the brokers omit a coordinator without a leader. The filter matches nothing.
+        let probe = ListTransactionsRequest {
+            is_cluster_wide: true,
+            producer_id_filters: vec![-1],
+            ..ListTransactionsRequest::default()
+        };
+        ClientError::check(
+            || "listing transactions".to_owned(),
+            self.call(&probe).await?.error_code,
+        )?;
         let (request, mut listed) = (ListTransactionsRequest::default(), Vec::new());
         for broker in brokers {
             let response = self.call_broker(broker, &request).await?;

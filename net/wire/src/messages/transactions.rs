@@ -175,6 +175,8 @@ structures! {
         duration_filter: i64 [1..] default [-1] or reject;
         /// A regular expression for the whole id (KIP-1152).
         transactional_id_pattern: Option<WireString> [2..] null [2..] or reject, text;
+        /// A corelog extension: lists the ids of all brokers, and reports an error if a coordinator is unavailable.
+        is_cluster_wide: bool [0..] tag [10000] or reject;
     }
 
     /// The transactional ids that match all filters.
