@@ -127,45 +127,51 @@ fn not_local(call: &Call) -> DetailedRejection {
     DetailedRejection::new(Rejection::InvalidRequest, detail)
 }
 
+fn require_local(call: &Call, name: &str) -> Result<(), DetailedRejection> {
+    let is_local = call
+        .service
+        .catalog_for(Action::DescribeBrokerConfigs, |catalog| {
+            is_local(call, name, catalog.placement())
+        })?;
+    is_local.then_some(()).ok_or_else(|| not_local(call))
+}
+
 /// The setting `log_level` of the broker that a resource names, which must be this one.
 fn log_level(call: &Call, name: &str) -> Result<ConfigDescription, DetailedRejection> {
-    let (service, broker) = (&call.service, call.shard.settings().broker);
-    let is_local = service.catalog_for(Action::DescribeBrokerConfigs, |catalog| {
-        is_local(call, name, catalog.placement())
-    })?;
-    if !is_local {
-        return Err(not_local(call));
-    }
-    let mut settings = service.cluster().describe_config(Some(broker))?;
+    require_local(call, name)?;
+    let broker = call.shard.settings().broker;
+    let mut settings = call.service.cluster().describe_config(Some(broker))?;
     Ok(settings.swap_remove(ClusterSetting::LogLevel as usize))
 }
 
-/// Translates a change of loggers into one of the broker's `log_level`.
-fn logger_change(
+/// Applies a change of loggers to the broker's `log_level`.
+async fn alter_loggers(
     call: &Call,
     name: &str,
-    change: &TopicChange,
-) -> Result<ClusterConfigChange, DetailedRejection> {
+    change: TopicChange,
+    validate_only: bool,
+) -> Result<(), DetailedRejection> {
     if change.replaces_settings || !change.list_edits.is_empty() {
         let detail = "log levels can only be set or deleted, with IncrementalAlterConfigs";
         return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
     }
-    let current = log_level(call, name)?;
-    let mut loggers = Loggers::parse(&current.value);
-    for (logger, level) in &change.settings {
-        loggers.set(logger, level.as_deref())?;
-    }
-    let inherited = match current.overridden.first() {
-        Some((_, value)) if current.source == ConfigSource::Broker => value,
-        _ => &current.value,
+    require_local(call, name)?;
+    let edit = move |current: &ConfigDescription| {
+        let mut loggers = Loggers::parse(&current.value);
+        for (logger, level) in &change.settings {
+            loggers.set(logger, level.as_deref())?;
+        }
+        let inherited = match current.overridden.first() {
+            Some((_, value)) if current.source == ConfigSource::Broker => value,
+            _ => &current.value,
+        };
+        // Once all changes are undone, the broker follows the cluster's value again.
+        Ok((loggers != Loggers::parse(inherited)).then(|| loggers.to_filter()))
     };
-    // Once all changes are undone, the broker follows the cluster's value again.
-    let filter = (loggers != Loggers::parse(inherited)).then(|| loggers.to_filter());
-    Ok(ClusterConfigChange {
-        broker: Some(call.shard.settings().broker),
-        replaces: false,
-        values: vec![(current.setting.name().into(), filter)],
-    })
+    call.service
+        .cluster()
+        .edit_local_setting(ClusterSetting::LogLevel, edit, validate_only)
+        .await
 }
 
 /// Returns the broker's read-only settings. Those that also exist in Kafka use Kafka's names.
@@ -343,9 +349,8 @@ async fn alter_each<R>(
             }
             if kind == RESOURCE_BROKER_LOGGER {
                 call.service.require_operator()?;
-                let change = logger_change(call, &name, &change(TopicId::default(), resource)?)?;
-                let cluster = call.service.cluster();
-                return cluster.change_config(change, validate_only).await;
+                let change = change(TopicId::default(), resource)?;
+                return alter_loggers(call, &name, change, validate_only).await;
             }
             if kind == RESOURCE_GROUP {
                 call.service

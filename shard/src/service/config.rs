@@ -35,18 +35,51 @@ impl Cluster<'_> {
         change: ClusterConfigChange,
         validate_only: bool,
     ) -> Result<(), DetailedRejection> {
+        self.apply_config(move |_| change.normalized(), validate_only)
+            .await
+    }
+
+    /// Like [`Self::change_config`], but `edit` derives this broker's value of `setting` from the latest one, so that simultaneous
+    /// edits all take effect. `None` resets the setting.
+    pub async fn edit_local_setting(
+        self,
+        setting: ClusterSetting,
+        edit: impl Fn(&ConfigDescription) -> Result<Option<String>, DetailedRejection>
+        + Send
+        + Sync
+        + 'static,
+        validate_only: bool,
+    ) -> Result<(), DetailedRejection> {
+        let settings = self.service.shard.settings();
+        let (broker, startup) = (Some(settings.broker), settings.startup_config.clone());
+        let change = move |image: &Image| {
+            let value = edit(&startup.describe(image, broker)[setting as usize])?;
+            Ok(ClusterConfigChange {
+                broker,
+                replaces: false,
+                values: vec![(setting.name().into(), value)],
+            })
+        };
+        self.apply_config(change, validate_only).await
+    }
+
+    async fn apply_config(
+        self,
+        change: impl Fn(&Image) -> Result<ClusterConfigChange, DetailedRejection>
+        + Send
+        + Sync
+        + 'static,
+        validate_only: bool,
+    ) -> Result<(), DetailedRejection> {
         let service = self.service;
         service.authorize(Action::AlterCluster)?;
-        let change = change.normalized()?;
+        let resource = service.shard.image(&change)?.to_string();
+        let plan = move |image: &Image| controller::change_config(image, &change(image)?);
         if validate_only {
             service.refresh_metadata().await?;
-            return service
-                .shard
-                .image(|image| controller::change_config(image, &change).map(drop));
+            return service.shard.image(plan).map(drop);
         }
-        let resource = change.to_string();
-        let proposal =
-            service.propose(move |image, _, _| controller::change_config(image, &change));
+        let proposal = service.propose(move |image, _, _| plan(image));
         service.audited("alter_config", resource, proposal).await
     }
 

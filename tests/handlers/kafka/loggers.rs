@@ -67,3 +67,22 @@ fn loggers_change_the_log_level_of_their_broker() {
     assert_eq!(alter(kafka, "1", "root", Some("INFO")), ErrorCode::NONE);
     assert_eq!(describe(kafka, BROKER, "log_level"), initial);
 }
+
+#[test]
+fn simultaneous_changes_of_different_loggers_all_take_effect() {
+    let broker = corelog_fixture::Broker::start();
+    let mut clients =
+        ["root", "corelog", "corelog_shard"].map(|logger| (logger, broker.kafka().unwrap()));
+    for level in ["WARN", "ERROR"].repeat(5) {
+        std::thread::scope(|scope| {
+            for (logger, kafka) in &mut clients {
+                scope.spawn(move || {
+                    assert_eq!(alter(kafka, "1", logger, Some(level)), ErrorCode::NONE)
+                });
+            }
+        });
+        for (logger, kafka) in &mut clients {
+            assert_eq!(describe(kafka, LOGGERS, logger).0, level, "{logger}");
+        }
+    }
+}
