@@ -19,8 +19,9 @@ use std::time::Duration;
 
 use corelog_control::Control;
 use corelog_control::handshake::Secret;
+use corelog_engine::controller::last_replicas;
 use corelog_engine::drive::{DriveIndex, DriveState};
-use corelog_engine::ids::{BrokerId, DriveId};
+use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_store::StoreOptions;
@@ -104,31 +105,40 @@ pub(crate) struct Preflight {
     pub(crate) token_keys: Option<KeyReloader>,
 }
 
-/// What the running broker knows about the contents of its drives.
-struct Usage {
-    drained: Vec<DriveId>,
-    /// The directory that a start with the default object store needs, relative to the drive.
-    store_directory: Option<PathBuf>,
-}
-
-/// The draining drives that are known to have no replicas.
-async fn drained_drives(drives: &Drives, cores: &CoreSenders) -> Vec<DriveId> {
-    let (statuses, mut drained) = (drives.statuses(), Vec::new());
-    if statuses.iter().any(|status| status.is_draining)
-        && let Ok(contents) = drive_requests::contents(statuses.len(), cores, None).await
-    {
-        for ((drive, status), content) in drives.list().iter().zip(statuses).zip(contents) {
-            if status.is_draining && content.replicas + content.incoming == 0 {
-                drained.push(drive.id);
-            }
+/// Fails if a working drive is `removed` before it has been drained.
+async fn reject_undrained(
+    drives: &Drives,
+    removed: &[String],
+    cores: &CoreSenders,
+) -> Result<(), String> {
+    let statuses = drives.statuses();
+    for (index, (drive, status)) in drives.list().iter().zip(&statuses).enumerate() {
+        if status.state == DriveState::Failed || !removed.contains(&drive.id.to_string()) {
+            continue;
+        }
+        let is_drained = status.is_draining
+            && drive_requests::contents(statuses.len(), cores, None)
+                .await
+                .is_ok_and(|contents| contents[index].replicas + contents[index].incoming == 0);
+        if !is_drained {
+            return Err(format!(
+                "{} is in `removed_drives` but still in use: run `corelog cluster drive drain` and wait until it is empty",
+                drive.path.display()
+            ));
         }
     }
-    drained
+    Ok(())
 }
 
 impl Preflight {
-    /// Returns the first error of the next start. Blocks.
-    fn check(&self, drives: &Drives, usage: Usage, checks_store: bool) -> Result<(), String> {
+    /// Returns the settings of the next start, or its first error. Blocks. `store_directory` is what a start with the default
+    /// object store needs, relative to the drive.
+    fn check(
+        &self,
+        drives: &Drives,
+        store_directory: Option<PathBuf>,
+        checks_store: bool,
+    ) -> Result<StartSettings, String> {
         let running = &self.running;
         let next = match &self.loader {
             Some(SettingsLoader(load)) => load()?,
@@ -153,10 +163,6 @@ impl Preflight {
         }
         next_start::check(&current, &next.data_dirs, &next.removed_drives)
             .map_err(|error| error.to_string())?;
-        if !next.has_seeds {
-            next_start::reject_undrained(&current, &usage.drained, &next.removed_drives)
-                .map_err(|error| error.to_string())?;
-        }
         if let [only] = drives.list()
             && next.store.url.is_empty()
         {
@@ -167,7 +173,7 @@ impl Preflight {
                 ));
             }
             if has_default_store
-                && let Some(directory) = usage.store_directory.map(|name| only.path.join(name))
+                && let Some(directory) = store_directory.map(|name| only.path.join(name))
                 && directory.try_exists().is_ok_and(|exists| !exists)
             {
                 return Err(format!(
@@ -176,9 +182,13 @@ impl Preflight {
                 ));
             }
         }
-        TlsFiles::check(&next.tls, next.peer_host)?;
-        if let Some(path) = next.password_file.filter(|path| !is_read_once(path)) {
-            read_password_file(&path)
+        TlsFiles::check(&next.tls, next.peer_host.clone())?;
+        if let Some(path) = next
+            .password_file
+            .as_ref()
+            .filter(|path| !is_read_once(path))
+        {
+            read_password_file(path)
                 .map_err(|error| format!("invalid initial_operator_password_file: {error}"))?;
         }
         if let Some(oauth) = &next.oauth {
@@ -190,7 +200,7 @@ impl Preflight {
                 .check()
                 .map_err(|error| format!("failed to configure the object store: {error}"))?;
         }
-        Ok(())
+        Ok(next)
     }
 }
 
@@ -246,15 +256,22 @@ pub(super) fn spawn(
     let check = move |checks_store| {
         let (preflight, drives, control, cores) = inputs.clone();
         async move {
-            let mut usage = Usage {
-                drained: drained_drives(&drives, &cores).await,
-                store_directory: None,
+            let store_directory = match preflight.running.secret {
+                Some(_) => None,
+                None => control.read(|image| required_directory(image, identity.cluster)),
             };
-            if preflight.running.secret.is_none() {
-                usage.store_directory =
-                    control.read(|image| required_directory(image, identity.cluster));
-            }
-            spawn_blocking(move || preflight.check(&drives, usage, checks_store)).await
+            let checked = drives.clone();
+            let next =
+                spawn_blocking(move || preflight.check(&checked, store_directory, checks_store));
+            let has_last_replica =
+                || control.read(|image| last_replicas(image, identity.broker).next().is_some());
+            Ok(match next.await? {
+                Ok(next) if next.removed_drives.is_empty() => Ok(()),
+                // The other brokers can rebuild the metadata store and all replicas.
+                Ok(next) if next.has_seeds && !has_last_replica() => Ok(()),
+                Ok(next) => reject_undrained(&drives, &next.removed_drives, &cores).await,
+                Err(error) => Err(error),
+            })
         }
     };
     tokio::spawn(watch_start(

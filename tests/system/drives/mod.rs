@@ -346,3 +346,40 @@ fn loss_is_accepted_on_the_drive_of_the_log() {
     load.check();
     assert_eq!(describe(broker, &other).partitions, before);
 }
+
+#[test]
+fn health_reports_the_removal_of_an_undrained_drive_with_only_replicas() {
+    let scratch = Scratch::new("drives").unwrap();
+    let [kept, removed] = ["kept", "removed"].map(|name| create_directory(scratch.path(), name));
+    format_drives(&[&kept, &removed]);
+    let config = scratch.path().join("config");
+    fs::write(&config, format!("data_dirs = {:?}", [&kept, &removed])).unwrap();
+    let mut specs = ["a", "b", "c"].map(BrokerSpec::in_zone);
+    specs[0].arguments = vec![format!("--config={}", config.display())];
+    let mut cluster = TestCluster::start_brokers(specs.into()).unwrap();
+    cluster.brokers[0].kill9().unwrap();
+    set_seed(&mut cluster);
+    cluster.brokers[0].restart().unwrap();
+    cluster.wait_fully_replicated().unwrap();
+    cluster
+        .create_topic_with_replicas(TOPIC, PARTITIONS, 1)
+        .unwrap();
+    let (broker, load) = (&cluster.brokers[0], start_load(&cluster));
+
+    let id = describe(broker, &removed).id;
+    let next = format!("data_dirs = {:?}\nremoved_drives = ['{id}']", [&kept]);
+    fs::write(&config, next).unwrap();
+    let health = || get_json(broker, "/v1/cluster/health").map(|health| health.to_string());
+    wait::for_state(health, |health| {
+        health
+            .as_ref()
+            .is_some_and(|text| text.contains("but still in use"))
+    });
+    drive_command(broker, &format!("drain 1 {id}")).unwrap();
+    wait::for_state(health, |health| {
+        health
+            .as_ref()
+            .is_some_and(|text| !text.contains("cannot be restarted"))
+    });
+    load.check();
+}

@@ -7,24 +7,6 @@ use corelog_engine::ids::DriveId;
 
 use super::{Drive, Label, absolute_paths, invalid, reject_unformatted};
 
-/// Checks that each working drive that is `removed` has been `drained`. Otherwise the start needs other brokers or an operator.
-pub(crate) fn reject_undrained(
-    drives: &[Drive],
-    drained: &[DriveId],
-    removed: &[String],
-) -> io::Result<()> {
-    let mut in_use = drives
-        .iter()
-        .filter(|drive| !drive.is_failed && !drained.contains(&drive.id));
-    match in_use.find(|drive| removed.contains(&drive.id.to_string())) {
-        Some(drive) => Err(invalid(format!(
-            "{} is in `removed_drives` but still in use: run `corelog cluster drive drain` and wait until it is empty",
-            drive.path.display()
-        ))),
-        None => Ok(()),
-    }
-}
-
 /// Checks that a start with `paths` and `removed` would find the current `drives`. It reads only directories that are new,
 /// because a drive may hang.
 pub(crate) fn check(drives: &[Drive], paths: &[PathBuf], removed: &[String]) -> io::Result<()> {

@@ -558,15 +558,6 @@ fn restart_check_does_not_read_the_current_drives() {
 }
 
 #[test]
-fn restart_check_rejects_the_removal_of_a_drive_that_is_in_use() {
-    let mut drives = Mounts::new().open("ab").drives;
-    let removed = [drives[1].id.to_string()];
-    drives[1].is_draining = true;
-    next_start::reject_undrained(&drives, &[], &removed).unwrap_err();
-    next_start::reject_undrained(&drives, &[drives[1].id], &removed).unwrap();
-}
-
-#[test]
 fn replacement_that_is_not_mounted_leaves_the_store_trusted() {
     let mounts = Mounts::new();
     let drives = mounts.open("ab").drives;
