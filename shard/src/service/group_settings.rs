@@ -90,14 +90,18 @@ impl GroupSettings<'_> {
             values,
         };
         self.service.refresh_metadata().await?;
-        // The errors of the validation reveal properties of the dead-letter topic.
+        let mut dead_letter_topics = Vec::new();
         for (name, value) in &change.values {
             if let Some(topic) = value.as_deref().map(str::trim)
                 && GroupSetting::named(name).is_some_and(GroupSetting::names_dead_letter_topic)
-                && check_topic_name(topic).is_ok()
+                && !topic.is_empty()
             {
-                self.service
-                    .authorize(Action::Topic(TopicAccess::Write, topic))?;
+                // The errors of the validation reveal properties of the topic.
+                if check_topic_name(topic).is_ok() {
+                    self.service
+                        .authorize(Action::Topic(TopicAccess::Write, topic))?;
+                }
+                dead_letter_topics.push(topic);
             }
             consume_budget().await;
         }
@@ -115,17 +119,15 @@ impl GroupSettings<'_> {
                 .map(str::trim)
                 .filter(|value| !value.is_empty());
             resource += &format!(", {name}={:.256}", value.unwrap_or("default"));
-            // The broker later copies messages to this topic without a principal.
-            if let Some(topic) = value
-                && GroupSetting::named(name).is_some_and(GroupSetting::names_dead_letter_topic)
-            {
-                self.service
-                    .topics()
-                    .read_for(TopicAccess::Write, topic, |_| ())?;
-                self.service.require_group(GroupAccess::Read, group)?;
-                for Subscribed { source, .. } in self.service.subscriptions().all(group) {
-                    self.service.authorize_topic(TopicAccess::Read, source)?;
-                }
+        }
+        // The broker later copies messages to this topic without a principal.
+        for topic in dead_letter_topics {
+            self.service
+                .topics()
+                .read_for(TopicAccess::Write, topic, |_| ())?;
+            self.service.require_group(GroupAccess::Read, group)?;
+            for Subscribed { source, .. } in self.service.subscriptions().all(group) {
+                self.service.authorize_topic(TopicAccess::Read, source)?;
             }
         }
         if validate_only {

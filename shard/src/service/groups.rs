@@ -163,7 +163,7 @@ impl Groups<'_> {
         // Omitting offsets because the session has ended would make the consumer reset them.
         let require_session = || {
             self.service
-                .authorize(Action::DescribeBrokers)
+                .require_session()
                 .map_err(|_| Rejection::CoordinatorUnavailable)
         };
         require_session()?;

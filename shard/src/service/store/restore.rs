@@ -461,15 +461,7 @@ impl Restore<'_> {
             .map(|payload| payload.reference.size)
             .sum();
         cursor.references = done;
-        findings.extend(self.repair_copies(from, to, &window).await?);
-        let copy = |object: &Needed| {
-            self.copy(
-                self.source.path(&object.name.path(from)),
-                self.target.path(&object.name.path(to)),
-                object.size,
-            )
-        };
-        findings.extend(concurrently(REQUESTS_MAX, window.needed.iter().map(copy)).await?);
+        findings.extend(self.copy_objects(from, to, &window).await?);
         progress.objects += window.needed.len() as u64;
         progress.bytes += window
             .needed
@@ -557,36 +549,46 @@ impl Restore<'_> {
             .map_err(unavailable)
     }
 
-    /// Replaces the corrupt parts that an earlier attempt has copied, if their originals have been repaired.
-    async fn repair_copies(
+    /// Copies the objects of a window that an earlier attempt has not copied, and replaces the corrupt parts whose originals
+    /// have been repaired.
+    async fn copy_objects(
         &self,
         from: PartitionId,
         to: PartitionId,
         window: &Window,
     ) -> Result<Vec<Option<Finding>>> {
-        let intact = window.needed.iter().filter(|object| {
-            object.name.kind == Kind::Part
-                && window.damaged.iter().all(|(name, _)| *name != object.name)
+        let target = |object: &Needed| self.target.path(&object.name.path(to));
+        let lookups = window.needed.iter().map(|object| async move {
+            Ok((
+                object,
+                self.target
+                    .check_size(&target(object), object.size)
+                    .await?
+                    .is_ok(),
+            ))
         });
-        let repairs = intact.map(|part| async move {
-            let original = self.source.path(&part.name.path(from));
-            let copy = self.target.path(&part.name.path(to));
-            // A copy with the wrong size is replaced anyway.
-            if self.target.check_size(&copy, part.size).await?.is_ok()
-                && let ((), Some(_)) = self.target.scan_part(to, part, drop).await?
-            {
-                return Ok(found(&original, self.target.store.copy(&original, &copy).await)?.err());
-            }
-            Ok(None)
+        let objects = concurrently(REQUESTS_MAX, lookups).await?;
+        let checks = objects.into_iter().map(|(object, is_copied)| async move {
+            let has_intact_original = object.name.kind == Kind::Part
+                && window.damaged.iter().all(|(name, _)| *name != object.name);
+            let needs_copy = !is_copied
+                || has_intact_original
+                    && self.target.scan_part(to, object, drop).await?.1.is_some();
+            Ok(needs_copy.then_some(object))
         });
-        concurrently(READS_MAX, repairs).await
+        let objects = concurrently(READS_MAX, checks).await?;
+        let copies = objects.into_iter().flatten().map(|object| {
+            self.copy(
+                self.source.path(&object.name.path(from)),
+                target(object),
+                object.size,
+            )
+        });
+        concurrently(REQUESTS_MAX, copies).await
     }
 
-    /// Copies an object, unless an earlier attempt has done so.
+    /// Copies an object, and checks the size of the copy.
     async fn copy(&self, from: String, to: String, size: Option<u64>) -> Result<Option<Finding>> {
-        if self.target.check_size(&to, size).await?.is_ok() {
-            return Ok(None);
-        }
         if let Err(finding) = found(&from, self.target.store.copy(&from, &to).await)? {
             return Ok(Some(finding));
         }
@@ -684,8 +686,11 @@ impl Restore<'_> {
             rejection => rejection.into(),
         })?;
         }
-        self.copy(from, self.target.path(&payload_path(self.tenant, id)), size)
-            .await
+        let to = self.target.path(&payload_path(self.tenant, id));
+        if self.target.check_size(&to, size).await?.is_ok() {
+            return Ok(None);
+        }
+        self.copy(from, to, size).await
     }
 }
 
