@@ -217,6 +217,11 @@ fn explain_problem(problem: &Problem) -> String {
                     partition counts (partitions are numbered from 0)"
                 .to_owned();
         }
+        "not_leader_or_follower" if problem.detail.is_empty() => {
+            return "a partition has no reachable leader; `corelog cluster health` shows the \
+                    unavailable brokers and partitions"
+                .to_owned();
+        }
         "group_id_not_found" => "`corelog group list` shows the existing groups",
         "not_paused" => "`corelog group paused` shows the paused keys",
         "non_empty_group" => "stop its consumers first, and let their leases expire",

@@ -212,9 +212,9 @@ impl fmt::Display for ClientError {
         match self {
             Self::Connect { address, error } => write!(
                 f,
-                "failed to connect to {address}: {error}; start a broker with `corelog dev`, or \
-                 specify one or more brokers as HOST:PORT (`--bootstrap` or CORELOG_BOOTSTRAP on \
-                 the command line)"
+                "failed to connect to {address}: {error}; check that this broker is running \
+                 (`corelog cluster health`), start one with `corelog dev`, or specify other brokers \
+                 as HOST:PORT (`--bootstrap` or CORELOG_BOOTSTRAP on the command line)"
             ),
             Self::Disconnected { address, error } => write!(
                 f,
@@ -357,6 +357,9 @@ fn remedy(code: ErrorCode) -> Option<&'static str> {
         }
         ErrorCode::INVALID_TRANSACTION_TIMEOUT => {
             "use a positive timeout within the limit of the broker, which is 1 h for corelog"
+        }
+        ErrorCode::COORDINATOR_NOT_AVAILABLE | ErrorCode::NOT_LEADER_OR_FOLLOWER => {
+            "retry later, or look for unavailable brokers with `corelog cluster health`"
         }
         code if code.is_retriable() => "retry later",
         _ => return None,

@@ -8,6 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use corelog_client::core::{Message, Nack, PayloadErrorKind, ShareSettings, StartAt};
 use corelog_client::tokio::{ShareConsumer, Worker};
 use corelog_client::transport::WorkerEvent;
+use corelog_client::wire::ErrorCode;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::spawn_blocking;
@@ -175,7 +176,13 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
             _ => {}
         })
         .run(&handle, shutdown)
-        .await?;
+        .await
+        .map_err(|error| match error.code() {
+            Some(ErrorCode::GROUP_ID_NOT_FOUND) => Failure::new(format!(
+                "{error}; if {group} is a consumer group, omit --share"
+            )),
+            _ => error.into(),
+        })?;
     if flags.exec.is_some() {
         output.note(&format!(
             "{} acknowledged, {}, {}",
