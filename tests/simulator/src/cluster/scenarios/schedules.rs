@@ -386,6 +386,8 @@ fn many_writes_in_flight() -> Plan {
     plan.core.log.parallel_bytes_min = 1;
     plan.core.log.checkpoint_bytes = 8 << 10;
     plan.disk_latency_us = 10_000;
+    // These disks seal 50 segments a second. With 64 KiB each, the producers would overload the log permanently.
+    plan.topics[0].settings.segment_bytes = 256 << 10;
     plan.sizes.block_one_in = 2;
     plan.clients = (2, 2, 1, 0);
     plan.client_pause_us = 5_000;
