@@ -22,6 +22,21 @@ fn fill(harness: &mut Harness, batches: u8) {
     }
 }
 
+fn is_replace(request: &DiskRequest) -> bool {
+    matches!(request, DiskRequest::Replace { .. })
+}
+
+fn complete_all_but_replacements(harness: &mut Harness) {
+    while !harness
+        .disk
+        .pending
+        .iter()
+        .all(|operation| is_replace(&operation.1))
+    {
+        harness.complete_where(|request| !is_replace(request));
+    }
+}
+
 fn assert_sealed(harness: &Harness) {
     let segments = harness.segments();
     for pair in segments.windows(2) {
@@ -292,7 +307,6 @@ fn full_disk_keeps_previous_checkpoint() {
     fill(&mut harness, 2);
     harness.checkpoint(b"old");
     fill(&mut harness, 1);
-    let is_replace = |request: &DiskRequest| matches!(request, DiskRequest::Replace { .. });
     harness.disk.fail_next = Some((is_replace, DiskError::Full));
     harness.checkpoint(b"new");
     assert_eq!(harness.log.phase(), LogPhase::Ready);
@@ -309,7 +323,6 @@ fn full_disk_keeps_previous_checkpoint() {
 #[test]
 fn log_can_stop_on_full_disk() {
     let mut harness = Harness::new(small_segments());
-    let is_replace = |request: &DiskRequest| matches!(request, DiskRequest::Replace { .. });
     harness.disk.fail_next = Some((is_replace, DiskError::Full));
     fill(&mut harness, 8);
     harness.call(|log, _, queue| log.stop(Bytes::from_static(b"table"), queue));
@@ -372,7 +385,6 @@ fn segment_is_not_closed_while_a_checkpoint_writes_its_index() {
     harness.append(&[batch(700_000, 1), batch(700_000, 2)]);
     harness.run();
     harness.call(|log, _, queue| log.checkpoint(Bytes::new(), queue));
-    let is_replace = |request: &DiskRequest| matches!(request, DiskRequest::Replace { .. });
     assert!(
         harness
             .disk
@@ -382,14 +394,7 @@ fn segment_is_not_closed_while_a_checkpoint_writes_its_index() {
     );
 
     harness.append(&[batch(800_000, 3)]);
-    while !harness
-        .disk
-        .pending
-        .iter()
-        .all(|operation| is_replace(&operation.1))
-    {
-        harness.complete_where(|request| !is_replace(request));
-    }
+    complete_all_but_replacements(&mut harness);
     harness.run();
     assert_eq!(harness.segments(), [0, 2]);
     assert_sealed(&harness);
@@ -401,15 +406,7 @@ fn writes_wait_for_a_backlog_of_seals() {
     for fill in 0..100 {
         harness.append(&[batch(20_000, fill)]);
     }
-    let is_close = |request: &DiskRequest| matches!(request, DiskRequest::Replace { .. });
-    while !harness
-        .disk
-        .pending
-        .iter()
-        .all(|operation| is_close(&operation.1))
-    {
-        harness.complete_where(|request| !is_close(request));
-    }
+    complete_all_but_replacements(&mut harness);
     assert_eq!(harness.log.durable_end(), Offset(32));
     harness.run();
     assert_eq!(harness.log.durable_end(), Offset(100));
