@@ -112,6 +112,8 @@ impl Task {
             Self::Recovery(task) => task == RecoveryTask::Rebuild,
             // A release is foreground work, because an append that arrives meanwhile waits for it.
             Self::Append(task) => task == AppendTask::Extend,
+            // The batches for a follower that catches up wait for this small read.
+            Self::ReadSeal(_) => false,
             Self::CreateState
             | Self::WriteState
             | Self::Read(_)

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 use corelog_base::ids::{LeaderEpoch, Offset};
-use corelog_base::time::{Monotonic, Now};
+use corelog_base::time::{Monotonic, Now, Wall};
 use corelog_batch::BatchHeader;
 
 use super::appender::SegmentAppender;
@@ -58,6 +58,8 @@ pub(super) struct Writer {
     record_at: Option<Monotonic>,
     /// Whether a batch was appended since the last tick.
     was_active: bool,
+    /// When this replica last staged the first batch of a segment. For a copy, that can be long after its append time.
+    segment_started_at: Option<Wall>,
     /// Bytes that the budget lets this log preallocate. `None` means unlimited.
     preallocation_grant: Option<u64>,
     /// Bytes appended since the last budget update.
@@ -122,8 +124,15 @@ impl Writer {
             store.state.mark_compacted();
         }
         store.state.mark_dirty();
-        if must_roll_before(bytes.len() as u64, now, store) {
+        if must_roll_before(bytes.len() as u64, store) {
             store.roll();
+        }
+        if store
+            .segments
+            .active()
+            .is_some_and(SegmentAppender::is_empty)
+        {
+            self.segment_started_at = Some(now.wall);
         }
         self.was_active = true;
         self.unmetered_bytes += bytes.len() as u64;
@@ -132,8 +141,7 @@ impl Writer {
 
     /// Rolls the active segment by age, and frees the buffers of an idle log.
     pub fn tick(&mut self, now: Now, store: &mut Store) {
-        let active = store.segments.active();
-        if active.is_some_and(|active| !active.is_empty() && is_too_old(active, now, store)) {
+        if self.is_roll_due(now.wall, store) {
             store.roll();
         }
         self.record_durable_end_if_due(now.monotonic, store);
@@ -142,6 +150,23 @@ impl Writer {
         {
             appender.release_buffers();
         }
+    }
+
+    /// Lets a copied segment roll by its append times, because compaction and uploads wait for the leader's roll.
+    pub fn on_leading(&mut self) {
+        self.segment_started_at = None;
+    }
+
+    /// Whether the active segment has reached its age on this replica.
+    fn is_roll_due(&self, now: Wall, store: &Store) -> bool {
+        let Some(active) = store.segments.active().filter(|active| !active.is_empty()) else {
+            return false;
+        };
+        let open_ms = self
+            .segment_started_at
+            .and_then(|at| now.0.checked_sub(at.0));
+        is_too_old(active, now.0, store)
+            && open_ms.is_none_or(|ms| ms >= roll_age_ms(active, store))
     }
 
     /// Bounds the records whose loss recovery would take for a torn write.
@@ -259,18 +284,24 @@ impl Writer {
     }
 }
 
-fn must_roll_before(batch_bytes: u64, now: Now, store: &Store) -> bool {
+/// Uses the batch's append time. By the local clock, each old batch that a follower copies would start a segment.
+fn must_roll_before(batch_bytes: u64, store: &Store) -> bool {
     store.segments.active().is_none_or(|active| {
         let bytes_max = store.settings.segment_bytes_max.min(SEGMENT_BYTES_CEILING);
         let end = active.end();
         !active.is_empty()
             && (end.position + batch_bytes > bytes_max
                 || end.offset.get() - end.base.get() > SEGMENT_OFFSETS_CEILING
-                || is_too_old(active, now, store))
+                || is_too_old(active, store.segments.last_append_ms(), store))
     })
 }
 
-fn is_too_old(active: &SegmentAppender, now: Now, store: &Store) -> bool {
+fn is_too_old(active: &SegmentAppender, time_ms: u64, store: &Store) -> bool {
+    let first_ms = active.first_append_ms();
+    first_ms.is_some_and(|first_ms| first_ms.saturating_add(roll_age_ms(active, store)) <= time_ms)
+}
+
+fn roll_age_ms(active: &SegmentAppender, store: &Store) -> u64 {
     let mut age_ms = store.settings.segment_ms;
     let jitter_ms = store.settings.segment_jitter_ms.min(age_ms);
     if jitter_ms > 0 {
@@ -279,8 +310,7 @@ fn is_too_old(active: &SegmentAppender, now: Now, store: &Store) -> bool {
         let hash = crc32c::crc32c_append(seed, &active.base().get().to_le_bytes());
         age_ms -= u64::from(hash) % jitter_ms;
     }
-    let first_ms = active.first_append_ms();
-    first_ms.is_some_and(|first_ms| first_ms.saturating_add(age_ms) <= now.wall.0)
+    age_ms
 }
 
 fn stamp_all(

@@ -82,7 +82,7 @@ impl<'a> Sender<'a> {
                 let from = if needs_lookup { Offset::ZERO } else { next };
                 PeerBody::Append(self.build_append(from, BatchChunks::new(), now))
             }
-            NextMessage::Reset => self.build_reset(next, now),
+            NextMessage::Reset => self.build_reset(next, cx),
             NextMessage::Batches => return self.read(reads, next.max(log.start), cx),
         };
         self.store.send(self.follower.log_id, body, cx);
@@ -148,6 +148,8 @@ impl<'a> Sender<'a> {
             // A heartbeat may still be due.
             return true;
         }
+        // Starts to read the seal, which then normally arrives before the batches.
+        self.append_time_bound_ms(from, cx);
         match self.store.read(from..end, bytes, cx) {
             ReadStatus::Ready(chunks) => self.send_batches(chunks, cx),
             ReadStatus::Pending(read) => {
@@ -159,7 +161,14 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Sends batches that were read for a follower. Returns `false` if it no longer needs them.
+    fn append_time_bound_ms(&mut self, offset: Offset, cx: &mut Context) -> Option<u64> {
+        self.store
+            .log
+            .append_time_bound_ms(offset, cx.disk_without_poll())
+    }
+
+    /// Sends batches that were read for a follower. Returns `false` if it no longer needs them, or if they must be read
+    /// again because their append time is not known yet.
     pub fn send_batches(&mut self, chunks: BatchChunks, cx: &mut Context) -> bool {
         let (to, start) = (self.follower.log_id, self.store.log.start());
         let Some(span) = span_of(&chunks) else {
@@ -173,6 +182,11 @@ impl<'a> Sender<'a> {
             }
             return is_found;
         }
+        // With the time of the log's last append, a copy would restart the retention of its records.
+        let Some(segment_ms) = self.append_time_bound_ms(Offset(end.get().saturating_sub(1)), cx)
+        else {
+            return false;
+        };
         if self.follower.needs_reset_base(start) {
             // The log start may have advanced past these batches.
             if !(first..first_end).contains(&start) {
@@ -180,7 +194,7 @@ impl<'a> Sender<'a> {
             }
             self.follower.set_reset_base(start, first);
             let next = self.follower.next_offset();
-            let reset = self.build_reset(next, cx.now);
+            let reset = self.build_reset(next, cx);
             self.store.send(to, reset, cx);
             return true;
         }
@@ -193,10 +207,9 @@ impl<'a> Sender<'a> {
             self.follower.copy.charge(span.bytes);
             cx.counters.replica_copy_bytes += span.bytes as u64;
         }
-        // With the time of the log's last append, a follower that catches up would treat all past producers as active.
-        if let Some(bound_ms) = self.store.producers().append_time_bound_ms(end) {
-            append.append_time_ms = append.append_time_ms.min(bound_ms);
-        }
+        // With only the segment's time, a follower that catches up would treat all of its producers as active.
+        let producer_ms = self.store.producers().append_time_bound_ms(end);
+        append.append_time_ms = segment_ms.min(producer_ms.unwrap_or(u64::MAX));
         self.store.send(to, PeerBody::Append(append), cx);
         true
     }
@@ -221,9 +234,10 @@ impl<'a> Sender<'a> {
         }
     }
 
-    fn build_reset(&mut self, offset: Offset, now: Monotonic) -> PeerBody {
+    fn build_reset(&mut self, offset: Offset, cx: &mut Context) -> PeerBody {
         let high_watermark = self.store.high_watermark();
-        let sent_at = self.follower.next_timestamp(high_watermark, now);
+        let sent_at = self.follower.next_timestamp(high_watermark, cx.now);
+        let segment_ms = self.append_time_bound_ms(offset, cx);
         let history = self.store.log.history();
         let below = history.filter(|entry| entry.first_offset <= offset);
         let producers = self.store.producers().as_of(offset);
@@ -232,7 +246,7 @@ impl<'a> Sender<'a> {
             log_start_offset: self.store.preceding(offset),
             history: below.last().into_iter().collect(),
             producers: super::encode_producers(&producers, SnapshotFormat::Replicated),
-            append_time_ms: self.store.log.last_append_ms(),
+            append_time_ms: segment_ms.unwrap_or(self.store.log.last_append_ms()),
             sent_at,
         })
     }

@@ -460,6 +460,27 @@ impl Log {
         })
     }
 
+    /// An upper bound of the append times up to `offset`, in milliseconds: that of the last batch in its segment.
+    /// If the seal must be read first, a later call returns the result.
+    pub fn append_time_bound_ms(
+        &mut self,
+        offset: Offset,
+        queue: &mut dyn DiskQueue,
+    ) -> Option<u64> {
+        let (segments, latest_ms) = (&self.store.segments, self.last_append_ms());
+        let Some(base) = segments.containing(offset) else {
+            return Some(latest_ms);
+        };
+        match segments[base].last_append_ms() {
+            Some(append_ms) => Some(append_ms.min(latest_ms)),
+            None if self.store.status.is_ready() && segments.is_closed(base) => {
+                retention::read_seal(base, &mut self.store.io, queue);
+                None
+            }
+            None => Some(latest_ms),
+        }
+    }
+
     /// Bytes appended but not yet durable. The owner rejects publishes above
     /// [`STAGED_BYTES_PER_PARTITION_MAX`](corelog_base::limits::STAGED_BYTES_PER_PARTITION_MAX).
     pub fn staged_bytes(&self) -> u64 {
@@ -681,6 +702,7 @@ impl Log {
     /// If `epoch` is below the promised epoch or the newest entry, or if the log is recovering.
     pub fn begin_epoch(&mut self, epoch: LeaderEpoch, queue: &mut dyn DiskQueue) {
         self.store.status.assert_recovered("begin an epoch");
+        self.writer.on_leading();
         if self.store.state.begin_epoch(epoch, self.end()) {
             self.advance(queue);
         }

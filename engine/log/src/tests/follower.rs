@@ -362,3 +362,36 @@ fn retention_deletes_only_committed_records() {
     assert_eq!(retain(&mut harness, 5), Offset(5));
     assert_eq!(retain(&mut harness, 12), Offset(11));
 }
+
+#[test]
+fn old_batches_roll_by_their_append_times() {
+    let mut harness = follower();
+    let (first_ms, age_ms) = (harness.now_ms, settings().segment_ms);
+    harness.now_ms += 10 * age_ms;
+    let tick = |harness: &mut Harness| {
+        harness.call(|log, now, queue| log.tick(now, queue));
+        harness.run();
+    };
+    tick(&mut harness);
+    assert_eq!(harness.segments(), [0, 3]);
+    for elapsed_ms in [0, 1, age_ms - 1, age_ms, age_ms + 1] {
+        let batches = [batch(10, 1), batch(10, 2)];
+        let stamped = stamp_batches(harness.log.end(), LeaderEpoch(2), &batches);
+        harness.call(|log, now, _| log.append_replicated(stamped, first_ms + elapsed_ms, now));
+        tick(&mut harness);
+    }
+    assert_eq!(harness.segments(), [0, 3, 9]);
+
+    // Without further batches, the local clock ends the segment.
+    harness.now_ms += age_ms;
+    tick(&mut harness);
+    assert_eq!(harness.segments(), [0, 3, 9, 13]);
+
+    // A new leader does not wait for that.
+    let stamped = stamp_batches(harness.log.end(), LeaderEpoch(2), &[batch(10, 1)]);
+    harness.call(|log, now, _| log.append_replicated(stamped, first_ms, now));
+    tick(&mut harness);
+    harness.call(|log, _, queue| log.begin_epoch(LeaderEpoch(5), queue));
+    tick(&mut harness);
+    assert_eq!(harness.segments(), [0, 3, 9, 13, 14]);
+}

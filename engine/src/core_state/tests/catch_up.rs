@@ -2,13 +2,14 @@
 
 use super::cluster::{Cluster, log_of, orders, publish_as};
 use super::harness::ORDERS;
-use crate::disk::{DiskError, DiskRequest};
+use crate::disk::{DiskError, DiskRequest, LogFile};
 use crate::ids::{BrokerId, CoreIndex, LogId, Offset};
 use crate::log::LogPhase;
 use crate::metadata::{MetadataRecord, ReplicaAssignment, TopicSettings};
 use crate::partition::Role;
 use crate::partition::protocol::{PeerBody, ReplicaReport};
-use crate::request::Response;
+use crate::request::{Request, Response};
+use crate::tests::rng::Rng;
 
 fn add_replica(cluster: &mut Cluster, broker: u32, log_id: LogId) {
     cluster.commit(MetadataRecord::ReplicaAdded {
@@ -66,6 +67,68 @@ fn learner_catches_up_from_disk_and_becomes_voter() {
         .into_iter()
         .find(|broker| cluster.replica(*broker, orders()).check_leader().is_ok());
     cluster.publish(leader.unwrap(), 50).unwrap();
+}
+
+#[test]
+fn learner_copies_old_batches_into_one_segment() {
+    let mut cluster = Cluster::empty(4, |_| {});
+    cluster.create_topic(ORDERS, "orders", &[1, 2, 3]);
+    cluster.run();
+    for sequence in 0..50 {
+        cluster.publish(1, sequence).unwrap();
+    }
+    cluster.tick(cluster.replica(1, orders()).log().settings().segment_ms);
+    cluster.advance_ms(2_000);
+    add_replica(&mut cluster, 4, log_of(ORDERS, 4));
+    cluster.advance_ms(2_000);
+    assert_eq!(cluster.log(4), cluster.log(1));
+    let files = cluster.disk(4, orders()).files.as_ref().unwrap();
+    let segments = files
+        .keys()
+        .filter(|file| matches!(file, LogFile::Segment(_)));
+    assert_eq!(segments.count(), 1);
+}
+
+#[test]
+fn copy_keeps_the_append_times_of_segments() {
+    for seed in 0..8 {
+        let mut cluster = Cluster::empty(2, |_| {});
+        cluster.topic_settings.retention_ms = None;
+        cluster.create_topic(ORDERS, "orders", &[1]);
+        cluster.run();
+        let mut times_ms = std::vec![];
+        for sequence in 0..6 {
+            cluster.publish(1, sequence).unwrap();
+            times_ms.push(cluster.now().wall.0);
+            cluster.tick(cluster.replica(1, orders()).log().settings().segment_ms);
+            cluster.advance_ms(2_000);
+        }
+        cluster.publish(1, 6).unwrap();
+        // After a deletion, the copy begins with a reset.
+        let start = seed % 2 * 2;
+        cluster
+            .call(1, Request::DeleteRecords(orders(), Some(Offset(start))))
+            .unwrap();
+        // After a restart, the times must be read from the seals, which may arrive after the batches.
+        cluster.restart(1);
+        cluster.run();
+        add_replica(&mut cluster, 2, log_of(ORDERS, 2));
+        let mut random = Rng::new(seed);
+        for _ in 0..2_000 {
+            cluster.tick(1);
+            cluster.complete_any(&mut random);
+            cluster.deliver_one();
+        }
+        let copy = cluster.replica(2, orders()).log();
+        for offset in start..6 {
+            let time_ms = copy.closed_from(Offset(offset)).since_ms;
+            assert_eq!(
+                time_ms,
+                Some(times_ms[offset as usize]),
+                "seed {seed}, offset {offset}"
+            );
+        }
+    }
 }
 
 fn short_retention() -> TopicSettings {
