@@ -19,7 +19,7 @@ use super::response_memory::ResponseMemory;
 use super::throttle::Throttle;
 use crate::counters::{CloseReason, Counter};
 use crate::reservation::{DESCRIPTION_DIVISOR, Reservation};
-use crate::service::Service;
+use crate::service::{Routing, Service};
 use crate::shard::Shard;
 
 /// A read of unknown size first reserves the budget divided by this number, so that a tenant has at most
@@ -218,6 +218,15 @@ impl Call {
         address
             .filter(|_| self.addressing == Addressing::External)
             .cloned()
+    }
+
+    /// The service for a listing of all coordinators, or else of those on the client's node.
+    pub fn listing_service(&self, is_cluster_wide: bool) -> Service {
+        if is_cluster_wide {
+            self.service.with_routing(Routing::ClusterWithoutRetries)
+        } else {
+            self.service.clone()
+        }
     }
 
     /// The id under which group coordinators know this client.

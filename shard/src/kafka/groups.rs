@@ -17,7 +17,6 @@ use corelog_wire::{
 
 use super::call::{Call, Pending};
 use crate::randomness::random_id;
-use crate::service::Routing;
 
 /// Enqueues `operation` for the group's coordinator, unless it is invalid, and responds with the result
 /// of `to_response`.
@@ -127,11 +126,7 @@ pub(super) async fn describe(
 /// connected to.
 pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsResponse {
     let mut response = ListGroupsResponse::default();
-    let service = if request.is_cluster_wide {
-        call.service.with_routing(Routing::ClusterWithoutRetries)
-    } else {
-        call.service.clone()
-    };
+    let service = call.listing_service(request.is_cluster_wide);
     let filter = GroupFilter::new(&request);
     call.reserve_read().await;
     let visit = async |group: GroupListing| {

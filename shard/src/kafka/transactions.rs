@@ -22,7 +22,7 @@ use corelog_wire::{
 };
 
 use super::call::Call;
-use crate::service::{Routing, TransactionFilter};
+use crate::service::TransactionFilter;
 
 fn result_code<T>(call: &Call, api: ApiKey, result: &Result<T, Rejection>) -> ErrorCode {
     match result {
@@ -267,11 +267,7 @@ pub(super) async fn list(
         };
         call.reserve_read().await;
         let reserve = async |bytes: usize| call.reserve(2 * bytes).await;
-        let service = if request.is_cluster_wide {
-            call.service.with_routing(Routing::ClusterWithoutRetries)
-        } else {
-            call.service.clone()
-        };
+        let service = call.listing_service(request.is_cluster_wide);
         let listed = service.transactions().list(filter, reserve).await;
         listed.map_err(|error| match error.rejection {
             // The only error that the Java client retries in this response.

@@ -112,14 +112,21 @@ async fn reject_undrained(
     cores: &CoreSenders,
 ) -> Result<(), String> {
     let statuses = drives.statuses();
+    let contents = if statuses.iter().any(|status| status.is_draining) {
+        drive_requests::contents(statuses.len(), cores, None)
+            .await
+            .unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     for (index, (drive, status)) in drives.list().iter().zip(&statuses).enumerate() {
         if status.state == DriveState::Failed || !removed.contains(&drive.id.to_string()) {
             continue;
         }
         let is_drained = status.is_draining
-            && drive_requests::contents(statuses.len(), cores, None)
-                .await
-                .is_ok_and(|contents| contents[index].replicas + contents[index].incoming == 0);
+            && contents
+                .get(index)
+                .is_some_and(|content| content.replicas + content.incoming == 0);
         if !is_drained {
             return Err(format!(
                 "{} is in `removed_drives` but still in use: run `corelog cluster drive drain` and wait until it is empty",
