@@ -53,9 +53,13 @@ fn drive_arguments(paths: &[&Path]) -> Vec<String> {
 
 /// Starts one broker with these drives, and creates the topic.
 fn start_standalone(paths: &[&Path]) -> TestCluster {
+    start_standalone_with(drive_arguments(paths))
+}
+
+fn start_standalone_with(arguments: Vec<String>) -> TestCluster {
     let options = Options {
         is_cluster_member: true,
-        arguments: drive_arguments(paths),
+        arguments,
         ..Options::default()
     };
     let cluster = TestCluster::standalone(Broker::start(options).unwrap());
@@ -123,6 +127,14 @@ fn move_replica(broker: &Broker, partition: i32, to: &Path) {
         &format!("move-replica {TOPIC} {partition} --broker 1 --to {id}"),
     )
     .unwrap();
+}
+
+#[track_caller]
+fn wait_for_health(broker: &Broker, is_expected: impl Fn(&str) -> bool) {
+    wait::for_state(
+        || get_json(broker, "/v1/cluster/health").map(|health| health.to_string()),
+        |health| health.as_deref().is_some_and(&is_expected),
+    );
 }
 
 #[track_caller]
@@ -369,17 +381,8 @@ fn health_reports_the_removal_of_an_undrained_drive_with_only_replicas() {
     let id = describe(broker, &removed).id;
     let next = format!("data_dirs = {:?}\nremoved_drives = ['{id}']", [&kept]);
     fs::write(&config, next).unwrap();
-    let health = || get_json(broker, "/v1/cluster/health").map(|health| health.to_string());
-    wait::for_state(health, |health| {
-        health
-            .as_ref()
-            .is_some_and(|text| text.contains("but still in use"))
-    });
+    wait_for_health(broker, |text| text.contains("but still in use"));
     drive_command(broker, &format!("drain 1 {id}")).unwrap();
-    wait::for_state(health, |health| {
-        health
-            .as_ref()
-            .is_some_and(|text| !text.contains("cannot be restarted"))
-    });
+    wait_for_health(broker, |text| !text.contains("cannot be restarted"));
     load.check();
 }

@@ -5,7 +5,9 @@ use std::task::{Context, Waker};
 
 use corelog_client::core::{GroupSettings, Isolation, ProducerSettings, StartAt};
 use corelog_client::tokio::Tokio;
-use corelog_client::transport::{NewTopic, Producer, TransactionError, TransactionSettings};
+use corelog_client::transport::{
+    Client, ClientError, ClientSettings, NewTopic, Producer, TransactionError, TransactionSettings,
+};
 use corelog_client::wire::{FindCoordinatorRequest, ListTransactionsRequest};
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::wait;
@@ -132,4 +134,45 @@ fn listing_covers_the_coordinators_of_all_brokers() {
             |response| response.transaction_states.len() == ids.len(),
         );
     }
+}
+
+#[test]
+fn listings_fail_while_coordinators_have_no_leader() {
+    let mut cluster = TestCluster::start().unwrap();
+    let address = &cluster.addresses()[0];
+    let settings = ClientSettings {
+        leader_timeout_ms: 0,
+        ..ClientSettings::default()
+    };
+    let list = || {
+        on_tokio(async {
+            let mut client = Client::<Tokio>::connect(address, settings.clone())
+                .await
+                .unwrap();
+            [
+                client.groups().await.err(),
+                client.transactions().await.err(),
+            ]
+        })
+    };
+    on_tokio(async {
+        init::<Tokio>(address, TransactionSettings::new("a")).await;
+        connect::<Tokio>(address)
+            .await
+            .describe_group("g")
+            .await
+            .ok();
+    });
+    cluster.wait_fully_replicated().unwrap();
+    wait::for_state(list, |errors| errors.iter().all(Option::is_none));
+
+    for broker in &mut cluster.brokers[1..] {
+        broker.kill9().unwrap();
+    }
+    // The running broker must report the outage. The connections to the others fail only until they are fenced.
+    wait::for_state(list, |errors| {
+        errors
+            .iter()
+            .all(|error| matches!(error, Some(ClientError::Rejected { .. })))
+    });
 }

@@ -78,6 +78,8 @@ pub struct Cluster {
     pub topic_settings: TopicSettings,
     /// Whether lost replicas are replaced automatically.
     pub auto_replace_lost: bool,
+    /// Whether the proposals that mark a log as initialized are lost.
+    pub drops_initializations: bool,
     requests: u64,
     now_ms: u64,
     incarnations: u16,
@@ -129,6 +131,7 @@ impl Cluster {
             auto_assign_leaders: true,
             topic_settings: TopicSettings::default(),
             auto_replace_lost: false,
+            drops_initializations: false,
             requests: 0,
             now_ms: 1_000_000,
             incarnations: 0,
@@ -297,6 +300,8 @@ impl Cluster {
                 Effect::Reply { id, response } => {
                     assert!(node.responses.insert(id, response).is_none());
                 }
+                Effect::Propose(MetadataRecord::LogInitialized { .. })
+                    if self.drops_initializations => {}
                 Effect::Propose(MetadataRecord::LogInitialized {
                     partition,
                     log_id,

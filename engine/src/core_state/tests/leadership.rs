@@ -7,7 +7,8 @@ use super::cluster::{Cluster, GROUPS, log_of, orders};
 use super::harness::{OFFSETS, ORDERS, partition};
 use crate::disk::DiskLevel;
 use crate::effect::Event;
-use crate::ids::{BrokerId, LeaderEpoch, Offset};
+use crate::ids::{BrokerId, CoreIndex, LeaderEpoch, Offset};
+use crate::metadata::{MetadataRecord, OFFSETS_TOPIC, ReplicaAssignment};
 use crate::partition::Role;
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::rejection::Rejection;
@@ -320,18 +321,42 @@ fn handover_rejects_publishes_while_successor_catches_up() {
     assert_eq!(cluster.publish(1, 2).unwrap().first_offset, Offset(2));
 }
 
+fn commit() -> GroupAction {
+    GroupAction::Commit(Commit {
+        fence: None,
+        offsets: std::vec![OffsetToCommit {
+            partition: orders(),
+            offset: Offset(7).into(),
+            leader_epoch: None,
+            metadata: String::new(),
+        }],
+        is_reset: false,
+    })
+}
+
+fn fetch_offsets() -> GroupAction {
+    GroupAction::FetchOffsets(OffsetFetch {
+        fence: None,
+        partitions: None,
+        requires_stable: false,
+    })
+}
+
+fn group_request(action: GroupAction) -> Request {
+    Request::Group(GroupRequest {
+        tenant: None,
+        coordinator: partition(OFFSETS, 0),
+        group: String::from("readers"),
+        action,
+    })
+}
+
 fn group(
     cluster: &mut Cluster,
     broker: u32,
     action: GroupAction,
 ) -> Result<GroupResponse, Rejection> {
-    let request = GroupRequest {
-        tenant: None,
-        coordinator: partition(OFFSETS, 0),
-        group: String::from("readers"),
-        action,
-    };
-    match cluster.call(broker, Request::Group(request))? {
+    match cluster.call(broker, group_request(action))? {
         Response::Group(response) => Ok(response),
         other => panic!("{other:?}"),
     }
@@ -341,25 +366,6 @@ fn group(
 fn group_coordinator_moves_with_partition_leadership() {
     let mut cluster = Cluster::with(3, &[GROUPS, (ORDERS, "orders")], |_| {});
     cluster.advance_ms(100);
-    let commit = || {
-        GroupAction::Commit(Commit {
-            fence: None,
-            offsets: std::vec![OffsetToCommit {
-                partition: orders(),
-                offset: Offset(7).into(),
-                leader_epoch: None,
-                metadata: String::new(),
-            }],
-            is_reset: false,
-        })
-    };
-    let fetch_offsets = || {
-        GroupAction::FetchOffsets(OffsetFetch {
-            fence: None,
-            partitions: None,
-            requires_stable: false,
-        })
-    };
     group(&mut cluster, 1, commit()).unwrap();
     let rejected = group(&mut cluster, 2, fetch_offsets()).unwrap_err();
     assert_eq!(rejected, Rejection::NotCoordinator);
@@ -383,6 +389,45 @@ fn group_coordinator_moves_with_partition_leadership() {
     let coordinators =
         (1..=3).filter(|broker| group(&mut cluster, *broker, fetch_offsets()).is_ok());
     assert_eq!(coordinators.count(), 1);
+}
+
+#[test]
+fn coordinator_of_an_uninitialized_log_keeps_waiting_when_a_replica_is_added() {
+    let mut cluster = Cluster::new();
+    cluster.drops_initializations = true;
+    cluster.create_topic(OFFSETS, OFFSETS_TOPIC, &[1]);
+    cluster.run();
+    cluster.send(1, group_request(commit()));
+    cluster.run();
+    cluster.restart(1);
+    cluster.advance_ms(2_000);
+    assert_eq!(
+        group(&mut cluster, 1, fetch_offsets()).unwrap_err(),
+        Rejection::CoordinatorLoading
+    );
+
+    cluster.commit(MetadataRecord::ReplicaAdded {
+        replaces: None,
+        partition: partition(OFFSETS, 0),
+        replica: ReplicaAssignment {
+            broker: BrokerId(2),
+            log_id: log_of(OFFSETS, 2),
+            core: CoreIndex(0),
+        },
+    });
+    cluster.advance_ms(2_000);
+    assert!(
+        group(&mut cluster, 1, fetch_offsets())
+            .unwrap_err()
+            .is_retriable()
+    );
+
+    cluster.drops_initializations = false;
+    cluster.advance_ms(5_000);
+    match group(&mut cluster, 1, fetch_offsets()).unwrap() {
+        GroupResponse::Offsets(offsets) => assert_eq!(offsets[0].offset, Offset(7).into()),
+        other => panic!("{other:?}"),
+    }
 }
 
 #[test]

@@ -445,6 +445,7 @@ impl World {
         let group = member.group;
         let is_intact = self.ledger.is_intact(pending.partition) && !self.plan.expires_groups;
         let details = || format!("{group}: {result:?}");
+        let must_serve = is_intact && !self.may_be_unavailable(pending.partition);
         for id in result
             .map(|response| self.assignment_in(response))
             .unwrap_or_default()
@@ -456,7 +457,7 @@ impl World {
         }
         match (expected, result) {
             (Abandoned, _) => Ok(()),
-            (_, Err(rejection)) => self.check_group_error(group, expected, rejection, is_intact),
+            (_, Err(rejection)) => self.check_group_error(group, expected, rejection, must_serve),
             (&Commit(partition, number, reason), Ok(GroupResponse::Committed(parts))) => {
                 ensure(
                     parts.len() == 1 && parts[0].0 == partition,
@@ -469,7 +470,9 @@ impl World {
                         self.reach_on(partition, Feature::ConsumerGroups);
                         self.groups.record_commit(group, partition, number, reason)
                     }
-                    Err(rejection) => self.check_group_error(group, expected, rejection, is_intact),
+                    Err(rejection) => {
+                        self.check_group_error(group, expected, rejection, must_serve)
+                    }
                 }
             }
             (OffsetFetch(floors), Ok(GroupResponse::Offsets(offsets))) => {
@@ -585,7 +588,7 @@ impl World {
         group: &str,
         expected: &PendingGroupRequest,
         rejection: Rejection,
-        is_intact: bool,
+        must_serve: bool,
     ) -> CheckResult {
         let details = || format!("{group}: {rejection:?}");
         let is_definitive = match rejection {
@@ -604,7 +607,7 @@ impl World {
                 self.groups.record_rejection(group, partition, number)
             }
             PendingGroupRequest::OffsetFetch(_) => ensure(
-                self.may_be_unavailable() || !is_intact,
+                !must_serve,
                 "a coordinator with an intact partition serves its groups",
                 details,
             )?,

@@ -284,21 +284,26 @@ impl World {
 
     /// Whether a request for an intact partition may fail. A failed flush of the journal stops a log only at its next write,
     /// which can be long after the faults have ended.
-    pub(super) fn may_be_unavailable(&self) -> bool {
-        let broker = &self.brokers[0];
-        let mut cores = broker.running_cores().iter().zip(&broker.disks);
+    pub(super) fn may_be_unavailable(&self, partition: PartitionId) -> bool {
+        let mut cores = self.brokers[0].running_cores().iter().enumerate();
         !self.must_be_available
-            || cores.any(|(core, disk)| {
-                !disk.failed_partitions.is_empty() && !core.state.has_reopened()
+            || cores.any(|(index, core)| {
+                self.had_disk_fault(BrokerId(1), index, partition) && !core.state.has_reopened()
             })
     }
 
     /// Waits before retrying a request that has failed since `since_us`, if a retry is permitted.
-    pub(super) fn back_off(&mut self, since_us: u64, failure: &str) -> CheckResult {
+    pub(super) fn back_off(
+        &mut self,
+        partition: PartitionId,
+        since_us: u64,
+        failure: &str,
+    ) -> CheckResult {
         ensure(
-            self.may_be_unavailable() && self.now_us < since_us + self.plan.liveness_timeout_us,
+            self.may_be_unavailable(partition)
+                && self.now_us < since_us + self.plan.liveness_timeout_us,
             INVARIANT_LIVENESS,
-            || format!("{failure}; {}", self.describe_state()),
+            || format!("{partition} {failure}; {}", self.describe_state()),
         )?;
         let retry_at_us = self.now_us + PROBE_RETRY_US;
         while self.now_us < retry_at_us && self.run_next_event()? {}
@@ -316,7 +321,7 @@ impl World {
                     return Ok(());
                 }
             }
-            self.back_off(since_us, &format!("{partition} accepts no publishes"))?;
+            self.back_off(partition, since_us, "accepts no publishes")?;
         }
     }
 
@@ -356,8 +361,9 @@ impl World {
                 break;
             }
             self.back_off(
+                partition,
                 since_us,
-                &format!("{partition} cannot be read at {position}"),
+                &format!("cannot be read at {position}"),
             )?;
         }
         Ok(())

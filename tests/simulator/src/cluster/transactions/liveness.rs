@@ -196,7 +196,7 @@ impl World {
                         _ => {}
                     }
                 }
-                self.back_off(since_us, &format!("{partition} accepts no retry"))?;
+                self.back_off(partition, since_us, "accepts no retry")?;
             }
             self.trace.cover("retry after compaction");
         }
