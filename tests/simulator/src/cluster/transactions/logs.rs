@@ -306,7 +306,13 @@ impl World {
         }
         self.update_model(partition)?;
         let stable = fetched.stable_end().get();
-        self.check_stable_offset(partition, fetched.log_start_offset.get(), stable)?;
+        // A follower of a tiered partition reports a deletion only once its metadata has it, but applies it earlier.
+        let replica = self.broker(broker).replica(partition);
+        let local_start = replica.map(|replica| replica.1.describe().log_start_offset);
+        let start = fetched
+            .log_start_offset
+            .max(local_start.unwrap_or_default());
+        self.check_stable_offset(partition, start.get(), stable)?;
         let log = &self.transactions.logs[&partition];
         if log.end < self.invariants.committed_end(partition) {
             self.trace.cover("incomplete model");
