@@ -5,7 +5,7 @@
 //! again, and replaces it if it is missing or corrupt.
 //!
 //! Invariants:
-//! 1. The name of a state starts with two numbers that never decrease in the metadata log, so the last name in a listing is
+//! 1. The name of a state starts with a pair of numbers that never decreases in the metadata log, so the last name in a listing is
 //!    the newest state, whichever leader wrote it and whenever the write arrived.
 //! 2. A state is deleted only after a newer one has been read back, or with its topic.
 
@@ -65,12 +65,21 @@ impl TopicState {
     }
 }
 
-/// The name of the topic's current state (invariant 1). The second number grows with every log start offset, and with the
-/// first upload of a partition.
+/// The name of the topic's current state (invariant 1). The second number grows with every log start offset, with the
+/// first upload of a partition, and with the deletion of its remote records after tiering was disabled.
 pub(super) fn state_name(topic: &Topic, epoch: LeaderEpoch, attempt: u64) -> ObjectName {
     let partitions = topic.partitions.iter();
     let logs = partitions.filter_map(|partition| partition.remote.as_deref());
-    let progress = logs.map(|log| log.start.0.saturating_add(u64::from(log.end.0 > 0)));
+    // That deletion lowers the end offset, possibly to zero, but raises the version.
+    let changes_max = if topic.settings.is_tiered() {
+        1
+    } else {
+        u64::MAX
+    };
+    let progress = logs.map(|log| {
+        let changes = log.version.clamp(u64::from(log.end.0 > 0), changes_max);
+        log.start.0.saturating_add(changes)
+    });
     ObjectName {
         kind: Kind::State,
         base: topic.revision.unwrap_or(0),

@@ -111,6 +111,39 @@ fn stored_state(broker: &Broker) -> TopicState {
 }
 
 #[test]
+fn state_records_the_deletion_of_the_remote_tier() {
+    let other = partition(ORDERS, 1);
+    for start in [3, 0] {
+        let mut broker = tiered();
+        broker.configure(ORDERS, &[("local.retention.bytes", "-2")]);
+        for _ in 0..7 {
+            broker.append(other, &[0; 3], VALUE_BYTES).unwrap();
+        }
+        broker.advance_ms(4_000);
+        broker
+            .call(Request::DeleteRecords(other, Some(Offset(start))))
+            .unwrap();
+        // Partition 0 first writes the state with the new settings and the old remote log.
+        broker.drops_proposals = true;
+        broker.configure(
+            ORDERS,
+            &[
+                ("remote.log.delete.on.disable", "true"),
+                ("remote.storage.enable", "false"),
+            ],
+        );
+        broker.advance_ms(4_000);
+        assert!(stored_state(&broker).logs[1].has_records());
+        broker.drops_proposals = false;
+        broker.advance_ms(30_000);
+        assert!(
+            !stored_state(&broker).logs[1].has_records(),
+            "start {start}"
+        );
+    }
+}
+
+#[test]
 fn change_of_an_idle_topic_reaches_the_store_after_an_outage_and_a_restart() {
     let mut broker = tiered();
     append(&mut broker, 4);
