@@ -139,7 +139,9 @@ impl<'a> Sender<'a> {
             return true;
         };
         let (end, epoch) = (self.store.log.end(), self.store.epoch);
-        if let Some(chunks) = self.store.tail().read(from, bytes, end) {
+        // A message has one append time, so it must end with its segment, as a read from disk does.
+        let segment_end = self.store.log.closed_end(from).unwrap_or(end);
+        if let Some(chunks) = self.store.tail().read(from, bytes, segment_end) {
             return self.send_batches(chunks, cx);
         }
         if !cx.peer_reads.admits(cx.env) {

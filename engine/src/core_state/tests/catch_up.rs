@@ -91,7 +91,8 @@ fn learner_copies_old_batches_into_one_segment() {
 
 #[test]
 fn copy_keeps_the_append_times_of_segments() {
-    for seed in 0..8 {
+    for seed in 0..10 {
+        let is_cached = seed < 2;
         let mut cluster = Cluster::empty(2, |_| {});
         cluster.topic_settings.retention_ms = None;
         cluster.create_topic(ORDERS, "orders", &[1]);
@@ -110,8 +111,10 @@ fn copy_keeps_the_append_times_of_segments() {
             .call(1, Request::DeleteRecords(orders(), Some(Offset(start))))
             .unwrap();
         // After a restart, the times must be read from the seals, which may arrive after the batches.
-        cluster.restart(1);
-        cluster.run();
+        if !is_cached {
+            cluster.restart(1);
+            cluster.run();
+        }
         add_replica(&mut cluster, 2, log_of(ORDERS, 2));
         let mut random = Rng::new(seed);
         for _ in 0..2_000 {
@@ -119,6 +122,7 @@ fn copy_keeps_the_append_times_of_segments() {
             cluster.complete_any(&mut random);
             cluster.deliver_one();
         }
+        assert_eq!(cluster.core(1).counters().catch_up_reads == 0, is_cached);
         let copy = cluster.replica(2, orders()).log();
         for offset in start..6 {
             let time_ms = copy.closed_from(Offset(offset)).since_ms;
