@@ -19,7 +19,7 @@ use crate::metadata::slots::SlotMap;
 use crate::metadata::{FeatureLevel, Image, RemoteLog, Topic};
 use crate::time::Monotonic;
 
-/// The minimum interval between two writes of the same revision, in milliseconds. Retention changes the state of a large
+/// The minimum interval between two writes of the same revision, in milliseconds. Uploads and retention change the state of a large
 /// topic all the time, and the manifests have most of those changes anyway.
 const PAUSE_MS: u64 = 5_000;
 
@@ -65,21 +65,14 @@ impl TopicState {
     }
 }
 
-/// The name of the topic's current state (invariant 1). The second number grows with every log start offset, with the
-/// first upload of a partition, and with the deletion of its remote records after tiering was disabled.
+/// The name of the topic's current state (invariant 1). The second number grows with every log start offset and every
+/// change of a manifest. The end offset would not do, because the deletion of the remote tier lowers it.
 pub(super) fn state_name(topic: &Topic, epoch: LeaderEpoch, attempt: u64) -> ObjectName {
     let partitions = topic.partitions.iter();
     let logs = partitions.filter_map(|partition| partition.remote.as_deref());
-    // That deletion lowers the end offset, possibly to zero, but raises the version.
-    let changes_max = if topic.settings.is_tiered() {
-        1
-    } else {
-        u64::MAX
-    };
-    let progress = logs.map(|log| {
-        let changes = log.version.clamp(u64::from(log.end.0 > 0), changes_max);
-        log.start.0.saturating_add(changes)
-    });
+    // The name must not sort below that of an earlier build, which counted one for a log with an end offset.
+    let changes = |log: &RemoteLog| log.version.max(u64::from(log.end.0 > 0));
+    let progress = logs.map(|log| log.start.0.saturating_add(changes(log)));
     ObjectName {
         kind: Kind::State,
         base: topic.revision.unwrap_or(0),

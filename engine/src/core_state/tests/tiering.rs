@@ -144,6 +144,19 @@ fn state_records_the_deletion_of_the_remote_tier() {
 }
 
 #[test]
+fn state_records_an_upload_to_an_emptied_remote_log() {
+    let mut broker = tiered();
+    append(&mut broker, 1);
+    broker.advance_ms(4_000);
+    delete_before(&mut broker, 3);
+    broker.advance_ms(10_000);
+    assert!(!stored_state(&broker).logs[0].has_records());
+    append(&mut broker, 4);
+    broker.advance_ms(10_000);
+    assert!(stored_state(&broker).lacks_manifest(0, &RemoteLog::default()));
+}
+
+#[test]
 fn change_of_an_idle_topic_reaches_the_store_after_an_outage_and_a_restart() {
     let mut broker = tiered();
     append(&mut broker, 4);
