@@ -3,25 +3,13 @@
 use super::cluster::{Cluster, log_of, orders, publish_as};
 use super::harness::ORDERS;
 use crate::disk::{DiskError, DiskRequest, LogFile};
-use crate::ids::{BrokerId, CoreIndex, LogId, Offset};
+use crate::ids::{LogId, Offset};
 use crate::log::LogPhase;
-use crate::metadata::{MetadataRecord, ReplicaAssignment, TopicSettings};
+use crate::metadata::{MetadataRecord, TopicSettings};
 use crate::partition::Role;
 use crate::partition::protocol::{PeerBody, ReplicaReport};
 use crate::request::{Request, Response};
 use crate::tests::rng::Rng;
-
-fn add_replica(cluster: &mut Cluster, broker: u32, log_id: LogId) {
-    cluster.commit(MetadataRecord::ReplicaAdded {
-        replaces: None,
-        partition: orders(),
-        replica: ReplicaAssignment {
-            broker: BrokerId(broker),
-            log_id,
-            core: CoreIndex(0),
-        },
-    });
-}
 
 fn leader(cluster: &Cluster) -> u32 {
     let is_leader =
@@ -38,7 +26,7 @@ fn learner_catches_up_from_disk_and_becomes_voter() {
         cluster.publish(1, sequence).unwrap();
     }
     let fourth = log_of(ORDERS, 4);
-    add_replica(&mut cluster, 4, fourth);
+    cluster.add_replica(orders(), 4, fourth);
     cluster.advance_ms(1_000);
     assert_eq!(cluster.log(4), cluster.log(1));
     assert!(cluster.core(1).counters().catch_up_reads > 0);
@@ -79,7 +67,7 @@ fn learner_copies_old_batches_into_one_segment() {
     }
     cluster.tick(cluster.replica(1, orders()).log().settings().segment_ms);
     cluster.advance_ms(2_000);
-    add_replica(&mut cluster, 4, log_of(ORDERS, 4));
+    cluster.add_replica(orders(), 4, log_of(ORDERS, 4));
     cluster.advance_ms(2_000);
     assert_eq!(cluster.log(4), cluster.log(1));
     let files = cluster.disk(4, orders()).files.as_ref().unwrap();
@@ -115,7 +103,7 @@ fn copy_keeps_the_append_times_of_segments() {
             cluster.restart(1);
             cluster.run();
         }
-        add_replica(&mut cluster, 2, log_of(ORDERS, 2));
+        cluster.add_replica(orders(), 2, log_of(ORDERS, 2));
         let mut random = Rng::new(seed);
         for _ in 0..2_000 {
             cluster.tick(1);
@@ -330,7 +318,7 @@ fn wiped_log_is_marked_lost_and_replaced() {
     assert!(partition.replica_of(third).unwrap().marked_lost);
     assert_eq!(cluster.core(3).counters().replicas_lost, 1);
     let new = LogId([99; 16]);
-    add_replica(&mut cluster, 3, new);
+    cluster.add_replica(orders(), 3, new);
     cluster.advance_ms(1_000);
     assert_eq!(cluster.replica(3, orders()).log().log_id(), new);
     cluster.assert_logs_match();
@@ -353,7 +341,7 @@ fn replacement_log_does_not_reuse_stale_directory() {
         log_id: third,
         keeps_last_voter: None,
     });
-    add_replica(&mut cluster, 3, LogId([99; 16]));
+    cluster.add_replica(orders(), 3, LogId([99; 16]));
     cluster.start(3);
     cluster.advance_ms(1_000);
     assert_eq!(cluster.replica(3, orders()).log().log_id(), LogId([99; 16]));
@@ -416,7 +404,7 @@ fn sole_replica_keeps_leadership_when_learner_is_added() {
         cluster.publish(1, sequence).unwrap();
     }
     assert!(cluster.replica(1, orders()).is_unreplicated());
-    add_replica(&mut cluster, 2, log_of(ORDERS, 2));
+    cluster.add_replica(orders(), 2, log_of(ORDERS, 2));
     cluster.advance_ms(1_000);
     assert_eq!(leader(&cluster), 1);
     cluster.publish(1, 5).unwrap();
@@ -433,7 +421,7 @@ fn sole_replica_leads_learners_added_during_recovery() {
     cluster.stall(1, true);
     cluster.restart(1);
     for broker in [2, 3] {
-        add_replica(&mut cluster, broker, log_of(ORDERS, broker));
+        cluster.add_replica(orders(), broker, log_of(ORDERS, broker));
     }
     cluster.run();
     cluster.stall(1, false);

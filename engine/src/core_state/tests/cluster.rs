@@ -179,6 +179,19 @@ impl Cluster {
         }));
     }
 
+    /// Adds a learner to a partition.
+    pub fn add_replica(&mut self, partition: PartitionId, broker: u32, log_id: LogId) {
+        self.commit(MetadataRecord::ReplicaAdded {
+            replaces: None,
+            partition,
+            replica: ReplicaAssignment {
+                broker: BrokerId(broker),
+                log_id,
+                core: CORE,
+            },
+        });
+    }
+
     pub fn now(&self) -> Now {
         Now {
             monotonic: Monotonic(self.now_ms * 1_000),

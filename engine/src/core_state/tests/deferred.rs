@@ -152,15 +152,7 @@ fn learner_starts_a_deferred_leader() {
         if is_open {
             cluster.run();
         }
-        cluster.commit(MetadataRecord::ReplicaAdded {
-            partition: orders(),
-            replica: ReplicaAssignment {
-                broker: BrokerId(4),
-                log_id: LogId([4; 16]),
-                core: CoreIndex(0),
-            },
-            replaces: None,
-        });
+        cluster.add_replica(orders(), 4, LogId([4; 16]));
         cluster.advance_ms(1_000);
         assert_eq!(initialized_logs(&cluster, 4), 1);
     }

@@ -7,8 +7,8 @@ use super::cluster::{Cluster, GROUPS, log_of, orders};
 use super::harness::{OFFSETS, ORDERS, partition};
 use crate::disk::DiskLevel;
 use crate::effect::Event;
-use crate::ids::{BrokerId, CoreIndex, LeaderEpoch, Offset};
-use crate::metadata::{MetadataRecord, OFFSETS_TOPIC, ReplicaAssignment};
+use crate::ids::{BrokerId, LeaderEpoch, Offset};
+use crate::metadata::OFFSETS_TOPIC;
 use crate::partition::Role;
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::rejection::Rejection;
@@ -406,15 +406,7 @@ fn coordinator_of_an_uninitialized_log_keeps_waiting_when_a_replica_is_added() {
         Rejection::CoordinatorLoading
     );
 
-    cluster.commit(MetadataRecord::ReplicaAdded {
-        replaces: None,
-        partition: partition(OFFSETS, 0),
-        replica: ReplicaAssignment {
-            broker: BrokerId(2),
-            log_id: log_of(OFFSETS, 2),
-            core: CoreIndex(0),
-        },
-    });
+    cluster.add_replica(partition(OFFSETS, 0), 2, log_of(OFFSETS, 2));
     cluster.advance_ms(2_000);
     assert!(
         group(&mut cluster, 1, fetch_offsets())

@@ -8,9 +8,9 @@ use super::cluster::{Cluster, fetch, log_of, orders};
 use super::compaction::{batches, put, set, settle};
 use super::harness::ORDERS;
 use crate::effect::Report;
-use crate::ids::{BrokerId, CoreIndex, LeaderEpoch, Offset};
+use crate::ids::{LeaderEpoch, Offset};
 use crate::limits::HISTORY_ENTRIES_MAX;
-use crate::metadata::{FeatureRange, MetadataRecord, ReplicaAssignment};
+use crate::metadata::{FeatureRange, MetadataRecord};
 use crate::request::{Request, Response};
 use crate::time::Monotonic;
 
@@ -24,15 +24,7 @@ fn reelect(cluster: &mut Cluster) {
 }
 
 fn add_learner(cluster: &mut Cluster, broker: u32) {
-    cluster.commit(MetadataRecord::ReplicaAdded {
-        replaces: None,
-        partition: orders(),
-        replica: ReplicaAssignment {
-            broker: BrokerId(broker),
-            log_id: log_of(ORDERS, broker),
-            core: CoreIndex(0),
-        },
-    });
+    cluster.add_replica(orders(), broker, log_of(ORDERS, broker));
 }
 
 /// The leader epoch of each offset from `start`, according to the batches on a broker's disk.

@@ -11,9 +11,8 @@ use super::cluster::{Cluster, log_of, orders, publish};
 use super::harness::ORDERS;
 use crate::batch_validation::VerifiedBatches;
 use crate::effect::Event;
-use crate::ids::{BrokerId, CoreIndex, RequestId};
+use crate::ids::RequestId;
 use crate::limits::{CATCH_UP_READ_BYTES, WINDOW_EXTENSION_BYTES_MAX};
-use crate::metadata::{MetadataRecord, ReplicaAssignment};
 use crate::partition::protocol::{ControlRequest, PeerBody, PeerMessage, ReplicaReport};
 use crate::request::Request;
 
@@ -124,15 +123,7 @@ impl Regions {
         }
         self.run_one_ms();
         self.latencies_ms.clear();
-        self.cluster.commit(MetadataRecord::ReplicaAdded {
-            replaces: None,
-            partition: orders(),
-            replica: ReplicaAssignment {
-                broker: BrokerId(4),
-                log_id: log_of(ORDERS, 4),
-                core: CoreIndex(0),
-            },
-        });
+        self.cluster.add_replica(orders(), 4, log_of(ORDERS, 4));
     }
 
     /// The milliseconds in which a learner copies this many appends while producers are active.
