@@ -199,7 +199,7 @@ impl Tier {
             && let Some(state) = self.led.get_mut(&id)
             && state.epoch == job.epoch
         {
-            state.topic_state.on_stored(name);
+            state.topic_state.on_stored(name, cx.now);
             state.sweeps.keep_state(Some(name));
         }
         let leader =

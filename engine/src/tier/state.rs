@@ -124,9 +124,15 @@ impl StateSchedule {
         self.next_attempt = now.plus_ms(PAUSE_MS);
     }
 
-    pub fn on_stored(&mut self, name: ObjectName) {
-        self.stored = Some(name);
+    /// Handles the end of a write, or of a check that has found the state intact.
+    pub fn on_stored(&mut self, name: ObjectName, now: Monotonic) {
+        let is_new = self.stored.replace(name) != Some(name);
         self.needs_check = false;
+        // The pause begins again, because writes that outlast it would otherwise leave no time for uploads.
+        if is_new {
+            self.revision = name.base;
+            self.on_started(now);
+        }
     }
 
     pub fn on_lost(&mut self) {

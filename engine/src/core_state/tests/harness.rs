@@ -67,6 +67,8 @@ pub struct Broker {
     /// The content of the object store.
     pub objects: BTreeMap<String, Vec<u8>>,
     pub is_store_down: bool,
+    /// If not zero, the results of the store arrive this much later, during [`Broker::advance_ms`].
+    pub store_delay_ms: u64,
     pub rejects_deletions: bool,
     /// Whether changes of the remote tier and of topics are lost.
     pub drops_proposals: bool,
@@ -74,6 +76,8 @@ pub struct Broker {
     pub drops_initializations: bool,
     /// The requests and results of calls and of the store, which wait for the disks to be idle.
     events: VecDeque<Event>,
+    /// The delayed results of the store, with their times of arrival.
+    delayed: VecDeque<(u64, Event)>,
     calls: BTreeMap<RequestId, CallId>,
     settings: CoreSettings,
     image: Image,
@@ -107,10 +111,12 @@ impl Broker {
             notifications: Vec::new(),
             objects: BTreeMap::new(),
             is_store_down: false,
+            store_delay_ms: 0,
             rejects_deletions: false,
             drops_proposals: false,
             drops_initializations: false,
             events: VecDeque::new(),
+            delayed: VecDeque::new(),
             calls: BTreeMap::new(),
             settings,
             image,
@@ -178,6 +184,7 @@ impl Broker {
     pub fn begin_restart(&mut self, while_down: impl FnOnce(&mut Self)) {
         self.operations.clear();
         self.events.clear();
+        self.delayed.clear();
         self.calls.clear();
         for disk in self.disks.values_mut() {
             disk.pending.clear();
@@ -258,7 +265,11 @@ impl Broker {
                 }
                 Effect::Store { id, request } => {
                     let result = self.perform(request);
-                    self.events.push_back(Event::Store { id, result });
+                    let event = Event::Store { id, result };
+                    match self.store_delay_ms {
+                        0 => self.events.push_back(event),
+                        delay_ms => self.delayed.push_back((self.now_ms + delay_ms, event)),
+                    }
                 }
                 Effect::Propose(
                     MetadataRecord::RemoteLogChanged { .. } | MetadataRecord::TopicChanged { .. },
@@ -483,6 +494,9 @@ impl Broker {
         while self.now_ms < until {
             self.now_ms += 200;
             self.step(Event::Tick);
+            while let Some((_, event)) = self.delayed.pop_front_if(|(at, _)| *at <= self.now_ms) {
+                self.events.push_back(event);
+            }
             self.run();
         }
     }

@@ -211,6 +211,25 @@ fn state_does_not_wait_for_a_slow_upload() {
 }
 
 #[test]
+fn slow_writes_of_a_changing_state_do_not_stop_uploads() {
+    let other = partition(ORDERS, 1);
+    let mut broker = tiered();
+    // A state is written and read back, which then takes longer than the pause between two states.
+    broker.store_delay_ms = 4_000;
+    for second in 1..=240 {
+        if second == 20 {
+            append(&mut broker, 4);
+        }
+        broker.append(other, &[0], 1).unwrap();
+        let deletion = Request::DeleteRecords(other, Some(Offset(second)));
+        broker.call(deletion).unwrap();
+        broker.advance_ms(1_000);
+    }
+    assert!(remote(&broker).has_records());
+    assert!(stored_state(&broker).logs[1].start.0 > 200);
+}
+
+#[test]
 fn missing_or_corrupt_state_is_written_again() {
     let mut broker = Broker::with(|settings| {
         (settings.store.grace_ms, settings.store.sweep_interval_ms) = (4_000, 5_000);
