@@ -322,7 +322,8 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             publisher.summary.records
         ))),
         Some(first) => Err(Failure::new(format!(
-            "{} failed, {} unconfirmed; first error: {first}",
+            "topic {}: {} failed, {} unconfirmed; first error: {first}",
+            arguments.topic(),
             counted(publisher.summary.failed, "record"),
             publisher.summary.unknown
         ))),

@@ -97,10 +97,10 @@ pub fn check_head(head: &RequestHead<'_>, route: &Route) -> Result<(), Problem> 
     };
     match head.content_length.unwrap_or(0) {
         length if is_payload && length > PAYLOAD_BYTES_MAX => {
-            return Err(payload_too_large().into());
+            return Err(payload_too_large(Some(length)).into());
         }
         length if !is_payload && length > body_bytes_max as u64 => {
-            return Err(body_too_large(body_bytes_max));
+            return Err(body_too_large(length, body_bytes_max));
         }
         _ => {}
     }
@@ -132,10 +132,11 @@ pub fn is_raw_payload(content_type: Option<&[u8]>) -> bool {
         .is_some_and(|content_type| matches_media_type(content_type, &[OCTET_STREAM, TEXT_PLAIN]))
 }
 
-/// Returns the 413 error for a body that exceeds the route's limit.
-pub fn body_too_large(body_bytes_max: usize) -> Problem {
+/// Returns the 413 error for a body that exceeds the route's limit. `bytes` is its declared size, or what has arrived of it.
+pub fn body_too_large(bytes: u64, body_bytes_max: usize) -> Problem {
     Problem::rejected(Rejection::RecordListTooLarge).with_detail(format!(
-        "request body exceeds the limit of {body_bytes_max} bytes"
+        "request body of at least {bytes} bytes exceeds the limit of {body_bytes_max} bytes; \
+         send a smaller request"
     ))
 }
 
@@ -303,6 +304,18 @@ mod tests {
             );
         }
         assert!(!is_raw_payload(None));
+    }
+
+    #[test]
+    fn error_for_an_oversized_body_has_its_size() {
+        let head = RequestHead {
+            content_length: Some(200_000_000),
+            ..RequestHead::default()
+        };
+        for route in [Route::CreateTopic, Route::PutObject] {
+            let result = check_head(&head, &route);
+            assert!(result.is_err_and(|problem| problem.detail().contains("200000000 bytes")));
+        }
     }
 
     #[test]

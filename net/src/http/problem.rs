@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use corelog_api::problem as api;
 use corelog_engine::rejection::{DetailedRejection, Rejection, Retry};
+use corelog_engine::tenant::Principal;
 use serde::Serialize;
 
 use super::enums::ToApi;
@@ -113,6 +114,29 @@ impl Problem {
             self.detail.push('…');
         }
         self
+    }
+
+    /// Adds the user and the remedy to a denied access to a topic, a group or a transactional id. Other problems are unchanged.
+    #[must_use]
+    pub fn with_denied_user(self, principal: &Principal) -> Self {
+        let denials = [
+            Rejection::TopicAuthorizationFailed,
+            Rejection::GroupAuthorizationFailed,
+            Rejection::TransactionalIdAuthorizationFailed,
+        ];
+        if !denials.iter().any(|denial| denial.label() == self.kind) {
+            return self;
+        }
+        let reason = match self.detail() {
+            "" => self.title,
+            detail => detail,
+        };
+        let Principal { name, tenant, .. } = principal;
+        let detail = format!(
+            "{reason} (user {name} of tenant {tenant}); an admin can grant access with \
+             `corelog acl create`, except to the read-only role monitor"
+        );
+        self.with_detail(detail)
     }
 
     /// Adds the readable offset ranges as the `retained` member.

@@ -62,10 +62,13 @@ impl PayloadHasher {
     }
 }
 
-/// Returns the error for a payload above [`PAYLOAD_BYTES_MAX`].
-pub fn payload_too_large() -> DetailedRejection {
+/// Returns the error for a payload above [`PAYLOAD_BYTES_MAX`]. Its size in bytes is unknown if it is streamed.
+pub fn payload_too_large(bytes: Option<u64>) -> DetailedRejection {
+    let payload = bytes.map_or("the payload".into(), |bytes| {
+        format!("the payload of {bytes} bytes")
+    });
     let detail = format!(
-        "the payload exceeds the limit of {PAYLOAD_BYTES_MAX} bytes; split it into several messages"
+        "{payload} exceeds the limit of {PAYLOAD_BYTES_MAX} bytes; split it into several messages"
     );
     DetailedRejection::new(Rejection::PayloadTooLarge, detail)
 }

@@ -107,7 +107,7 @@ impl ClientPace {
 fn check_budget(shard: &Shard, bytes: usize) -> Result<(), Problem> {
     if shard.exceeds_budget(bytes.saturating_mul(MEMORY_FACTOR)) {
         let budget = shard.settings().resources.memory_bytes;
-        return Err(body_too_large(budget / MEMORY_FACTOR));
+        return Err(body_too_large(bytes as u64, budget / MEMORY_FACTOR));
     }
     Ok(())
 }
@@ -136,9 +136,9 @@ pub(super) async fn read_body(
     body: &mut Incoming,
     limits: &BodyLimits,
 ) -> Result<ReservedBody, Problem> {
-    let content_length = match limits.content_length.map(usize::try_from) {
-        Some(Ok(length)) if length <= limits.bytes_max => length,
-        Some(_) => return Err(body_too_large(limits.bytes_max)),
+    let content_length = match limits.content_length {
+        Some(length) if length <= limits.bytes_max as u64 => length as usize,
+        Some(length) => return Err(body_too_large(length, limits.bytes_max)),
         None => 0,
     };
     check_budget(shard, content_length)?;
@@ -160,7 +160,7 @@ pub(super) async fn read_body(
     {
         let needed_bytes = buffer.len().saturating_add(data.len());
         if needed_bytes > limits.bytes_max {
-            return Err(body_too_large(limits.bytes_max));
+            return Err(body_too_large(needed_bytes as u64, limits.bytes_max));
         }
         check_budget(shard, needed_bytes)?;
         if needed_bytes > reserved_bytes {

@@ -84,6 +84,8 @@ pub(super) async fn serve_request(
                     }
                     Err(rejection) => Err(rejection.into()),
                 };
+                let result =
+                    result.map_err(|problem| problem.with_denied_user(context.service.principal()));
                 if let Err(problem) = &result {
                     tracing::debug!(
                         request = ?id,

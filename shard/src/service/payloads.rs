@@ -209,7 +209,7 @@ impl<'a> Payloads<'a> {
             .id;
         let encryption = self.service.store()?.encryption().to_owned();
         if size.is_some_and(|size| size > PAYLOAD_BYTES_MAX) {
-            return Err(payload_too_large());
+            return Err(payload_too_large(size));
         }
         let is_tiered = |image: &Image| {
             image

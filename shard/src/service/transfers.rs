@@ -108,7 +108,7 @@ impl Transfer {
     fn check_store<T>(&mut self, result: Result<T, StoreError>) -> Result<T, DetailedRejection> {
         let result = result.map_err(|error| match error {
             StoreError::NotFound if self.direction == Direction::Download => lost(&self.path, "is missing"),
-            StoreError::TooLarge { .. } => payload_too_large(),
+            StoreError::TooLarge { .. } => payload_too_large(None),
             StoreError::SizeMismatch { expected, actual } => wrong_size(actual, expected),
             StoreError::HashMismatch => DetailedRejection::new(
                 Rejection::PayloadMismatch,
@@ -175,7 +175,7 @@ impl Upload {
         let result = if has_wrong_size && self.has_exact_size {
             Err(wrong_size(self.bytes, self.size_max))
         } else if has_wrong_size {
-            Err(payload_too_large())
+            Err(payload_too_large(None))
         } else if has_expired {
             Err(Rejection::UploadExpired.into())
         } else {

@@ -356,6 +356,20 @@ fn dead_letter_topic_is_authorized_before_it_is_validated() {
 }
 
 #[test]
+fn denied_publish_names_the_user_and_the_remedy() {
+    let secured = two_tenants(Setup::standalone());
+    secured.create_user("shop", "bob", "user");
+    let body = json!({ "messages": [{ "payload": "denied" }] });
+    let path = "/v1/topics/orders/messages:publish";
+    let response = secured.request(0, &secured.user("bob"), "POST", path, &body);
+    assert_eq!(response.status, 403);
+    let problem = response.json().unwrap();
+    let detail = problem["detail"].as_str().unwrap();
+    assert!(detail.contains("user bob of tenant shop"), "{detail}");
+    assert!(detail.contains("corelog acl create"), "{detail}");
+}
+
+#[test]
 fn changes_of_cluster_settings_are_audited() {
     let secured = Setup::standalone().start();
     let change = json!({ "settings": { "log.retention.ms": "60000", "topics_max": null } });
