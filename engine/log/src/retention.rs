@@ -88,15 +88,35 @@ pub(super) fn read_seal(base: Offset, io: &mut LogIo, queue: &mut dyn DiskQueue)
     }
 }
 
-/// Handles the read of a seal. If the seal is lost, the latest possible append time is assumed.
-pub(super) fn on_seal_read(base: Offset, result: LogResult<Reply>, now: Now, store: &mut Store) {
+/// Handles the read of a seal. A segment whose seal is lost gets the append time of the next one, which unlike the
+/// current time does not change with each restart. Until that is known, the latest possible time is assumed.
+pub(super) fn on_seal_read(
+    base: Offset,
+    result: LogResult<Reply>,
+    now: Now,
+    store: &mut Store,
+    queue: &mut dyn DiskQueue,
+) {
     let file = result.ok().map(Reply::into_chunk);
-    let latest_ms = store.segments.last_append_ms().max(now.wall.0);
+    let seal = file.and_then(|file| Seal::decode(&file.bytes));
+    let segments = &mut store.segments;
+    let next = segments.after(base);
+    let next_ms = next.and_then(|next| segments[next].last_append_ms());
+    let latest_ms = next_ms.unwrap_or(segments.last_append_ms().max(now.wall.0));
     // This read does not pin its segment, which may have been removed or rewritten.
-    if let Some(segment) = store.segments.get_mut(base)
-        && segment.last_append_ms().is_none()
+    let segment = segments.get_mut(base);
+    let Some(segment) = segment.filter(|segment| segment.last_append_ms().is_none()) else {
+        return;
+    };
+    segment.on_seal_read(seal, latest_ms);
+    let is_lost = segment.crc().is_none();
+    segments.limit_append_times_before(base);
+    if is_lost
+        && next_ms.is_none()
+        && store.status.is_ready()
+        && let Some(next) = next.filter(|next| segments.is_closed(*next))
     {
-        segment.on_seal_read(file.and_then(|file| Seal::decode(&file.bytes)), latest_ms);
+        read_seal(next, &mut store.io, queue);
     }
 }
 

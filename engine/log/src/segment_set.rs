@@ -200,6 +200,22 @@ impl SegmentSet {
         self.last_append_ms = self.last_append_ms.max(time_ms);
     }
 
+    /// Lowers the assumed append times of the segments just before `base` to its time, because append times never decrease.
+    pub fn limit_append_times_before(&mut self, base: Offset) {
+        let Some(limit_ms) = self[base].last_append_ms() else {
+            return;
+        };
+        let index = self.count_up_to(base) - 1;
+        for segment in self.segments.range_mut(..index).rev() {
+            // An intact seal keeps its time, even if a salvage with a wrong clock has given the next one an earlier time.
+            let has_seal = segment.crc().is_some();
+            if has_seal || segment.last_append_ms().is_none_or(|ms| ms <= limit_ms) {
+                break;
+            }
+            segment.set_end(segment.bytes(), limit_ms);
+        }
+    }
+
     /// Stages a batch in the active segment. Its offset and epoch must already be set in `bytes`.
     pub fn append(&mut self, header: &BatchHeader, bytes: Bytes) {
         let active = self.appenders.back_mut().zip(self.segments.back_mut());

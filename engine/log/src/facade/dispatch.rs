@@ -95,7 +95,7 @@ impl Log {
             Task::RepairRead => self.repairer.on_read(result, store, queue),
             Task::Rewrite | Task::Swap => self.rewriter.on_disk(result.map(drop), store)?,
             Task::RewriteYield => store.status.report(LogProgress::RewriteAdvanced),
-            Task::ReadSeal(base) => retention::on_seal_read(base, result, now, store),
+            Task::ReadSeal(base) => retention::on_seal_read(base, result, now, store, queue),
             Task::RemoveObsolete => store.obsolete.on_removed(result.is_ok(), &mut store.io),
             Task::Removal(step) => self.removal = step.on_disk(result, store).or(self.removal),
 

@@ -106,26 +106,35 @@ fn retention_after_restart_uses_seals() {
 }
 
 #[test]
-fn missing_seal_delays_retention() {
-    let mut harness = populated_log(LogSettings {
-        retention_ms: Some(DAY_MS),
-        segment_ms: 100 * DAY_MS,
-        ..settings()
-    });
-    harness.stop(b"table");
-    harness
-        .disk
-        .files
-        .as_mut()
-        .unwrap()
-        .retain(|file, _| !matches!(file, LogFile::Seal(_)));
-    let mut harness = harness.reopen_and_run();
-    harness.now_ms += 2 * DAY_MS;
-    harness.call(|log, now, queue| log.apply_retention(now, queue));
-    harness.run();
-    harness.call(|log, now, queue| log.apply_retention(now, queue));
-    harness.run();
-    assert_eq!(harness.log.start(), Offset(0));
+fn segments_without_seals_expire_with_the_next_one() {
+    for lost in [1, 2, 5] {
+        let mut harness = Harness::new(LogSettings {
+            retention_ms: Some(10 * DAY_MS),
+            segment_ms: DAY_MS / 2,
+            ..settings()
+        });
+        // The segment at each offset has the record of that day.
+        let first_day_ms = harness.now_ms;
+        for day in 0..6 {
+            harness.now_ms = first_day_ms + day * DAY_MS;
+            harness.append(&[batch(10, 1)]);
+            harness.run();
+        }
+        harness.stop(b"table");
+        assert_eq!(harness.segments(), [0, 1, 2, 3, 4, 5]);
+        let files = harness.disk.files.as_mut().unwrap();
+        files.retain(|file, _| !matches!(file, LogFile::Seal(base) if base.get() < lost));
+
+        let expiry_ms = first_day_ms + (lost + 10) * DAY_MS;
+        for now_ms in [expiry_ms, expiry_ms + 1] {
+            harness = harness.reopen_and_run();
+            harness.now_ms = now_ms;
+            apply_retention(&mut harness);
+            let expected = if now_ms > expiry_ms { lost + 1 } else { 0 };
+            assert_eq!(harness.log.start(), Offset(expected), "{lost} lost seals");
+            harness.stop(b"table");
+        }
+    }
 }
 
 #[test]
