@@ -187,6 +187,9 @@ impl From<AdminError> for Failure {
                 problem,
                 "check that the token is valid and names an existing user".into(),
             ),
+            AdminError::Forbidden(problem) if problem.detail.contains("corelog whoami") => {
+                return Self::new(problem.detail);
+            }
             AdminError::Forbidden(problem) => {
                 (problem, "`corelog whoami` shows your user and role".into())
             }

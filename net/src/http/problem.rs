@@ -133,8 +133,8 @@ impl Problem {
         };
         let Principal { name, tenant, .. } = principal;
         let detail = format!(
-            "{reason} (user {name} of tenant {tenant}); an admin can grant access with \
-             `corelog acl create`, except to the read-only role monitor"
+            "{reason} (user {name} of tenant {tenant}); `corelog whoami --permissions` shows \
+             what the user's role and ACLs allow"
         );
         self.with_detail(detail)
     }

@@ -366,7 +366,7 @@ fn denied_publish_names_the_user_and_the_remedy() {
     let problem = response.json().unwrap();
     let detail = problem["detail"].as_str().unwrap();
     assert!(detail.contains("user bob of tenant shop"), "{detail}");
-    assert!(detail.contains("corelog acl create"), "{detail}");
+    assert!(detail.contains("corelog whoami"), "{detail}");
 }
 
 #[test]
