@@ -7,6 +7,7 @@
 //! 1. The state file is written last, and repeating an interrupted rebuild completes it.
 //! 2. The new log ends at or above every offset that a remaining file records.
 //! 3. No placeholder takes an offset that the object store has, because reads prefer the local log.
+//! 4. A new seal or checkpoint is not older than any that remains, so a clock that is behind does not shorten retention.
 
 use alloc::string::ToString;
 use alloc::vec;
@@ -47,7 +48,7 @@ pub struct OfflineLog<'a> {
     pub remote_end: Preceding,
     /// A batch of a later epoch cannot belong to this log.
     pub epoch_max: LeaderEpoch,
-    /// The current time.
+    /// The current time. A rebuild advances it to the latest append time that it finds.
     pub now: Now,
     /// Performs a request and returns its result.
     pub disk: &'a mut dyn FnMut(DiskRequest) -> DiskResult,
@@ -119,13 +120,18 @@ impl OfflineLog<'_> {
             old.durable_end.max(old.checkpoint.offset).max(old.start)
         });
         known_end = known_end.max(self.floor).max(self.remote_end.offset);
+        if let Some(old) = &old {
+            self.advance_clock(old.checkpoint.last_append_ms);
+        }
         for (file, _) in &files {
             match *file {
                 LogFile::Segment(base) => bases.push(base),
                 LogFile::Producers(offset) => known_end = known_end.max(offset),
                 LogFile::Seal(base) => {
-                    let sealed_end = self.read_seal(base)?.map(|seal| seal.end);
-                    known_end = known_end.max(sealed_end.unwrap_or_default());
+                    if let Some(seal) = self.read_seal(base)? {
+                        known_end = known_end.max(seal.end);
+                        self.advance_clock(seal.last_append_ms);
+                    }
                 }
                 _ => {}
             }
@@ -177,6 +183,11 @@ impl OfflineLog<'_> {
         self.create(LogFile::Segment(salvaged.end))?;
         self.write_state(state, first..salvaged.end)?;
         Ok(salvaged)
+    }
+
+    /// Invariant 4.
+    fn advance_clock(&mut self, time_ms: u64) {
+        self.now.wall.0 = self.now.wall.0.max(time_ms);
     }
 
     /// The state on disk, if it is valid and belongs to this log.

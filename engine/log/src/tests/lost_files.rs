@@ -9,6 +9,7 @@ use corelog_base::time::{Monotonic, Now, Wall};
 
 use super::disk::{Disk, File, Files};
 use super::harness::{Harness, LOG_ID, PARTITION, batch, settings};
+use crate::seal::Seal;
 use crate::{LogPhase, LogSettings, OfflineLog, Salvaged};
 
 /// The base offsets of the segments of [`filled`], and its end offset.
@@ -141,6 +142,37 @@ fn segment_that_is_missing_with_the_seals_fails_recovery() {
     let is_lost = |file: &LogFile| matches!(file, LogFile::Seal(_) | LogFile::Segment(Offset(4)));
     harness.disk.remove_files(is_lost);
     assert!(harness.reopen_and_run().is_corrupt());
+}
+
+#[test]
+fn salvage_with_a_clock_that_is_behind_dates_no_segment_earlier() {
+    // The clock of `salvage` is before the first of these times.
+    let append_ms = |offset: u64| 2_000_000 + offset;
+    for loses_state in [false, true] {
+        let mut harness = Harness::new(small_segments());
+        for offset in 0..END {
+            harness.now_ms = append_ms(offset);
+            append(&mut harness, 1, 1_000);
+        }
+        harness.stop(b"producers");
+        damage(&mut harness, LogFile::Segment(Offset(4)), Damage::Removed);
+        damage(&mut harness, LogFile::Seal(Offset(4)), Damage::Removed);
+        if loses_state {
+            damage(&mut harness, LogFile::State, Damage::Removed);
+        }
+        salvage(&mut harness.disk, usize::MAX).unwrap();
+
+        let latest_ms = append_ms(if loses_state { 11 } else { END - 1 });
+        let sealed_ms = BASES.map(|base| {
+            let file = harness.disk.file_mut(LogFile::Seal(Offset(base)));
+            Seal::decode(&file.bytes).unwrap().last_append_ms
+        });
+        assert_eq!(
+            sealed_ms,
+            [append_ms(3), latest_ms, append_ms(11), latest_ms]
+        );
+        assert_eq!(harness.reopen_and_run().log.last_append_ms(), latest_ms);
+    }
 }
 
 #[test]

@@ -5,7 +5,9 @@ use corelog_base::disk::{DiskRequest, LogFile};
 use corelog_base::ids::Offset;
 use corelog_batch::Codec;
 
+use super::disk::File;
 use super::harness::{Harness, batch, batch_of, settings};
+use crate::seal::Seal;
 use crate::{LogProgress, LogSettings, ReadStatus};
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -105,23 +107,51 @@ fn retention_after_restart_uses_seals() {
     assert!(start > Offset(0) && start < Offset(21));
 }
 
+/// Returns a stopped log with a retention of ten days, and the time of day 0. The segment at each offset has the record of that day.
+fn six_daily_segments() -> (Harness, u64) {
+    let mut harness = Harness::new(LogSettings {
+        retention_ms: Some(10 * DAY_MS),
+        segment_ms: DAY_MS / 2,
+        ..settings()
+    });
+    let first_day_ms = harness.now_ms;
+    for day in 0..6 {
+        harness.now_ms = first_day_ms + day * DAY_MS;
+        harness.append(&[batch(10, 1)]);
+        harness.run();
+    }
+    harness.stop(b"table");
+    assert_eq!(harness.segments(), [0, 1, 2, 3, 4, 5]);
+    (harness, first_day_ms)
+}
+
+#[test]
+fn intact_seal_keeps_its_time_before_an_older_one() {
+    let (mut harness, first_day_ms) = six_daily_segments();
+    let file = harness.disk.file_mut(LogFile::Seal(Offset(1)));
+    let older = Seal {
+        last_append_ms: 0,
+        ..Seal::decode(&file.bytes).unwrap()
+    };
+    *file = File::new(older.encode().to_vec());
+
+    let mut harness = harness.reopen_and_run();
+    // Compaction and uploads also read the seals of segments that have not expired.
+    for base in [0, 1] {
+        harness.call(|log, _, queue| log.closed_segment(Offset(base), queue));
+        harness.run();
+    }
+    for (age_ms, start) in [(10 * DAY_MS, 0), (10 * DAY_MS + 1, 2)] {
+        harness.now_ms = first_day_ms + age_ms;
+        apply_retention(&mut harness);
+        assert_eq!(harness.log.start(), Offset(start));
+    }
+}
+
 #[test]
 fn segments_without_seals_expire_with_the_next_one() {
     for lost in [1, 2, 5] {
-        let mut harness = Harness::new(LogSettings {
-            retention_ms: Some(10 * DAY_MS),
-            segment_ms: DAY_MS / 2,
-            ..settings()
-        });
-        // The segment at each offset has the record of that day.
-        let first_day_ms = harness.now_ms;
-        for day in 0..6 {
-            harness.now_ms = first_day_ms + day * DAY_MS;
-            harness.append(&[batch(10, 1)]);
-            harness.run();
-        }
-        harness.stop(b"table");
-        assert_eq!(harness.segments(), [0, 1, 2, 3, 4, 5]);
+        let (mut harness, first_day_ms) = six_daily_segments();
         let files = harness.disk.files.as_mut().unwrap();
         files.retain(|file, _| !matches!(file, LogFile::Seal(base) if base.get() < lost));
 
