@@ -20,6 +20,12 @@ use crate::signals::runtime;
 const DISCOVERY_TIMEOUT_MS: u64 = 1_000;
 /// The same timeout if a TLS handshake or a login is needed, or if no broker has responded in time.
 const SLOW_DISCOVERY_TIMEOUT_MS: u64 = 5_000;
+/// The problem types whose detail already names the user and a remedy.
+const DENIALS_WITH_REMEDY: [&str; 3] = [
+    "topic_authorization_failed",
+    "group_authorization_failed",
+    "transactional_id_authorization_failed",
+];
 /// The broker setting that holds the advertised HTTP address.
 const HTTP_ADDRESS_SETTING: &str = "corelog.http";
 /// The resource type of a broker in DescribeConfigs.
@@ -187,7 +193,7 @@ impl From<AdminError> for Failure {
                 problem,
                 "check that the token is valid and names an existing user".into(),
             ),
-            AdminError::Forbidden(problem) if problem.detail.contains("corelog whoami") => {
+            AdminError::Forbidden(problem) if DENIALS_WITH_REMEDY.contains(&&*problem.kind) => {
                 return Self::new(problem.detail);
             }
             AdminError::Forbidden(problem) => {

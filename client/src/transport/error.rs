@@ -270,14 +270,14 @@ impl fmt::Display for ClientError {
             Self::Payload(error) => return fmt::Display::fmt(error, f),
         }?;
         match (self, self.code()) {
+            // The broker's message names the exceeded quota or the required role.
             (
                 Self::Rejected {
                     message: Some(_), ..
-                }
-                | Self::Publish(_)
-                | Self::Fetch(FetchError::Payload { .. }),
-                _,
-            ) => Ok(()),
+                },
+                Some(ErrorCode::POLICY_VIOLATION | ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
+            )
+            | (Self::Publish(_) | Self::Fetch(FetchError::Payload { .. }), _) => Ok(()),
             (_, Some(ErrorCode::POLICY_VIOLATION)) => {
                 f.write_str("; check the quotas with `corelog tenant describe`")
             }

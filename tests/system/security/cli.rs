@@ -202,6 +202,15 @@ fn commands_manage_tenants_users_acls_and_quotas() {
         "corelog cluster status --profile bob.toml",
         "corelog whoami",
     );
+    for denied in [
+        "topic create hats",
+        "topic delete orders",
+        "group describe shipping",
+        "txn describe checkout",
+    ] {
+        let command = format!("corelog {denied} --profile bob.toml");
+        shell.fails(&command, "corelog acl create");
+    }
     shell.run("corelog topic describe orders --profile bob.toml");
     shell.fails("corelog user create carol", "--password-stdin");
     shell.fails(
