@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use crate::config::{BrokerConfig, Member, Mode, PeerListener};
 use crate::directory::{ClusterDirectory, zone_name};
-use crate::ports::{self, Ports};
+use crate::ports::{self, PortLocks, Ports};
 use crate::process::{BrokerProcess, START_TIMEOUT, remove_settings_from_environment};
 use crate::shell::shell_command;
 use crate::status;
@@ -90,6 +90,7 @@ pub struct LocalCluster {
     brokers: Vec<LocalBroker>,
     directory: ClusterDirectory,
     options: LocalClusterOptions,
+    port_locks: PortLocks,
     started_at: Instant,
 }
 
@@ -108,11 +109,18 @@ impl LocalCluster {
             .map_err(|error| Error::io("failed to create the cluster directory", &error))?;
         let secret = directory.ensure_secret()?;
         let is_bootstrapped = directory.is_bootstrapped();
-        let ports = ports::assign(directory, options.first_ports, options.cores)?;
+        let mut port_locks = PortLocks::default();
+        let ports = ports::assign(
+            directory,
+            options.first_ports,
+            options.cores,
+            &mut port_locks,
+        )?;
         let mut cluster = Self {
             brokers: Vec::new(),
             directory: directory.clone(),
             options: options.clone(),
+            port_locks,
             started_at: Instant::now(),
         };
         for (index, broker_ports) in ports.iter().enumerate() {
@@ -143,7 +151,7 @@ impl LocalCluster {
     /// Fails if there are no free ports, or the process cannot be spawned.
     pub fn add_broker(&mut self) -> Result<u32, Error> {
         let used = Vec::from_iter(self.brokers.iter().map(|broker| broker.info.ports));
-        let ports = ports::additional(&used, self.options.cores)?;
+        let ports = ports::additional(&used, self.options.cores, &mut self.port_locks)?;
         let seeds = used.iter().take(self.directory.broker_count().into());
         let seeds = Vec::from_iter(seeds.map(|seed| loopback(seed.peer).to_string())).join(",");
         let options = LocalClusterOptions {

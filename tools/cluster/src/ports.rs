@@ -1,9 +1,13 @@
 //! Finds free ports, and assigns them to the brokers of a local cluster.
 
-use std::fs;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::net::{Ipv4Addr, TcpListener};
 use std::ops::Range;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
+use std::{fs, io};
 
 use corelog_tools::Error;
 use serde::{Deserialize, Serialize};
@@ -16,6 +20,36 @@ const CLUSTER_PORTS: Range<u16> = 20_000..32_000;
 const RESERVED_CORES_MIN: usize = 16;
 /// Keeps the port ranges of five brokers within [`CLUSTER_PORTS`].
 const RESERVED_CORES_MAX: usize = 2_048;
+/// Each lock takes a file descriptor, so it covers several ports.
+const PORTS_PER_LOCK: u16 = 32;
+
+/// Keeps other local clusters from choosing a cluster's ports while its brokers are starting or down.
+///
+/// A lock is a name in the abstract socket namespace (unix(7)). It has the same scope as the ports,
+/// and the kernel releases it when the process exits.
+#[derive(Debug, Default)]
+pub struct PortLocks {
+    held: BTreeMap<u16, UnixDatagram>,
+}
+
+impl PortLocks {
+    /// Returns `false` if another cluster has locked `port`.
+    fn try_lock(&mut self, port: u16) -> bool {
+        let first = port - port % PORTS_PER_LOCK;
+        let Entry::Vacant(entry) = self.held.entry(first) else {
+            return true;
+        };
+        let name = SocketAddr::from_abstract_name(format!("corelog-ports-{first}"));
+        match name.and_then(|name| UnixDatagram::bind_addr(&name)) {
+            Ok(socket) => {
+                entry.insert(socket);
+                true
+            }
+            // A cluster can run without locks, for example if a sandbox forbids such sockets.
+            Err(error) => error.kind() != io::ErrorKind::AddrInUse,
+        }
+    }
+}
 
 /// Hands out blocks of consecutive ports that are free on 127.0.0.1. It returns a port again only
 /// after it has passed through its whole range.
@@ -41,7 +75,7 @@ impl PortAllocator {
         self.allocate_except(count, |_| false)
     }
 
-    fn allocate_except(&self, count: u16, is_excluded: impl Fn(u16) -> bool) -> Option<u16> {
+    fn allocate_except(&self, count: u16, mut is_excluded: impl FnMut(u16) -> bool) -> Option<u16> {
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
         for _ in 0..self.range.len().checked_div(usize::from(count))? {
             let fits = self.range.end - *next >= count;
@@ -73,11 +107,12 @@ impl Ports {
 }
 
 /// Assigns and saves the ports of all brokers: those from `first` on, else those of the previous
-/// start, else free ones.
+/// start, else free ones. Adds them to `locks`.
 pub fn assign(
     directory: &ClusterDirectory,
     first: Ports,
     cores: usize,
+    locks: &mut PortLocks,
 ) -> Result<Vec<Ports>, Error> {
     let (count, saved) = (directory.broker_count(), load(directory)?);
     // One port for the control plane, one per core, and two for client listeners that have no
@@ -93,8 +128,11 @@ pub fn assign(
     let mut ports: Vec<Ports> = Vec::new();
     for index in 0..count {
         let saved = saved.get(usize::from(index));
-        let is_taken =
-            |port| requested.contains(&port) || ports.iter().any(|broker| broker.peer == port);
+        let is_taken = |port| {
+            requested.contains(&port)
+                || ports.iter().any(|broker| broker.peer == port)
+                || !locks.try_lock(port)
+        };
         let peer = match (first.peer, saved) {
             (0, Some(saved)) => saved.peer,
             (0, None) => allocator
@@ -124,6 +162,13 @@ pub fn assign(
             directory.path().display()
         )));
     }
+    // Saved and requested ports are used even if another cluster has their lock, which also covers ports that it does not use.
+    for broker in &ports {
+        let peer_ports = broker.peer..=broker.peer.saturating_add(ports_per_broker - 1);
+        for port in peer_ports.chain([broker.kafka, broker.http]) {
+            locks.try_lock(port);
+        }
+    }
     // New ports have just been probed. A process that another thread is spawning can still hold the probe's socket.
     if !saved.is_empty() {
         let listeners: Vec<u16> = ports.iter().flat_map(Ports::listeners).collect();
@@ -134,8 +179,8 @@ pub fn assign(
     Ok(ports)
 }
 
-/// Free ports for a broker that joins those with the `used` ones.
-pub fn additional(used: &[Ports], cores: usize) -> Result<Ports, Error> {
+/// Free ports for a broker that joins those with the `used` ones. Adds them to `locks`.
+pub fn additional(used: &[Ports], cores: usize, locks: &mut PortLocks) -> Result<Ports, Error> {
     let count = cores.clamp(RESERVED_CORES_MIN, RESERVED_CORES_MAX) as u16 + 3;
     let offset = used
         .last()
@@ -143,6 +188,7 @@ pub fn additional(used: &[Ports], cores: usize) -> Result<Ports, Error> {
     let is_taken = |port: u16| {
         used.iter()
             .any(|broker| port.wrapping_sub(broker.peer) < count)
+            || !locks.try_lock(port)
     };
     let peer = PortAllocator::new(CLUSTER_PORTS, offset.into()).allocate_except(count, is_taken);
     let peer = peer.ok_or_else(|| Error::new("no free port range for another broker"))?;
@@ -237,12 +283,32 @@ fn is_free(port: u16) -> bool {
 mod tests {
     use super::*;
 
+    /// Assigns the ports of a new cluster with three brokers.
+    fn new_cluster(name: &str, cores: usize) -> (Vec<Ports>, PortLocks) {
+        let path = std::env::temp_dir().join(format!("cluster-{name}-{}", std::process::id()));
+        fs::create_dir_all(&path).unwrap();
+        let (directory, mut locks) = (ClusterDirectory::empty(&path, 3), PortLocks::default());
+        let ports = assign(&directory, Ports::default(), cores, &mut locks).unwrap();
+        fs::remove_dir_all(path).unwrap();
+        (ports, locks)
+    }
+
+    #[test]
+    fn clusters_that_start_together_get_different_ports() {
+        // Random choices alone would collide in all but one of a thousand runs.
+        let mut clusters = Vec::from_iter((0..40).map(|_| new_cluster("together", 1)));
+        let mut used = std::collections::BTreeSet::new();
+        for (brokers, locks) in &mut clusters {
+            brokers.push(additional(brokers, 1, locks).unwrap());
+            for port in brokers.iter().flat_map(|broker| broker.peer..=broker.http) {
+                assert!(used.insert(port), "two clusters have port {port}");
+            }
+        }
+    }
+
     #[test]
     fn every_core_has_its_own_port() {
-        let path = std::env::temp_dir().join(format!("cluster-ports-{}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        let ports = assign(&ClusterDirectory::empty(&path, 3), Ports::default(), 40).unwrap();
-        fs::remove_dir_all(path).unwrap();
+        let (ports, _locks) = new_cluster("cores", 40);
         assert!(!ports_overlap(&ports, 40), "{ports:?}");
         assert!(ports_overlap(&ports, 41), "{ports:?}");
     }
