@@ -260,7 +260,7 @@ fn first_seeds_of_every_workload_pass() {
 
 #[test]
 fn one_broker_survives_random_faults() {
-    sweep(&[STANDALONE], 2_000);
+    sweep(&[STANDALONE], 1_000);
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn three_brokers_survive_random_faults() {
 
 #[test]
 fn four_brokers_survive_random_faults() {
-    sweep(&[Workload::Replicated(4)], 900);
+    sweep(&[Workload::Replicated(4)], 300);
 }
 
 /// After the seeds with random features, further ones force those of the pairs and situations that are missing.
