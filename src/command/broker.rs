@@ -61,12 +61,12 @@ pub struct DevArguments {
     /// Generate sample topics, groups and traffic to explore in the web console.
     #[arg(long)]
     pub demo: bool,
-    /// Kafka port on 127.0.0.1, by default 9092; 0 picks a free port. Additional zones use
-    /// consecutive ports.
+    /// Kafka port on 127.0.0.1, by default 9092; 0 picks a free port, which a cluster with several
+    /// zones keeps when it restarts. Additional zones use consecutive ports.
     #[arg(long)]
     pub kafka_port: Option<u16>,
-    /// HTTP port on 127.0.0.1, by default 8080; 0 picks a free port. Additional zones use
-    /// consecutive ports.
+    /// HTTP port on 127.0.0.1, by default 8080; 0 picks a free port, which a cluster with several
+    /// zones keeps when it restarts. Additional zones use consecutive ports.
     #[arg(long)]
     pub http_port: Option<u16>,
     /// First inter-broker port on 127.0.0.1, with multiple zones; 0 picks free ports. Each zone
