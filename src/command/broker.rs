@@ -69,8 +69,8 @@ pub struct DevArguments {
     /// zones keeps when it restarts. Additional zones use consecutive ports.
     #[arg(long)]
     pub http_port: Option<u16>,
-    /// First inter-broker port on 127.0.0.1, with multiple zones; 0 picks free ports. Each zone
-    /// reserves 19 ports, plus one for each core above 16.
+    /// First inter-broker port on 127.0.0.1, with multiple zones; 0 picks free ports, which a
+    /// restart keeps. Each zone reserves 19 ports, plus one for each core above 16.
     #[arg(long, default_value_t = 0)]
     pub peer_port: u16,
     /// Virtual Kafka nodes per broker, each with its own port and one or more cores; 0 disables

@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn clusters_that_start_together_get_different_ports() {
-        // Random choices alone would collide in all but one of a thousand runs.
+        // Random choices alone would collide in almost every run.
         let mut clusters = Vec::from_iter((0..40).map(|_| new_cluster("together", 1)));
         let mut used = std::collections::BTreeSet::new();
         for (brokers, locks) in &mut clusters {
