@@ -50,6 +50,8 @@ async def read_all(brokers, topic, group, from_ms):
         enable_auto_commit=False,
         session_timeout_ms=10_000,
         heartbeat_interval_ms=500,
+        # aiokafka retries the lookup of its first offset on a former leader until the next periodic refresh.
+        metadata_max_age_ms=10_000,
     )
     if group:
         consumer.subscribe([topic], listener=Listener())

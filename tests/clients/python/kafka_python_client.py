@@ -70,6 +70,9 @@ def consume(brokers, topic, group, from_ms):
     )
     if group:
         consumer.subscribe([topic], listener=Listener())
+        # A leader that learns the partitions after its first join must rejoin. kafka-python abandons
+        # such a join if `poll` times out during its SyncGroup.
+        consumer.partitions_for_topic(topic)
     else:
         consumer.assign([TopicPartition(topic, number) for number in consumer.partitions_for_topic(topic)])
     if from_ms:
