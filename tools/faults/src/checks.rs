@@ -252,6 +252,14 @@ impl JobLedger {
         self.redeliveries += attempt.saturating_sub(known_attempts);
     }
 
+    /// How the brokers' count must relate to `redeliveries`. They also count the jobs of a lease that
+    /// they returned unsent, although those keep their attempt numbers. A lease has at most one job per key.
+    pub fn redelivery_rule(&self, returned_leases: u64) -> Rule {
+        Rule::Equal {
+            unseen_max: returned_leases * self.keys.len() as u64,
+        }
+    }
+
     /// Commits the business result of a job, unless it has one.
     pub fn apply(&mut self, key: &str, job: u64) {
         let progress = self.key(key);
@@ -438,6 +446,19 @@ mod tests {
         }
         assert_eq!((ledger.overtaking, ledger.unprocessed()), (0, 0));
         assert_eq!((ledger.redeliveries, ledger.repeated_results), (2, 1));
+    }
+
+    #[test]
+    fn only_returned_leases_explain_unseen_redeliveries() {
+        let mut ledger = JobLedger::default();
+        ledger.publish("a", 8);
+        ledger.publish("b", 8);
+        let holds = |counted, returned_leases| {
+            attribution(8, counted, ledger.redelivery_rule(returned_leases)).holds()
+        };
+        assert!(holds(8, 0) && !holds(9, 0));
+        assert!(holds(8, 1) && holds(10, 1));
+        assert!(!holds(7, 1) && !holds(11, 1));
     }
 
     #[test]

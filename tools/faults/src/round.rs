@@ -37,6 +37,7 @@ const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(150);
 const MOVE_INTERVAL: Duration = Duration::from_secs(3);
 const ELECTIONS: &str = "corelog_leaderships_acquired_total";
 const REBALANCES: &str = "corelog_group_rebalances_started_total";
+const RETURNED_LEASES: &str = "corelog_share_returned_leases_total";
 pub const DUPLICATES: &str = "corelog_duplicate_publishes_total";
 
 /// What one round does.
@@ -534,25 +535,28 @@ impl Round<'_> {
             add(message, *records, None, 0, Rule::Cause);
         }
 
+        let exact = Rule::Equal { unseen_max: 0 };
         for jobs in [Some(&self.jobs), tasks].into_iter().flatten() {
-            for (event, seen, label) in [
+            let ledger = jobs.ledger.borrow();
+            for (event, seen, label, rule) in [
                 (
                     "job delivered again",
-                    jobs.ledger.borrow().redeliveries,
+                    ledger.redeliveries,
                     "redelivered",
+                    ledger.redelivery_rule(metrics.increase(RETURNED_LEASES)),
                 ),
                 (
                     "job dead-lettered",
                     jobs.dead_letters.get(),
                     "dead_lettered",
+                    exact,
                 ),
-                ("job given up", jobs.skipped.get(), "skipped"),
-                ("job expired", 0, "expired"),
+                ("job given up", jobs.skipped.get(), "skipped", exact),
+                ("job expired", 0, "expired", exact),
             ] {
                 let selector =
                     |group: &str| format!("corelog_share_events_total{{{group}event=\"{label}\"}}");
                 let counted = metrics.maximum(&selector(&format!("group=\"{}\",", jobs.group)));
-                let rule = Rule::Equal { unseen_max: 0 };
                 add(event, seen, Some(&selector("")), counted, rule);
             }
         }
