@@ -206,7 +206,7 @@ fn broker_without_a_partition_gets_one() {
     let mut canary = Canary::new(cluster.addresses().join(","));
     canary.start(FAST);
     // Either broker 1 or broker 4 has no replica, as if it had just been added.
-    let metadata = corelog_harness::zones::metadata(&cluster.addresses()).unwrap();
+    let metadata = cluster.brokers[0].kafka().unwrap().metadata().unwrap();
     let mut topics = metadata.topics.iter();
     let topic = topics
         .find(|topic| topic.name.as_deref() == Some(NAME))

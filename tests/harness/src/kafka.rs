@@ -8,10 +8,11 @@ use bytes::Bytes;
 use corelog_wire::frame::{decode_response, encode_request};
 use corelog_wire::{
     DecodeLimits, ErrorCode, FetchPartition, FetchPartitionData, FetchRequest, FetchTopic,
-    InitProducerIdRequest, OffsetCommitRequest, OffsetCommitRequestPartition,
-    OffsetCommitRequestTopic, OffsetFetchRequest, OffsetFetchRequestTopic, PartitionProduceData,
-    PartitionProduceResponse, ProduceRequest, Request, SaslAuthenticateRequest,
-    SaslAuthenticateResponse, SaslHandshakeRequest, TopicProduceData,
+    InitProducerIdRequest, MetadataRequest, MetadataResponse, OffsetCommitRequest,
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetFetchRequest,
+    OffsetFetchRequestTopic, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
+    Request, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+    TopicProduceData,
 };
 
 use crate::access::{Access, Login, Stream};
@@ -163,6 +164,18 @@ impl Connection {
         let mut frame = vec![0; length];
         self.stream.read_exact(&mut frame)?;
         Ok(Bytes::from(frame))
+    }
+
+    /// Returns the brokers and all topics.
+    ///
+    /// # Errors
+    /// See [`Connection::request`].
+    pub fn metadata(&mut self) -> io::Result<MetadataResponse> {
+        let request = MetadataRequest {
+            topics: None,
+            ..MetadataRequest::default()
+        };
+        self.request(&request, 9)
     }
 
     /// Requests a new producer ID and epoch.

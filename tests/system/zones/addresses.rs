@@ -6,7 +6,7 @@ use corelog_harness::broker::free_ports;
 use corelog_harness::kafka::Connection;
 use corelog_harness::wait;
 use corelog_harness::zones::load::Load;
-use corelog_harness::zones::{BrokerSpec, TestCluster, metadata};
+use corelog_harness::zones::{BrokerSpec, TestCluster};
 use corelog_wire::FindCoordinatorRequest;
 
 use super::recovery::corelog;
@@ -75,7 +75,8 @@ fn clients_receive_the_addresses_of_their_listener_over_ipv6() {
         log.contains(&format!("(external {})", external[0]))
     });
     for (internal, external) in zones.addresses().into_iter().zip(external) {
-        let nodes = metadata(&[internal]).unwrap().brokers;
+        let mut connection = Connection::open(&internal).unwrap();
+        let nodes = connection.metadata().unwrap().brokers;
         assert!(
             nodes
                 .iter()
@@ -90,7 +91,7 @@ fn clients_receive_the_addresses_of_their_listener_over_ipv6() {
         wait::until("an external coordinator", || {
             connection.request(&request, 3).unwrap().host.as_str() == "outside.example"
         });
-        let nodes = metadata(&[external]).unwrap().brokers;
+        let nodes = connection.metadata().unwrap().brokers;
         let expected = [1, 2, 3].map(|port| ("outside.example", port));
         assert!(
             nodes

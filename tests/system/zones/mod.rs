@@ -25,7 +25,7 @@ use corelog_harness::kafka::Connection;
 use corelog_harness::message_api;
 use corelog_harness::wait;
 use corelog_harness::zones::load::{Load, ProducerHistory, batch};
-use corelog_harness::zones::{TestCluster, leader, metadata, partition_states};
+use corelog_harness::zones::{TestCluster, leader, leader_in, partition_states};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterPartitionReassignmentsRequest, AlterableConfig,
     ElectLeadersRequest, ElectLeadersTopic, ErrorCode, ListOffsetsPartition, ListOffsetsRequest,
@@ -220,7 +220,8 @@ fn topic_accepts_publishes_immediately_after_creation() {
         let topic = format!("{TOPIC}-{round}");
         zones.request_topic_creation(&topic, PARTITIONS, 3).unwrap();
         for partition in 0..PARTITIONS {
-            let leader = leader(&addresses, &topic, partition).unwrap();
+            let metadata = zones.brokers[0].kafka().unwrap().metadata().unwrap();
+            let leader = leader_in(&metadata, &topic, partition).unwrap();
             let connection = connections.get_mut(&leader).unwrap();
             let response = connection.produce(&topic, partition, batch(producer, 0));
             assert_eq!(response.unwrap().error_code, ErrorCode::NONE, "{topic}");
@@ -394,7 +395,7 @@ fn kafka_api_elects_leaders_and_reassigns_replicas() {
     let zones = start_cluster();
     let mut connection = Connection::open(&zones.addresses()[0]).unwrap();
     let partition = |topic: &str| {
-        let current = metadata(&zones.addresses()).unwrap();
+        let current = zones.brokers[0].kafka().unwrap().metadata().unwrap();
         let mut topics = current.topics.into_iter();
         let found = topics.find(|entry| entry.name.as_deref() == Some(topic));
         found.unwrap().partitions.remove(0)

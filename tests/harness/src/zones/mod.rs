@@ -10,9 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use corelog_cluster::{Member, PeerListener};
-use corelog_wire::{
-    CreatableTopic, CreateTopicsRequest, ErrorCode, MetadataRequest, MetadataResponse,
-};
+use corelog_wire::{CreatableTopic, CreateTopicsRequest, ErrorCode, MetadataResponse};
 use serde_json::Value;
 
 use crate::access::Access;
@@ -414,21 +412,22 @@ pub fn partition_states(broker: &Broker, topic: &str) -> Option<Vec<Value>> {
 }
 
 /// Returns metadata for all topics from the first broker that responds.
+/// A busy broker may miss the short timeout, so poll this, or use [`Connection::metadata`].
 pub fn metadata(addresses: &[String]) -> Option<MetadataResponse> {
     addresses.iter().find_map(|address| {
-        let request = MetadataRequest {
-            topics: None,
-            ..MetadataRequest::default()
-        };
         let mut connection = Connection::open(address).ok()?;
         connection.set_read_timeout(METADATA_TIMEOUT).ok()?;
-        connection.request(&request, 9).ok()
+        connection.metadata().ok()
     })
 }
 
 /// Returns the address of a partition's leader, according to the first broker that responds.
 pub fn leader(addresses: &[String], topic: &str, partition: i32) -> Option<String> {
-    let response = metadata(addresses)?;
+    leader_in(&metadata(addresses)?, topic, partition)
+}
+
+/// Returns the address of a partition's leader, according to this response.
+pub fn leader_in(response: &MetadataResponse, topic: &str, partition: i32) -> Option<String> {
     let topics = response.topics.iter();
     let matching = topics.filter(|entry| entry.name.as_deref() == Some(topic));
     let mut partitions = matching.flat_map(|entry| &entry.partitions);
