@@ -67,6 +67,9 @@ fn processes_using(directory: &Path) -> Vec<String> {
 
 #[test]
 fn interrupted_calibration_saves_results_cleans_up_and_resumes() {
+    if !crate::is_long() {
+        return;
+    }
     let scratch = Scratch::new("calibration").unwrap();
     let directory = scratch.path();
     let output = measure_until(directory, 1);

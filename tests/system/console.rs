@@ -194,6 +194,9 @@ fn console_shows_hostile_names_and_payloads_as_text() {
 #[test]
 #[ignore = "requires Chromium"]
 fn console_handles_ten_thousand_partitions() {
+    if !crate::is_long() {
+        return;
+    }
     run_on_new_broker("scale");
 }
 

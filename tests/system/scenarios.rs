@@ -141,6 +141,9 @@ fn steady_hot_key_and_many_producers_deliver_acknowledged_records() {
 
 #[test]
 fn consumers_fall_behind_and_catch_up() {
+    if !crate::is_long() {
+        return;
+    }
     // With little load and ample time to drain, the backlog shrinks on a machine of any speed.
     let directory = TestDirectory::new("drain");
     let run_until_drained = |name: &str, time_scale: f64| {

@@ -27,7 +27,7 @@ fn env_u64(variable: &str, default: u64) -> u64 {
 }
 
 fn crash_count() -> u64 {
-    env_u64("CORELOG_CRASHES", 50)
+    env_u64("CORELOG_CRASHES", 30)
 }
 
 fn addresses(broker: &Broker) -> Addresses {

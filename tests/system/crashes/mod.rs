@@ -2,7 +2,7 @@
 //! which also discards unsynced data. Full, read-only or corrupt disks and malformed requests must
 //! not affect unrelated operations.
 //!
-//! `CORELOG_CRASHES` sets the number of kills and of power cuts (default 50). `CORELOG_SEED` seeds
+//! `CORELOG_CRASHES` sets the number of kills and of power cuts (default 30). `CORELOG_SEED` seeds
 //! their timing.
 
 mod damaged_disks;

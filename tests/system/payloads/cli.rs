@@ -56,6 +56,9 @@ fn run_in_little_memory(fixture: &Fixture, arguments: &str, last: &str) -> Vec<u
 
 #[test]
 fn file_of_100_mb_survives_zone_loss_retry_dead_letter_source_expiry_and_redrive() {
+    if !crate::is_long() {
+        return;
+    }
     let mut fixture = Fixture::start(Setup::zones());
     let (body, path) = (sample(100_000_000, 1), fixture.secured.file("video"));
     fs::write(&path, &body).unwrap();

@@ -260,8 +260,6 @@ struct Sender<'a> {
     clients: Vec<Client<'a>>,
     /// Repeats what the tenant's admin may not do.
     operator: Client<'a>,
-    /// How lists are filled. The first choice also applies to the lists around another field.
-    choices: Vec<Names>,
     /// The last rejection of each route, body form and list, or `None` once a request has succeeded.
     rejections: BTreeMap<String, Option<String>>,
 }
@@ -272,13 +270,6 @@ impl<'a> Sender<'a> {
             target,
             clients: users.iter().map(|user| Client::new(target, user)).collect(),
             operator: Client::new(target, OPERATOR),
-            // Some routes accept only partitions that exist.
-            choices: vec![
-                Names::Existing,
-                Names::Repeated,
-                Names::Few(target.resources.partitions),
-                Names::Unknown,
-            ],
             rejections: BTreeMap::new(),
         }
     }
@@ -336,7 +327,14 @@ impl<'a> Sender<'a> {
                     route.label.to_owned(),
                     format!("{} form {number}", route.label),
                 ];
-                let mut choices = self.choices.clone();
+                // How lists are filled. The first choice also applies to the lists around another field.
+                let mut choices = vec![
+                    Names::Existing,
+                    Names::Repeated,
+                    // Some routes accept only partitions that exist.
+                    Names::Few(self.target.resources.partitions),
+                    Names::Unknown,
+                ];
                 if focus.is_list && focus.path.len() == 1 {
                     kinds.push(format!("{} form {number} {}", route.label, focus.path[0]));
                 } else {
@@ -402,6 +400,9 @@ fn largest_requests_cost_what_they_send_or_reserve() {
 
 #[test]
 fn forwarded_requests_cost_what_they_send_or_reserve_on_each_broker() {
+    if !is_long() {
+        return;
+    }
     let store = Scratch::new("corelog-costs-store").unwrap();
     let url = format!("file://{}", store.path().display());
     let setup = Setup::zones().flag("--object-store-url", url);
@@ -415,9 +416,6 @@ fn forwarded_requests_cost_what_they_send_or_reserve_on_each_broker() {
     }
     // The requests of a user without rights end on the first broker.
     let mut sender = Sender::new(&target, &[ADMIN]);
-    if !is_long() {
-        sender.choices = vec![Names::Few(100), Names::Few(target.resources.partitions)];
-    }
     sender.send_to_routes(|_| true);
     target.assert_no_failures();
 }

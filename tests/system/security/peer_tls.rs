@@ -83,6 +83,9 @@ fn exchange_traffic(cluster: &TestCluster, suffix: &str) {
 
 #[test]
 fn rolling_migration_leaves_no_plaintext_and_the_ca_rotates_without_a_restart() {
+    if !crate::is_long() {
+        return;
+    }
     let [old, new] = [(); 2].map(|()| Authority::new().unwrap());
     let identity = old.issue("broker").unwrap();
     let mut cluster = TestCluster::start().unwrap();

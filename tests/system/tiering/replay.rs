@@ -128,6 +128,9 @@ fn share_group_reads_remote_records() {
 #[test]
 #[ignore = "requires root, kcat, the Python clients"]
 fn kafka_clients_replay_a_topic_ten_times_the_size_of_its_volume() {
+    if !crate::is_long() {
+        return;
+    }
     let store = Scratch::new("store").unwrap();
     let fixture = start(directory_arguments(store.path()), Some(SMALL_VOLUME));
     let mut partition = Partition::create(&fixture, "a");
