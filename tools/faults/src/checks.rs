@@ -275,6 +275,10 @@ impl JobLedger {
         progress.released = progress.released.max(job + 1);
     }
 
+    pub fn published(&self) -> u64 {
+        self.keys.values().map(|key| key.published).sum()
+    }
+
     /// The jobs that the group may still deliver for the first time or without a result.
     pub fn pending(&self) -> u64 {
         let keys = self.keys.values();

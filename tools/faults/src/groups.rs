@@ -265,7 +265,7 @@ impl Jobs {
                 self.complete(&jobs).await?;
                 let is_drained = self.ledger.borrow().pending() == 0;
                 if is_drained || jobs.is_empty() {
-                    return Ok(is_drained);
+                    return Ok(is_drained && self.is_settled().await?);
                 }
             }
         })
@@ -273,6 +273,16 @@ impl Jobs {
         let (ledger, mut observations) = (self.ledger.borrow(), observations.borrow_mut());
         observations.skipped += ledger.unprocessed();
         observations.overtaking += ledger.overtaking;
+    }
+
+    /// Whether the brokers have finished every job. One that has a result is still delivered again if
+    /// its acknowledgment came too late, and the ledger must see that attempt.
+    async fn is_settled(&self) -> Result<bool, Error> {
+        let group = self.api.call(&groups::describe(&self.group)).await?;
+        let partitions = group.partitions.iter();
+        let shares = partitions.filter_map(|partition| partition.share.as_ref());
+        let finished: u64 = shares.map(|share| share.acked + share.skipped).sum();
+        Ok(finished >= self.ledger.borrow().published())
     }
 
     pub async fn delete(&self) {

@@ -560,7 +560,11 @@ impl Round<'_> {
                 add(event, seen, Some(&selector("")), counted, rule);
             }
         }
-        all.retain(|attribution| attribution.seen > 0 || !attribution.holds());
+        all.retain(|attribution| {
+            let has_unseen =
+                matches!(attribution.rule, Rule::Equal { .. }) && attribution.counted > 0;
+            attribution.seen > 0 || has_unseen || !attribution.holds()
+        });
         all
     }
 
