@@ -1,6 +1,8 @@
 //! Two members of a group share a topic, and one of them leaves.
 
 use std::collections::BTreeSet;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use corelog_harness::clients::{Client, Load, Record};
 use serde_json::{Value, json};
@@ -48,9 +50,15 @@ pub fn check_rebalance_on_join_and_leave(client: &Client, cluster: &ClusterFixtu
             && first_assigned.len() + second_assigned.len() == 4
     });
     client.produce(brokers, shared);
-    second.wait("the records of both members", |second| {
-        merge_records(&first.records(), &second.records()).len() >= before.len() + shared.len()
-    });
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while merge_records(&first.records(), &second.records()).len() < before.len() + shared.len() {
+        assert!(
+            Instant::now() < deadline,
+            "{name}: timed out waiting for records; partitions and record counts of the members: {:?}",
+            [&first, &second].map(|member| (member.assigned(), member.records().len()))
+        );
+        thread::sleep(Duration::from_millis(50));
+    }
     let mut admin = AdminChecker::new(client, cluster);
     let delete = format!("delete-group {group}");
     if client.supports("groups") {
