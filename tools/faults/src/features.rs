@@ -121,7 +121,7 @@ impl Features {
             self.archived.borrow_mut().insert(offset, step);
             tokio::time::sleep(STEP_INTERVAL).await;
         }
-        tasks.drain(LEASE_MS, observations).await;
+        tasks.drain(LEASE_MS, observations).await?;
         let verify = async |api: &Api| {
             self.verify_balances(api).await + self.verify_archive(api, first_step).await
         };

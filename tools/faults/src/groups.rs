@@ -257,9 +257,15 @@ impl Jobs {
     }
 
     /// Completes the remaining jobs, and adds the findings of the ledger to `observations`.
-    pub async fn drain(&self, lease_ms: u64, observations: &RefCell<Observations>) {
-        // After an error or a timeout, the ledger reports the remaining jobs.
-        let _ = wait_until("the remaining jobs", async || {
+    ///
+    /// # Errors
+    /// Fails if every job has a result, but the brokers do not confirm that they have settled them.
+    pub async fn drain(
+        &self,
+        lease_ms: u64,
+        observations: &RefCell<Observations>,
+    ) -> Result<(), Error> {
+        let outcome = wait_until("the brokers to settle all jobs", async || {
             loop {
                 let jobs = self.fetch(lease_ms).await?;
                 self.complete(&jobs).await?;
@@ -273,6 +279,11 @@ impl Jobs {
         let (ledger, mut observations) = (self.ledger.borrow(), observations.borrow_mut());
         observations.skipped += ledger.unprocessed();
         observations.overtaking += ledger.overtaking;
+        // Unprocessed jobs already fail the round, with a more precise message.
+        if ledger.unprocessed() > 0 {
+            return Ok(());
+        }
+        outcome
     }
 
     /// Whether the brokers have finished every job. One that has a result is still delivered again if

@@ -248,7 +248,7 @@ async fn execute(
     let early = round.jobs.fetch(LONG_MS).await?;
     round.jobs.complete(&leased).await?;
     round.jobs.complete(&early).await?;
-    round.jobs.drain(LONG_MS, &round.observations).await;
+    round.jobs.drain(LONG_MS, &round.observations).await?;
     round.wait_for_progress().await?;
     runner.drain().await?;
     runner.wait_for_consumers().await;
