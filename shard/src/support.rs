@@ -15,6 +15,7 @@ pub(crate) mod preflight;
 mod quotas;
 mod rebalance;
 mod registry;
+mod report_relay;
 pub(crate) mod schema_relay;
 mod shutdown;
 pub(crate) mod space_monitor;
@@ -54,17 +55,18 @@ use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::{Receiver, reply};
 use corelog_runtime::clock;
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use self::cleanup::{DeleteRequest, scan_data_directory};
-use self::controller::{run_controller, run_heartbeats, send_to_controller};
+use self::controller::{run_controller, run_heartbeats, send_to_broker, send_to_controller};
 use self::health_monitor::HealthMonitor;
 pub use self::initial_operator::InitialOperator;
 pub(crate) use self::losses::FLOORS_INTERVAL;
 use self::losses::FloorWriter;
 pub use self::metadata_events::LogFilter;
 use self::quotas::QuotaDriver;
+use self::report_relay::ReportRelay;
 use crate::data_directory::{BrokenDrives, DeletionScan, Losses};
 use crate::mesh::{CoreSenders, Proposal, ToCore, ToSupport};
 use crate::randomness::random_id;
@@ -80,6 +82,9 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay before a failed proposal is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// The most logs whose initialization is proposed at once. It leaves room for other proposals in the control plane's queue.
+const INITIALIZATIONS_MAX: usize = 4_096;
 
 /// The configuration of the support thread.
 #[derive(Clone, Debug)]
@@ -219,13 +224,6 @@ pub fn start(
                                 broker,
                                 cores.clone(),
                                 inbound_receiver,
-                                health.clone(),
-                            ));
-                            let controller_id = Arc::clone(&options.controller_id);
-                            tokio::spawn(run_heartbeats(
-                                control.clone(),
-                                cores.clone(),
-                                controller_id,
                                 health.clone(),
                             ));
                         }
@@ -445,6 +443,7 @@ struct Support {
     deletions: Mutex<TopicDeletions<DeleteRequest>>,
     /// The logs whose initialization is being proposed, with their creators.
     initializing: Mutex<HashSet<(LogId, IncarnationId)>>,
+    initialization_permits: Semaphore,
 }
 
 /// The metadata records that the cores have yet to receive.
@@ -463,6 +462,22 @@ async fn run(
     cores: CoreSenders,
     health: HealthMonitor,
 ) -> Result<(), ControlError> {
+    let (acknowledgments, acknowledged_by) = watch::channel(None);
+    if options.peers.is_some() {
+        tokio::spawn(run_heartbeats(
+            control.clone(),
+            cores.clone(),
+            Arc::clone(&options.controller_id),
+            health.clone(),
+            acknowledgments,
+        ));
+    }
+    let mut reports = ReportRelay::new(
+        |broker, message| send_to_broker(control.clone(), broker, message),
+        control.leader(),
+        acknowledged_by,
+        options.controller.round_trip_ms,
+    );
     let quotas = health.quotas.clone();
     let floors = std::mem::take(&mut options.floors);
     let floors = FloorWriter::spawn(floors, control.clone(), &options);
@@ -498,6 +513,7 @@ async fn run(
         producer_ids: Mutex::default(),
         deletions: Mutex::default(),
         initializing: Mutex::default(),
+        initialization_permits: Semaphore::new(INITIALIZATIONS_MAX),
     };
     let support = Arc::new(support);
     for (drive, _) in support.options.drives.working() {
@@ -520,6 +536,7 @@ async fn run(
     loop {
         let message = tokio::select! {
             message = inbox.recv() => message,
+            () = reports.advance() => continue,
             // Continuing would serve stale metadata and miss leader changes, or write to unlinked
             // files.
             error = &mut failed => {
@@ -536,8 +553,13 @@ async fn run(
                     .and(Err(ControlError::DataLost(message)));
             }
             Ok(ToSupport::Floors(newer)) => floors.update(newer),
+            Ok(ToSupport::Report(partition, log_id, report)) => {
+                reports.submit(partition, log_id, report);
+            }
             Ok(message) => drop(tokio::spawn(Arc::clone(&support).serve(message))),
         }
+        // Many cores can keep the inbox from ever becoming empty.
+        tokio::task::coop::consume_budget().await;
     }
     floors.finish().await;
     drop(stop_tracking);
@@ -611,10 +633,6 @@ async fn distribute(
 impl Support {
     async fn serve(self: Arc<Self>, message: ToSupport) {
         match message {
-            ToSupport::Report(partition, log_id, report) => {
-                let report_message = ControllerMessage::Report(partition, log_id, report);
-                send_to_controller(self.control.clone(), report_message).await;
-            }
             ToSupport::AdminCommand(message, reply) => {
                 let response = send_to_controller(
                     self.control.clone(),
@@ -719,7 +737,10 @@ impl Support {
             }
             ToSupport::Vitals(core, sample) => self.health.vitals.record_core(core, sample),
             ToSupport::Quota(core, request) => self.quotas.serve(core, request, &self.cores).await,
-            ToSupport::Stop | ToSupport::DataLost(_) | ToSupport::Floors(_) => {}
+            ToSupport::Stop
+            | ToSupport::DataLost(_)
+            | ToSupport::Floors(_)
+            | ToSupport::Report(..) => {}
         }
     }
 
@@ -734,6 +755,7 @@ impl Support {
         if !self.initializing.lock().await.insert((log_id, creator)) {
             return;
         }
+        let _permit = self.initialization_permits.acquire().await;
         // There is no record if the log is initialized, or was removed concurrently.
         let plan =
             |image: &Image| decisions::initialize_log(image, partition, log_id, creator, proposer);

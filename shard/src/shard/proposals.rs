@@ -1,7 +1,7 @@
 //! Forwards the engine's metadata records to the control plane.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::{Image, MetadataRecord};
 use corelog_engine::rejection::DetailedRejection;
-use corelog_runtime::channel::{SendError, reply};
+use corelog_runtime::channel::reply;
 use corelog_runtime::spawn_local;
 
 use super::Shard;
@@ -23,11 +23,14 @@ const QUEUED_MAX: usize = 4_096;
 /// Maximum records in flight, which leaves room in the control plane's queue for elections and clients.
 const IN_FLIGHT_MAX: usize = 128;
 
-/// The records about the remote tier that one core has yet to send.
+/// The unfinished proposals of one core.
 #[derive(Default)]
 pub(super) struct ProposalQueue {
+    /// The records about the remote tier that it has yet to send.
     records: RefCell<VecDeque<MetadataRecord>>,
     is_sending: Cell<bool>,
+    /// The retry topics whose dead-letter topics are being created.
+    dead_letter_creations: RefCell<BTreeSet<TopicId>>,
 }
 
 impl Shard {
@@ -41,17 +44,14 @@ impl Shard {
         else {
             return self.queue_proposal(record);
         };
-        let support = self.context.support.clone();
         let message = ToSupport::InitializeLog {
             partition,
             log_id,
             creator,
             proposer,
         };
-        if let Err(SendError::Full(message)) = support.try_send(message) {
-            // These tasks are bounded by the number of partitions on this core.
-            spawn_local(async move { drop(support.send(message).await) }).detach();
-        }
+        // The replica repeats the proposal until it is applied.
+        let _ = self.context.support.try_send(message);
     }
 
     fn queue_proposal(self: &Rc<Self>, record: MetadataRecord) {
@@ -98,6 +98,11 @@ impl Shard {
 
     /// Starts creating a subscription's default dead-letter topic, on the broker's own authority.
     pub(super) fn create_dead_letter_topic(self: &Rc<Self>, retry_topic: TopicId) {
+        // Each partition repeats the request until the topic exists.
+        let creations = &self.proposals.dead_letter_creations;
+        if !creations.borrow_mut().insert(retry_topic) {
+            return;
+        }
         let shard = Rc::clone(self);
         spawn_local(async move {
             let creation = shard.commit_metadata(move |image, defaults, _| {
@@ -109,6 +114,8 @@ impl Shard {
                 let topic = policy.dead_letter_topic;
                 tracing::warn!(%error, topic, "failed to create a dead-letter topic");
             }
+            let creations = &shard.proposals.dead_letter_creations;
+            creations.borrow_mut().remove(&retry_topic);
         })
         .detach();
     }

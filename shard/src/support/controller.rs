@@ -336,7 +336,7 @@ pub(crate) async fn send_to_broker(
 }
 
 /// Sends a message to the controller. Tries the last known controller first and then the other
-/// voters, in case it has changed. An admin command is not resent once it may have been received.
+/// voters, in case it has changed. The message is not resent once it may have been received.
 pub(crate) async fn send_to_controller(
     control: Control,
     message: ControllerMessage,
@@ -348,19 +348,19 @@ pub(crate) async fn send_to_controller(
     for broker in leader.into_iter().chain(others) {
         match send_to_broker(control.clone(), broker, message.clone()).await {
             Some(ControllerResponse::NotController) => {}
-            None if matches!(message, ControllerMessage::Report(..)) => {}
             response => return response,
         }
     }
     None
 }
 
-/// Sends periodic heartbeats and notifies the cores when the controller acknowledges one.
+/// Sends periodic heartbeats and notifies the cores and `acknowledged_by` when the controller acknowledges one.
 pub(crate) async fn run_heartbeats(
     control: Control,
     cores: CoreSenders,
     controller_id: Arc<AtomicU32>,
     health: HealthMonitor,
+    acknowledged_by: watch::Sender<Option<BrokerId>>,
 ) {
     let mut leader: watch::Receiver<Option<BrokerId>> = control.leader();
     loop {
@@ -374,6 +374,7 @@ pub(crate) async fn run_heartbeats(
                 broker,
                 cores.clone(),
                 health.clone(),
+                acknowledged_by.clone(),
             ));
         }
         tokio::select! {
@@ -390,6 +391,7 @@ async fn send_heartbeat(
     broker: BrokerId,
     cores: CoreSenders,
     health: HealthMonitor,
+    acknowledged_by: watch::Sender<Option<BrokerId>>,
 ) {
     let Some(response) = send_to_broker(control, broker, ControllerMessage::Heartbeat).await else {
         return;
@@ -399,6 +401,7 @@ async fn send_heartbeat(
         .observe(broker, Observation::Heartbeat { is_controller })
         .await;
     if let ControllerResponse::Ack(wall) = response {
+        acknowledged_by.send_replace(Some(broker));
         for core in &cores {
             let _ = core.try_send(ToCore::HeartbeatAcked(wall));
         }
