@@ -46,6 +46,7 @@ tests:
       - {series: 'corelog_disk_level{job="corelog", instance="a", level="low"}', values: "0x120"}
       - {series: 'corelog_disk_level{job="corelog", instance="a", level="full"}', values: "1x120"}
       - {series: 'corelog_disk_level{job="corelog", instance="c", level="low"}', values: "1x120"}
+      - {series: 'corelog_journals_lost_total{job="corelog", instance="c"}', values: "0x95 1x25"}
       - {series: 'corelog_timed_out_publishes_total{job="corelog", instance="a", core="0"}', values: "0+1x120"}
       - {series: 'corelog_request_errors_total{job="corelog", instance="a", core="0", reason="throttling_quota_exceeded"}', values: "0+5x120"}
       - {series: 'corelog_admission_rejections_total{job="corelog", instance="d", core="0", reason="core_queue_full"}', values: "0+5x120"}
@@ -64,6 +65,7 @@ tests:
           - {labels: '{alertname="CorelogFollowerBehind", severity="ticket"}', value: 1}
           - {labels: '{alertname="CorelogLogStopped", severity="page", instance="a"}', value: 1}
           - {labels: '{alertname="CorelogReplicaDamaged", severity="ticket", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogReplicaDamaged", severity="ticket", instance="c"}', value: 1}
           - {labels: '{alertname="CorelogDiskFull", severity="page", instance="a"}', value: 1}
           - {labels: '{alertname="CorelogDiskLow", severity="ticket", instance="c"}', value: 1}
           - {labels: '{alertname="CorelogPublishesTimeOut", severity="page", instance="a"}', value: 1}

@@ -81,6 +81,7 @@ groups:
         expr: >
           sum by (instance) (increase(corelog_batches_repaired_total[1h]))
           + sum by (instance) (increase(corelog_replicas_lost_total[1h])) > 0
+          or sum by (instance) (increase(corelog_journals_lost_total[1h])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: lost or corrupt data on disk required repair from other replicas"
