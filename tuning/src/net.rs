@@ -113,12 +113,17 @@ pub struct NetCell {
 }
 
 impl NetCell {
-    /// The handshake for this combination's connections.
-    pub fn handshake(&self) -> Handshake {
-        let (message_bytes, response_bytes) = match self.kind {
+    /// The sizes of a message and of its response, in bytes.
+    pub fn exchange_bytes(&self) -> (usize, usize) {
+        match self.kind {
             NetKind::RoundTrip | NetKind::Send => (self.message_bytes, ACK_BYTES),
             NetKind::Receive => (ACK_BYTES, self.message_bytes),
-        };
+        }
+    }
+
+    /// The handshake for this combination's connections.
+    pub fn handshake(&self) -> Handshake {
+        let (message_bytes, response_bytes) = self.exchange_bytes();
         Handshake::Exchange {
             message_bytes,
             response_bytes,

@@ -79,12 +79,12 @@ impl Steps {
 /// Returns deterministic pseudorandom bytes (Marsaglia's xorshift, 2003).
 fn pseudorandom_bytes(length: usize) -> Rc<[u8]> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut word = || {
+    let mut words = vec![[0; 8]; length.div_ceil(8)];
+    for word in &mut words {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        state.to_le_bytes()
-    };
-    let words = (0..length.div_ceil(8)).flat_map(|_| word());
-    words.take(length).collect()
+        *word = state.to_le_bytes();
+    }
+    Rc::from(&words.as_flattened()[..length])
 }

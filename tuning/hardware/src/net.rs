@@ -159,15 +159,17 @@ async fn serve_connection(stream: Stream) -> io::Result<Handshake> {
         .await
         .ok_or(io::ErrorKind::TimedOut)??;
     let decoded = Handshake::decode(&handshake).ok_or(io::ErrorKind::InvalidData)?;
-    stream.write_all(&handshake).await?;
     let Handshake::Exchange {
         message_bytes,
         response_bytes,
     } = decoded
     else {
+        stream.write_all(&handshake).await?;
         return Ok(decoded);
     };
     let response = pseudorandom_bytes(response_bytes.min(MESSAGE_BYTES_MAX));
+    // The client starts its clock after the echo, so the response must be ready by then.
+    stream.write_all(&handshake).await?;
     let mut received = BytesMut::with_capacity(message_bytes.min(RECEIVE_BYTES));
     while discard_exact(&stream, &mut received, message_bytes)
         .await
@@ -233,11 +235,14 @@ async fn measure(peer: SocketAddr, cell: NetCell, cell_ms: u64) -> io::Result<Ne
     for _ in 0..cell.connections {
         streams.push(connect(peer, cell.handshake()).await?);
     }
+    let (message_bytes, _) = cell.exchange_bytes();
+    // Generating a message can take longer than sending it, and must not be measured.
+    let message = pseudorandom_bytes(message_bytes);
     let started_us = clock::monotonic().0;
     let end_us = started_us + cell_ms * 1_000;
     let workers = streams
         .into_iter()
-        .map(|stream| spawn_local(run_worker(stream, cell, end_us)));
+        .map(|stream| spawn_local(run_worker(stream, cell, Rc::clone(&message), end_us)));
     let workers: Vec<_> = workers.collect();
     let mut latencies = Latencies::new();
     let finished = async {
@@ -260,15 +265,13 @@ async fn measure(peer: SocketAddr, cell: NetCell, cell_ms: u64) -> io::Result<Ne
 ///
 /// One task can both send and receive without deadlock: either the messages or the responses are
 /// small enough that all in flight fit in the socket buffers.
-async fn run_worker(stream: Stream, cell: NetCell, end_us: u64) -> io::Result<Latencies> {
-    let Handshake::Exchange {
-        message_bytes,
-        response_bytes,
-    } = cell.handshake()
-    else {
-        return Ok(Latencies::new());
-    };
-    let message = pseudorandom_bytes(message_bytes);
+async fn run_worker(
+    stream: Stream,
+    cell: NetCell,
+    message: Rc<[u8]>,
+    end_us: u64,
+) -> io::Result<Latencies> {
+    let (_, response_bytes) = cell.exchange_bytes();
     let mut received = BytesMut::with_capacity(response_bytes.min(RECEIVE_BYTES));
     let mut latencies = Latencies::new();
     let mut sent_us = VecDeque::with_capacity(cell.in_flight);
