@@ -212,9 +212,9 @@ impl fmt::Display for ClientError {
         match self {
             Self::Connect { address, error } => write!(
                 f,
-                "failed to connect to {address}: {error}; check that this broker is running \
-                 (`corelog cluster health`), start one with `corelog dev`, or specify other brokers \
-                 as HOST:PORT (`--bootstrap` or CORELOG_BOOTSTRAP on the command line)"
+                "failed to connect to {address}: {error}; check that this broker is running, or \
+                 specify other brokers as HOST:PORT (in the CLI, with `--bootstrap` or the variable \
+                 CORELOG_BOOTSTRAP); if you have no cluster yet, start one with `corelog dev`"
             ),
             Self::Disconnected { address, error } => write!(
                 f,
