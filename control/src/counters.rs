@@ -13,6 +13,12 @@ pub struct FaultCounters {
     pub corruptions: AtomicU64,
     /// Journals that were missing or damaged at startup, so that the broker's replicas were marked as lost.
     pub lost_journals: AtomicU64,
+    /// Replicas that were marked as lost at startup, after a rollback or the loss of a journal.
+    pub stale_replicas: AtomicU64,
+    /// Reports to the controller that were dropped because their queue was full.
+    pub overflowed_reports: AtomicU64,
+    /// Reports to the controller that were dropped because their replicas no longer repeated them.
+    pub expired_reports: AtomicU64,
     /// Requests and responses of other members that were rejected as invalid.
     pub rejected_messages: AtomicU64,
     /// Incoming and outgoing handshakes, indexed by [`Outcome`].

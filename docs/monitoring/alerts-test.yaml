@@ -46,7 +46,15 @@ tests:
       - {series: 'corelog_disk_level{job="corelog", instance="a", level="low"}', values: "0x120"}
       - {series: 'corelog_disk_level{job="corelog", instance="a", level="full"}', values: "1x120"}
       - {series: 'corelog_disk_level{job="corelog", instance="c", level="low"}', values: "1x120"}
-      - {series: 'corelog_journals_lost_total{job="corelog", instance="c"}', values: "0x95 1x25"}
+      # Two brokers found damage at startup. One has restarted since, and found the same damage again.
+      - {series: 'corelog_journals_lost_total{job="corelog", instance="c"}', values: "1x120"}
+      - {series: 'corelog_log_failures_total{job="corelog", instance="c", core="0"}', values: "1x120"}
+      - {series: 'corelog_batches_repaired_total{job="corelog", instance="c", core="0"}', values: "0x120"}
+      - {series: 'corelog_replicas_lost_total{job="corelog", instance="c", core="0"}', values: "0x120"}
+      - {series: 'corelog_process_uptime_seconds{job="corelog", instance="c"}', values: "0+60x95 0+60x25"}
+      - {series: 'corelog_journals_lost_total{job="corelog", instance="d"}', values: "1x120"}
+      - {series: 'corelog_log_failures_total{job="corelog", instance="d", core="0"}', values: "1x120"}
+      - {series: 'corelog_process_uptime_seconds{job="corelog", instance="d"}', values: "0+60x120"}
       - {series: 'corelog_timed_out_publishes_total{job="corelog", instance="a", core="0"}', values: "0+1x120"}
       - {series: 'corelog_request_errors_total{job="corelog", instance="a", core="0", reason="throttling_quota_exceeded"}', values: "0+5x120"}
       - {series: 'corelog_admission_rejections_total{job="corelog", instance="d", core="0", reason="core_queue_full"}', values: "0+5x120"}
@@ -64,6 +72,7 @@ tests:
           - {labels: '{alertname="CorelogPartitionsUnderReplicated", severity="ticket"}', value: 1}
           - {labels: '{alertname="CorelogFollowerBehind", severity="ticket"}', value: 1}
           - {labels: '{alertname="CorelogLogStopped", severity="page", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogLogStopped", severity="page", instance="c"}', value: 1}
           - {labels: '{alertname="CorelogReplicaDamaged", severity="ticket", instance="a"}', value: 1}
           - {labels: '{alertname="CorelogReplicaDamaged", severity="ticket", instance="c"}', value: 1}
           - {labels: '{alertname="CorelogDiskFull", severity="page", instance="a"}', value: 1}

@@ -72,7 +72,10 @@ groups:
           summary: "a follower has lagged by at least {{ $value }} committed records for 15 minutes"
 
       - alert: CorelogLogStopped
-        expr: sum by (instance) (increase(corelog_log_failures_total[10m])) > 0
+        # increase() misses what a starting broker finds before its first scrape.
+        expr: >
+          sum by (instance) (increase(corelog_log_failures_total[10m])) > 0
+          or (sum by (instance) (corelog_log_failures_total) > 0 and on (instance) corelog_process_uptime_seconds < 600)
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: a disk error or corruption has stopped a partition's log"
@@ -81,7 +84,10 @@ groups:
         expr: >
           sum by (instance) (increase(corelog_batches_repaired_total[1h]))
           + sum by (instance) (increase(corelog_replicas_lost_total[1h])) > 0
-          or sum by (instance) (increase(corelog_journals_lost_total[1h])) > 0
+          or (
+            sum by (instance) ({__name__=~"corelog_batches_repaired_total|corelog_replicas_lost_total|corelog_journals_lost_total"}) > 0
+            and on (instance) corelog_process_uptime_seconds < 3600
+          )
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: lost or corrupt data on disk required repair from other replicas"

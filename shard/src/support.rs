@@ -25,7 +25,6 @@ pub(crate) mod token_keys;
 mod uniform_settings;
 mod vitals;
 
-use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -55,7 +54,7 @@ use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::{Receiver, reply};
 use corelog_runtime::clock;
-use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use self::cleanup::{DeleteRequest, scan_data_directory};
@@ -71,6 +70,7 @@ use crate::data_directory::{BrokenDrives, DeletionScan, Losses};
 use crate::mesh::{CoreSenders, Proposal, ToCore, ToSupport};
 use crate::randomness::random_id;
 use crate::resources::Resources;
+use crate::single_flight::SingleFlight;
 use crate::tls::peer::PeerIdentity;
 
 /// Capacity of the queue of messages from other brokers.
@@ -442,8 +442,7 @@ struct Support {
     producer_ids: Mutex<ProducerIdAllocator>,
     deletions: Mutex<TopicDeletions<DeleteRequest>>,
     /// The logs whose initialization is being proposed, with their creators.
-    initializing: Mutex<HashSet<(LogId, IncarnationId)>>,
-    initialization_permits: Semaphore,
+    initializations: SingleFlight<(LogId, IncarnationId)>,
 }
 
 /// The metadata records that the cores have yet to receive.
@@ -477,6 +476,7 @@ async fn run(
         control.leader(),
         acknowledged_by,
         options.controller.round_trip_ms,
+        Arc::clone(&options.control_faults),
     );
     let quotas = health.quotas.clone();
     let floors = std::mem::take(&mut options.floors);
@@ -512,8 +512,7 @@ async fn run(
         health,
         producer_ids: Mutex::default(),
         deletions: Mutex::default(),
-        initializing: Mutex::default(),
-        initialization_permits: Semaphore::new(INITIALIZATIONS_MAX),
+        initializations: SingleFlight::new(INITIALIZATIONS_MAX),
     };
     let support = Arc::new(support);
     for (drive, _) in support.options.drives.working() {
@@ -653,8 +652,9 @@ impl Support {
                 creator,
                 proposer,
             } => {
-                self.initialize_log(partition, log_id, creator, proposer)
-                    .await
+                // A replica repeats its request until the record is applied.
+                let proposal = self.initialize_log(partition, log_id, creator, proposer);
+                self.initializations.run((log_id, creator), proposal).await;
             }
             ToSupport::ProposeEach(records, reply) => {
                 // The control plane stores concurrent proposals in one entry.
@@ -751,11 +751,6 @@ impl Support {
         creator: IncarnationId,
         proposer: Option<IncarnationId>,
     ) {
-        // A replica repeats its request until the record is applied, which must not add to a backlog.
-        if !self.initializing.lock().await.insert((log_id, creator)) {
-            return;
-        }
-        let _permit = self.initialization_permits.acquire().await;
         // There is no record if the log is initialized, or was removed concurrently.
         let plan =
             |image: &Image| decisions::initialize_log(image, partition, log_id, creator, proposer);
@@ -775,7 +770,6 @@ impl Support {
                 }
             }
         }
-        self.initializing.lock().await.remove(&(log_id, creator));
     }
 
     async fn create_topic(&self, request: TopicRequest) -> Result<TopicPlan, DetailedRejection> {

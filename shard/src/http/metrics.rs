@@ -63,6 +63,7 @@ struct Snapshot {
     health: HealthMetrics,
     tenants: TenantMetrics,
     resident_bytes: Option<u64>,
+    uptime_seconds: u64,
     /// By listener.
     tls_files: [(&'static str, FileStatus); 2],
     control_faults: std::sync::Arc<corelog_control::FaultCounters>,
@@ -112,6 +113,8 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
             .cluster()
             .describe(|image| TenantMetrics::new(shard.quotas.view(), image.registry()))?,
         resident_bytes: blocking(resident_bytes).await,
+        // The monotonic clock starts with the process.
+        uptime_seconds: shard.now().monotonic.0 / 1_000_000,
         tls_files: [
             ("client", tls.client.status.clone()),
             ("peer", tls.peer.status.clone()),
@@ -239,6 +242,11 @@ impl Snapshot {
             "corelog_cluster_recoveries",
             "Times the control plane was rebuilt with `corelog cluster recover`",
             [(Vec::new(), self.recoveries)],
+        )?;
+        out.gauges(
+            "corelog_process_uptime_seconds",
+            "Time since the process started",
+            [(Vec::new(), self.uptime_seconds)],
         )?;
         let resident = self.resident_bytes.map(|bytes| (Vec::new(), bytes));
         out.gauges(

@@ -1,5 +1,6 @@
 //! Keeps a broker that has lost files from serving or voting with what remains.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -42,6 +43,7 @@ pub(super) async fn discard_stale_replicas(
     if let Some(cause) = cause {
         let is_all_stale = control.has_stale_replicas();
         let (journals, accepted) = (journals.clone(), accepted.clone());
+        let faults = Arc::clone(&options.control_faults);
         let mark = move |image: &Image| {
             let loss_of = |id| journals.iter().find(|loss| loss.affects(id));
             if let Some(loss) = last_replicas(image, broker).find_map(|hosted| loss_of(hosted.id)) {
@@ -53,8 +55,10 @@ pub(super) async fn discard_stale_replicas(
                 is_all_stale
                     || matches!(record, MetadataRecord::LogMarkedLost { partition, .. } if is_stale(*partition))
             });
-            let count = records.len();
-            Ok((records, Ok(count)))
+            // A retry finds nothing to mark if an attempt without a response was committed.
+            let count = records.len() as u64;
+            let earlier = faults.stale_replicas.fetch_max(count, Ordering::Relaxed);
+            Ok((records, Ok(count.max(earlier))))
         };
         let (_, marked) = decide_with_retry(control, None, mark).await?;
         let replicas = marked.map_err(|cause| {

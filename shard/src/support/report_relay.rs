@@ -13,7 +13,10 @@ mod tests;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use corelog_control::FaultCounters;
 use corelog_engine::ids::{BrokerId, LogId, PartitionId};
 use corelog_engine::partition::protocol::ReplicaReport;
 use corelog_engine::time::Monotonic;
@@ -63,12 +66,16 @@ where
         mut leader: watch::Receiver<Option<BrokerId>>,
         acknowledged_by: watch::Receiver<Option<BrokerId>>,
         round_trip_ms: u64,
+        counters: Arc<FaultCounters>,
     ) -> Self {
         let controller = *leader.borrow_and_update();
         let in_flight_max = IN_FLIGHT_MAX + IN_FLIGHT_PER_MS * round_trip_ms as usize;
         Self {
             send,
-            queue: ReportQueue::default(),
+            queue: ReportQueue {
+                counters,
+                ..ReportQueue::default()
+            },
             requests: JoinSet::new(),
             in_flight: HashMap::new(),
             in_flight_max: in_flight_max.min(DISTANT_IN_FLIGHT_MAX),
@@ -128,6 +135,8 @@ where
             let request = self.requests.spawn((self.send)(controller, message));
             self.in_flight.insert(request.id(), submission);
         }
+        debug_assert!(self.requests.len() <= self.in_flight_max);
+        debug_assert_eq!(self.requests.len(), self.in_flight.len());
         debug_assert!(self.controller.is_some() || self.in_flight.is_empty());
     }
 }
@@ -144,6 +153,7 @@ struct ReportQueue {
     order: VecDeque<ReplicaId>,
     /// The reports of each replica, with the time of their last submission.
     reports: HashMap<ReplicaId, Vec<(ReplicaReport, Monotonic)>>,
+    counters: Arc<FaultCounters>,
 }
 
 impl ReportQueue {
@@ -157,7 +167,11 @@ impl ReportQueue {
             // Most replicas have only one.
             reports.reserve_exact(1);
             reports.push((report, at));
+        } else {
+            let overflowed = &self.counters.overflowed_reports;
+            overflowed.fetch_add(1, Ordering::Relaxed);
         }
+        debug_assert!(self.order.len() <= QUEUED_MAX);
     }
 
     fn pop(&mut self, now: Monotonic) -> Option<Submission> {
@@ -166,15 +180,19 @@ impl ReportQueue {
                 unreachable!("a queued replica has a report");
             };
             let (report, submitted_at) = reports.get_mut().remove(0);
+            debug_assert!(reports.get().iter().all(|(other, _)| *other != report));
             if reports.get().is_empty() {
                 reports.remove();
             }
             if now < submitted_at.plus_ms(EXPIRY_MS) {
                 return Some((replica, report, submitted_at));
             }
+            let expired = &self.counters.expired_reports;
+            expired.fetch_add(1, Ordering::Relaxed);
         }
         // Releases the memory of a burst.
-        *self = Self::default();
+        self.order.shrink_to(IN_FLIGHT_MAX);
+        self.reports.shrink_to(IN_FLIGHT_MAX);
         None
     }
 }

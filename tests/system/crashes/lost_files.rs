@@ -600,12 +600,7 @@ fn replica_repairs_itself() {
             inflict(**damage, &path, || unreachable!());
         }
     }
-    fixture.cluster.start_stopped().unwrap();
-    // The broker may have written to an internal log just before the kill. That loss counts as the journal's.
-    let victim = &fixture.cluster.brokers[VICTIM];
-    let is_replayed = victim.counter("corelog_journals_lost_total").unwrap() == 0;
-    let is_counted = |kind: &Kind| kind.1 == Data && (is_replayed || kind.0.contains("events"));
-    let lost = small.iter().filter(|kind| is_counted(kind)).count();
+    let lost = small.iter().filter(|kind| kind.1 == Data).count();
     assert_repairs_itself(&mut fixture, "corelog_replicas_lost_total", lost);
 
     for &Kind(pattern, role, _) in large.into_iter().filter(|kind| kind.1 != Object) {
@@ -623,7 +618,11 @@ fn replica_repairs_itself() {
         };
         inflict(damage, &path, || peer.resolve(pattern));
         match role {
-            Journal => assert_repairs_itself(&mut fixture, "corelog_journals_lost_total", 1),
+            Journal => {
+                assert_repairs_itself(&mut fixture, "corelog_replicas_lost_total", 1);
+                let victim = &fixture.cluster.brokers[VICTIM];
+                assert!(victim.counter("corelog_journals_lost_total").unwrap() > 0);
+            }
             Data => assert_repairs_itself(&mut fixture, "corelog_replicas_lost_total", PARTITIONS),
             Identity => {
                 // The wrong volume may be mounted, so the broker leaves the directory alone.

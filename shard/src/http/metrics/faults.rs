@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use corelog_engine::core_state::Counters;
 use corelog_engine::partitioner::PartitionerConflict;
@@ -14,6 +14,11 @@ use super::exposition::{Exposition, Labels};
 /// A counter's name, help text and accessor.
 type CounterDefinition = (&'static str, &'static str, fn(&Counters) -> u64);
 
+fn with_reason((reason, count): (&str, &AtomicU64)) -> (Labels, u64) {
+    let labels = vec![("reason", reason.to_string())];
+    (labels, count.load(Ordering::Relaxed))
+}
+
 impl Snapshot {
     pub(super) fn control_faults(&self, out: &mut Exposition<'_>) -> fmt::Result {
         let faults = &self.control_faults;
@@ -24,12 +29,16 @@ impl Snapshot {
         out.counters(
             "corelog_control_rebuilds",
             "Rebuilds of this broker's metadata store from the other brokers",
-            rebuilds.map(|(reason, count)| {
-                (
-                    vec![("reason", reason.to_string())],
-                    count.load(Ordering::Relaxed),
-                )
-            }),
+            rebuilds.map(with_reason),
+        )?;
+        let dropped_reports = [
+            ("queue_full", &faults.overflowed_reports),
+            ("expired", &faults.expired_reports),
+        ];
+        out.counters(
+            "corelog_replica_reports_dropped",
+            "Reports to the controller that were dropped; replicas repeat those that still apply",
+            dropped_reports.map(with_reason),
         )?;
         out.counters(
             "corelog_journals_lost",
@@ -78,7 +87,15 @@ impl Snapshot {
                 )
             }),
         )?;
-        let counters: [CounterDefinition; 17] = [
+        // Stale replicas are discarded before any core has opened them.
+        let stale = self.control_faults.stale_replicas.load(Ordering::Relaxed);
+        out.counters(
+            "corelog_replicas_lost",
+            "Logs that lost durable data and were discarded to be rebuilt from other replicas",
+            self.by_core(|core| core.counters.replicas_lost)
+                .chain([(vec![("core", String::from("none"))], stale)]),
+        )?;
+        let counters: [CounterDefinition; 16] = [
             (
                 "corelog_group_rebalances_started",
                 "Group rebalances started",
@@ -113,11 +130,6 @@ impl Snapshot {
                 "corelog_logs_reopened",
                 "Logs reopened after a failure",
                 |core| core.logs_reopened,
-            ),
-            (
-                "corelog_replicas_lost",
-                "Logs that lost durable data and were discarded to be rebuilt from other replicas",
-                |core| core.replicas_lost,
             ),
             (
                 "corelog_last_replicas_damaged",

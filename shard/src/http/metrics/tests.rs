@@ -222,6 +222,7 @@ fn snapshot() -> Snapshot {
             ..HealthMetrics::default()
         },
         resident_bytes: Some(1),
+        uptime_seconds: 60,
         broker: String::from("1"),
         recoveries: 0,
         store: None,

@@ -32,7 +32,13 @@ impl Fixture {
             Box::pin(async { response.await.ok() })
         });
         let (leader, acknowledged_by) = (watch::Sender::new(leader), watch::Sender::new(None));
-        let mut relay = ReportRelay::new(send, leader.subscribe(), acknowledged_by.subscribe(), 0);
+        let mut relay = ReportRelay::new(
+            send,
+            leader.subscribe(),
+            acknowledged_by.subscribe(),
+            0,
+            Arc::default(),
+        );
         let later = clock::monotonic().plus_ms(3_600_000);
         push_all(&mut relay.queue, 0..1_000, later);
         let (partition, log_id) = replica(1_000);
@@ -159,6 +165,7 @@ fn report_expires_unless_it_is_repeated() {
     push_all(&mut queue, 0..3, now);
     push_all(&mut queue, 1..2, now.plus_ms(1));
     assert_eq!(pop_all(&mut queue, now.plus_ms(EXPIRY_MS)), [message(1, 1)]);
+    assert_eq!(queue.counters.expired_reports.load(Ordering::Relaxed), 2);
 }
 
 #[test]
@@ -166,4 +173,6 @@ fn queue_is_bounded() {
     let (mut queue, now) = (ReportQueue::default(), Monotonic::default());
     push_all(&mut queue, 0..QUEUED_MAX + 1, now);
     assert_eq!(pop_all(&mut queue, now).len(), QUEUED_MAX);
+    assert_eq!(queue.counters.overflowed_reports.load(Ordering::Relaxed), 1);
+    assert!(queue.reports.capacity() <= 2 * IN_FLIGHT_MAX);
 }
