@@ -83,7 +83,7 @@ def system_steps(programs, groups):
     broker = broker_variable(programs)
 
     def step(group):
-        # One of these tests starts all clients at once, and several such tests starve the JVMs of a small machine.
+        # One of these tests starts many clients at once, and several such tests starve the JVMs of a small machine.
         threads = ["RUST_TEST_THREADS=2"] if group == "real_clients" else []
         return test_step(group, "system", broker, *threads, f"TEST_FILTER=^(?!zones::upgrade::){group}::")
 
