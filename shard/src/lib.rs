@@ -33,7 +33,6 @@ mod quotas;
 mod links;
 pub mod forwarding;
 pub mod shard;
-mod single_flight;
 mod socket_buffers;
 mod acceptor;
 mod service;

@@ -18,6 +18,7 @@ mod registry;
 mod report_relay;
 pub(crate) mod schema_relay;
 mod shutdown;
+mod single_flight;
 pub(crate) mod space_monitor;
 pub(crate) mod startup;
 mod timer;
@@ -66,11 +67,11 @@ use self::losses::FloorWriter;
 pub use self::metadata_events::LogFilter;
 use self::quotas::QuotaDriver;
 use self::report_relay::ReportRelay;
+use self::single_flight::SingleFlight;
 use crate::data_directory::{BrokenDrives, DeletionScan, Losses};
 use crate::mesh::{CoreSenders, Proposal, ToCore, ToSupport};
 use crate::randomness::random_id;
 use crate::resources::Resources;
-use crate::single_flight::SingleFlight;
 use crate::tls::peer::PeerIdentity;
 
 /// Capacity of the queue of messages from other brokers.

@@ -1,7 +1,7 @@
 //! Forwards the engine's metadata records to the control plane.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -16,7 +16,6 @@ use corelog_runtime::spawn_local;
 use super::Shard;
 use crate::mesh::{PlanResult, Proposal, ToSupport};
 use crate::randomness::random_id;
-use crate::single_flight::SingleFlight;
 
 /// Maximum queued records. Later ones are dropped, and the engine proposes them again.
 const QUEUED_MAX: usize = 4_096;
@@ -25,22 +24,13 @@ const QUEUED_MAX: usize = 4_096;
 const IN_FLIGHT_MAX: usize = 128;
 
 /// The unfinished proposals of one core.
+#[derive(Default)]
 pub(super) struct ProposalQueue {
     /// The records about the remote tier that it has yet to send.
     records: RefCell<VecDeque<MetadataRecord>>,
     is_sending: Cell<bool>,
     /// The retry topics whose dead-letter topics are being created.
-    dead_letter_creations: SingleFlight<TopicId>,
-}
-
-impl Default for ProposalQueue {
-    fn default() -> Self {
-        Self {
-            records: RefCell::default(),
-            is_sending: Cell::default(),
-            dead_letter_creations: SingleFlight::new(IN_FLIGHT_MAX),
-        }
-    }
+    dead_letter_creations: RefCell<BTreeSet<TopicId>>,
 }
 
 impl Shard {
@@ -108,19 +98,24 @@ impl Shard {
 
     /// Starts creating a subscription's default dead-letter topic, on the broker's own authority.
     pub(super) fn create_dead_letter_topic(self: &Rc<Self>, retry_topic: TopicId) {
+        // Each partition repeats the request until the topic exists.
+        let creations = &self.proposals.dead_letter_creations;
+        if !creations.borrow_mut().insert(retry_topic) {
+            return;
+        }
         let shard = Rc::clone(self);
         spawn_local(async move {
             let creation = shard.commit_metadata(move |image, defaults, _| {
                 controller::create_dead_letter_topic(image, retry_topic, defaults, &mut random_id)
             });
-            // Each partition repeats the request until the topic exists.
-            let creations = &shard.proposals.dead_letter_creations;
-            if let Some(Err(error)) = creations.run(retry_topic, creation).await
+            if let Err(error) = creation.await
                 && let Some(policy) = shard.image(|image| image.retry_policy(retry_topic))
             {
                 let topic = policy.dead_letter_topic;
                 tracing::warn!(%error, topic, "failed to create a dead-letter topic");
             }
+            let creations = &shard.proposals.dead_letter_creations;
+            creations.borrow_mut().remove(&retry_topic);
         })
         .detach();
     }

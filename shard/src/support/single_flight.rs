@@ -10,7 +10,7 @@ use std::hash::Hash;
 use tokio::sync::{Mutex, Semaphore};
 
 /// The unfinished operations of one thread, by key.
-pub(crate) struct SingleFlight<K> {
+pub(super) struct SingleFlight<K> {
     keys: Mutex<HashSet<K>>,
     permits: Semaphore,
 }
