@@ -112,7 +112,9 @@ fn command_line_publishes_reads_and_aborts_transactions() {
     );
     leave_open(&fixture.broker.kafka_address(), "a", 7..8);
     let consume = "corelog consume orders -o earliest -e -K : -Z --isolation read_committed";
-    assert_eq!(run(&fixture, consume), "k:v\nk:NULL\n");
+    // A slow broker causes progress messages on standard error.
+    let records = |script: &str| crate::readme::run(script, &fixture.broker.kafka_address());
+    assert_eq!(records(consume), "k:v\nk:NULL\n");
     check(
         "corelog topic describe orders; corelog transaction list; corelog transaction describe a
          corelog transaction list --hanging --json | wc -l | sed 's/^/hanging: /'
@@ -129,7 +131,7 @@ fn command_line_publishes_reads_and_aborts_transactions() {
         "corelog transaction abort a; corelog transaction abort b",
         &["fenced", "NOT_FOUND"],
     );
-    assert_eq!(run(&fixture, &format!("{consume} -g g")), "k:v\nk:NULL\n");
+    assert_eq!(records(&format!("{consume} -g g")), "k:v\nk:NULL\n");
     check(
         "(echo late; until corelog transaction describe t | grep -q CompleteAbort; do sleep 0.1; done) |
              corelog publish orders --transactional-id t --transaction-timeout 100ms",
