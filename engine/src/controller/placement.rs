@@ -38,6 +38,8 @@ pub(super) struct BrokerLoads<'a> {
     brokers: BTreeMap<BrokerId, BrokerLoad<'a>>,
     /// Maximum replicas per broker.
     replicas_max: u32,
+    /// See [`super::TopicLimits::replicas_per_core_max`].
+    replicas_per_core_max: u32,
 }
 
 #[derive(Debug, Default)]
@@ -140,6 +142,7 @@ impl<'a> BrokerLoads<'a> {
         Self {
             brokers: brokers.map(|(id, broker)| (id, load(broker))).collect(),
             replicas_max,
+            replicas_per_core_max: u32::MAX,
             image,
             tenant,
             tenants: [(tenant, TenantLoad::count(image, tenant))].into(),
@@ -267,7 +270,7 @@ impl<'a> BrokerLoads<'a> {
             .map(|(id, load)| (pool.fit(*id), id, load))
             .collect();
         chosen.sort_by_key(|&(fit, id, load)| {
-            let is_full = load.replicas >= self.replicas_max;
+            let is_full = load.replicas >= self.replicas_max.min(self.capacity_of_cores(load));
             (
                 fit,
                 load.is_avoided(),
@@ -327,6 +330,39 @@ impl<'a> BrokerLoads<'a> {
         let tenant = self.tenants.entry(self.tenant).or_default();
         *tenant.leaders.entry(leader).or_default() += 1;
         Ok(PartitionAssignment { leader, replicas })
+    }
+
+    /// Limits the replicas per core. Replacements and moves have no limit, so that a cluster above it can still be repaired.
+    pub(super) fn with_core_limit(mut self, replicas_per_core_max: u32) -> Self {
+        self.replicas_per_core_max = replicas_per_core_max;
+        self
+    }
+
+    fn capacity_of_cores(&self, load: &BrokerLoad) -> u32 {
+        (load.cores.len() as u32).saturating_mul(self.replicas_per_core_max)
+    }
+
+    /// Checks that limit for the brokers of the replicated partitions that have been `placed`.
+    pub(super) fn check_replicas_per_core(
+        &self,
+        placed: &[PartitionAssignment],
+    ) -> Result<(), DetailedRejection> {
+        let replica_sets = placed.iter().map(|partition| &partition.replicas);
+        for ReplicaAssignment { broker, .. } in replica_sets.filter(|set| set.len() > 1).flatten() {
+            let load = &self.brokers[broker];
+            let (replicas, limit) = (load.replicas, self.capacity_of_cores(load));
+            if replicas > limit {
+                return Err(DetailedRejection::new(
+                    Rejection::InvalidPartitions,
+                    format!(
+                        "broker {broker} would hold {replicas} replicas, but its limit is {limit} \
+                         ({} per core); delete topics or subscriptions, or add cores or brokers",
+                        self.replicas_per_core_max
+                    ),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// The eligible brokers with capacity and their numbers of replicas, the emptiest first. They are from the best pool that has

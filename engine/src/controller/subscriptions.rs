@@ -101,7 +101,8 @@ pub fn subscribe(
         image,
         &source.tenant,
         defaults.limits.partitions_per_broker_max,
-    );
+    )
+    .with_core_limit(defaults.limits.replicas_per_core_max);
     let mut partitions = Vec::new();
     for partition in &source.partitions {
         partitions.push(place_retry_log(
@@ -112,6 +113,7 @@ pub fn subscribe(
             random_id,
         )?);
     }
+    loads.check_replicas_per_core(&partitions)?;
     let secret = u128::from_le_bytes(random_id());
     Ok(vec![MetadataRecord::SubscriptionCreated(Box::new(
         SubscriptionCreated {
@@ -208,7 +210,7 @@ fn change_redrive(image: &Image, retry_topic: TopicId, change: RedriveChange) ->
 }
 
 /// Plans a subscription's default dead-letter topic, unless it exists or the group has configured
-/// another. Low disk space does not prevent this, because delivery would stall.
+/// another. Neither low disk space nor the limit of replicas per core prevents this, because delivery would stall.
 ///
 /// # Errors
 /// See [`create_topic`].
@@ -254,7 +256,9 @@ pub fn create_dead_letter_topic(
             .into(),
         ..TopicRequest::default()
     };
-    Ok(create_topic(image, &request, defaults, DiskLevel::Normal, random_id)?.records)
+    let mut defaults = defaults.clone();
+    defaults.limits.replicas_per_core_max = u32::MAX;
+    Ok(create_topic(image, &request, &defaults, DiskLevel::Normal, random_id)?.records)
 }
 
 fn check_feature_level(image: &Image) -> Result<(), DetailedRejection> {

@@ -488,6 +488,7 @@ fn place_new_partitions(
         defaults.limits.partitions_per_broker_max,
     )
     .with_measured(&defaults.load)
+    .with_core_limit(defaults.limits.replicas_per_core_max)
     .with_leader_zone(topic.settings.leader_zone());
     let placed = placement.place(&mut loads, random_id)?;
     // Each subscription gets retry logs on the same brokers, which must have capacity for them.
@@ -496,6 +497,7 @@ fn place_new_partitions(
             loads.allocate_core(replica.broker, Some(replica.core))?;
         }
     }
+    loads.check_replicas_per_core(&placed)?;
     Ok(placed)
 }
 

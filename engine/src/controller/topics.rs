@@ -50,6 +50,9 @@ pub struct TopicLimits {
     pub partitions_per_topic_max: u32,
     /// Maximum partition replicas on one broker, including those of internal topics.
     pub partitions_per_broker_max: u32,
+    /// Maximum average of replicas per core on a broker that gets a new replicated partition. An election makes all replicas of
+    /// a core resume their heartbeats. If the core cannot keep up with them, their leases expire.
+    pub replicas_per_core_max: u32,
     /// Maximum encoded size of the metadata in bytes, up to [`METADATA_BYTES_MAX`]. See [`crate::metadata::SizeLimit`].
     pub metadata_bytes_max: usize,
 }
@@ -60,6 +63,7 @@ impl Default for TopicLimits {
             topics_max: TOPICS_MAX,
             partitions_per_topic_max: TOPIC_PARTITIONS_MAX,
             partitions_per_broker_max: BROKER_PARTITIONS_MAX,
+            replicas_per_core_max: 12_000,
             metadata_bytes_max: METADATA_BYTES_MAX,
         }
     }
@@ -188,6 +192,7 @@ pub fn create_topic(
         defaults.limits.partitions_per_broker_max,
     )
     .with_measured(&defaults.load)
+    .with_core_limit(defaults.limits.replicas_per_core_max)
     .with_leader_zone(settings.leader_zone());
     let placement = if request.assignments.is_empty() {
         let partitions = partition_count(request.partitions, defaults)?;
@@ -219,6 +224,7 @@ pub fn create_topic(
     check_segment_settings(&request.tenant, &settings, &defaults.topic)?;
     let topic = TopicId(random_id());
     let partitions = placement.place(&mut loads, random_id)?;
+    loads.check_replicas_per_core(&partitions)?;
     defaults.limits.check_partitions(partitions.len() as u32)?;
     let mut plan = TopicPlan {
         records: Vec::new(),

@@ -2,7 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
@@ -11,7 +11,7 @@ use super::{apply_all, config, create, image_with_broker, request, sequential_id
 use crate::catalog::Catalog;
 use crate::controller::*;
 use crate::disk::DiskLevel;
-use crate::ids::{Offset, TopicId};
+use crate::ids::{BrokerId, Offset, TopicId};
 use crate::metadata::subscriptions::{TENANT_GROUP_CONFIGS_MAX, TOPIC_SUBSCRIPTIONS_MAX};
 use crate::metadata::*;
 use crate::rejection::{DetailedRejection, Rejection};
@@ -574,4 +574,41 @@ fn kafka_name_of_the_dead_letter_topic_follows_the_same_rules() {
     );
     shop.configure("new", "share.session.timeout.ms=60000")
         .unwrap();
+}
+
+#[test]
+fn broker_with_the_fewest_cores_limits_replicated_partitions() {
+    let (mut shop, _) = Shop::new();
+    for (broker, cores) in [(2, 1), (3, 2)] {
+        let records = start_broker(&shop.image, &start(BrokerId(broker), 1, cores));
+        shop.commit(records).unwrap();
+    }
+    shop.topic("large", 10_000);
+    let jobs = shop.topic("jobs", 999);
+    shop.subscribe("first", jobs).unwrap();
+
+    // Each added partition also has a retry log.
+    let is_full = Some(Rejection::InvalidPartitions);
+    assert_eq!(shop.change(jobs, "", Some(1_001)).err(), is_full);
+    shop.change(jobs, "", Some(1_000)).unwrap();
+    assert_eq!(shop.subscribe("second", jobs).err(), is_full);
+    let error = super::plan(&shop.image, &request("more", 1), &mut shop.ids).unwrap_err();
+    let expected = "broker 2 would hold 12001 replicas, but its limit is 12000";
+    assert!(error.to_string().contains(expected), "{error}");
+
+    // Placement avoids the full broker, although no other has fewer replicas.
+    let pairs = TopicRequest {
+        replication_factor: 2,
+        ..request("pairs", 30)
+    };
+    create(&mut shop.image, &pairs, &mut shop.ids);
+    assert_eq!(shop.dead_letter_topic("first", jobs).partition_count(), 8);
+}
+
+#[test]
+fn unreplicated_partitions_have_no_limit_per_core() {
+    let (mut shop, _) = Shop::new();
+    let large = shop.topic("large", 10_000);
+    shop.subscribe("first", large).unwrap();
+    shop.topic("more", 10_000);
 }
