@@ -349,6 +349,8 @@ pub enum ToSupport {
         /// This incarnation, if the feature level lets the record name it.
         proposer: Option<IncarnationId>,
     },
+    /// Creates the default dead-letter topic for this retry topic, on the broker's own authority. There is no reply.
+    CreateDeadLetterTopic(TopicId),
     /// Proposes each record once, independently of the others. The reply follows the last outcome.
     ProposeEach(Vec<MetadataRecord>, Reply<()>),
     /// A replica's report to the controller.

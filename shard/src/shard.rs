@@ -331,7 +331,11 @@ impl Shard {
                     request,
                 } => calls::spawn(self, id, partition, request),
                 Effect::Notify(watcher, changes) => self.notify(watcher, changes),
-                Effect::CreateDeadLetterTopic(retry) => self.create_dead_letter_topic(retry),
+                Effect::CreateDeadLetterTopic(retry) => {
+                    // The partition repeats its request until the topic exists.
+                    let message = ToSupport::CreateDeadLetterTopic(retry);
+                    let _ = self.context.support.try_send(message);
+                }
                 Effect::Store { id, request } => store_requests::spawn(self, id, request),
                 Effect::Propose(record) => self.propose(record),
                 Effect::Send {

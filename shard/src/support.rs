@@ -46,7 +46,7 @@ use corelog_engine::controller::{
 };
 use corelog_engine::disk::{CONTROL_NAME, DiskLevel};
 use corelog_engine::ids::{
-    BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer, TenantId,
+    BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
 };
 use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
@@ -86,6 +86,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The most logs whose initialization is proposed at once. It leaves room for other proposals in the control plane's queue.
 const INITIALIZATIONS_MAX: usize = 4_096;
+
+/// The most dead-letter topics whose creation is proposed at once.
+const DEAD_LETTER_CREATIONS_MAX: usize = 16;
 
 /// The configuration of the support thread.
 #[derive(Clone, Debug)]
@@ -444,6 +447,8 @@ struct Support {
     deletions: Mutex<TopicDeletions<DeleteRequest>>,
     /// The logs whose initialization is being proposed, with their creators.
     initializations: SingleFlight<(LogId, IncarnationId)>,
+    /// The retry topics whose dead-letter topics are being created.
+    dead_letter_creations: SingleFlight<TopicId>,
 }
 
 /// The metadata records that the cores have yet to receive.
@@ -514,6 +519,7 @@ async fn run(
         producer_ids: Mutex::default(),
         deletions: Mutex::default(),
         initializations: SingleFlight::new(INITIALIZATIONS_MAX),
+        dead_letter_creations: SingleFlight::new(DEAD_LETTER_CREATIONS_MAX),
     };
     let support = Arc::new(support);
     for (drive, _) in support.options.drives.working() {
@@ -657,6 +663,10 @@ impl Support {
                 let proposal = self.initialize_log(partition, log_id, creator, proposer);
                 self.initializations.run((log_id, creator), proposal).await;
             }
+            ToSupport::CreateDeadLetterTopic(retry_topic) => {
+                let creation = self.create_dead_letter_topic(retry_topic);
+                self.dead_letter_creations.run(retry_topic, creation).await;
+            }
             ToSupport::ProposeEach(records, reply) => {
                 // The control plane stores concurrent proposals in one entry.
                 let propose = |record| {
@@ -778,6 +788,18 @@ impl Support {
             decisions::create_topic(image, &request, defaults, level, &mut random_id)
         })
         .await
+    }
+
+    async fn create_dead_letter_topic(&self, retry_topic: TopicId) {
+        let proposal = Proposal(Arc::new(move |image, defaults, _| {
+            decisions::create_dead_letter_topic(image, retry_topic, defaults, &mut random_id)
+        }));
+        if let Err(error) = self.propose(proposal).await
+            && let Some(policy) = self.control.read(|image| image.retry_policy(retry_topic))
+        {
+            let topic = policy.dead_letter_topic;
+            tracing::warn!(%error, topic, "failed to create a dead-letter topic");
+        }
     }
 
     async fn alter_topic(&self, change: TopicChange) -> Result<TopicPlan, DetailedRejection> {

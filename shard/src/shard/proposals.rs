@@ -1,13 +1,12 @@
 //! Forwards the engine's metadata records to the control plane.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_engine::controller::{self, TopicDefaults};
+use corelog_engine::controller::TopicDefaults;
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::{Image, MetadataRecord};
 use corelog_engine::rejection::DetailedRejection;
 use corelog_runtime::channel::reply;
@@ -15,7 +14,6 @@ use corelog_runtime::spawn_local;
 
 use super::Shard;
 use crate::mesh::{PlanResult, Proposal, ToSupport};
-use crate::randomness::random_id;
 
 /// Maximum queued records. Later ones are dropped, and the engine proposes them again.
 const QUEUED_MAX: usize = 4_096;
@@ -29,8 +27,6 @@ pub(super) struct ProposalQueue {
     /// The records about the remote tier that it has yet to send.
     records: RefCell<VecDeque<MetadataRecord>>,
     is_sending: Cell<bool>,
-    /// The retry topics whose dead-letter topics are being created.
-    dead_letter_creations: RefCell<BTreeSet<TopicId>>,
 }
 
 impl Shard {
@@ -94,29 +90,5 @@ impl Shard {
     ) -> Result<(), DetailedRejection> {
         self.call_support(|reply| ToSupport::Propose(Proposal(Arc::new(plan)), reply))
             .await
-    }
-
-    /// Starts creating a subscription's default dead-letter topic, on the broker's own authority.
-    pub(super) fn create_dead_letter_topic(self: &Rc<Self>, retry_topic: TopicId) {
-        // Each partition repeats the request until the topic exists.
-        let creations = &self.proposals.dead_letter_creations;
-        if !creations.borrow_mut().insert(retry_topic) {
-            return;
-        }
-        let shard = Rc::clone(self);
-        spawn_local(async move {
-            let creation = shard.commit_metadata(move |image, defaults, _| {
-                controller::create_dead_letter_topic(image, retry_topic, defaults, &mut random_id)
-            });
-            if let Err(error) = creation.await
-                && let Some(policy) = shard.image(|image| image.retry_policy(retry_topic))
-            {
-                let topic = policy.dead_letter_topic;
-                tracing::warn!(%error, topic, "failed to create a dead-letter topic");
-            }
-            let creations = &shard.proposals.dead_letter_creations;
-            creations.borrow_mut().remove(&retry_topic);
-        })
-        .detach();
     }
 }

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use corelog_control::{AppliedIndex, Control, ControlError};
+use corelog_control::{AppliedIndex, Control, ControlError, FaultCounters};
 use corelog_engine::controller::{last_replicas, mark_replicas_lost};
+use corelog_engine::corruption::Corruption;
+use corelog_engine::ids::BrokerId;
 use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::identity_file::StoreIdentity;
 use corelog_engine::metadata::{Image, MetadataRecord};
@@ -14,13 +16,51 @@ use tokio::task::JoinHandle;
 
 use super::{SupportOptions, decide_with_retry};
 use crate::data_directory::loss::{LossList, remedy};
-use crate::data_directory::{Drive, discard_journals, update_identity, write_floors};
+use crate::data_directory::{Drive, JournalLoss, discard_journals, update_identity, write_floors};
 
 /// The minimum time between two updates of the identity file.
 const IDENTITY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The time between two reports of a core's floors, and the minimum time between two writes of them.
 pub(crate) const FLOORS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The replicas of a starting broker that may lack acknowledged records.
+#[derive(Clone, Default)]
+struct StaleReplicas {
+    journals: Vec<JournalLoss>,
+    accepted: LossList,
+    /// Whether the data directory was rolled back, which affects every replica.
+    is_rolled_back: bool,
+    faults: Arc<FaultCounters>,
+}
+
+impl StaleReplicas {
+    /// Returns the records that mark them as lost, or the damage of a journal that affects the last replica of a partition.
+    fn mark_lost(
+        &self,
+        image: &Image,
+        broker: BrokerId,
+    ) -> Result<Vec<MetadataRecord>, Corruption> {
+        let loss_of = |id| self.journals.iter().find(|loss| loss.affects(id));
+        if let Some(loss) = last_replicas(image, broker).find_map(|hosted| loss_of(hosted.id)) {
+            return Err(loss.cause.clone());
+        }
+        let is_stale = |id| loss_of(id).is_some() || self.accepted.is_stale(id);
+        let mut records = mark_replicas_lost(image, broker);
+        records.retain(|record| {
+            self.is_rolled_back
+                || matches!(record, MetadataRecord::LogMarkedLost { partition, .. } if is_stale(*partition))
+        });
+        // A retry finds nothing to mark if an attempt without a response was committed.
+        let counter = &self.faults.stale_replicas;
+        counter.fetch_max(records.len() as u64, Ordering::Relaxed);
+        Ok(records)
+    }
+
+    fn count(&self) -> u64 {
+        self.faults.stale_replicas.load(Ordering::Relaxed)
+    }
+}
 
 /// Marks the replicas as lost if they may lack acknowledged records. The image must be current, and
 /// no core may have opened a log.
@@ -41,24 +81,15 @@ pub(super) async fn discard_stale_replicas(
             .then(|| String::from("the data directory was rolled back")),
     };
     if let Some(cause) = cause {
-        let is_all_stale = control.has_stale_replicas();
-        let (journals, accepted) = (journals.clone(), accepted.clone());
-        let faults = Arc::clone(&options.control_faults);
-        let mark = move |image: &Image| {
-            let loss_of = |id| journals.iter().find(|loss| loss.affects(id));
-            if let Some(loss) = last_replicas(image, broker).find_map(|hosted| loss_of(hosted.id)) {
-                return Ok((Vec::new(), Err(loss.cause.clone())));
-            }
-            let is_stale = |id| loss_of(id).is_some() || accepted.is_stale(id);
-            let mut records = mark_replicas_lost(image, broker);
-            records.retain(|record| {
-                is_all_stale
-                    || matches!(record, MetadataRecord::LogMarkedLost { partition, .. } if is_stale(*partition))
-            });
-            // A retry finds nothing to mark if an attempt without a response was committed.
-            let count = records.len() as u64;
-            let earlier = faults.stale_replicas.fetch_max(count, Ordering::Relaxed);
-            Ok((records, Ok(count.max(earlier))))
+        let stale = StaleReplicas {
+            journals: journals.clone(),
+            accepted: accepted.clone(),
+            is_rolled_back: control.has_stale_replicas(),
+            faults: Arc::clone(&options.control_faults),
+        };
+        let mark = move |image: &Image| match stale.mark_lost(image, broker) {
+            Ok(records) => Ok((records, Ok(stale.count()))),
+            Err(cause) => Ok((Vec::new(), Err(cause))),
         };
         let (_, marked) = decide_with_retry(control, None, mark).await?;
         let replicas = marked.map_err(|cause| {
@@ -194,5 +225,64 @@ impl FloorWriter {
     pub async fn finish(self) {
         drop(self.stop);
         let _ = self.task.await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_engine::controller::{self, BrokerStart, TopicDefaults};
+    use corelog_engine::ids::IncarnationId;
+
+    use super::*;
+    use crate::randomness::random_id;
+
+    const BROKER: BrokerId = BrokerId(1);
+    const INCARNATION: IncarnationId = IncarnationId([1; 16]);
+
+    fn apply(records: Vec<MetadataRecord>, image: &mut Image) {
+        for record in &records {
+            image.apply(record).unwrap();
+        }
+    }
+
+    /// Three brokers with the offsets topic, whose logs on [`BROKER`] are initialized.
+    fn cluster() -> Image {
+        let mut image = Image::new();
+        for id in 1..=3 {
+            let start = BrokerStart {
+                broker: BrokerId(id),
+                incarnation: INCARNATION,
+                zone: format!("zone-{id}"),
+                cores: 1,
+                addresses: Vec::new(),
+            };
+            let records = controller::start_broker(&image, &start);
+            apply(records.unwrap(), &mut image);
+        }
+        let defaults = TopicDefaults::default();
+        let records = controller::ensure_offsets_topic(&image, &defaults, &mut random_id);
+        apply(records.unwrap(), &mut image);
+        let records = image.replicas_on(BROKER).flat_map(|hosted| {
+            let log_id = hosted.replica.log_id;
+            controller::initialize_log(&image, hosted.id, log_id, INCARNATION, None).unwrap()
+        });
+        apply(records.collect(), &mut image);
+        image
+    }
+
+    #[test]
+    fn retried_proposal_counts_each_stale_replica_once() {
+        let mut image = cluster();
+        let replicas = image.replicas_on(BROKER).count() as u64;
+        assert_ne!(replicas, 0);
+        let stale = StaleReplicas {
+            is_rolled_back: true,
+            ..StaleReplicas::default()
+        };
+        // The first attempt is lost, and so is the response to the second.
+        stale.mark_lost(&image, BROKER).unwrap();
+        apply(stale.mark_lost(&image, BROKER).unwrap(), &mut image);
+        assert_eq!(stale.mark_lost(&image, BROKER).unwrap(), []);
+        assert_eq!(stale.count(), replicas);
     }
 }
