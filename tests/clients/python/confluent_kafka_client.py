@@ -124,8 +124,9 @@ def consume(brokers, topic, group, from_ms):
 
 
 def transform(brokers, source, destination, name):
-    # After librdkafka 2.16 bootstraps again, send_offsets_to_transaction can hang, also with Kafka.
-    producer = Producer({**connection(brokers), "transactional.id": name, "metadata.recovery.strategy": "none"})
+    # Without these, send_offsets_to_transaction can hang after a broker has failed (librdkafka's issue 5511).
+    workarounds = {"metadata.recovery.strategy": "none", "connections.max.idle.ms": 10_000}
+    producer = Producer({**connection(brokers), **workarounds, "transactional.id": name})
     producer.init_transactions(line.TIMEOUT_S)
     consumer = Consumer({
         **connection(brokers),

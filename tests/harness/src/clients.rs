@@ -6,6 +6,7 @@
 #![allow(clippy::panic)]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
@@ -19,7 +20,7 @@ use serde_json::Value;
 /// Environment variable with the directory of the driver programs, each named after its client.
 pub const PROGRAMS_VARIABLE: &str = "CORELOG_CLIENTS";
 
-/// Timeout for any client operation.
+/// Timeout for any client operation, on the clock of [`Process::age`].
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -337,6 +338,9 @@ struct Process {
     child: Child,
     input: Option<ChildStdin>,
     stderr: Option<JoinHandle<String>>,
+    started_at: Instant,
+    /// Stored because the statistics of a thread end with it.
+    cpu_wait: Duration,
 }
 
 impl Process {
@@ -373,7 +377,30 @@ impl Process {
             child,
             input,
             stderr,
+            started_at: Instant::now(),
+            cpu_wait: Duration::ZERO,
         }
+    }
+
+    /// The time since the start, less the longest that one of the threads has waited for a CPU. With the full client matrix
+    /// on two CPUs, a JVM gets a few percent of one.
+    fn age(&mut self) -> Duration {
+        let waited_ns = |thread: fs::DirEntry| {
+            let statistics = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+            statistics.split(' ').nth(1)?.parse::<u64>().ok()
+        };
+        let threads = fs::read_dir(format!("/proc/{}/task", self.child.id()));
+        let longest_ns = threads
+            .ok()
+            .and_then(|all| all.flatten().filter_map(waited_ns).max());
+        self.cpu_wait = Duration::from_nanos(longest_ns.unwrap_or(0)).max(self.cpu_wait);
+        self.started_at.elapsed().saturating_sub(self.cpu_wait)
+    }
+
+    /// Whether [`Self::age`] has passed `deadline`.
+    fn is_older_than(&mut self, deadline: Duration) -> bool {
+        // The first comparison saves most reads of the statistics.
+        self.started_at.elapsed() > deadline && self.age() > deadline
     }
 
     fn take_output(&mut self) -> BufReader<ChildStdout> {
@@ -408,9 +435,9 @@ impl Process {
 
     fn exit_status(&mut self) -> ExitStatus {
         drop(self.input.take());
-        let started_at = Instant::now();
+        let deadline = self.age() + TIMEOUT;
         while self.is_running() {
-            if started_at.elapsed() > TIMEOUT {
+            if self.is_older_than(deadline) {
                 self.fail("timed out waiting for exit");
             }
             thread::sleep(POLL_INTERVAL);
@@ -540,9 +567,9 @@ impl Consumer {
     /// # Panics
     /// If the client exits or the wait times out.
     pub fn wait(&mut self, description: &str, condition: impl Fn(&Self) -> bool) {
-        let started_at = Instant::now();
+        let deadline = self.process.age() + TIMEOUT;
         while !condition(self) {
-            let timed_out = started_at.elapsed() > TIMEOUT;
+            let timed_out = self.process.is_older_than(deadline);
             if timed_out || !self.process.is_running() {
                 let state = lock(&self.state);
                 let progress = format!(

@@ -14,7 +14,6 @@ mod consumer_protocol;
 mod share_groups;
 mod offsets;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Instant;
 
@@ -22,28 +21,21 @@ use corelog_harness::clients::{Client, installed};
 
 use cluster::ClusterFixture;
 
-/// Each client runs several processes. With the full matrix at once, those of Java and Node.js use up their timeout
-/// while they wait for a CPU.
-const PARALLEL_CLIENTS_MAX: usize = 4;
-
-/// Runs `action` for all clients, several at a time, and prints the elapsed times.
+/// Runs `action` for all clients in parallel and prints the elapsed times.
 fn for_each_client(
     label: &str,
     clients: &[&'static Client],
     action: impl Fn(&'static Client) + Sync,
 ) {
-    let next = AtomicUsize::new(0);
-    let run_clients = || {
-        while let Some(client) = clients.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let started_at = Instant::now();
-            action(client);
-            let seconds = started_at.elapsed().as_secs_f64();
-            eprintln!("  {} {label}: {seconds:.1} s", client.name);
-        }
-    };
+    let started_at = Instant::now();
     thread::scope(|scope| {
-        for _ in 0..PARALLEL_CLIENTS_MAX {
-            scope.spawn(run_clients);
+        for client in clients {
+            let action = &action;
+            scope.spawn(move || {
+                action(client);
+                let seconds = started_at.elapsed().as_secs_f64();
+                eprintln!("  {} {label}: {seconds:.1} s", client.name);
+            });
         }
     });
 }

@@ -163,8 +163,10 @@ func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended 
 		if polling.Err() != nil {
 			return nil
 		}
-		if err := fetches.Err(); err != nil {
-			return err
+		for _, failure := range fetches.Errors() {
+			if !isRejoining(failure.Err) {
+				return failure.Err
+			}
 		}
 		rows := [][]any{}
 		fetches.EachRecord(func(record *kgo.Record) {
@@ -180,6 +182,13 @@ func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended 
 			client.AllowRebalance()
 		}
 	}
+}
+
+// isRejoining reports whether the error only announces that the client joins its group again. A generation is stored with
+// its assignment, so a coordinator that takes over during a rebalance knows neither the generation nor its new members.
+func isRejoining(err error) bool {
+	var session *kgo.ErrGroupSession
+	return errors.As(err, &session) && (errors.Is(err, kerr.IllegalGeneration) || errors.Is(err, kerr.UnknownMemberID))
 }
 
 func (franz) Share(brokers []string, topic, group string, renewal time.Duration, ended <-chan struct{}) error {
