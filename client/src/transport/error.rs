@@ -279,7 +279,7 @@ impl fmt::Display for ClientError {
             )
             | (Self::Publish(_) | Self::Fetch(FetchError::Payload { .. }), _) => Ok(()),
             (_, Some(ErrorCode::POLICY_VIOLATION)) => {
-                f.write_str("; check the quotas with `corelog tenant describe`")
+                f.write_str("; check the quotas with `corelog tenant describe`, and the cluster's disk space and limits")
             }
             (_, Some(code)) if is_authorization_error(code) => f.write_str(
                 "; an admin can grant access with `corelog acl create`, except to the \

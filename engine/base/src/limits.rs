@@ -35,6 +35,14 @@ pub const TOPICS_MAX: u32 = 100_000;
 /// Default of the setting `partitions_per_broker_max`.
 pub const BROKER_PARTITIONS_MAX: u32 = 100_000;
 
+/// Maximum average of replicas per core on a broker that gets a new replicated partition. An election makes all replicas of
+/// a core resume their heartbeats. If the core cannot keep up with them, their leases expire.
+pub const CORE_REPLICAS_MAX: u32 = 12_000;
+
+/// Replicas per core beyond [`CORE_REPLICAS_MAX`] that only dead letters and their redrives can use. A consumer group gets its
+/// retry logs with its first dead letter, which may be long after topics have reached the limit.
+pub const CORE_REPLICAS_RESERVE: u32 = 1_000;
+
 /// Default and maximum of the setting `metadata_bytes_max`. It is a quarter of the largest snapshot that a broker receives,
 /// because changes that cannot be rejected, such as new replicas and remote logs, enlarge the metadata further.
 pub const METADATA_BYTES_MAX: usize = 256 << 20;

@@ -261,8 +261,8 @@ rejections! {
     TenantNotEmpty, 44, 409, "tenant_not_empty", Never, "the tenant has topics; delete them first";
     /// The change would leave no operator who can authenticate.
     LastOperator, 44, 409, "last_operator", Never, "the change would lock out the last operator; create another operator first";
-    /// The number of tenants, users, ACLs, subscriptions or redrives is at its limit.
-    MetadataLimitReached, 44, 409, "metadata_limit_reached", Never, "the number of tenants, users, ACLs, subscriptions or redrives is at its limit; delete unused ones";
+    /// The number of tenants, users, ACLs, replicas, subscriptions or redrives is at its limit.
+    MetadataLimitReached, 44, 409, "metadata_limit_reached", Never, "the number of tenants, users, ACLs, replicas, subscriptions or redrives is at its limit; delete unused ones";
     /// No topic has this id.
     UnknownTopicId, 100, 404, "unknown_topic_id", AfterRefresh, "no topic has that id; refresh metadata";
     /// The topic name and topic id do not match.

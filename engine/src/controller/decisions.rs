@@ -11,6 +11,7 @@ use super::rebalance::Targets;
 use super::retry_logs::source_of;
 use super::view::{LeaderCounts, View};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionId, RandomId};
+use crate::limits::CORE_REPLICAS_MAX;
 use crate::metadata::{ElectionStarted, LeaderAssigned, MetadataRecord, ReplicaAssignment};
 use crate::partition::protocol::ControlRequest;
 
@@ -148,6 +149,7 @@ impl<'a> Decisions<'a> {
         let tenant = tenant_of(view.image, id);
         let loads = cache.get_or_insert_with(|| {
             BrokerLoads::new(view.image, tenant, view.settings.partitions_per_broker_max)
+                .with_core_limit(CORE_REPLICAS_MAX)
         });
         loads.select_tenant(tenant);
         loads

@@ -16,7 +16,7 @@ use super::pools::{Pool, PoolFit};
 use crate::ids::{BrokerId, CoreIndex, LogId, RandomId};
 use crate::load::ClusterLoad;
 use crate::metadata::record::{PartitionAssignment, ReplicaAssignment};
-use crate::metadata::{Image, Partition};
+use crate::metadata::{Broker, Image, Partition};
 use crate::rejection::{DetailedRejection, Rejection};
 
 /// Load is ignored for a core with this many replicas, plus a quarter, more than the emptiest core. A
@@ -123,7 +123,7 @@ impl BrokerLoad<'_> {
 
 impl<'a> BrokerLoads<'a> {
     pub(super) fn new(image: &'a Image, tenant: &'a str, replicas_max: u32) -> Self {
-        let load = |broker: &'a crate::metadata::Broker| BrokerLoad {
+        let load = |broker: &'a Broker| BrokerLoad {
             zone: &broker.zone,
             cordoned: broker.cordoned,
             draining: broker.draining,
@@ -332,7 +332,7 @@ impl<'a> BrokerLoads<'a> {
         Ok(PartitionAssignment { leader, replicas })
     }
 
-    /// Limits the replicas per core. Replacements and moves have no limit, so that a cluster above it can still be repaired.
+    /// Limits the replicas per core. Replacements only prefer brokers below the limit, so that a cluster above it can still be repaired.
     pub(super) fn with_core_limit(mut self, replicas_per_core_max: u32) -> Self {
         self.replicas_per_core_max = replicas_per_core_max;
         self
@@ -352,11 +352,13 @@ impl<'a> BrokerLoads<'a> {
             let load = &self.brokers[broker];
             let (replicas, limit) = (load.replicas, self.capacity_of_cores(load));
             if replicas > limit {
+                let current = self.image.broker(*broker).map_or(0, Broker::replica_count);
                 return Err(DetailedRejection::new(
-                    Rejection::InvalidPartitions,
+                    Rejection::MetadataLimitReached,
                     format!(
                         "broker {broker} would hold {replicas} replicas, but its limit is {limit} \
-                         ({} per core); delete topics or subscriptions, or add cores or brokers",
+                         ({} per core); it has {current}, and each subscription adds one per partition; \
+                         use fewer partitions, delete topics or groups, or add cores or brokers",
                         self.replicas_per_core_max
                     ),
                 ));
@@ -366,7 +368,7 @@ impl<'a> BrokerLoads<'a> {
     }
 
     /// The eligible brokers with capacity and their numbers of replicas, the emptiest first. They are from the best pool that has
-    /// any, and if possible from `zone`.
+    /// any, and if possible from `zone` and below the limit per core.
     pub(super) fn candidates(
         &self,
         zone: &str,
@@ -379,7 +381,11 @@ impl<'a> BrokerLoads<'a> {
             .iter()
             .filter(|(id, load)| load.replicas < self.replicas_max && is_eligible(**id));
         let mut candidates = Vec::from_iter(eligible.map(|(id, load)| (*id, load.replicas)));
-        let rank = |id: &BrokerId| (pool.fit(*id), self.brokers[id].zone != zone);
+        let rank = |id: &BrokerId| {
+            let load = &self.brokers[id];
+            let is_full = load.replicas >= self.capacity_of_cores(load);
+            (pool.fit(*id), load.zone != zone, is_full)
+        };
         let best = candidates.iter().map(|(id, _)| rank(id)).min();
         candidates.retain(|(id, _)| Some(rank(id)) == best);
         candidates.sort_by_key(|(id, replicas)| (tenant.replicas.get(id), *replicas));
@@ -416,7 +422,7 @@ impl<'a> BrokerLoads<'a> {
         };
         if load.replicas >= self.replicas_max {
             return Err(DetailedRejection::new(
-                Rejection::InvalidPartitions,
+                Rejection::MetadataLimitReached,
                 format!(
                     "broker {broker} would hold more than {} partitions; delete topics or raise partitions_per_broker_max",
                     self.replicas_max
@@ -440,14 +446,28 @@ impl<'a> BrokerLoads<'a> {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::controller::TopicRequest;
+    use crate::controller::{TopicRequest, start_broker};
     use crate::tenant::DEFAULT_TENANT;
     use crate::tests::metadata::tenants::create_tenant;
     use crate::tests::metadata::{
-        BROKER, apply_all, create, image_with_broker, request, sequential_ids,
+        BROKER, apply_all, create, image_with_broker, request, sequential_ids, start,
     };
+
+    #[test]
+    fn broker_with_full_cores_is_the_last_candidate() {
+        let (mut image, small) = (image_with_broker(2), BrokerId(2));
+        let records = start_broker(&image, &start(small, 1, 1)).unwrap();
+        apply_all(&mut image, &records);
+        let mut loads = BrokerLoads::new(&image, DEFAULT_TENANT, u32::MAX).with_core_limit(1);
+        for broker in [BROKER, small] {
+            loads.allocate_core(broker, None).unwrap();
+        }
+        assert_eq!(loads.candidates("", |_| true), [(BROKER, 1)]);
+        assert_eq!(loads.candidates("", |id| id == small), [(small, 1)]);
+    }
 
     #[test]
     fn partitions_of_a_large_tenant_are_not_counted() {

@@ -4,6 +4,7 @@
 //! 1. A partition gets one replica at a time, in a zone that has none.
 //! 2. A target is removed once it is reached, so it does not undo a later reassignment.
 
+use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -12,6 +13,7 @@ use super::admin::add_replica;
 use super::decisions::Decisions;
 use super::view::View;
 use crate::ids::{PartitionId, TopicId};
+use crate::limits::CORE_REPLICAS_MAX;
 use crate::metadata::{
     Durability, FeatureLevel, Image, MetadataRecord, Partition, REPLICAS_MAX, Setting, Topic,
     VoterSet,
@@ -49,11 +51,67 @@ pub(super) fn request(
             "replication factor {factor} exceeds the maximum of {max}: each replica needs its own zone"
         ))
     } else {
+        check_capacity(image, topic, factor)?;
         Ok(vec![MetadataRecord::ReplicationRequested {
             topic: id,
             factor,
         }])
     }
+}
+
+/// Checks that the zones have room for the new replicas, in addition to those of earlier targets.
+fn check_capacity(image: &Image, topic: &Topic, factor: u8) -> Result<(), DetailedRejection> {
+    let mut room: BTreeMap<&str, usize> = BTreeMap::new();
+    for (_, broker) in image
+        .brokers()
+        .filter(|(_, broker)| !broker.draining && !broker.cordoned)
+    {
+        let capacity = u32::from(broker.cores()) * CORE_REPLICAS_MAX;
+        let free = capacity.saturating_sub(broker.replica_count());
+        *room.entry(&broker.zone).or_default() += free as usize;
+    }
+    for (other, target) in image.replication_targets() {
+        if other.id != topic.id {
+            reserve_replicas(image, other, target, &mut room);
+        }
+    }
+    match reserve_replicas(image, topic, factor, &mut room) {
+        0 => Ok(()),
+        excess => Err(DetailedRejection::new(
+            Rejection::MetadataLimitReached,
+            format!(
+                "with replication factor {factor}, {excess} replicas of topic {} and its retry logs would exceed the limit \
+                 of {CORE_REPLICAS_MAX} per core; delete topics or groups, or add cores or brokers",
+                topic.name
+            ),
+        )),
+    }
+}
+
+/// Deducts the replicas that a topic and its retry logs lack from the `room` of the zones. Returns the number that do not fit.
+fn reserve_replicas(
+    image: &Image,
+    topic: &Topic,
+    factor: u8,
+    room: &mut BTreeMap<&str, usize>,
+) -> usize {
+    let topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
+    let mut excess = 0;
+    for partition in topics.flat_map(|topic| &topic.partitions) {
+        let is_used = |zone: &str| {
+            let replicas = partition.replicas.iter();
+            let mut brokers = replicas.filter_map(|replica| image.broker(replica.broker));
+            brokers.any(|broker| broker.zone == zone)
+        };
+        let mut zones = Vec::from_iter(room.iter_mut().filter(|(zone, _)| !is_used(zone)));
+        zones.sort_by_key(|(_, free)| **free);
+        let missing = usize::from(factor).saturating_sub(partition.replication_factor());
+        for (_, free) in zones.into_iter().rev().take(missing) {
+            excess += usize::from(*free == 0);
+            *free = free.saturating_sub(1);
+        }
+    }
+    excess
 }
 
 /// Whether the topic has this replication factor or will get it.
@@ -143,4 +201,43 @@ fn completion(topic: &Topic, target: u8, factor: usize) -> Vec<MetadataRecord> {
             added: Vec::new(),
         }
     }]
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::controller::{TopicRequest, start_broker};
+    use crate::ids::BrokerId;
+    use crate::tenant::DEFAULT_TENANT;
+    use crate::tests::metadata::{
+        self, apply_all, create, image_with_broker, sequential_ids, start,
+    };
+
+    #[test]
+    fn raise_requires_room_in_enough_zones() {
+        let (mut image, ids) = (image_with_broker(2), &mut sequential_ids());
+        for (broker, cores) in [(2, 1), (3, 2)] {
+            let records = start_broker(&image, &start(BrokerId(broker), 1, cores));
+            apply_all(&mut image, &records.unwrap());
+        }
+        let [first, second] = ["first", "second"].map(|name| {
+            let unreplicated = TopicRequest {
+                replication_factor: 1,
+                ..metadata::request(name, 6_300)
+            };
+            create(&mut image, &unreplicated, ids);
+            image.topic_named(DEFAULT_TENANT, name).unwrap().id
+        });
+        assert!(request(&image, second, 3).is_ok());
+
+        // The replicas of the first topic count before they exist.
+        let records = request(&image, first, 3).unwrap();
+        apply_all(&mut image, &records);
+        let error = request(&image, second, 3).unwrap_err();
+        assert_eq!(error.rejection, Rejection::MetadataLimitReached);
+        assert!(error.to_string().contains(" 600 replicas"), "{error}");
+        assert!(request(&image, second, 2).is_ok());
+        assert!(request(&image, first, 3).is_ok());
+    }
 }

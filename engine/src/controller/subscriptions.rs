@@ -12,7 +12,7 @@ use super::topic_changes::replication_factor;
 use super::topics::{TopicDefaults, TopicRequest, check_disk, create_topic, find_topic};
 use crate::disk::DiskLevel;
 use crate::ids::{Offset, RandomId, TenantId, TopicId};
-use crate::limits::BATCH_BYTES_MAX;
+use crate::limits::{BATCH_BYTES_MAX, CORE_REPLICAS_RESERVE};
 use crate::metadata::{
     FeatureLevel, GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting,
     SubscriptionCreated, Topic,
@@ -84,7 +84,7 @@ pub fn find_subscription(
 ///
 /// # Errors
 /// Those of [`find_subscription`], [`Rejection::PolicyViolation`] while disk space is low, or
-/// [`Rejection::InvalidPartitions`] at a broker's partition limit.
+/// [`Rejection::MetadataLimitReached`] at a broker's limit of replicas.
 pub fn subscribe(
     image: &Image,
     request: &SubscriptionRequest,
@@ -97,12 +97,17 @@ pub fn subscribe(
     }
     check_disk(disk)?;
     let source = find_topic(image, request.source)?;
+    let reserve = match request.kind {
+        SubscriptionKind::Share => 0,
+        SubscriptionKind::Consumer | SubscriptionKind::Shadow => CORE_REPLICAS_RESERVE,
+    };
+    let replicas_per_core_max = defaults.limits.replicas_per_core_max;
     let mut loads = BrokerLoads::new(
         image,
         &source.tenant,
         defaults.limits.partitions_per_broker_max,
     )
-    .with_core_limit(defaults.limits.replicas_per_core_max);
+    .with_core_limit(replicas_per_core_max.saturating_add(reserve));
     let mut partitions = Vec::new();
     for partition in &source.partitions {
         partitions.push(place_retry_log(

@@ -75,7 +75,8 @@ pub struct MirroredPartitions {
 /// - [`Rejection::SlotPaused`] while the previous cutover is incomplete;
 /// - [`Rejection::QuotaExceeded`] at the tenant's partitions quota;
 /// - [`Rejection::InvalidReplicaAssignment`];
-/// - [`Rejection::PolicyViolation`] for new partitions while disk space is low.
+/// - [`Rejection::PolicyViolation`] for new partitions while disk space is low;
+/// - [`Rejection::MetadataLimitReached`] at a broker's limit of replicas.
 pub fn change_topic(
     image: &Image,
     change: &TopicChange,
@@ -433,7 +434,10 @@ fn check_partition_increase(topic: &Topic, total: u32) -> Result<(), DetailedRej
          only increase"
         )
     } else if total > TOPIC_PARTITIONS_MAX {
-        format!("partition count {total} exceeds the limit of {TOPIC_PARTITIONS_MAX}")
+        format!(
+            "topic {} cannot have {total} partitions; request at most {TOPIC_PARTITIONS_MAX}",
+            topic.name
+        )
     } else {
         return Ok(());
     };

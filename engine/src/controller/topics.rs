@@ -10,8 +10,8 @@ use super::pools::{Pool, PoolFit};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, RandomId, TenantId, TopicId};
 use crate::limits::{
-    BROKER_PARTITIONS_MAX, METADATA_BYTES_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION,
-    TOPIC_PARTITIONS_MAX, TOPICS_MAX,
+    BROKER_PARTITIONS_MAX, CORE_REPLICAS_MAX, METADATA_BYTES_MAX, OFFSETS_TOPIC_PARTITIONS,
+    SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX, TOPICS_MAX,
 };
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
 use crate::metadata::settings::{ClusterSetting, Partitioner, Setting, TopicSettings};
@@ -50,8 +50,7 @@ pub struct TopicLimits {
     pub partitions_per_topic_max: u32,
     /// Maximum partition replicas on one broker, including those of internal topics.
     pub partitions_per_broker_max: u32,
-    /// Maximum average of replicas per core on a broker that gets a new replicated partition. An election makes all replicas of
-    /// a core resume their heartbeats. If the core cannot keep up with them, their leases expire.
+    /// See [`CORE_REPLICAS_MAX`].
     pub replicas_per_core_max: u32,
     /// Maximum encoded size of the metadata in bytes, up to [`METADATA_BYTES_MAX`]. See [`crate::metadata::SizeLimit`].
     pub metadata_bytes_max: usize,
@@ -63,7 +62,7 @@ impl Default for TopicLimits {
             topics_max: TOPICS_MAX,
             partitions_per_topic_max: TOPIC_PARTITIONS_MAX,
             partitions_per_broker_max: BROKER_PARTITIONS_MAX,
-            replicas_per_core_max: 12_000,
+            replicas_per_core_max: CORE_REPLICAS_MAX,
             metadata_bytes_max: METADATA_BYTES_MAX,
         }
     }
@@ -86,7 +85,9 @@ impl TopicLimits {
         if count <= max {
             return Ok(());
         }
-        let detail = format!("{count} partitions exceed partitions_per_topic_max ({max})");
+        let detail = format!(
+            "{count} partitions exceed partitions_per_topic_max ({max}); request fewer or raise it"
+        );
         Err(DetailedRejection::new(Rejection::InvalidPartitions, detail))
     }
 }
@@ -163,6 +164,7 @@ impl TopicPlan {
 /// - [`Rejection::TopicAlreadyExists`];
 /// - [`Rejection::InvalidConfig`], naming the key;
 /// - [`Rejection::PolicyViolation`] while disk space is low, or at [`TopicLimits::topics_max`];
+/// - [`Rejection::MetadataLimitReached`] at a broker's limit of replicas;
 /// - [`Rejection::InvalidRequest`] if counts and assignments are both given;
 /// - [`Rejection::InvalidPartitions`], [`Rejection::InvalidReplicationFactor`] or
 ///   [`Rejection::InvalidReplicaAssignment`].

@@ -6,6 +6,7 @@ use corelog_api::cluster::{self as api, HealthStatus};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, PartitionId};
+use corelog_engine::limits::{CORE_REPLICAS_MAX, CORE_REPLICAS_RESERVE};
 use corelog_engine::metadata::{Image, Setting, Topic, VoterSet, commit_quorum, qualified_name};
 
 use super::HttpResponse;
@@ -106,6 +107,7 @@ impl ClusterHealth {
         health.check_vitals(view);
         health.check_partitions(image, view);
         health.check_topics(image);
+        health.check_replicas_per_core(image);
         health
     }
 
@@ -139,6 +141,27 @@ impl ClusterHealth {
                 Some(DiskLevel::Normal) | None => continue,
             };
             self.add(HealthStatus::Degraded, format!("broker {id} {problem}"));
+        }
+    }
+
+    /// Repairs, moves and a restart with fewer cores can take a broker beyond the limit that applies to new partitions.
+    fn check_replicas_per_core(&mut self, image: &Image) {
+        for (id, broker) in image.brokers().filter(|(_, broker)| broker.cores() > 0) {
+            let limit = u32::from(broker.cores()) * (CORE_REPLICAS_MAX + CORE_REPLICAS_RESERVE);
+            if broker.replica_count() <= limit {
+                continue;
+            }
+            let replicated = image.partitions().filter(|(_, partition)| {
+                partition.replicas.len() > 1 && partition.replica_on(id).is_some()
+            });
+            let count = replicated.count();
+            if count > limit as usize {
+                let problem = format!(
+                    "broker {id} has {count} replicated partitions, but its cores support {limit}, so a failover can take \
+                     minutes; delete topics or groups, move replicas, or add cores"
+                );
+                self.add(HealthStatus::Degraded, problem);
+            }
         }
     }
 

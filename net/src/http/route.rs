@@ -333,7 +333,7 @@ routes! {
     reset_offsets: POST "/v1/groups/{group}/offsets:reset"
     => ResetOffsets { group: String }, JSON_BODY,
     [request::<api::groups::ResetRequest>().response::<api::groups::ResetResponse>(200)
-        .forwarded().errors(&[404, 409, 416])];
+        .forwarded().errors(&[404, 409, 416, 507])];
 
     /// Join or rejoin a group.
     join_group: POST "/v1/groups/{group}/members:join" => JoinGroup { group: String }, JSON_BODY,
@@ -536,7 +536,7 @@ routes! {
     /// Perform the next step of restoring a topic from the object store.
     restore_topic: POST "/v1/store:restore" => RestoreTopic, JSON_BODY,
     [request::<api::store::StoreRestoreRequest>().response::<api::store::StoreProgress>(200)
-        .forwarded().errors(&[404, 409, 502])];
+        .forwarded().errors(&[404, 409, 502, 507])];
 
     /// Get the OpenAPI document.
     get_openapi: GET "/v1/openapi.json" => OpenApi, NO_BODY, [raw_response(JSON)];

@@ -37,7 +37,7 @@ pub(crate) fn sequential_ids() -> impl FnMut() -> [u8; 16] {
     }
 }
 
-fn start(broker: BrokerId, incarnation: u8, cores: u16) -> BrokerStart {
+pub(crate) fn start(broker: BrokerId, incarnation: u8, cores: u16) -> BrokerStart {
     BrokerStart {
         broker,
         incarnation: IncarnationId([incarnation; 16]),

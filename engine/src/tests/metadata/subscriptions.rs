@@ -56,10 +56,19 @@ impl Shop {
     }
 
     fn plan_subscription(&mut self, group: &str, source: TopicId) -> Plan {
+        self.plan_subscription_as(SubscriptionKind::Share, group, source)
+    }
+
+    fn plan_subscription_as(
+        &mut self,
+        kind: SubscriptionKind,
+        group: &str,
+        source: TopicId,
+    ) -> Plan {
         let request = SubscriptionRequest {
             group: group.into(),
             source,
-            kind: SubscriptionKind::Share,
+            kind,
             start_offsets: Vec::new(),
         };
         subscribe(
@@ -583,18 +592,27 @@ fn broker_with_the_fewest_cores_limits_replicated_partitions() {
         let records = start_broker(&shop.image, &start(BrokerId(broker), 1, cores));
         shop.commit(records).unwrap();
     }
-    shop.topic("large", 10_000);
+    let large = shop.topic("large", 10_000);
     let jobs = shop.topic("jobs", 999);
     shop.subscribe("first", jobs).unwrap();
 
     // Each added partition also has a retry log.
-    let is_full = Some(Rejection::InvalidPartitions);
+    let is_full = Some(Rejection::MetadataLimitReached);
     assert_eq!(shop.change(jobs, "", Some(1_001)).err(), is_full);
     shop.change(jobs, "", Some(1_000)).unwrap();
     assert_eq!(shop.subscribe("second", jobs).err(), is_full);
     let error = super::plan(&shop.image, &request("more", 1), &mut shop.ids).unwrap_err();
     let expected = "broker 2 would hold 12001 replicas, but its limit is 12000";
     assert!(error.to_string().contains(expected), "{error}");
+    // Share consumers would retry indefinitely, and get no assignment for their other topics.
+    assert!(!error.rejection.is_retriable());
+
+    // Dead letters and their redrives have a bounded reserve.
+    for kind in [SubscriptionKind::Consumer, SubscriptionKind::Shadow] {
+        shop.plan_subscription_as(kind, "readers", jobs).unwrap();
+        let plan = shop.plan_subscription_as(kind, "readers", large);
+        assert_eq!(shop.commit(plan).err(), is_full);
+    }
 
     // Placement avoids the full broker, although no other has fewer replicas.
     let pairs = TopicRequest {

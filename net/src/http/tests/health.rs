@@ -69,3 +69,41 @@ fn health_names_a_topic_that_predates_the_second_zone() {
         "{problem}"
     );
 }
+
+#[test]
+fn health_names_a_broker_with_too_many_replicated_partitions() {
+    let mut image = Image::new();
+    start_broker(&mut image, 1, "a");
+    start_broker(&mut image, 2, "b");
+    let mut defaults = TopicDefaults::default();
+    defaults.limits.replicas_per_core_max = u32::MAX;
+    let mut ids = (1_u128..).map(u128::to_be_bytes);
+    let mut next_id = || ids.next().unwrap();
+    let view = ClusterView::default();
+    for (partitions, replication_factor, is_named) in [
+        (10_000, 2, false),
+        (3_000, 2, false),
+        (10, 1, false),
+        (1, 2, true),
+    ] {
+        let request = TopicRequest {
+            tenant: DEFAULT_TENANT.into(),
+            name: format!("topic-{partitions}"),
+            partitions,
+            replication_factor,
+            ..TopicRequest::default()
+        };
+        let plan =
+            controller::create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut next_id);
+        for record in plan.unwrap().records {
+            image.apply(&record).unwrap();
+        }
+        let health = json(&ClusterHealth::evaluate(BrokerId(1), &image, &view).response());
+        let problems = health["problems"].to_string();
+        assert_eq!(
+            problems.contains("its cores support 13000"),
+            is_named,
+            "{problems}"
+        );
+    }
+}
