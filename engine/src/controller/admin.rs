@@ -285,7 +285,8 @@ impl AdminCommand {
             Self::Rebalance => rebalance::change_state(view.image, RebalanceState::Running),
             Self::CancelRebalance => rebalance::change_state(view.image, RebalanceState::Cancelled),
             Self::RaiseReplication { topic, factor } => {
-                replication_factor::request(view.image, *topic, *factor)
+                let replicas_max = view.settings.partitions_per_broker_max;
+                replication_factor::request(view.image, *topic, *factor, replicas_max)
             }
             Self::Decommission(broker) => decommission(*broker, view),
             Self::UnsafeRecover {

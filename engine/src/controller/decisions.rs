@@ -134,6 +134,9 @@ impl<'a> Decisions<'a> {
             .map(|replica| replica.core);
         let partition = view.image.partition(id)?;
         let loads = Self::loads(&mut self.loads, view, id);
+        if !loads.has_room(broker) {
+            return None;
+        }
         let required = partition.core_on(broker).or(source_core);
         let core = required.or_else(|| loads.core_like_leader(broker, partition));
         let replica = loads.assign(broker, core, self.random_id).ok()?;

@@ -9,6 +9,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
+use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::load_balance::is_uneven;
@@ -342,29 +343,57 @@ impl<'a> BrokerLoads<'a> {
         (load.cores.len() as u32).saturating_mul(self.replicas_per_core_max)
     }
 
-    /// Checks that limit for the brokers of the replicated partitions that have been `placed`.
-    pub(super) fn check_replicas_per_core(
+    /// Whether `broker` is below `partitions_per_broker_max`.
+    pub(super) fn has_room(&self, broker: BrokerId) -> bool {
+        let load = self.brokers.get(&broker);
+        load.is_some_and(|load| load.replicas < self.replicas_max)
+    }
+
+    /// Counts the retry logs that `subscriptions` will get on the brokers of the partitions that have been `placed`.
+    pub(super) fn add_retry_logs(&mut self, placed: &[PartitionAssignment], subscriptions: u32) {
+        for replica in placed.iter().flat_map(|partition| &partition.replicas) {
+            if let Some(load) = self.brokers.get_mut(&replica.broker) {
+                load.replicas += subscriptions;
+            }
+        }
+    }
+
+    /// Checks the brokers of the partitions that have been `placed`. The limit per core applies only to replicated partitions.
+    pub(super) fn check_limits(
         &self,
         placed: &[PartitionAssignment],
     ) -> Result<(), DetailedRejection> {
-        let replica_sets = placed.iter().map(|partition| &partition.replicas);
-        for ReplicaAssignment { broker, .. } in replica_sets.filter(|set| set.len() > 1).flatten() {
-            let load = &self.brokers[broker];
-            let (replicas, limit) = (load.replicas, self.capacity_of_cores(load));
-            if replicas > limit {
-                let current = self.image.broker(*broker).map_or(0, Broker::replica_count);
-                return Err(DetailedRejection::new(
-                    Rejection::MetadataLimitReached,
-                    format!(
-                        "broker {broker} would hold {replicas} replicas, but its limit is {limit} \
-                         ({} per core); it has {current}, and each subscription adds one per partition; \
-                         use fewer partitions, delete topics or groups, or add cores or brokers",
-                        self.replicas_per_core_max
-                    ),
-                ));
+        for partition in placed {
+            for replica in &partition.replicas {
+                self.check_broker(replica.broker, partition.replicas.len() > 1)?;
             }
         }
         Ok(())
+    }
+
+    fn check_broker(&self, broker: BrokerId, is_replicated: bool) -> Result<(), DetailedRejection> {
+        let load = &self.brokers[&broker];
+        let (replicas, capacity) = (load.replicas, self.capacity_of_cores(load));
+        let (limit, remedy) = if is_replicated && replicas > capacity {
+            let limit = format!("{capacity} ({} per core)", self.replicas_per_core_max);
+            (limit, "add cores or brokers")
+        } else if replicas > self.replicas_max {
+            (
+                self.replicas_max.to_string(),
+                "raise partitions_per_broker_max",
+            )
+        } else {
+            return Ok(());
+        };
+        let current = self.image.broker(broker).map_or(0, Broker::replica_count);
+        let detail = format!(
+            "broker {broker} would hold {replicas} replicas, but its limit is {limit}; it has {current}, and each \
+             subscription adds one per partition; use fewer partitions, delete topics or groups, or {remedy}"
+        );
+        Err(DetailedRejection::new(
+            Rejection::MetadataLimitReached,
+            detail,
+        ))
     }
 
     /// The eligible brokers with capacity and their numbers of replicas, the emptiest first. They are from the best pool that has
@@ -395,7 +424,7 @@ impl<'a> BrokerLoads<'a> {
     /// Places a replica on `broker`, either on `core` or on the least loaded core.
     ///
     /// # Errors
-    /// If the broker or core is unknown, or the broker has reached its partition limit.
+    /// If the broker or core is unknown. The caller checks the limits.
     pub(super) fn assign(
         &mut self,
         broker: BrokerId,
@@ -409,7 +438,7 @@ impl<'a> BrokerLoads<'a> {
         })
     }
 
-    pub(super) fn allocate_core(
+    fn allocate_core(
         &mut self,
         broker: BrokerId,
         required: Option<CoreIndex>,
@@ -420,15 +449,6 @@ impl<'a> BrokerLoads<'a> {
                 format!("broker {broker} is unknown"),
             ));
         };
-        if load.replicas >= self.replicas_max {
-            return Err(DetailedRejection::new(
-                Rejection::MetadataLimitReached,
-                format!(
-                    "broker {broker} would hold more than {} partitions; delete topics or raise partitions_per_broker_max",
-                    self.replicas_max
-                ),
-            ));
-        }
         let tenant = self.tenants.entry(self.tenant).or_default();
         let core = required.or_else(|| load.least_loaded_core(broker, tenant));
         let Some(core) = core.filter(|core| usize::from(core.0) < load.cores.len()) else {

@@ -21,11 +21,12 @@ use crate::metadata::{
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::time::Monotonic;
 
-/// The record that sets the target of a topic.
+/// The record that sets the target of a topic. `replicas_max` is the limit per broker.
 pub(super) fn request(
     image: &Image,
     id: TopicId,
     factor: u8,
+    replicas_max: u32,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let reject = |detail: String| {
         Err(DetailedRejection::new(
@@ -51,7 +52,7 @@ pub(super) fn request(
             "replication factor {factor} exceeds the maximum of {max}: each replica needs its own zone"
         ))
     } else {
-        check_capacity(image, topic, factor)?;
+        check_capacity(image, topic, factor, replicas_max)?;
         Ok(vec![MetadataRecord::ReplicationRequested {
             topic: id,
             factor,
@@ -60,13 +61,18 @@ pub(super) fn request(
 }
 
 /// Checks that the zones have room for the new replicas, in addition to those of earlier targets.
-fn check_capacity(image: &Image, topic: &Topic, factor: u8) -> Result<(), DetailedRejection> {
+fn check_capacity(
+    image: &Image,
+    topic: &Topic,
+    factor: u8,
+    replicas_max: u32,
+) -> Result<(), DetailedRejection> {
     let mut room: BTreeMap<&str, usize> = BTreeMap::new();
     for (_, broker) in image
         .brokers()
         .filter(|(_, broker)| !broker.draining && !broker.cordoned)
     {
-        let capacity = u32::from(broker.cores()) * CORE_REPLICAS_MAX;
+        let capacity = replicas_max.min(u32::from(broker.cores()) * CORE_REPLICAS_MAX);
         let free = capacity.saturating_sub(broker.replica_count());
         *room.entry(&broker.zone).or_default() += free as usize;
     }
@@ -81,7 +87,8 @@ fn check_capacity(image: &Image, topic: &Topic, factor: u8) -> Result<(), Detail
             Rejection::MetadataLimitReached,
             format!(
                 "with replication factor {factor}, {excess} replicas of topic {} and its retry logs would exceed the limit \
-                 of {CORE_REPLICAS_MAX} per core; delete topics or groups, or add cores or brokers",
+                 of {CORE_REPLICAS_MAX} per core or partitions_per_broker_max ({replicas_max}); delete topics or groups, \
+                 add cores or brokers, or raise that setting",
                 topic.name
             ),
         )),
@@ -229,15 +236,18 @@ mod tests {
             create(&mut image, &unreplicated, ids);
             image.topic_named(DEFAULT_TENANT, name).unwrap().id
         });
-        assert!(request(&image, second, 3).is_ok());
+        assert!(request(&image, second, 3, u32::MAX).is_ok());
+        assert!(request(&image, second, 3, 8_400).is_ok());
+        let error = request(&image, second, 3, 8_399).unwrap_err();
+        assert!(error.to_string().contains(" 3 replicas"), "{error}");
 
         // The replicas of the first topic count before they exist.
-        let records = request(&image, first, 3).unwrap();
+        let records = request(&image, first, 3, u32::MAX).unwrap();
         apply_all(&mut image, &records);
-        let error = request(&image, second, 3).unwrap_err();
+        let error = request(&image, second, 3, u32::MAX).unwrap_err();
         assert_eq!(error.rejection, Rejection::MetadataLimitReached);
         assert!(error.to_string().contains(" 600 replicas"), "{error}");
-        assert!(request(&image, second, 2).is_ok());
-        assert!(request(&image, first, 3).is_ok());
+        assert!(request(&image, second, 2, u32::MAX).is_ok());
+        assert!(request(&image, first, 3, u32::MAX).is_ok());
     }
 }

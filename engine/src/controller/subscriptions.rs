@@ -118,7 +118,7 @@ pub fn subscribe(
             random_id,
         )?);
     }
-    loads.check_replicas_per_core(&partitions)?;
+    loads.check_limits(&partitions)?;
     let secret = u128::from_le_bytes(random_id());
     Ok(vec![MetadataRecord::SubscriptionCreated(Box::new(
         SubscriptionCreated {

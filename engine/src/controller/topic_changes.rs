@@ -495,13 +495,8 @@ fn place_new_partitions(
     .with_core_limit(defaults.limits.replicas_per_core_max)
     .with_leader_zone(topic.settings.leader_zone());
     let placed = placement.place(&mut loads, random_id)?;
-    // Each subscription gets retry logs on the same brokers, which must have capacity for them.
-    for _ in image.retry_topics_on(topic.id) {
-        for replica in placed.iter().flat_map(|partition| &partition.replicas) {
-            loads.allocate_core(replica.broker, Some(replica.core))?;
-        }
-    }
-    loads.check_replicas_per_core(&placed)?;
+    loads.add_retry_logs(&placed, image.retry_topics_on(topic.id).count() as u32);
+    loads.check_limits(&placed)?;
     Ok(placed)
 }
 

@@ -226,7 +226,7 @@ pub fn create_topic(
     check_segment_settings(&request.tenant, &settings, &defaults.topic)?;
     let topic = TopicId(random_id());
     let partitions = placement.place(&mut loads, random_id)?;
-    loads.check_replicas_per_core(&partitions)?;
+    loads.check_limits(&partitions)?;
     defaults.limits.check_partitions(partitions.len() as u32)?;
     let mut plan = TopicPlan {
         records: Vec::new(),

@@ -630,3 +630,29 @@ fn unreplicated_partitions_have_no_limit_per_core() {
     shop.subscribe("first", large).unwrap();
     shop.topic("more", 10_000);
 }
+
+#[test]
+fn error_at_the_limit_of_a_broker_counts_all_new_replicas() {
+    let (mut shop, orders) = Shop::new();
+    shop.subscribe("workers", orders).unwrap();
+    let mut defaults = TopicDefaults::default();
+    defaults.limits.partitions_per_broker_max = 10;
+    let mut grow = |partitions| {
+        let change = TopicChange {
+            topic: orders,
+            partitions: Some(partitions),
+            ..TopicChange::default()
+        };
+        change_topic(
+            &shop.image,
+            &change,
+            &defaults,
+            DiskLevel::Normal,
+            &mut shop.ids,
+        )
+    };
+    grow(5).unwrap();
+    let error = grow(7).unwrap_err().to_string();
+    let expected = "would hold 14 replicas, but its limit is 10; it has 6";
+    assert!(error.contains(expected), "{error}");
+}
