@@ -263,7 +263,7 @@ settings! {
     topics_max: u32 = 100_000, "CORELOG_TOPICS_MAX", "live";
     /// Maximum partitions of one topic, up to the format limit of 10,000.
     partitions_per_topic_max: u32 = 10_000, "CORELOG_PARTITIONS_PER_TOPIC_MAX", "live";
-    /// Maximum partition replicas on one broker, including those for group offsets. A broker with 12,000 replicas per core also gets no new replicated partitions.
+    /// Maximum partition replicas on one broker, including those for group offsets. A tenth is reserved for dead letters and repairs. A broker with 12,000 replicas per core also gets no new replicated partitions.
     partitions_per_broker_max: u32 = 100_000, "CORELOG_PARTITIONS_PER_BROKER_MAX", "live";
     /// Size of the cluster's metadata above which no topics, partitions or subscriptions are added, in bytes, from 64 KiB to 256 MiB.
     metadata_bytes_max: usize = METADATA_BYTES_MAX, "CORELOG_METADATA_BYTES_MAX", "live";

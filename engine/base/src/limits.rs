@@ -43,6 +43,10 @@ pub const CORE_REPLICAS_MAX: u32 = 12_000;
 /// retry logs with its first dead letter, which may be long after topics have reached the limit.
 pub const CORE_REPLICAS_RESERVE: u32 = 1_000;
 
+/// `partitions_per_broker_max` divided by this number is reserved in the same way. That reserve is within the limit, because no
+/// broker could otherwise replace one that has used it.
+pub const BROKER_RESERVE_DIVISOR: u32 = 10;
+
 /// Default and maximum of the setting `metadata_bytes_max`. It is a quarter of the largest snapshot that a broker receives,
 /// because changes that cannot be rejected, such as new replicas and remote logs, enlarge the metadata further.
 pub const METADATA_BYTES_MAX: usize = 256 << 20;

@@ -285,8 +285,8 @@ impl AdminCommand {
             Self::Rebalance => rebalance::change_state(view.image, RebalanceState::Running),
             Self::CancelRebalance => rebalance::change_state(view.image, RebalanceState::Cancelled),
             Self::RaiseReplication { topic, factor } => {
-                let replicas_max = view.settings.partitions_per_broker_max;
-                replication_factor::request(view.image, *topic, *factor, replicas_max)
+                let limits = view.settings.replica_limits();
+                replication_factor::request(view.image, *topic, *factor, limits)
             }
             Self::Decommission(broker) => decommission(*broker, view),
             Self::UnsafeRecover {

@@ -11,7 +11,6 @@ use super::rebalance::Targets;
 use super::retry_logs::source_of;
 use super::view::{LeaderCounts, View};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionId, RandomId};
-use crate::limits::CORE_REPLICAS_MAX;
 use crate::metadata::{ElectionStarted, LeaderAssigned, MetadataRecord, ReplicaAssignment};
 use crate::partition::protocol::ControlRequest;
 
@@ -151,8 +150,7 @@ impl<'a> Decisions<'a> {
     ) -> &'l mut BrokerLoads<'a> {
         let tenant = tenant_of(view.image, id);
         let loads = cache.get_or_insert_with(|| {
-            BrokerLoads::new(view.image, tenant, view.settings.partitions_per_broker_max)
-                .with_core_limit(CORE_REPLICAS_MAX)
+            BrokerLoads::new(view.image, tenant, view.settings.replica_limits())
         });
         loads.select_tenant(tenant);
         loads

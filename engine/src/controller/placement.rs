@@ -9,9 +9,9 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use super::TopicLimits;
 use super::load_balance::is_uneven;
 use super::pools::{Pool, PoolFit};
 use crate::ids::{BrokerId, CoreIndex, LogId, RandomId};
@@ -37,10 +37,7 @@ pub(super) struct BrokerLoads<'a> {
     /// The counts of the tenants that have been selected so far.
     tenants: BTreeMap<&'a str, TenantLoad>,
     brokers: BTreeMap<BrokerId, BrokerLoad<'a>>,
-    /// Maximum replicas per broker.
-    replicas_max: u32,
-    /// See [`super::TopicLimits::replicas_per_core_max`].
-    replicas_per_core_max: u32,
+    limits: TopicLimits,
 }
 
 #[derive(Debug, Default)]
@@ -123,7 +120,7 @@ impl BrokerLoad<'_> {
 }
 
 impl<'a> BrokerLoads<'a> {
-    pub(super) fn new(image: &'a Image, tenant: &'a str, replicas_max: u32) -> Self {
+    pub(super) fn new(image: &'a Image, tenant: &'a str, limits: TopicLimits) -> Self {
         let load = |broker: &'a Broker| BrokerLoad {
             zone: &broker.zone,
             cordoned: broker.cordoned,
@@ -142,8 +139,7 @@ impl<'a> BrokerLoads<'a> {
         let brokers = image.brokers().filter(|(_, broker)| broker.cores() > 0);
         Self {
             brokers: brokers.map(|(id, broker)| (id, load(broker))).collect(),
-            replicas_max,
-            replicas_per_core_max: u32::MAX,
+            limits,
             image,
             tenant,
             tenants: [(tenant, TenantLoad::count(image, tenant))].into(),
@@ -271,11 +267,10 @@ impl<'a> BrokerLoads<'a> {
             .map(|(id, load)| (pool.fit(*id), id, load))
             .collect();
         chosen.sort_by_key(|&(fit, id, load)| {
-            let is_full = load.replicas >= self.replicas_max.min(self.capacity_of_cores(load));
             (
                 fit,
                 load.is_avoided(),
-                is_full,
+                self.is_full(load),
                 load.is_outside_leader_zone,
                 tenant.replicas.get(id),
                 load.replicas,
@@ -333,20 +328,16 @@ impl<'a> BrokerLoads<'a> {
         Ok(PartitionAssignment { leader, replicas })
     }
 
-    /// Limits the replicas per core. Replacements only prefer brokers below the limit, so that a cluster above it can still be repaired.
-    pub(super) fn with_core_limit(mut self, replicas_per_core_max: u32) -> Self {
-        self.replicas_per_core_max = replicas_per_core_max;
-        self
+    /// Whether a new replicated partition would exceed a limit of this broker.
+    fn is_full(&self, load: &BrokerLoad) -> bool {
+        self.limits.room(load.cores.len() as u16, load.replicas) == 0
     }
 
-    fn capacity_of_cores(&self, load: &BrokerLoad) -> u32 {
-        (load.cores.len() as u32).saturating_mul(self.replicas_per_core_max)
-    }
-
-    /// Whether `broker` is below `partitions_per_broker_max`.
+    /// Whether `broker` is below `partitions_per_broker_max`. Replacements and moves have only this limit, so that a full
+    /// cluster can still be repaired.
     pub(super) fn has_room(&self, broker: BrokerId) -> bool {
         let load = self.brokers.get(&broker);
-        load.is_some_and(|load| load.replicas < self.replicas_max)
+        load.is_some_and(|load| load.replicas < self.limits.partitions_per_broker_max)
     }
 
     /// Counts the retry logs that `subscriptions` will get on the brokers of the partitions that have been `placed`.
@@ -373,15 +364,18 @@ impl<'a> BrokerLoads<'a> {
 
     fn check_broker(&self, broker: BrokerId, is_replicated: bool) -> Result<(), DetailedRejection> {
         let load = &self.brokers[&broker];
-        let (replicas, capacity) = (load.replicas, self.capacity_of_cores(load));
-        let (limit, remedy) = if is_replicated && replicas > capacity {
-            let limit = format!("{capacity} ({} per core)", self.replicas_per_core_max);
+        let replicas = load.replicas;
+        let (per_core, per_broker) = (self.limits.per_core(), self.limits.per_broker());
+        let of_cores = per_core.saturating_mul(load.cores.len() as u32);
+        let (limit, remedy) = if is_replicated && replicas > of_cores {
+            let limit = format!("{of_cores} ({per_core} per core)");
             (limit, "add cores or brokers")
-        } else if replicas > self.replicas_max {
-            (
-                self.replicas_max.to_string(),
-                "raise partitions_per_broker_max",
-            )
+        } else if replicas > per_broker {
+            let limit = match self.limits.partitions_per_broker_max - per_broker {
+                0 => format!("{per_broker}"),
+                reserve => format!("{per_broker} (it keeps {reserve} more for dead letters)"),
+            };
+            (limit, "raise partitions_per_broker_max")
         } else {
             return Ok(());
         };
@@ -397,7 +391,7 @@ impl<'a> BrokerLoads<'a> {
     }
 
     /// The eligible brokers with capacity and their numbers of replicas, the emptiest first. They are from the best pool that has
-    /// any, and if possible from `zone` and below the limit per core.
+    /// any, and if possible from `zone` and below the limits for new partitions.
     pub(super) fn candidates(
         &self,
         zone: &str,
@@ -408,12 +402,11 @@ impl<'a> BrokerLoads<'a> {
         let eligible = self
             .brokers
             .iter()
-            .filter(|(id, load)| load.replicas < self.replicas_max && is_eligible(**id));
+            .filter(|(id, _)| self.has_room(**id) && is_eligible(**id));
         let mut candidates = Vec::from_iter(eligible.map(|(id, load)| (*id, load.replicas)));
         let rank = |id: &BrokerId| {
             let load = &self.brokers[id];
-            let is_full = load.replicas >= self.capacity_of_cores(load);
-            (pool.fit(*id), load.zone != zone, is_full)
+            (pool.fit(*id), load.zone != zone, self.is_full(load))
         };
         let best = candidates.iter().map(|(id, _)| rank(id)).min();
         candidates.retain(|(id, _)| Some(rank(id)) == best);
@@ -481,7 +474,11 @@ mod tests {
         let (mut image, small) = (image_with_broker(2), BrokerId(2));
         let records = start_broker(&image, &start(small, 1, 1)).unwrap();
         apply_all(&mut image, &records);
-        let mut loads = BrokerLoads::new(&image, DEFAULT_TENANT, u32::MAX).with_core_limit(1);
+        let limits = TopicLimits {
+            replicas_per_core_max: 1,
+            ..TopicLimits::default()
+        };
+        let mut loads = BrokerLoads::new(&image, DEFAULT_TENANT, limits);
         for broker in [BROKER, small] {
             loads.allocate_core(broker, None).unwrap();
         }

@@ -4,29 +4,30 @@
 //! 1. A partition gets one replica at a time, in a zone that has none.
 //! 2. A target is removed once it is reached, so it does not undo a later reassignment.
 
-use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
+use core::cmp::Reverse;
 
+use super::TopicLimits;
 use super::admin::add_replica;
 use super::decisions::Decisions;
+use super::pools::Pool;
 use super::view::View;
-use crate::ids::{PartitionId, TopicId};
-use crate::limits::CORE_REPLICAS_MAX;
+use crate::ids::{BrokerId, PartitionId, TopicId};
 use crate::metadata::{
-    Durability, FeatureLevel, Image, MetadataRecord, Partition, REPLICAS_MAX, Setting, Topic,
-    VoterSet,
+    Broker, Durability, FeatureLevel, Image, MetadataRecord, Partition, REPLICAS_MAX, Setting,
+    Topic, VoterSet,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::time::Monotonic;
 
-/// The record that sets the target of a topic. `replicas_max` is the limit per broker.
+/// The record that sets the target of a topic.
 pub(super) fn request(
     image: &Image,
     id: TopicId,
     factor: u8,
-    replicas_max: u32,
+    limits: TopicLimits,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let reject = |detail: String| {
         Err(DetailedRejection::new(
@@ -52,7 +53,7 @@ pub(super) fn request(
             "replication factor {factor} exceeds the maximum of {max}: each replica needs its own zone"
         ))
     } else {
-        check_capacity(image, topic, factor, replicas_max)?;
+        check_capacity(image, topic, factor, limits)?;
         Ok(vec![MetadataRecord::ReplicationRequested {
             topic: id,
             factor,
@@ -60,62 +61,81 @@ pub(super) fn request(
     }
 }
 
-/// Checks that the zones have room for the new replicas, in addition to those of earlier targets.
+/// A broker that can get new replicas, and the number that it has room for.
+struct Candidate<'a> {
+    id: BrokerId,
+    broker: &'a Broker,
+    room: u32,
+}
+
+/// Checks that the brokers have room for the new replicas, in addition to those of earlier targets.
 fn check_capacity(
     image: &Image,
     topic: &Topic,
     factor: u8,
-    replicas_max: u32,
+    limits: TopicLimits,
 ) -> Result<(), DetailedRejection> {
-    let mut room: BTreeMap<&str, usize> = BTreeMap::new();
-    for (_, broker) in image
-        .brokers()
-        .filter(|(_, broker)| !broker.draining && !broker.cordoned)
-    {
-        let capacity = replicas_max.min(u32::from(broker.cores()) * CORE_REPLICAS_MAX);
-        let free = capacity.saturating_sub(broker.replica_count());
-        *room.entry(&broker.zone).or_default() += free as usize;
-    }
+    let brokers = image.brokers().filter(|(_, broker)| !broker.draining);
+    let mut candidates = Vec::from_iter(brokers.map(|(id, broker)| Candidate {
+        id,
+        broker,
+        room: limits.room(broker.cores(), broker.replica_count()),
+    }));
     for (other, target) in image.replication_targets() {
         if other.id != topic.id {
-            reserve_replicas(image, other, target, &mut room);
+            reserve_replicas(image, other, target, &mut candidates);
         }
     }
-    match reserve_replicas(image, topic, factor, &mut room) {
+    match reserve_replicas(image, topic, factor, &mut candidates) {
         0 => Ok(()),
         excess => Err(DetailedRejection::new(
             Rejection::MetadataLimitReached,
             format!(
                 "with replication factor {factor}, {excess} replicas of topic {} and its retry logs would exceed the limit \
-                 of {CORE_REPLICAS_MAX} per core or partitions_per_broker_max ({replicas_max}); delete topics or groups, \
-                 add cores or brokers, or raise that setting",
-                topic.name
+                 of {} per core or {} per broker; delete topics or groups, add cores or brokers to the tenant's pool, \
+                 start or uncordon brokers, or raise partitions_per_broker_max",
+                topic.name,
+                limits.per_core(),
+                limits.per_broker()
             ),
         )),
     }
 }
 
-/// Deducts the replicas that a topic and its retry logs lack from the `room` of the zones. Returns the number that do not fit.
+/// Deducts the replicas that a topic and its retry logs lack from the room of the brokers. Returns the number that do not fit.
+///
+/// The room in other pools does not help, because [`add_in_free_zone`] first fills the tenant's pool beyond these limits.
+/// It waits for a cordoned or fenced broker only if no other can hold the replica.
 fn reserve_replicas(
     image: &Image,
     topic: &Topic,
     factor: u8,
-    room: &mut BTreeMap<&str, usize>,
+    candidates: &mut [Candidate<'_>],
 ) -> usize {
+    let pool = Pool::of_tenant(image, &topic.tenant);
+    let mut ranked = Vec::from_iter(candidates.iter_mut().map(|candidate| {
+        let must_wait = candidate.broker.cordoned || candidate.broker.fenced;
+        ((must_wait, pool.fit(candidate.id)), candidate)
+    }));
     let topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
     let mut excess = 0;
     for partition in topics.flat_map(|topic| &topic.partitions) {
-        let is_used = |zone: &str| {
-            let replicas = partition.replicas.iter();
-            let mut brokers = replicas.filter_map(|replica| image.broker(replica.broker));
-            brokers.any(|broker| broker.zone == zone)
-        };
-        let mut zones = Vec::from_iter(room.iter_mut().filter(|(zone, _)| !is_used(zone)));
-        zones.sort_by_key(|(_, free)| **free);
-        let missing = usize::from(factor).saturating_sub(partition.replication_factor());
-        for (_, free) in zones.into_iter().rev().take(missing) {
-            excess += usize::from(*free == 0);
-            *free = free.saturating_sub(1);
+        let replicas = partition.replicas.iter();
+        let brokers = replicas.filter_map(|replica| image.broker(replica.broker));
+        let mut used_zones = Vec::from_iter(brokers.map(|broker| &broker.zone));
+        for _ in partition.replication_factor()..usize::from(factor) {
+            let best = ranked
+                .iter_mut()
+                .filter(|(_, candidate)| !used_zones.contains(&&candidate.broker.zone))
+                .min_by_key(|(rank, candidate)| (*rank, Reverse(candidate.room)));
+            let Some((_, candidate)) = best else {
+                break;
+            };
+            used_zones.push(&candidate.broker.zone);
+            match candidate.room.checked_sub(1) {
+                Some(room) => candidate.room = room,
+                None => excess += 1,
+            }
         }
     }
     excess
@@ -215,7 +235,6 @@ fn completion(topic: &Topic, target: u8, factor: usize) -> Vec<MetadataRecord> {
 mod tests {
     use super::*;
     use crate::controller::{TopicRequest, start_broker};
-    use crate::ids::BrokerId;
     use crate::tenant::DEFAULT_TENANT;
     use crate::tests::metadata::{
         self, apply_all, create, image_with_broker, sequential_ids, start,
@@ -236,18 +255,105 @@ mod tests {
             create(&mut image, &unreplicated, ids);
             image.topic_named(DEFAULT_TENANT, name).unwrap().id
         });
-        assert!(request(&image, second, 3, u32::MAX).is_ok());
-        assert!(request(&image, second, 3, 8_400).is_ok());
-        let error = request(&image, second, 3, 8_399).unwrap_err();
+        assert!(request(&image, second, 3, TopicLimits::default()).is_ok());
+        let limits = |partitions_per_broker_max| TopicLimits {
+            partitions_per_broker_max,
+            ..TopicLimits::default()
+        };
+        // Each broker needs 8,400 outside the reserve.
+        assert!(request(&image, second, 3, limits(9_333)).is_ok());
+        let error = request(&image, second, 3, limits(9_332)).unwrap_err();
         assert!(error.to_string().contains(" 3 replicas"), "{error}");
 
         // The replicas of the first topic count before they exist.
-        let records = request(&image, first, 3, u32::MAX).unwrap();
+        let records = request(&image, first, 3, TopicLimits::default()).unwrap();
         apply_all(&mut image, &records);
-        let error = request(&image, second, 3, u32::MAX).unwrap_err();
+        let error = request(&image, second, 3, TopicLimits::default()).unwrap_err();
         assert_eq!(error.rejection, Rejection::MetadataLimitReached);
         assert!(error.to_string().contains(" 600 replicas"), "{error}");
-        assert!(request(&image, second, 2, u32::MAX).is_ok());
-        assert!(request(&image, first, 3, u32::MAX).is_ok());
+        assert!(request(&image, second, 2, TopicLimits::default()).is_ok());
+        assert!(request(&image, first, 3, TopicLimits::default()).is_ok());
+    }
+
+    /// Broker 1 holds two topics of 10,000 partitions, and broker 2 has room for 12,000 replicas. The first topic has
+    /// a target of two replicas. Returns the second.
+    fn cluster_with_a_small_second_zone() -> (Image, TopicId) {
+        let (mut image, ids) = (image_with_broker(2), &mut sequential_ids());
+        let [first, second] = ["first", "second"].map(|name| {
+            create(&mut image, &metadata::request(name, 10_000), ids);
+            image.topic_named(DEFAULT_TENANT, name).unwrap().id
+        });
+        let records = start_broker(&image, &start(BrokerId(2), 1, 1));
+        apply_all(&mut image, &records.unwrap());
+        let records = request(&image, first, 2, TopicLimits::default()).unwrap();
+        apply_all(&mut image, &records);
+        (image, second)
+    }
+
+    fn add_large_broker_to_second_zone(image: &mut Image) -> BrokerId {
+        let mut start = start(BrokerId(3), 1, 64);
+        start.zone = "zone-2".into();
+        let records = start_broker(image, &start);
+        apply_all(image, &records.unwrap());
+        start.broker
+    }
+
+    fn cordon(image: &mut Image, broker: BrokerId) {
+        let record = MetadataRecord::BrokerCordoned {
+            broker,
+            cordoned: true,
+            draining: false,
+        };
+        apply_all(image, &[record]);
+    }
+
+    fn assert_excess(image: &Image, topic: TopicId, replicas: usize) {
+        let error = request(image, topic, 2, TopicLimits::default())
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains(&format!(" {replicas} replicas")), "{error}");
+    }
+
+    #[test]
+    fn raise_does_not_count_the_room_in_other_pools() {
+        let (mut image, topic) = cluster_with_a_small_second_zone();
+        let broker = add_large_broker_to_second_zone(&mut image);
+        assert!(request(&image, topic, 2, TopicLimits::default()).is_ok());
+
+        let pool = Some("gold".into());
+        apply_all(
+            &mut image,
+            &[MetadataRecord::BrokerPoolChanged { broker, pool }],
+        );
+        assert_excess(&image, topic, 8_000);
+
+        // A pool never reduces the number of zones.
+        cordon(&mut image, BrokerId(2));
+        assert!(request(&image, topic, 2, TopicLimits::default()).is_ok());
+    }
+
+    #[test]
+    fn raise_counts_cordoned_brokers_only_as_a_last_resort() {
+        let (mut image, topic) = cluster_with_a_small_second_zone();
+        let mut with_large_broker = image.clone();
+        let large = add_large_broker_to_second_zone(&mut with_large_broker);
+        cordon(&mut with_large_broker, large);
+        assert_excess(&with_large_broker, topic, 8_000);
+
+        cordon(&mut image, BrokerId(2));
+        assert_excess(&image, topic, 8_000);
+    }
+
+    #[test]
+    fn raise_does_not_count_the_room_of_a_broker_that_is_down() {
+        let (mut image, topic) = cluster_with_a_small_second_zone();
+        let broker = add_large_broker_to_second_zone(&mut image);
+        let record = MetadataRecord::BrokerFenced {
+            broker,
+            incarnation: image.broker(broker).unwrap().incarnation.unwrap(),
+            fenced: true,
+        };
+        apply_all(&mut image, &[record]);
+        assert_excess(&image, topic, 8_000);
     }
 }

@@ -1,5 +1,6 @@
 //! Controller configuration.
 
+use super::TopicLimits;
 use crate::metadata::{ClusterConfig, ClusterSetting};
 
 /// The controller's timeouts and concurrency limits.
@@ -74,6 +75,14 @@ impl ControllerSettings {
     /// The part of `learners_max` that rebalances and higher replication factors leave to replacements.
     pub(super) fn reserved_learners(&self) -> usize {
         self.learners_max / 4
+    }
+
+    /// The limits on the replicas of a broker.
+    pub(super) fn replica_limits(&self) -> TopicLimits {
+        TopicLimits {
+            partitions_per_broker_max: self.partitions_per_broker_max,
+            ..TopicLimits::default()
+        }
     }
 
     /// Lengthens the timeouts for brokers that are up to `round_trip_ms` apart.

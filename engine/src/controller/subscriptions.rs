@@ -12,7 +12,7 @@ use super::topic_changes::replication_factor;
 use super::topics::{TopicDefaults, TopicRequest, check_disk, create_topic, find_topic};
 use crate::disk::DiskLevel;
 use crate::ids::{Offset, RandomId, TenantId, TopicId};
-use crate::limits::{BATCH_BYTES_MAX, CORE_REPLICAS_RESERVE};
+use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::{
     FeatureLevel, GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting,
     SubscriptionCreated, Topic,
@@ -97,17 +97,12 @@ pub fn subscribe(
     }
     check_disk(disk)?;
     let source = find_topic(image, request.source)?;
-    let reserve = match request.kind {
-        SubscriptionKind::Share => 0,
-        SubscriptionKind::Consumer | SubscriptionKind::Shadow => CORE_REPLICAS_RESERVE,
+    let mut limits = defaults.limits;
+    limits.uses_reserve = match request.kind {
+        SubscriptionKind::Share => false,
+        SubscriptionKind::Consumer | SubscriptionKind::Shadow => true,
     };
-    let replicas_per_core_max = defaults.limits.replicas_per_core_max;
-    let mut loads = BrokerLoads::new(
-        image,
-        &source.tenant,
-        defaults.limits.partitions_per_broker_max,
-    )
-    .with_core_limit(replicas_per_core_max.saturating_add(reserve));
+    let mut loads = BrokerLoads::new(image, &source.tenant, limits);
     let mut partitions = Vec::new();
     for partition in &source.partitions {
         partitions.push(place_retry_log(
@@ -216,6 +211,7 @@ fn change_redrive(image: &Image, retry_topic: TopicId, change: RedriveChange) ->
 
 /// Plans a subscription's default dead-letter topic, unless it exists or the group has configured
 /// another. Neither low disk space nor the limit of replicas per core prevents this, because delivery would stall.
+/// For the same reason, it may use the reserve of `partitions_per_broker_max`.
 ///
 /// # Errors
 /// See [`create_topic`].
@@ -263,6 +259,7 @@ pub fn create_dead_letter_topic(
     };
     let mut defaults = defaults.clone();
     defaults.limits.replicas_per_core_max = u32::MAX;
+    defaults.limits.uses_reserve = true;
     Ok(create_topic(image, &request, &defaults, DiskLevel::Normal, random_id)?.records)
 }
 

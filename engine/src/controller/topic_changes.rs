@@ -486,14 +486,9 @@ fn place_new_partitions(
         }
         Placement::Assignments(assigned)
     };
-    let mut loads = BrokerLoads::new(
-        image,
-        &topic.tenant,
-        defaults.limits.partitions_per_broker_max,
-    )
-    .with_measured(&defaults.load)
-    .with_core_limit(defaults.limits.replicas_per_core_max)
-    .with_leader_zone(topic.settings.leader_zone());
+    let mut loads = BrokerLoads::new(image, &topic.tenant, defaults.limits)
+        .with_measured(&defaults.load)
+        .with_leader_zone(topic.settings.leader_zone());
     let placed = placement.place(&mut loads, random_id)?;
     loads.add_retry_logs(&placed, image.retry_topics_on(topic.id).count() as u32);
     loads.check_limits(&placed)?;

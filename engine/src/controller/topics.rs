@@ -10,8 +10,9 @@ use super::pools::{Pool, PoolFit};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, RandomId, TenantId, TopicId};
 use crate::limits::{
-    BROKER_PARTITIONS_MAX, CORE_REPLICAS_MAX, METADATA_BYTES_MAX, OFFSETS_TOPIC_PARTITIONS,
-    SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX, TOPICS_MAX,
+    BROKER_PARTITIONS_MAX, BROKER_RESERVE_DIVISOR, CORE_REPLICAS_MAX, CORE_REPLICAS_RESERVE,
+    METADATA_BYTES_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX,
+    TOPICS_MAX,
 };
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
 use crate::metadata::settings::{ClusterSetting, Partitioner, Setting, TopicSettings};
@@ -52,6 +53,8 @@ pub struct TopicLimits {
     pub partitions_per_broker_max: u32,
     /// See [`CORE_REPLICAS_MAX`].
     pub replicas_per_core_max: u32,
+    /// Whether the new partitions may use the reserves for dead letters. See [`CORE_REPLICAS_RESERVE`] and [`BROKER_RESERVE_DIVISOR`].
+    pub uses_reserve: bool,
     /// Maximum encoded size of the metadata in bytes, up to [`METADATA_BYTES_MAX`]. See [`crate::metadata::SizeLimit`].
     pub metadata_bytes_max: usize,
 }
@@ -63,12 +66,39 @@ impl Default for TopicLimits {
             partitions_per_topic_max: TOPIC_PARTITIONS_MAX,
             partitions_per_broker_max: BROKER_PARTITIONS_MAX,
             replicas_per_core_max: CORE_REPLICAS_MAX,
+            uses_reserve: false,
             metadata_bytes_max: METADATA_BYTES_MAX,
         }
     }
 }
 
 impl TopicLimits {
+    /// The replicas up to which a broker gets new partitions.
+    pub(super) fn per_broker(&self) -> u32 {
+        let max = self.partitions_per_broker_max;
+        if self.uses_reserve {
+            max
+        } else {
+            max - max / BROKER_RESERVE_DIVISOR
+        }
+    }
+
+    /// The average of replicas per core up to which a broker gets new replicated partitions.
+    pub(super) fn per_core(&self) -> u32 {
+        let max = self.replicas_per_core_max;
+        if self.uses_reserve {
+            max.saturating_add(CORE_REPLICAS_RESERVE)
+        } else {
+            max
+        }
+    }
+
+    /// The replicas that a broker with these `cores` and `replicas` can add within both limits.
+    pub(super) fn room(&self, cores: u16, replicas: u32) -> u32 {
+        let of_cores = self.per_core().saturating_mul(cores.into());
+        self.per_broker().min(of_cores).saturating_sub(replicas)
+    }
+
     fn check_new_topic(&self, image: &Image) -> Result<(), DetailedRejection> {
         let (count, max) = (image.user_topic_count(), self.topics_max);
         if count < max as usize {
@@ -188,14 +218,9 @@ pub fn create_topic(
     super::leader_zones::check_leader_zone(image, &defaults.topic, &settings)?;
     check_disk(disk)?;
     defaults.limits.check_new_topic(image)?;
-    let mut loads = BrokerLoads::new(
-        image,
-        &request.tenant,
-        defaults.limits.partitions_per_broker_max,
-    )
-    .with_measured(&defaults.load)
-    .with_core_limit(defaults.limits.replicas_per_core_max)
-    .with_leader_zone(settings.leader_zone());
+    let mut loads = BrokerLoads::new(image, &request.tenant, defaults.limits)
+        .with_measured(&defaults.load)
+        .with_leader_zone(settings.leader_zone());
     let placement = if request.assignments.is_empty() {
         let partitions = partition_count(request.partitions, defaults)?;
         // This default is not among `defaults`, because it must not apply to internal topics.
@@ -388,8 +413,8 @@ fn create_internal_topic(
     defaults: &TopicDefaults,
     random_id: RandomId<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    // A capacity cap must not prevent the broker from starting.
-    let mut loads = BrokerLoads::new(image, DEFAULT_TENANT, u32::MAX);
+    // The limits are not checked, because they must not prevent the broker from starting.
+    let mut loads = BrokerLoads::new(image, DEFAULT_TENANT, defaults.limits);
     let replicas = replication_factor(-1, defaults, &loads)?;
     let placement = Placement::Counts {
         partitions,

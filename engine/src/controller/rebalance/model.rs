@@ -242,7 +242,7 @@ fn empty_members(
 ) -> BTreeMap<BrokerId, Member> {
     let members = view.image.brokers().filter_map(|(id, broker)| {
         let disk = disks.get(&id)?;
-        let replicas_max = view.settings.partitions_per_broker_max;
+        let replicas_max = view.settings.replica_limits().per_broker();
         let room = Usage {
             replicas: replicas_max.saturating_sub(broker.replica_count()).into(),
             bytes: disk.spare_bytes - disk.spare_bytes / HEADROOM_DIVISOR,

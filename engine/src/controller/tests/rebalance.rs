@@ -337,6 +337,15 @@ fn plan_respects_pools_cordons_disk_space_and_capacity() {
 }
 
 #[test]
+fn plan_leaves_the_reserve_for_dead_letters() {
+    let world = &mut grown(3, 6, 1, 40);
+    set_config(world, None, "partitions_per_broker_max", 10);
+    world.run(500);
+    let plan = plan(world, &sizes(world, UNIFORM));
+    assert_eq!(plan.brokers[&BrokerId(4)].after.replicas, 9);
+}
+
+#[test]
 fn cancel_withdraws_the_copies_and_suspends_automatic_rebalancing() {
     let world = &mut grown(3, 6, 1, 12);
     // No learner catches up.

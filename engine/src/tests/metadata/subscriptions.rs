@@ -624,6 +624,43 @@ fn broker_with_the_fewest_cores_limits_replicated_partitions() {
 }
 
 #[test]
+fn dead_letters_have_a_reserve_at_the_limit_of_a_broker() {
+    let (mut shop, orders) = Shop::new();
+    let large = shop.topic("large", 10_000);
+    for partitions in [10_000, 1_000, 100, 10, 1] {
+        for index in 0.. {
+            let filler = request(&format!("filler-{partitions}-{index}"), partitions);
+            let plan = super::plan(&shop.image, &filler, &mut shop.ids);
+            if shop.commit(plan.map(|plan| plan.records)).is_err() {
+                break;
+            }
+        }
+    }
+    let is_full = Some(Rejection::MetadataLimitReached);
+    assert_eq!(shop.subscribe("workers", orders).err(), is_full);
+
+    for (kind, group) in [
+        (SubscriptionKind::Consumer, "readers"),
+        (SubscriptionKind::Shadow, "shadow"),
+    ] {
+        let plan = shop.plan_subscription_as(kind, group, orders);
+        shop.commit(plan).unwrap();
+    }
+    let retry = shop.image.retry_topic("readers", orders).unwrap().id;
+    let plan =
+        create_dead_letter_topic(&shop.image, retry, &TopicDefaults::default(), &mut shop.ids);
+    shop.commit(plan).unwrap();
+    let dead_letters = shop.image.topic_named("shop", "orders.readers.dlq");
+    assert!(dead_letters.is_some());
+
+    // The reserve is part of the setting, so a replacement for the broker has room for all its replicas.
+    let plan = shop.plan_subscription_as(SubscriptionKind::Consumer, "readers", large);
+    let error = plan.unwrap_err().to_string();
+    let expected = "would hold 100009 replicas, but its limit is 100000";
+    assert!(error.contains(expected), "{error}");
+}
+
+#[test]
 fn unreplicated_partitions_have_no_limit_per_core() {
     let (mut shop, _) = Shop::new();
     let large = shop.topic("large", 10_000);
@@ -636,7 +673,7 @@ fn error_at_the_limit_of_a_broker_counts_all_new_replicas() {
     let (mut shop, orders) = Shop::new();
     shop.subscribe("workers", orders).unwrap();
     let mut defaults = TopicDefaults::default();
-    defaults.limits.partitions_per_broker_max = 10;
+    defaults.limits.partitions_per_broker_max = 11;
     let mut grow = |partitions| {
         let change = TopicChange {
             topic: orders,
@@ -653,6 +690,7 @@ fn error_at_the_limit_of_a_broker_counts_all_new_replicas() {
     };
     grow(5).unwrap();
     let error = grow(7).unwrap_err().to_string();
-    let expected = "would hold 14 replicas, but its limit is 10; it has 6";
+    let expected =
+        "would hold 14 replicas, but its limit is 10 (it keeps 1 more for dead letters); it has 6";
     assert!(error.contains(expected), "{error}");
 }
