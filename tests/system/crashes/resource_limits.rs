@@ -267,7 +267,8 @@ fn memory_budget_follows_the_cgroup_limit() {
 
 #[test]
 fn configured_capacity_caps_are_enforced() {
-    let setup = "export CORELOG_TOPICS_MAX=3 CORELOG_PARTITIONS_PER_TOPIC_MAX=4 CORELOG_PARTITIONS_PER_BROKER_MAX=24 \
+    // Topics can use 24 of the replicas, and the others are reserved for dead letters.
+    let setup = "export CORELOG_TOPICS_MAX=3 CORELOG_PARTITIONS_PER_TOPIC_MAX=4 CORELOG_PARTITIONS_PER_BROKER_MAX=26 \
                  CORELOG_GROUPS_PER_CORE_MAX=1 CORELOG_OFFSETS_PER_GROUP_MAX=1";
     let broker = start(setup, 1);
     let create = |name, partitions| {
