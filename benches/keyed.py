@@ -4,7 +4,8 @@
     cargo build --release
     benches/keyed.py --directory /var/tmp/corelog-keyed [--previous PROGRAM] [--only A,B,...]
 
-Every row starts `corelog dev --zones 3` on empty directories and measures from the first record of a new topic.
+Every row starts `corelog dev --zones 3`, or one broker with `--standalone`, on empty directories. It measures from the
+first record of a new topic.
 CPU time and bytes written are per replica. The disk counters cover the whole device, so keep it otherwise idle. Bytes
 written are counted from the topic's creation to the brokers' shutdown, so they include deferred writes.
 
@@ -28,7 +29,6 @@ from processes import ROOT, emit, progress
 from targets import header, missed, row
 from workloads import RECORD_BYTES, STEADY_RATE, WORKLOADS, build_load, cpu_seconds, load, measure, options_of
 
-ZONES = 3
 ROWS = [*(name for name in WORKLOADS if name != "D-peak"), "create"]
 THIS, PREVIOUS = "this", "previous"
 # The brokers of the row `cores` have more cores than the machine, and a window that is slowed down like their load.
@@ -56,13 +56,13 @@ def idle_cpu_percent(pids):
     time.sleep(SETTLE_S)
     before = sum(cpu_seconds(pids))
     time.sleep(ARGUMENTS.seconds)
-    return 100 * (sum(cpu_seconds(pids)) - before) / ARGUMENTS.seconds / ZONES
+    return 100 * (sum(cpu_seconds(pids)) - before) / ARGUMENTS.seconds / BROKERS
 
 
 def start(name, program):
     cores, environment = (MANY_CORES, SLOW_WINDOW) if name == "cores" else (1, {})
     with unittest.mock.patch.dict(os.environ, environment):
-        return Corelog(program, ARGUMENTS.directory, zones=ZONES, cores=cores)
+        return Corelog(program, ARGUMENTS.directory, zones=None if ARGUMENTS.standalone else BROKERS, cores=cores)
 
 
 def run_row(name, program):
@@ -78,11 +78,11 @@ def run_row(name, program):
         writes_before, _ = disk_counters()
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
             control = DISK and pool.submit(DISK.measure, ARGUMENTS.seconds, rate=100)
-            result = measure(corelog.bootstrap, corelog.pids(), ZONES, ARGUMENTS.seconds, **options)
+            result = measure(corelog.bootstrap, corelog.pids(), BROKERS, ARGUMENTS.seconds, **options)
         if control:
             progress(f"{name}: ack p99 {result['ack_us']['p99'] / 1e3:.1f} ms, control p99 {control.result()['p99_us'] / 1e3:.1f} ms")
         writes = disk_counters()[0] - writes_before
-        counts = [(after - before) / (max(1, result["acknowledged"]) * ZONES) for before, after in zip(counters_before, corelog.totals(*COUNTERS))]
+        counts = [(after - before) / (max(1, result["acknowledged"]) * BROKERS) for before, after in zip(counters_before, corelog.totals(*COUNTERS))]
         corelog.stop()
         os.sync()
         written = disk_counters()[1] - bytes_before
@@ -93,7 +93,7 @@ def run_row(name, program):
         latencies["round_trip_p99"] = result["round_trip_us"]["p99"] / 1e3
     return result | latencies | dict(zip(COUNTERS, counts)) | {
         "writes_per_s": writes / result["elapsed_s"],
-        "amplification": written / (max(1, result["acknowledged"]) * RECORD_BYTES * ZONES),
+        "amplification": written / (max(1, result["acknowledged"]) * RECORD_BYTES * BROKERS),
         "lost": result["errors"] + result.get("unseen_records", 0),
     }
 
@@ -159,6 +159,7 @@ if __name__ == "__main__":
     parser.add_argument("--corelog", type=pathlib.Path, default=ROOT / "target/release/corelog", help="the build under test")
     parser.add_argument("--previous", type=pathlib.Path, help="an earlier release build")
     parser.add_argument("--only", type=lambda it: it.split(","), default=ROWS, metavar="ROWS", help=f"some of {','.join(ROWS)}")
+    parser.add_argument("--standalone", action="store_true", help="measure one broker; the targets are meant for three")
     parser.add_argument("--seconds", type=int, default=20, help="duration of each measurement (default: 20)")
     parser.add_argument("--rounds", type=int, default=1, help="measurements per row and build, of which the median is shown")
     parser.add_argument("--partitions", type=int, default=10_000, help="partitions of the row `create` (default: 10,000)")
@@ -167,6 +168,7 @@ if __name__ == "__main__":
     ARGUMENTS = parser.parse_args()
     if unknown := set(ARGUMENTS.only) - {*WORKLOADS, *ROWS}:
         parser.error(f"unknown rows {sorted(unknown)}; choose from {','.join(ROWS)}")
+    BROKERS = 1 if ARGUMENTS.standalone else 3
     ARGUMENTS.directory.mkdir(parents=True, exist_ok=True)
     build_load()
     DISK = DiskControl(ARGUMENTS.directory, file_mb=1) if ARGUMENTS.control else None
