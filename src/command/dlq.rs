@@ -246,7 +246,7 @@ fn note_pending(pending: Option<u64>, output: &Output) {
     };
     if pending > 0 {
         output.note(&format!(
-            "{} not included, because the dead-letter topic is unavailable or behind; check that it exists, and the quotas `partitions` and `stored_bytes`",
+            "{} not included, because the dead-letter topic is unavailable or behind; check that it exists, the quotas `partitions` and `stored_bytes`, and the setting `partitions_per_broker_max`",
             counted(pending, "dead letter")
         ));
     }

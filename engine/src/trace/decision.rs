@@ -54,7 +54,7 @@ impl Case<'_> {
         waits_for: Option<SourcePosition>,
     ) -> Verdict {
         if self.evidence.inspection.stage == Stage::InOutbox {
-            return in_outbox();
+            return in_outbox().with_remedy(Remedy::CheckDeadLetterTopic);
         }
         if let Some(dead_letter) = self.evidence.dead_letters.last() {
             let verdict = Verdict::new(State::DeadLettered, "A consumer has set it aside.");
@@ -131,7 +131,7 @@ impl Case<'_> {
                     .with_remedy(Remedy::DescribeGroup)
             }
             Stage::Paused => self.paused(contract),
-            Stage::InOutbox => in_outbox(),
+            Stage::InOutbox => in_outbox().with_remedy(Remedy::DescribeGroup),
             Stage::Acknowledged => Verdict::new(
                 State::Done,
                 "A worker has acknowledged it. Only failures that led to a dead letter remain recorded.",
@@ -259,7 +259,7 @@ fn expired() -> Verdict {
 
 fn in_outbox() -> Verdict {
     let detail = "Its dead letter has not reached the dead-letter topic yet.";
-    Verdict::new(State::DeadLettered, detail).with_remedy(Remedy::DescribeGroup)
+    Verdict::new(State::DeadLettered, detail)
 }
 
 fn offer_redrive(mut verdict: Verdict, dead_letter: &DeadLetterSummary, remedy: Remedy) -> Verdict {

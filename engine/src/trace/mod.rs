@@ -192,6 +192,8 @@ pub enum Remedy {
     Trace(SourcePosition),
     /// Search all dead letters for the message.
     ListDeadLetters,
+    /// List the dead letters, for the number that wait for their topic. The description of a consumer group has no stalls.
+    CheckDeadLetterTopic,
     /// Look at the members, the lag and the stalls of the group.
     DescribeGroup,
     /// Look for the open transaction.

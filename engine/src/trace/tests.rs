@@ -208,6 +208,9 @@ fn dead_letter_gets_only_the_remedies_that_work() {
     keyless.subject.key = None;
     keyless.expect(State::DeadLettered, &[redrive]);
     unordered(Stage::InOutbox).expect(State::DeadLettered, &[Remedy::DescribeGroup]);
+    let mut pending = consumer(Some(8));
+    pending.evidence.inspection.stage = Stage::InOutbox;
+    pending.expect(State::DeadLettered, &[Remedy::CheckDeadLetterTopic]);
     consumer(Some(8))
         .with_dead_letter(1, false)
         .expect(State::DeadLettered, &[Remedy::RedriveToShadow(OFFSET)]);

@@ -261,6 +261,10 @@ fn remedy_view(remedy: Remedy, topic: &str, group: &str, subject: &Subject) -> a
             "Search all dead letters".to_owned(),
             command("dlq list", group, &select(subject.position.offset)),
         ),
+        Remedy::CheckDeadLetterTopic => (
+            "Check how many dead letters wait, and the possible causes".to_owned(),
+            command("dlq list", group, &topic_flag),
+        ),
         Remedy::DescribeGroup => (
             "Check the members, the lag and the stalls".to_owned(),
             command("group describe", group, ""),
