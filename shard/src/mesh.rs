@@ -369,8 +369,8 @@ pub enum ToSupport {
     PaceChange((TenantId, Role), Reply<Result<(), DetailedRejection>>),
     /// Commits a change, which may be empty. Replied to once every core has applied it and all earlier ones.
     Propose(Proposal, Reply<Result<(), DetailedRejection>>),
-    /// Checks the records of a dry run against `metadata_bytes_max`.
-    CheckSize(Vec<MetadataRecord>, Reply<Result<(), DetailedRejection>>),
+    /// Plans a change on this broker's image and checks it against `metadata_bytes_max`, but commits nothing.
+    Validate(Proposal, Reply<Result<(), DetailedRejection>>),
     /// Creates a topic. Replied to once every core has applied the change.
     CreateTopic(TopicRequest, Reply<TopicResult>),
     /// Alters a topic. Replied to once every core has applied the change.

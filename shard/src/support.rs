@@ -727,8 +727,8 @@ impl Support {
             ToSupport::Propose(proposal, reply) => {
                 let _ = reply.send(self.propose(proposal).await);
             }
-            ToSupport::CheckSize(records, reply) => {
-                let _ = reply.send(self.control.check_size(records).await.map_err(to_rejection));
+            ToSupport::Validate(proposal, reply) => {
+                let _ = reply.send(self.validate(proposal).await);
             }
             ToSupport::CreateTopic(request, reply) => {
                 let _ = reply.send(self.create_topic(request).await);
@@ -807,6 +807,14 @@ impl Support {
             decisions::change_topic(image, &change, defaults, level, &mut random_id)
         })
         .await
+    }
+
+    async fn validate(&self, Proposal(plan): Proposal) -> Result<(), DetailedRejection> {
+        let (defaults, level) = (self.options.defaults.clone(), *self.level.borrow());
+        let records = self
+            .control
+            .read(|image| plan(image, &defaults.with_config(image), level))?;
+        self.control.check_size(records).await.map_err(to_rejection)
     }
 
     async fn propose(&self, Proposal(plan): Proposal) -> Result<(), DetailedRejection> {

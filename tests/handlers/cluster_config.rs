@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use corelog_fixture::Broker;
 use corelog_harness::wait;
+use corelog_steps::delivery::dead_letters::Group;
 use corelog_steps::message;
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, CreatableTopic, CreateTopicsRequest,
@@ -287,4 +288,32 @@ fn raised_rate_limit_ends_the_wait_for_the_previous_one() {
         clock.advance(Duration::from_secs(1));
         is_uploaded()
     });
+}
+
+#[test]
+fn rejected_subscription_creates_no_group() {
+    let fixture = Fixture::standalone();
+    let group = Group::create(&fixture, "orders", 2, "dead-letter");
+    fixture.publish("orders", &[("key", "poison")]);
+    fixture.nack("orders", &group.lease(1), "permanent", "invalid");
+    group.wait_listed(1);
+    // This topic takes the broker beyond both limits.
+    fixture.create_topic("wide", 200, json!({}));
+
+    let fetch = json!({ "topic": "wide", "lease_ms": 30_000 });
+    let redrive = json!({ "topic": "orders", "shadow_group": "late" });
+    let by_fetch = ("/v1/groups/late/messages:fetch", &fetch);
+    let by_redrive = ("/v1/groups/orders/redrives", &redrive);
+    for (name, value, (path, body)) in [
+        ("partitions_per_broker_max", "200", by_fetch),
+        ("partitions_per_broker_max", "200", by_redrive),
+        ("metadata_bytes_max", "65536", by_fetch),
+    ] {
+        set(&fixture, &json!({ name: value }));
+        let (_, problem) = fixture.request("POST", path, body);
+        assert!(problem.to_string().contains(name), "{path}: {problem}");
+        let (status, group) = fixture.request("GET", "/v1/groups/late", &Value::Null);
+        assert_eq!(status, 404, "{name}, {path}: {group}");
+        set(&fixture, &json!({ name: null }));
+    }
 }

@@ -10,7 +10,6 @@ use corelog_runtime::tenants::{consume_budget, retain_yielding};
 
 use super::Service;
 use super::subscriptions::Subscribed;
-use crate::mesh::ToSupport;
 
 /// The settings of groups.
 #[derive(Clone, Copy)]
@@ -132,8 +131,10 @@ impl GroupSettings<'_> {
         }
         if validate_only {
             self.service.pace_metadata_change().await?;
-            let message = |reply| ToSupport::CheckSize(records, reply);
-            return self.service.shard.call_support(message).await;
+            return self
+                .service
+                .validate(move |_, _, _| Ok(records.clone()))
+                .await;
         }
         let alteration = self
             .service

@@ -10,7 +10,7 @@ use corelog_engine::tenant::{Author, Registry, Role};
 
 use super::Service;
 use crate::counters::AdmissionRejection;
-use crate::mesh::{PlanResult, RegistryRequest, RegistryResult, ToSupport};
+use crate::mesh::{PlanResult, Proposal, RegistryRequest, RegistryResult, ToSupport};
 
 impl Service {
     /// Waits until this broker's cores have every metadata change that any broker has acknowledged.
@@ -31,6 +31,15 @@ impl Service {
             plan(image, defaults, level)
         });
         committed.await
+    }
+
+    /// A dry run of [`Self::propose`]. The caller paces it.
+    pub(super) async fn validate(
+        &self,
+        plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
+    ) -> Result<(), DetailedRejection> {
+        let message = |reply| ToSupport::Validate(Proposal(Arc::new(plan)), reply);
+        self.shard.call_support(message).await
     }
 
     pub(super) fn registry<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {

@@ -55,6 +55,9 @@ impl Redrives<'_> {
             }
             Some(shadow) => {
                 self.check_shadow_group(shadow, scope.source)?;
+                // A redrive that is rejected for its rate must not leave a new shadow group.
+                let check = async || self.check_rate(request.rate_per_s).await;
+                self.with_redrive_capacity(scope.retry_topic, check).await?;
                 self.service
                     .subscriptions()
                     .subscribe(shadow, scope.source, SubscriptionKind::Shadow, None)
@@ -334,6 +337,17 @@ impl Redrives<'_> {
             let mut redrives = status.iter().flat_map(|status| &status.redrives);
             redrives.any(|progress| progress.id == id && progress.is_complete)
         })
+    }
+
+    /// Checks the tenant's limit on the rates of its redrives against the latest metadata.
+    async fn check_rate(self, rate_per_s: u32) -> Result<(), DetailedRejection> {
+        let tenant = self.service.principal.tenant.clone();
+        self.service
+            .propose(move |image, _, _| {
+                image.check_redrive_rate(&tenant, rate_per_s)?;
+                Ok(Vec::new())
+            })
+            .await
     }
 
     /// Adds a redrive to a subscription. The caller authorizes and audits the request.

@@ -10,9 +10,9 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::admission::RequestClass;
-use corelog_engine::controller::{self, SubscriptionRequest};
+use corelog_engine::controller::{self, SubscriptionRequest, TopicDefaults};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{OffsetQuery, Topic};
+use corelog_engine::metadata::{Image, OffsetQuery, Topic};
 use corelog_engine::operation::ClaimShareGroup;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::FindOffset;
@@ -122,13 +122,6 @@ impl Subscriptions<'_> {
     ) -> Result<TopicId, DetailedRejection> {
         self.service.admit(RequestClass::Creation)?;
         let cluster = self.service.with_routing(Routing::Cluster);
-        let claim = || async {
-            match kind {
-                SubscriptionKind::Consumer => Ok(()),
-                _ => cluster.groups().call(group, ClaimShareGroup).await,
-            }
-        };
-        claim().await?;
         // Another broker may have just created the subscription or changed the start position.
         self.service.refresh_metadata().await?;
         if let Some(retry_topic) = self.find(group, source, kind)? {
@@ -156,13 +149,20 @@ impl Subscriptions<'_> {
             kind,
             start_offsets,
         };
-        self.service
-            .propose(move |image, defaults, disk| {
-                controller::subscribe(image, &request, defaults, disk, &mut random_id)
-            })
-            .await?;
-        // The group may have been deleted since the first claim.
-        claim().await?;
+        let plan = move |image: &Image, defaults: &TopicDefaults, disk| {
+            controller::subscribe(image, &request, defaults, disk, &mut random_id)
+        };
+        let claim = || cluster.groups().call(group, ClaimShareGroup);
+        if kind == SubscriptionKind::Consumer {
+            self.service.propose(plan).await?;
+        } else {
+            // A claim for a subscription that is then rejected would leave an empty share group.
+            self.service.validate(plan.clone()).await?;
+            claim().await?;
+            self.service.propose(plan).await?;
+            // The group may have been deleted since the first claim.
+            claim().await?;
+        }
         Ok(self
             .find(group, source, kind)?
             .ok_or(Rejection::CoordinatorUnavailable)?)

@@ -240,6 +240,15 @@ fn shadow_run_needs_its_own_group_and_ends_with_its_origin() {
         || fixture.get(&path),
         |redrive| redrive["progress"]["redriven"] == 1_024,
     );
+    let body = json!({ "topic": "other", "shadow_group": "late" });
+    assert_eq!(
+        fixture.error(&other.path("redrives"), body),
+        "metadata_limit_reached"
+    );
+    assert_eq!(
+        fixture.request("GET", "/v1/groups/late", &Value::Null).0,
+        404
+    );
     fixture.call("DELETE", "/v1/groups/g", &Value::Null);
     wait::until("the tenant's rate is free", || {
         fixture

@@ -49,21 +49,24 @@ impl Image {
         let others = others
             .flat_map(|other| &other.subscription)
             .flat_map(|subscription| &subscription.redrives);
-        let running = others
-            .chain(&redrives)
-            .filter(|redrive| redrive.state == RedriveState::Running);
-        let rate: u64 = running.map(|redrive| u64::from(redrive.rate_per_s)).sum();
-        if rate > u64::from(TENANT_REDRIVE_RATE_MAX) {
-            let detail = format!(
-                "the tenant's redrives would run at {rate} messages per second, and the limit is \
-                 {TENANT_REDRIVE_RATE_MAX}; lower rate_per_s or pause another redrive"
-            );
-            return Err(DetailedRejection::new(
-                Rejection::MetadataLimitReached,
-                detail,
-            ));
-        }
+        check_rate(running_rate(others.chain(&redrives)))?;
         Ok(redrives)
+    }
+
+    /// Checks that the tenant can run another redrive at `rate_per_s` messages per second.
+    ///
+    /// # Errors
+    /// [`Rejection::MetadataLimitReached`] above [`TENANT_REDRIVE_RATE_MAX`].
+    pub fn check_redrive_rate(
+        &self,
+        tenant: &str,
+        rate_per_s: u32,
+    ) -> Result<(), DetailedRejection> {
+        let subscriptions = self
+            .retry_topics_in(tenant)
+            .flat_map(|topic| &topic.subscription);
+        let redrives = subscriptions.flat_map(|subscription| &subscription.redrives);
+        check_rate(running_rate(redrives) + u64::from(rate_per_s))
     }
 
     pub(super) fn change_redrive(
@@ -83,6 +86,25 @@ impl Image {
         }
         Ok(Applied::Redrives(retry_topic))
     }
+}
+
+fn running_rate<'a>(redrives: impl Iterator<Item = &'a Redrive>) -> u64 {
+    let running = redrives.filter(|redrive| redrive.state == RedriveState::Running);
+    running.map(|redrive| u64::from(redrive.rate_per_s)).sum()
+}
+
+fn check_rate(rate: u64) -> Result<(), DetailedRejection> {
+    if rate <= u64::from(TENANT_REDRIVE_RATE_MAX) {
+        return Ok(());
+    }
+    let detail = format!(
+        "the tenant's redrives would run at {rate} messages per second, and the limit is \
+         {TENANT_REDRIVE_RATE_MAX}; lower rate_per_s or pause another redrive"
+    );
+    Err(DetailedRejection::new(
+        Rejection::MetadataLimitReached,
+        detail,
+    ))
 }
 
 fn add(redrives: &mut Vec<Redrive>, added: &Redrive) -> Result<(), DetailedRejection> {
