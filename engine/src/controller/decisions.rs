@@ -120,6 +120,16 @@ impl<'a> Decisions<'a> {
             .or(Some(emptiest))
     }
 
+    /// Like [`View::has_spare_room`], but also counts the replicas that these decisions have placed.
+    pub(super) fn has_spare_room(
+        &mut self,
+        view: &View<'a>,
+        id: PartitionId,
+        broker: BrokerId,
+    ) -> bool {
+        Self::loads(&mut self.loads, view, id).has_spare_room(broker)
+    }
+
     /// Places a new replica on `broker`. Returns `None` if the broker has no capacity.
     pub(super) fn assign_replica(
         &mut self,

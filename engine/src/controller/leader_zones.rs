@@ -78,10 +78,11 @@ impl<'a> ZoneMove<'a> {
         let pool = Pool::of_partition(view.image, self.id);
         !is_outside_leader_zone(view.image, self.id, broker)
             && view.accepts_leaders(broker)
+            && view.has_spare_room(broker)
             && pool.fit(broker) <= pool.fit(self.source.broker)
     }
 
-    /// The record that starts the move, unless too many replicas are being copied.
+    /// The record that starts the move, unless too many replicas are being copied or the zone is full.
     pub(super) fn start(self, view: &View<'a>, out: &mut Decisions<'a>) -> Option<MetadataRecord> {
         if out.learners_left <= view.settings.reserved_learners() {
             return None;
@@ -89,6 +90,9 @@ impl<'a> ZoneMove<'a> {
         let target = out.choose_broker(view, self.id, self.zone, |broker| {
             self.accepts(broker, view)
         })?;
+        if !out.has_spare_room(view, self.id, target) {
+            return None;
+        }
         let replica = out.assign_replica(view, self.id, target)?;
         out.learners_left -= 1;
         Some(MetadataRecord::ReplicaAdded {

@@ -333,8 +333,14 @@ impl<'a> BrokerLoads<'a> {
         self.limits.room(load.cores.len() as u16, load.replicas) == 0
     }
 
-    /// Whether `broker` is below `partitions_per_broker_max`. Replacements and moves have only this limit, so that a full
-    /// cluster can still be repaired.
+    /// Whether `broker` can take another replica without using its reserves for dead letters.
+    pub(super) fn has_spare_room(&self, broker: BrokerId) -> bool {
+        let load = self.brokers.get(&broker);
+        load.is_some_and(|load| !self.is_full(load))
+    }
+
+    /// Whether `broker` is below `partitions_per_broker_max`. Replacements and an operator's moves have only this limit,
+    /// so that a full cluster can still be repaired.
     pub(super) fn has_room(&self, broker: BrokerId) -> bool {
         let load = self.brokers.get(&broker);
         load.is_some_and(|load| load.replicas < self.limits.partitions_per_broker_max)
@@ -365,20 +371,11 @@ impl<'a> BrokerLoads<'a> {
     fn check_broker(&self, broker: BrokerId, is_replicated: bool) -> Result<(), DetailedRejection> {
         let load = &self.brokers[&broker];
         let replicas = load.replicas;
-        let (per_core, per_broker) = (self.limits.per_core(), self.limits.per_broker());
-        let of_cores = per_core.saturating_mul(load.cores.len() as u32);
-        let (limit, remedy) = if is_replicated && replicas > of_cores {
-            let limit = format!("{of_cores} ({per_core} per core)");
-            (limit, "add cores or brokers")
-        } else if replicas > per_broker {
-            let limit = match self.limits.partitions_per_broker_max - per_broker {
-                0 => format!("{per_broker}"),
-                reserve => format!("{per_broker} (it keeps {reserve} more for dead letters)"),
-            };
-            (limit, "raise partitions_per_broker_max")
-        } else {
+        let limit = self.limits.lowest(load.cores.len() as u16, is_replicated);
+        if replicas <= limit.replicas() {
             return Ok(());
-        };
+        }
+        let remedy = limit.remedy();
         let current = self.image.broker(broker).map_or(0, Broker::replica_count);
         let detail = format!(
             "broker {broker} would hold {replicas} replicas, but its limit is {limit}; it has {current}, and each \

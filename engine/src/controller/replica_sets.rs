@@ -279,16 +279,13 @@ impl PartitionReconciler {
         {
             return Some(vec![record]);
         }
-        let pool = Pool::of_partition(view.image, id);
-        let misplaced = movable_to_pool(id, partition, view).find(|replica| {
-            let target = place_successor(id, partition, replica, view, out);
-            target.is_some_and(|target| pool.fit(target) < pool.fit(replica.broker))
-        })?;
-        replace_replica(id, partition, (misplaced, false), view, out)
+        let added = movable_to_pool(id, partition, view)
+            .find_map(|replica| move_to_pool(id, partition, replica, view, out))?;
+        Some(vec![added])
     }
 }
 
-/// The replicas that a broker with a better [`PoolFit`] could host, if it has capacity.
+/// The replicas that a broker with a better [`PoolFit`] has room for.
 pub(super) fn movable_to_pool<'a>(
     id: PartitionId,
     partition: &'a Partition,
@@ -296,11 +293,46 @@ pub(super) fn movable_to_pool<'a>(
 ) -> impl Iterator<Item = &'a Replica> {
     let pool = Pool::of_partition(view.image, id);
     partition.replicas.iter().filter(move |replica| {
-        let fit = pool.fit(replica.broker);
-        fit != PoolFit::Own
-            && view.image.brokers().any(|(broker, _)| {
-                pool.fit(broker) < fit && can_host_successor(partition, replica, broker, view)
-            })
+        let mut brokers = view.image.brokers();
+        pool.fit(replica.broker) != PoolFit::Own
+            && brokers.any(|(broker, _)| is_better_host(pool, partition, replica, broker, view))
+    })
+}
+
+fn is_better_host(
+    pool: Pool<'_>,
+    partition: &Partition,
+    replica: &Replica,
+    broker: BrokerId,
+    view: &View<'_>,
+) -> bool {
+    pool.fit(broker) < pool.fit(replica.broker)
+        && can_host_successor(partition, replica, broker, view)
+        && view.has_spare_room(broker)
+}
+
+/// The record that starts to move a voter to a broker with a better [`PoolFit`], in the same zone if possible.
+fn move_to_pool<'a>(
+    id: PartitionId,
+    partition: &'a Partition,
+    replica: &Replica,
+    view: &View<'a>,
+    out: &mut Decisions<'a>,
+) -> Option<MetadataRecord> {
+    let pool = Pool::of_partition(view.image, id);
+    let zone = &view.image.broker(replica.broker)?.zone;
+    let target = out.choose_broker(view, id, zone, |broker| {
+        is_better_host(pool, partition, replica, broker, view)
+    })?;
+    if !out.has_spare_room(view, id, target) {
+        return None;
+    }
+    let successor = out.assign_replica(view, id, target)?;
+    out.learners_left -= 1;
+    Some(MetadataRecord::ReplicaAdded {
+        partition: id,
+        replica: successor,
+        replaces: Some(replica.log_id),
     })
 }
 

@@ -86,23 +86,31 @@ fn check_capacity(
             reserve_replicas(image, other, target, &mut candidates);
         }
     }
-    match reserve_replicas(image, topic, factor, &mut candidates) {
-        0 => Ok(()),
-        excess => Err(DetailedRejection::new(
-            Rejection::MetadataLimitReached,
-            format!(
-                "with replication factor {factor}, {excess} replicas of topic {} and its retry logs would exceed the limit \
-                 of {} per core or {} per broker; delete topics or groups, add cores or brokers to the tenant's pool, \
-                 start or uncordon brokers, or raise partitions_per_broker_max",
-                topic.name,
-                limits.per_core(),
-                limits.per_broker()
-            ),
-        )),
-    }
+    let Some(Excess { replicas, broker }) = reserve_replicas(image, topic, factor, &mut candidates)
+    else {
+        return Ok(());
+    };
+    let limit = limits.lowest(image.broker(broker).map_or(0, Broker::cores), true);
+    let detail = format!(
+        "with replication factor {factor}, {replicas} replicas of topic {} and its retry logs do not fit: the limit of \
+         broker {broker} is {limit}; delete topics or groups, start or uncordon brokers of the tenant's pool, or {}",
+        topic.name,
+        limit.remedy()
+    );
+    Err(DetailedRejection::new(
+        Rejection::MetadataLimitReached,
+        detail,
+    ))
 }
 
-/// Deducts the replicas that a topic and its retry logs lack from the room of the brokers. Returns the number that do not fit.
+/// The new replicas that do not fit.
+struct Excess {
+    replicas: usize,
+    /// The broker that would get the first of them.
+    broker: BrokerId,
+}
+
+/// Deducts the replicas that a topic and its retry logs lack from the room of the brokers.
 ///
 /// The room in other pools does not help, because [`add_in_free_zone`] first fills the tenant's pool beyond these limits.
 /// It waits for a cordoned or fenced broker only if no other can hold the replica.
@@ -111,14 +119,14 @@ fn reserve_replicas(
     topic: &Topic,
     factor: u8,
     candidates: &mut [Candidate<'_>],
-) -> usize {
+) -> Option<Excess> {
     let pool = Pool::of_tenant(image, &topic.tenant);
     let mut ranked = Vec::from_iter(candidates.iter_mut().map(|candidate| {
         let must_wait = candidate.broker.cordoned || candidate.broker.fenced;
         ((must_wait, pool.fit(candidate.id)), candidate)
     }));
     let topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
-    let mut excess = 0;
+    let mut excess = None;
     for partition in topics.flat_map(|topic| &topic.partitions) {
         let replicas = partition.replicas.iter();
         let brokers = replicas.filter_map(|replica| image.broker(replica.broker));
@@ -134,7 +142,13 @@ fn reserve_replicas(
             used_zones.push(&candidate.broker.zone);
             match candidate.room.checked_sub(1) {
                 Some(room) => candidate.room = room,
-                None => excess += 1,
+                None => {
+                    let first = Excess {
+                        replicas: 0,
+                        broker: candidate.id,
+                    };
+                    excess.get_or_insert(first).replicas += 1;
+                }
             }
         }
     }
@@ -263,14 +277,18 @@ mod tests {
         // Each broker needs 8,400 outside the reserve.
         assert!(request(&image, second, 3, limits(9_333)).is_ok());
         let error = request(&image, second, 3, limits(9_332)).unwrap_err();
-        assert!(error.to_string().contains(" 3 replicas"), "{error}");
+        for text in [" 3 replicas", "broker 3 is 8399 (it keeps 933 more"] {
+            assert!(error.to_string().contains(text), "{error}");
+        }
 
         // The replicas of the first topic count before they exist.
         let records = request(&image, first, 3, TopicLimits::default()).unwrap();
         apply_all(&mut image, &records);
         let error = request(&image, second, 3, TopicLimits::default()).unwrap_err();
         assert_eq!(error.rejection, Rejection::MetadataLimitReached);
-        assert!(error.to_string().contains(" 600 replicas"), "{error}");
+        for text in [" 600 replicas", "is 12000 (12000 per core)"] {
+            assert!(error.to_string().contains(text), "{error}");
+        }
         assert!(request(&image, second, 2, TopicLimits::default()).is_ok());
         assert!(request(&image, first, 3, TopicLimits::default()).is_ok());
     }

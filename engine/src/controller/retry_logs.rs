@@ -91,13 +91,16 @@ fn follow_source<'a>(
         return None;
     }
     let is_colocated = view.settings.colocate_retry_logs;
-    let is_misplaced = log.replicas.len() != source.replicas.len()
+    let brokers = source.replicas.iter().map(|replica| replica.broker);
+    let mut lacking = brokers
+        .filter(|broker| log.replica_on(*broker).is_none())
+        .peekable();
+    // Colocation is optional, so it leaves the reserves for dead letters.
+    let must_move = log.replicas.len() != source.replicas.len()
         || is_colocated
-            && source
-                .replicas
-                .iter()
-                .any(|replica| log.replica_on(replica.broker).is_none());
-    if is_misplaced
+            && lacking.peek().is_some()
+            && lacking.all(|broker| out.has_spare_room(view, id, broker));
+    if must_move
         && out.learners_left > 0
         && movable_to_pool(source_id, source, view).next().is_none()
         // If a broker is unavailable or full, the next scan tries again.

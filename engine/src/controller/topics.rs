@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::fmt;
 
 use super::placement::BrokerLoads;
 use super::pools::{Pool, PoolFit};
@@ -72,6 +73,44 @@ impl Default for TopicLimits {
     }
 }
 
+/// A limit on the replicas of one broker. It is displayed as that number and its origin.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ReplicaLimit {
+    /// The limit that follows from the number of cores.
+    Cores { replicas: u32, per_core: u32 },
+    /// `partitions_per_broker_max`, less the `reserve`.
+    Setting { replicas: u32, reserve: u32 },
+}
+
+impl ReplicaLimit {
+    pub(super) fn replicas(self) -> u32 {
+        match self {
+            Self::Cores { replicas, .. } | Self::Setting { replicas, .. } => replicas,
+        }
+    }
+
+    /// How an operator raises the limit.
+    pub(super) fn remedy(self) -> &'static str {
+        match self {
+            Self::Cores { .. } => "add cores or brokers",
+            Self::Setting { .. } => "raise partitions_per_broker_max",
+        }
+    }
+}
+
+impl fmt::Display for ReplicaLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.replicas())?;
+        match self {
+            Self::Cores { per_core, .. } => write!(f, " ({per_core} per core)"),
+            Self::Setting { reserve: 0, .. } => Ok(()),
+            Self::Setting { reserve, .. } => {
+                write!(f, " (it keeps {reserve} more for dead letters)")
+            }
+        }
+    }
+}
+
 impl TopicLimits {
     /// The replicas up to which a broker gets new partitions.
     pub(super) fn per_broker(&self) -> u32 {
@@ -84,7 +123,7 @@ impl TopicLimits {
     }
 
     /// The average of replicas per core up to which a broker gets new replicated partitions.
-    pub(super) fn per_core(&self) -> u32 {
+    fn per_core(&self) -> u32 {
         let max = self.replicas_per_core_max;
         if self.uses_reserve {
             max.saturating_add(CORE_REPLICAS_RESERVE)
@@ -93,10 +132,29 @@ impl TopicLimits {
         }
     }
 
+    /// The limit that a broker's `cores` put on its replicas. It applies only to replicated partitions.
+    pub fn of_cores(&self, cores: u16) -> u32 {
+        self.per_core().saturating_mul(cores.into())
+    }
+
+    /// The lowest limit that applies to a new partition on a broker with these `cores`.
+    pub(super) fn lowest(&self, cores: u16, is_replicated: bool) -> ReplicaLimit {
+        if is_replicated && self.of_cores(cores) < self.per_broker() {
+            ReplicaLimit::Cores {
+                replicas: self.of_cores(cores),
+                per_core: self.per_core(),
+            }
+        } else {
+            ReplicaLimit::Setting {
+                replicas: self.per_broker(),
+                reserve: self.partitions_per_broker_max - self.per_broker(),
+            }
+        }
+    }
+
     /// The replicas that a broker with these `cores` and `replicas` can add within both limits.
     pub(super) fn room(&self, cores: u16, replicas: u32) -> u32 {
-        let of_cores = self.per_core().saturating_mul(cores.into());
-        self.per_broker().min(of_cores).saturating_sub(replicas)
+        self.lowest(cores, true).replicas().saturating_sub(replicas)
     }
 
     fn check_new_topic(&self, image: &Image) -> Result<(), DetailedRejection> {

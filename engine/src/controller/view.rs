@@ -55,6 +55,13 @@ impl<'a> View<'a> {
         self.is_live(broker) && self.image.broker(broker).is_some_and(is_uncordoned)
     }
 
+    /// Whether the broker can take another replica without using its reserves for dead letters. Optional moves wait until it can.
+    pub(super) fn has_spare_room(&self, broker: BrokerId) -> bool {
+        let limits = self.settings.replica_limits();
+        let has_room = |info: &Broker| limits.room(info.cores(), info.replica_count()) > 0;
+        self.image.broker(broker).is_some_and(has_room)
+    }
+
     /// Whether balancing may move leaders to the broker.
     pub(super) fn accepts_leaders(&self, broker: BrokerId) -> bool {
         let since = self.sessions.live_since(broker);

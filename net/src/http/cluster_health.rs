@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use corelog_api::cluster::{self as api, HealthStatus};
+use corelog_engine::controller::TopicLimits;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, PartitionId};
-use corelog_engine::limits::{CORE_REPLICAS_MAX, CORE_REPLICAS_RESERVE};
 use corelog_engine::metadata::{Image, Setting, Topic, VoterSet, commit_quorum, qualified_name};
 
 use super::HttpResponse;
@@ -146,8 +146,12 @@ impl ClusterHealth {
 
     /// Repairs, moves and a restart with fewer cores can take a broker beyond the limit that applies to new partitions.
     fn check_replicas_per_core(&mut self, image: &Image) {
+        let limits = TopicLimits {
+            uses_reserve: true,
+            ..TopicLimits::default()
+        };
         for (id, broker) in image.brokers().filter(|(_, broker)| broker.cores() > 0) {
-            let limit = u32::from(broker.cores()) * (CORE_REPLICAS_MAX + CORE_REPLICAS_RESERVE);
+            let limit = limits.of_cores(broker.cores());
             if broker.replica_count() <= limit {
                 continue;
             }

@@ -46,7 +46,7 @@ settings! {
     PartitionsPerTopicMax, "partitions_per_topic_max", int(1, TOPIC_PARTITIONS_MAX as i64, TOPIC_PARTITIONS_MAX as i64),
         "Maximum partitions of one topic.";
     PartitionsPerBrokerMax, "partitions_per_broker_max", int(1, INT_MAX, BROKER_PARTITIONS_MAX as i64),
-        "Maximum partition replicas on one broker.";
+        "Maximum partition replicas on one broker. A tenth is reserved for dead letters and repairs.";
     MetadataBytesMax, "metadata_bytes_max", int(64 << 10, METADATA_BYTES_MAX as i64, METADATA_BYTES_MAX as i64),
         "Size of the metadata in bytes above which no topics, partitions or subscriptions are added.";
     GroupsPerCoreMax, "groups_per_core_max", int(1, INT_MAX, GROUPS_PER_CORE_MAX as i64),

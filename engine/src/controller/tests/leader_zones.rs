@@ -2,7 +2,7 @@
 
 use alloc::vec;
 
-use super::rebalance::{command, set_topic_config};
+use super::rebalance::{command, set_config, set_topic_config};
 use super::scale::cluster;
 use super::world::World;
 use crate::controller::{
@@ -95,6 +95,22 @@ fn replica_moves_into_the_zone_unless_it_is_pinned() {
             (3, brokers.len())
         );
     }
+}
+
+#[test]
+fn moves_into_the_zone_leave_the_reserve_for_dead_letters() {
+    let world = &mut cluster(3, 2);
+    world.changed = None;
+    world.start_in_zone(BrokerId(4), "d");
+    let ids = world.create_topic("orders", &[&[1, 2, 3][..]; 12]);
+    set_config(world, None, "partitions_per_broker_max", 10);
+    world.run(500);
+    set_topic_config(world, ids[0].topic, "corelog.leader.zone", "d");
+    world.run(60_000);
+    assert_eq!(world.image.broker(BrokerId(4)).unwrap().replica_count(), 9);
+
+    set_config(world, None, "partitions_per_broker_max", 20);
+    world.run_until(60_000, |world| leaders_outside_zone(&world.image) == 0);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
+use super::rebalance::set_config;
 use super::world::World;
 use crate::controller::{
     AdminCommand, TopicDefaults, TopicRequest, create_topic, misplaced_replicas,
@@ -164,6 +165,52 @@ fn tenant_moves_into_its_pool_and_back() {
     world.append([assign_shop("").into()].into());
     assert_stable(&mut world);
     assert_eq!(brokers(&world, "shop"), [1, 2, 3].into());
+}
+
+#[test]
+fn moves_into_a_pool_leave_the_reserve_for_dead_letters() {
+    let mut world = cluster(&["a", "b", "c"]);
+    create_in_turns(&mut world, &["shop"], 12);
+    world.start_in_zone(BrokerId(4), "c");
+    set_config(&mut world, None, "partitions_per_broker_max", 10);
+    world.run(2_000);
+    label(&mut world, &[4]);
+    world.append([assign_shop("gold").into()].into());
+    assert_stable(&mut world);
+    let replicas = |world: &World| world.image.broker(BrokerId(4)).unwrap().replica_count();
+    assert_eq!(replicas(&world), 9);
+
+    // The leaders of the partitions that wait are still balanced.
+    world.kill(1, true);
+    world.run(5_000);
+    world.start(1);
+    assert_stable(&mut world);
+    assert_eq!(world.image.broker(BrokerId(1)).unwrap().leader_count(), 1);
+
+    set_config(&mut world, None, "partitions_per_broker_max", 20);
+    world.run_until(120_000, |world| replicas(world) == 12);
+}
+
+#[test]
+fn replica_moves_to_another_zone_of_the_pool_if_its_own_is_full() {
+    let mut world = cluster(&["a", "b"]);
+    for _ in 0..12 {
+        create(&mut world, "shop", &[1]).unwrap();
+    }
+    world.start_in_zone(BrokerId(3), "a");
+    set_config(&mut world, None, "partitions_per_broker_max", 10);
+    world.run(2_000);
+    label(&mut world, &[2, 3]);
+    world.append([assign_shop("gold").into()].into());
+    assert_stable(&mut world);
+    let replicas = |broker| {
+        world
+            .image
+            .broker(BrokerId(broker))
+            .unwrap()
+            .replica_count()
+    };
+    assert_eq!([1, 2, 3].map(replicas), [0, 3, 9]);
 }
 
 #[test]

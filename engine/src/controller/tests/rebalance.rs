@@ -167,7 +167,7 @@ fn assert_even(plan: &RebalancePlan) -> [u64; 3] {
     })
 }
 
-fn set_config(world: &mut World, broker: Option<u32>, key: &str, value: impl ToString) {
+pub(super) fn set_config(world: &mut World, broker: Option<u32>, key: &str, value: impl ToString) {
     let (broker, values) = (
         broker.map(BrokerId),
         vec![(key.into(), Some(value.to_string()))],

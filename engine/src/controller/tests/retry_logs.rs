@@ -3,6 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use super::rebalance::set_config;
 use super::world::World;
 use crate::controller::{
     AdminCommand, ControllerSettings, SubscriptionRequest, TopicDefaults, subscribe,
@@ -101,4 +102,19 @@ fn without_colocation_only_the_replication_factor_follows() {
     world.run(15_000);
     assert_eq!(world.voters(log, VoterSet::Established), [1, 2, 3]);
     assert_eq!([source, log].map(|id| world.leader(id).unwrap().0), [1, 3]);
+}
+
+#[test]
+fn colocation_leaves_the_reserve_for_dead_letters() {
+    let (mut world, partition, _) = subscribed(true);
+    world.create_topic("ballast", &[&[4][..]; 6]);
+    set_config(&mut world, None, "partitions_per_broker_max", 10);
+    world.run(2_000);
+    world.submit(reassign(partition, &[1, 4]));
+    world.run(60_000);
+    let replicas = |world: &World| world.image.broker(BrokerId(4)).unwrap().replica_count();
+    assert_eq!(replicas(&world), 9);
+
+    set_config(&mut world, None, "partitions_per_broker_max", 20);
+    world.run_until(60_000, |world| replicas(world) == 11);
 }

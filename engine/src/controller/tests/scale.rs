@@ -2,14 +2,18 @@
 //! `./test --long`, and 3,000 otherwise. Each step prints its cost, which `--nocapture` shows.
 
 use alloc::collections::BTreeMap;
+use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::world::World;
-use crate::controller::{ControllerSettings, TopicDefaults, TopicRequest, create_topic};
+use crate::controller::{
+    ControllerSettings, TopicDefaults, TopicLimits, TopicRequest, create_topic, replication_factor,
+};
 use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
 use crate::metadata::{Broker, Image, MetadataRecord, Partition};
 use crate::tenant::DEFAULT_TENANT;
+use crate::tests::metadata::apply_all;
 
 const BROKERS: u32 = 30;
 const ZONES: [&str; 3] = ["a", "b", "c"];
@@ -79,11 +83,15 @@ pub(super) fn cluster(brokers: u32, cores: u16) -> World {
 }
 
 pub(super) fn create(world: &mut World, index: usize, partitions: usize) {
+    create_with_factor(world, index, partitions, 3);
+}
+
+fn create_with_factor(world: &mut World, index: usize, partitions: usize, replication_factor: i16) {
     let request = TopicRequest {
         tenant: DEFAULT_TENANT.into(),
         name: alloc::format!("topic-{index}"),
         partitions: partitions as i32,
-        replication_factor: 3,
+        replication_factor,
         ..TopicRequest::default()
     };
     let (image, defaults) = (core::mem::take(&mut world.image), TopicDefaults::default());
@@ -140,10 +148,35 @@ fn are_leaders_balanced(world: &World) -> bool {
     max - min <= 4 + max / 10
 }
 
+fn partition_count() -> usize {
+    let is_long = std::env::var("CORELOG_LONG").is_ok_and(|flag| flag == "1");
+    if is_long { 100_000 } else { 3_000 }
+}
+
+#[test]
+fn all_topics_can_be_raised_at_once_if_their_replicas_fit_exactly() {
+    let partitions = partition_count();
+    let world = &mut cluster(BROKERS, 32);
+    for index in 0..partitions / SMALL_TOPIC_PARTITIONS {
+        create_with_factor(world, index, SMALL_TOPIC_PARTITIONS, 1);
+    }
+    // Each broker will hold a tenth of the partitions, and a tenth of its limit is reserved.
+    let limits = |lacking: u32| TopicLimits {
+        partitions_per_broker_max: partitions as u32 / 9 - lacking,
+        ..TopicLimits::default()
+    };
+    let topics = Vec::from_iter(world.image.topics().map(|topic| topic.id));
+    for topic in &topics {
+        let records = replication_factor::request(&world.image, *topic, 3, limits(0));
+        apply_all(&mut world.image, &records.unwrap());
+    }
+    let error = replication_factor::request(&world.image, topics[0], 3, limits(1)).unwrap_err();
+    assert!(error.to_string().contains(" 30 replicas"), "{error}");
+}
+
 #[test]
 fn control_plane_cost_is_proportional_to_the_affected_partitions() {
-    let is_long = std::env::var("CORELOG_LONG").is_ok_and(|flag| flag == "1");
-    let partitions = if is_long { 100_000 } else { 3_000 };
+    let partitions = partition_count();
     let world = &mut cluster(BROKERS, 32);
 
     // One topic has a tenth of the partitions.
