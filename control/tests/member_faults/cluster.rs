@@ -107,7 +107,68 @@ async fn run(options: ControlOptions, state: Arc<Mutex<State>>) -> ControlError 
 struct State {
     control: Option<Control>,
     has_claimed_id: bool,
+    restarts_after_rollback: bool,
     failure: Option<ControlError>,
+}
+
+/// What the thread of a member needs to start it.
+struct Launch {
+    broker: BrokerId,
+    directory: PathBuf,
+    address: SocketAddr,
+    seeds: Vec<String>,
+    counters: Arc<FaultCounters>,
+    reachable: watch::Receiver<bool>,
+    state: Arc<Mutex<State>>,
+}
+
+impl Launch {
+    fn supervise(self, mut killed: oneshot::Receiver<()>) {
+        while let Some(failure) = block_on(self.run_once(&mut killed)) {
+            let mut state = self.state.lock().unwrap();
+            if !(state.restarts_after_rollback && matches!(failure, ControlError::RolledBack(_))) {
+                state.failure = Some(failure);
+                return;
+            }
+            (state.control, state.has_claimed_id) = (None, false);
+        }
+    }
+
+    /// Returns the member's failure, or `None` if it was killed.
+    async fn run_once(&self, killed: &mut oneshot::Receiver<()>) -> Option<ControlError> {
+        let (inbound, mut messages) = mpsc::channel(100);
+        let listen = SocketAddr::new(self.address.ip(), self.address.port() + 1);
+        let peers = PeerOptions {
+            tls: None,
+            listen,
+            advertised: self.address.to_string(),
+            seeds: self.seeds.clone(),
+            cluster: ClusterId([1; 16]),
+            secret: Secret::new(b"faults"),
+            incarnation: IncarnationId(unique_id()),
+            random_id: unique_id,
+            inbound,
+        };
+        let options = ControlOptions {
+            peers: Some(peers),
+            counters: Arc::clone(&self.counters),
+            snapshot_entries: 20,
+            retained_entries: 10,
+            ..ControlOptions::new(&self.directory, self.broker)
+        };
+        tokio::spawn(proxy(self.address, listen, self.reachable.clone()));
+        tokio::spawn(async move {
+            while let Some(message) = messages.recv().await {
+                if let Inbound::Message { response, .. } = message {
+                    let _ = response.send(Vec::new());
+                }
+            }
+        });
+        tokio::select! {
+            _ = killed => None,
+            failure = run(options, Arc::clone(&self.state)) => Some(failure),
+        }
+    }
 }
 
 pub struct Member {
@@ -157,45 +218,23 @@ impl Member {
         if self.process.is_some() {
             return;
         }
-        let (inbound, mut messages) = mpsc::channel(100);
-        let (public, reachable) = (self.address, self.reachable.subscribe());
-        let listen = SocketAddr::new(public.ip(), public.port() + 1);
-        let peers = PeerOptions {
-            tls: None,
-            listen,
-            advertised: public.to_string(),
+        let launch = Launch {
+            broker: self.broker,
+            directory: self.directory.clone(),
+            address: self.address,
             seeds: self.seeds.clone(),
-            cluster: ClusterId([1; 16]),
-            secret: Secret::new(b"faults"),
-            incarnation: IncarnationId(unique_id()),
-            random_id: unique_id,
-            inbound,
-        };
-        let options = ControlOptions {
-            peers: Some(peers),
             counters: Arc::clone(&self.counters),
-            snapshot_entries: 20,
-            retained_entries: 10,
-            ..ControlOptions::new(&self.directory, self.broker)
+            reachable: self.reachable.subscribe(),
+            state: Arc::clone(&self.state),
         };
         let (kill, killed) = oneshot::channel();
-        let state = Arc::clone(&self.state);
-        let process = async move {
-            tokio::spawn(proxy(public, listen, reachable));
-            tokio::spawn(async move {
-                while let Some(message) = messages.recv().await {
-                    if let Inbound::Message { response, .. } = message {
-                        let _ = response.send(Vec::new());
-                    }
-                }
-            });
-            tokio::select! {
-                _ = killed => {}
-                failure = run(options, Arc::clone(&state)) => state.lock().unwrap().failure = Some(failure),
-            }
-        };
         let thread = thread::Builder::new().name("member".into());
-        self.process = Some((kill, thread.spawn(|| block_on(process)).unwrap()));
+        self.process = Some((kill, thread.spawn(|| launch.supervise(killed)).unwrap()));
+    }
+
+    /// Whether the member restarts, instead of failing the test, if it learns of a rollback after its startup check.
+    pub fn set_restarts_after_rollback(&self, restarts: bool) {
+        self.state.lock().unwrap().restarts_after_rollback = restarts;
     }
 
     pub fn kill(&mut self) {

@@ -139,7 +139,10 @@ fn run(seed: u64, rounds: usize) {
             Fault::Corruption => corrupt(member, random.below(CORRUPTIONS), &mut random),
         }
         // A rollback can lose records if the only other member that has them stays away (docs/limits.md).
-        let may_stay_away = !matches!(fault, Fault::Rollback | Fault::RecentRollback);
+        let is_rollback = matches!(fault, Fault::Rollback | Fault::RecentRollback);
+        let may_stay_away = !is_rollback;
+        // If only an unreachable leader has the proof, the victim passes its startup check and stops later.
+        member.set_restarts_after_rollback(is_rollback);
         for _ in 0..random.below(8) {
             let index = random.below(3);
             let member = &mut cluster.members[index];
@@ -159,6 +162,7 @@ fn run(seed: u64, rounds: usize) {
             cluster.try_write(random.below(3));
         }
         cluster.converge();
+        cluster.members[victim].set_restarts_after_rollback(false);
         assert!(
             clone.is_none_or(|clone| clone.control().is_none()),
             "the clone joined"
@@ -249,6 +253,7 @@ fn leader_survives_a_rollback_that_the_startup_check_missed() {
         let (mut cluster, [leader, victim, lagging], backup) = with_lagging_member();
         cluster.members[leader].reachable.send_replace(false);
         restore_undetectably(&mut cluster.members[victim], &backup);
+        cluster.members[victim].set_restarts_after_rollback(true);
         cluster.members[victim].start();
         let rejected = &cluster.members[leader].counters.rejected_messages;
         let was_rejected = (0..500).any(|_| {
@@ -260,10 +265,8 @@ fn leader_survives_a_rollback_that_the_startup_check_missed() {
         }
         cluster.members[leader].reachable.send_replace(true);
         cluster.members[lagging].start();
-        let failure = cluster.members[victim].wait_for_start();
         cluster.converge();
-        matches!(failure, Some(ControlError::RolledBack(_)))
-            && cluster.members[victim].rollbacks() == 1
+        cluster.members[victim].rollbacks() == 1
     };
     assert!((0..10).any(is_detected));
 }
