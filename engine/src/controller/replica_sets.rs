@@ -292,9 +292,13 @@ pub(super) fn movable_to_pool<'a>(
     view: &View<'_>,
 ) -> impl Iterator<Item = &'a Replica> {
     let pool = Pool::of_partition(view.image, id);
+    // A colocated retry log enters the pool behind its source. Ahead of it, the log could take the last room and then move back.
+    let follows_source =
+        view.settings.colocate_retry_logs && view.image.subscription(id.topic).is_some();
     partition.replicas.iter().filter(move |replica| {
         let mut brokers = view.image.brokers();
-        pool.fit(replica.broker) != PoolFit::Own
+        !follows_source
+            && pool.fit(replica.broker) != PoolFit::Own
             && brokers.any(|(broker, _)| is_better_host(pool, partition, replica, broker, view))
     })
 }

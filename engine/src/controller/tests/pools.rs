@@ -7,12 +7,14 @@ use alloc::vec::Vec;
 use super::rebalance::set_config;
 use super::world::World;
 use crate::controller::{
-    AdminCommand, TopicDefaults, TopicRequest, create_topic, misplaced_replicas,
+    AdminCommand, SubscriptionRequest, TopicDefaults, TopicRequest, create_topic,
+    misplaced_replicas, subscribe,
 };
 use crate::disk::DiskLevel;
-use crate::ids::{BrokerId, TenantId};
-use crate::metadata::Partition;
+use crate::ids::{BrokerId, TenantId, TopicId};
+use crate::metadata::{MetadataRecord, Partition};
 use crate::rejection::Rejection;
+use crate::share::SubscriptionKind;
 use crate::tenant::{RegistryChange, TenantPatch};
 
 const TENANTS: [&str; 3] = ["shop", "search", "mail"];
@@ -189,6 +191,47 @@ fn moves_into_a_pool_leave_the_reserve_for_dead_letters() {
 
     set_config(&mut world, None, "partitions_per_broker_max", 20);
     world.run_until(120_000, |world| replicas(world) == 12);
+}
+
+#[test]
+fn retry_log_does_not_take_the_room_of_its_source_in_a_pool() {
+    let mut world = cluster(&["a", "b", "c", "c"]);
+    // Partitions are visited in the order of their topic ids.
+    let retry_topic = TopicId(world.next_id());
+    create(&mut world, "shop", &[1, 2, 3]).unwrap();
+    let source = world.image.topics_of("shop").next().unwrap().id;
+    let request = SubscriptionRequest {
+        group: "workers".into(),
+        source,
+        kind: SubscriptionKind::Share,
+        start_offsets: Vec::new(),
+    };
+    let (image, defaults) = (world.image.clone(), TopicDefaults::default());
+    let mut records = subscribe(&image, &request, &defaults, DiskLevel::Normal, &mut || {
+        world.next_id()
+    })
+    .unwrap();
+    let MetadataRecord::SubscriptionCreated(created) = &mut records[0] else {
+        panic!("{records:?}");
+    };
+    created.retry_topic = retry_topic;
+    world.append(records);
+    for _ in 0..8 {
+        create(&mut world, "shop", &[4]).unwrap();
+    }
+    set_config(&mut world, None, "partitions_per_broker_max", 10);
+    world.run(2_000);
+    label(&mut world, &[4]);
+    world.append([assign_shop("gold").into()].into());
+    assert_stable(&mut world);
+    let is_in_pool = |world: &World, topic| {
+        let partition = &world.image.topic(topic).unwrap().partitions[0];
+        partition.replica_on(BrokerId(4)).is_some()
+    };
+    assert!(is_in_pool(&world, source) && !is_in_pool(&world, retry_topic));
+
+    set_config(&mut world, None, "partitions_per_broker_max", 20);
+    world.run_until(60_000, |world| is_in_pool(world, retry_topic));
 }
 
 #[test]
