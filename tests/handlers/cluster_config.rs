@@ -300,6 +300,9 @@ fn rejected_subscription_creates_no_group() {
     // This topic takes the broker beyond both limits.
     fixture.create_topic("wide", 200, json!({}));
 
+    let join = json!({ "topics": ["orders"], "session_timeout_ms": 600_000 });
+    fixture.post("/v1/groups/readers/members:join", join);
+
     let fetch = json!({ "topic": "wide", "lease_ms": 30_000 });
     let redrive = json!({ "topic": "orders", "shadow_group": "late" });
     let by_fetch = ("/v1/groups/late/messages:fetch", &fetch);
@@ -314,6 +317,8 @@ fn rejected_subscription_creates_no_group() {
         assert!(problem.to_string().contains(name), "{path}: {problem}");
         let (status, group) = fixture.request("GET", "/v1/groups/late", &Value::Null);
         assert_eq!(status, 404, "{name}, {path}: {group}");
+        let error = fixture.error("/v1/groups/readers/messages:fetch", fetch.clone());
+        assert_eq!(error, "wrong_group_type");
         set(&fixture, &json!({ name: null }));
     }
 }

@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{GroupType, OffsetQuery};
-use corelog_engine::operation::DescribeGroup;
+use corelog_engine::metadata::OffsetQuery;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::GroupState;
 use corelog_engine::share::{
     Contract, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage, LeaseRequest, Leased,
     LeasedRange, ListPaused, Outcome, PausedKey, Receipt, Skip, SourcePosition, Stage,
@@ -221,7 +219,7 @@ pub(super) async fn settle<B: DeserializeOwned + 'static>(
     if results
         .iter()
         .all(|result| *result == Err(Rejection::InvalidReceipt))
-        && is_consumer_group(service, group).await
+        && service.groups().is_consumer_group(group).await
     {
         return Err(Rejection::WrongGroupType.into());
     }
@@ -398,13 +396,6 @@ pub(super) fn is_share_group(service: &Service, group: &str) -> bool {
             .any(|subscribed| subscribed.kind != SubscriptionKind::Consumer)
 }
 
-async fn is_consumer_group(service: &Service, group: &str) -> bool {
-    let described = service.groups().call(group, DescribeGroup).await;
-    described.is_ok_and(|description| {
-        description.state != GroupState::Dead && description.group_type != GroupType::Share
-    })
-}
-
 /// The retry topic and the partition count of a share group's subscription.
 async fn find_subscription(
     service: &Service,
@@ -421,7 +412,9 @@ async fn find_subscription(
         subscribed.source == source && subscribed.kind != SubscriptionKind::Consumer
     }) {
         Some(subscribed) => Ok((subscribed.retry_topic, partitions)),
-        None if is_consumer_group(service, group).await => Err(Rejection::WrongGroupType.into()),
+        None if service.groups().is_consumer_group(group).await => {
+            Err(Rejection::WrongGroupType.into())
+        }
         None => Err(
             Problem::rejected(Rejection::GroupIdNotFound).with_detail(format!(
                 "group {group} has not leased messages from topic {topic}"

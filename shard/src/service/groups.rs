@@ -73,6 +73,14 @@ impl Groups<'_> {
         Ok(self.include_expired(group, description))
     }
 
+    /// Whether a consumer group is known to have this id.
+    pub async fn is_consumer_group(self, group: &str) -> bool {
+        let described = self.call(group, DescribeGroup).await;
+        described.is_ok_and(|description| {
+            description.state != GroupState::Dead && description.group_type != GroupType::Share
+        })
+    }
+
     /// Like [`Self::describe`], for several groups concurrently. The results are in order.
     pub async fn describe_each(
         self,

@@ -42,35 +42,29 @@ impl Redrives<'_> {
             .scope(group, &request.selection, true)
             .await?;
         let dead_letter_topic = scope.topic.ok_or_else(|| {
-            let detail = format!(
-                "there are no dead letters to redrive: topic {} does not exist",
-                scope.topic_name
-            );
+            let topic = &scope.topic_name;
+            let detail = match scope.pending() {
+                Some(1..) => format!(
+                    "the group's dead letters wait for topic {topic}, which does not exist; `corelog dlq list` names the possible causes"
+                ),
+                _ => format!("there are no dead letters to redrive: topic {topic} does not exist"),
+            };
             DetailedRejection::new(Rejection::InvalidRequest, detail)
         })?;
-        let receiver = match request.shadow_group.as_deref() {
+        match request.shadow_group.as_deref() {
             Some(shadow) if shadow == group => {
                 let detail = format!("shadow_group must be a group other than {group}");
                 return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
             }
-            Some(shadow) => {
-                self.check_shadow_group(shadow, scope.source)?;
-                // A redrive that is rejected for its rate must not leave a new shadow group.
-                let check = async || self.check_rate(request.rate_per_s).await;
-                self.with_redrive_capacity(scope.retry_topic, check).await?;
-                self.service
-                    .subscriptions()
-                    .subscribe(shadow, scope.source, SubscriptionKind::Shadow, None)
-                    .await?
-            }
+            Some(shadow) => self.check_shadow_group(shadow, scope.source)?,
             None if scope.kind == SubscriptionKind::Consumer => {
                 let detail = format!(
                     "consumer group {group} cannot receive a redrive; set shadow_group and consume that share group"
                 );
                 return Err(DetailedRejection::new(Rejection::WrongGroupType, detail));
             }
-            None => scope.retry_topic,
-        };
+            None => {}
+        }
         let pending = scope.pending();
         let redrive = Redrive {
             id: RedriveId(u128::from_le_bytes(random_id()) as u64),
@@ -82,30 +76,55 @@ impl Redrives<'_> {
             state: RedriveState::Running,
             created_ms: self.service.shard.now().wall.0,
         };
-        let description = RedriveDescription {
+        let mut description = RedriveDescription {
             redrive,
             topic: request.selection.topic,
-            receiving_group: request.shadow_group.unwrap_or_else(|| group.to_owned()),
+            receiving_group: request.shadow_group.as_deref().unwrap_or(group).to_owned(),
             pending,
             dead_letter_topic: Some(scope.topic_name),
-            partitions: vec![
-                Some(Default::default());
-                self.service.topics().partition_ids(receiver).len()
-            ],
+            partitions: Vec::new(),
         };
-        let propose = async || {
-            self.propose_redrive(receiver, description.redrive.clone())
-                .await
+        let creation = async {
+            let redrive = &description.redrive;
+            let receiver = match &request.shadow_group {
+                Some(shadow) => self.subscribe_shadow(shadow, scope.source, redrive).await?,
+                None => scope.retry_topic,
+            };
+            let propose = async || self.propose_redrive(receiver, redrive.clone()).await;
+            self.with_redrive_capacity(receiver, propose).await?;
+            Ok(receiver)
         };
         let resource = self.redrive_audit_name(group, &description);
-        self.service
-            .audited(
-                "create_redrive",
-                resource,
-                self.with_redrive_capacity(receiver, propose),
-            )
+        let receiver = self
+            .service
+            .audited("create_redrive", resource, creation)
             .await?;
+        let partitions = self.service.topics().partition_ids(receiver).len();
+        description.partitions = vec![Some(Default::default()); partitions];
         Ok(description)
+    }
+
+    /// Returns the retry topic of a shadow group. The redrive is checked first, so that its rejection leaves no new group.
+    async fn subscribe_shadow(
+        self,
+        shadow: &str,
+        source: TopicId,
+        redrive: &Redrive,
+    ) -> Result<TopicId, DetailedRejection> {
+        let check = async || {
+            let (tenant, redrive) = (self.service.principal.tenant.clone(), redrive.clone());
+            self.service
+                .propose(move |image, _, _| {
+                    image.check_new_redrive(&tenant, &redrive)?;
+                    Ok(Vec::new())
+                })
+                .await
+        };
+        self.with_redrive_capacity(redrive.origin, check).await?;
+        let subscriptions = self.service.subscriptions();
+        subscriptions
+            .subscribe(shadow, source, SubscriptionKind::Shadow, None)
+            .await
     }
 
     /// A shadow subscription never receives the source's messages, which a group in regular use would miss.
@@ -337,17 +356,6 @@ impl Redrives<'_> {
             let mut redrives = status.iter().flat_map(|status| &status.redrives);
             redrives.any(|progress| progress.id == id && progress.is_complete)
         })
-    }
-
-    /// Checks the tenant's limit on the rates of its redrives against the latest metadata.
-    async fn check_rate(self, rate_per_s: u32) -> Result<(), DetailedRejection> {
-        let tenant = self.service.principal.tenant.clone();
-        self.service
-            .propose(move |image, _, _| {
-                image.check_redrive_rate(&tenant, rate_per_s)?;
-                Ok(Vec::new())
-            })
-            .await
     }
 
     /// Adds a redrive to a subscription. The caller authorizes and audits the request.

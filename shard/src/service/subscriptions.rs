@@ -157,7 +157,13 @@ impl Subscriptions<'_> {
             self.service.propose(plan).await?;
         } else {
             // A claim for a subscription that is then rejected would leave an empty share group.
-            self.service.validate(plan.clone()).await?;
+            if let Err(error) = self.service.validate(plan.clone()).await {
+                // No remedy for that error would help with a consumer group's id.
+                if cluster.groups().is_consumer_group(group).await {
+                    return Err(Rejection::WrongGroupType.into());
+                }
+                return Err(error);
+            }
             claim().await?;
             self.service.propose(plan).await?;
             // The group may have been deleted since the first claim.

@@ -49,24 +49,27 @@ impl Image {
         let others = others
             .flat_map(|other| &other.subscription)
             .flat_map(|subscription| &subscription.redrives);
-        check_rate(running_rate(others.chain(&redrives)))?;
+        check_rate(others.chain(&redrives))?;
         Ok(redrives)
     }
 
-    /// Checks that the tenant can run another redrive at `rate_per_s` messages per second.
+    /// Checks that a new subscription of the tenant would accept this redrive.
     ///
     /// # Errors
-    /// [`Rejection::MetadataLimitReached`] above [`TENANT_REDRIVE_RATE_MAX`].
-    pub fn check_redrive_rate(
+    /// [`Rejection::InvalidRequest`] for a field outside its limits, or [`Rejection::MetadataLimitReached`] above
+    /// [`TENANT_REDRIVE_RATE_MAX`].
+    pub fn check_new_redrive(
         &self,
         tenant: &str,
-        rate_per_s: u32,
+        redrive: &Redrive,
     ) -> Result<(), DetailedRejection> {
+        let mut added = Vec::new();
+        add(&mut added, redrive)?;
         let subscriptions = self
             .retry_topics_in(tenant)
             .flat_map(|topic| &topic.subscription);
         let redrives = subscriptions.flat_map(|subscription| &subscription.redrives);
-        check_rate(running_rate(redrives) + u64::from(rate_per_s))
+        check_rate(redrives.chain(&added))
     }
 
     pub(super) fn change_redrive(
@@ -88,12 +91,10 @@ impl Image {
     }
 }
 
-fn running_rate<'a>(redrives: impl Iterator<Item = &'a Redrive>) -> u64 {
+/// Checks invariant 3 for all redrives of a tenant.
+fn check_rate<'a>(redrives: impl Iterator<Item = &'a Redrive>) -> Result<(), DetailedRejection> {
     let running = redrives.filter(|redrive| redrive.state == RedriveState::Running);
-    running.map(|redrive| u64::from(redrive.rate_per_s)).sum()
-}
-
-fn check_rate(rate: u64) -> Result<(), DetailedRejection> {
+    let rate: u64 = running.map(|redrive| u64::from(redrive.rate_per_s)).sum();
     if rate <= u64::from(TENANT_REDRIVE_RATE_MAX) {
         return Ok(());
     }
