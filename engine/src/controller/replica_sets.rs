@@ -23,6 +23,7 @@ use super::leader_zones::ZoneMove;
 use super::pools::{Pool, PoolFit};
 use super::promotion_pace::Spacing;
 use super::reconcile::PartitionReconciler;
+use super::retry_logs::source_of;
 use super::view::View;
 use super::work_queue::Requeue;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
@@ -292,13 +293,12 @@ pub(super) fn movable_to_pool<'a>(
     view: &View<'_>,
 ) -> impl Iterator<Item = &'a Replica> {
     let pool = Pool::of_partition(view.image, id);
-    // A colocated retry log enters the pool behind its source. Ahead of it, the log could take the last room and then move back.
-    let follows_source =
-        view.settings.colocate_retry_logs && view.image.subscription(id.topic).is_some();
+    // A colocated retry log leaves a broker only after its source. Otherwise it could take the last room and then move back.
+    let source = source_of(view.image, id).filter(|_| view.settings.colocate_retry_logs);
     partition.replicas.iter().filter(move |replica| {
         let mut brokers = view.image.brokers();
-        !follows_source
-            && pool.fit(replica.broker) != PoolFit::Own
+        pool.fit(replica.broker) != PoolFit::Own
+            && source.is_none_or(|source| view.image.replica(source, replica.broker).is_none())
             && brokers.any(|(broker, _)| is_better_host(pool, partition, replica, broker, view))
     })
 }

@@ -193,9 +193,10 @@ fn moves_into_a_pool_leave_the_reserve_for_dead_letters() {
     world.run_until(120_000, |world| replicas(world) == 12);
 }
 
-#[test]
-fn retry_log_does_not_take_the_room_of_its_source_in_a_pool() {
-    let mut world = cluster(&["a", "b", "c", "c"]);
+/// The tenant `shop` has a partition and its retry log on brokers 1 to 3, and broker 4 has room for one more replica.
+/// Returns the ids of the two topics.
+fn subscribed_cluster(zones: &[&str]) -> (World, TopicId, TopicId) {
+    let mut world = cluster(zones);
     // Partitions are visited in the order of their topic ids.
     let retry_topic = TopicId(world.next_id());
     create(&mut world, "shop", &[1, 2, 3]).unwrap();
@@ -221,6 +222,23 @@ fn retry_log_does_not_take_the_room_of_its_source_in_a_pool() {
     }
     set_config(&mut world, None, "partitions_per_broker_max", 10);
     world.run(2_000);
+    (world, source, retry_topic)
+}
+
+#[test]
+fn retry_log_enters_the_pool_also_if_a_broker_of_its_source_is_full() {
+    let (mut world, _, retry_topic) = subscribed_cluster(&["a", "b", "c", "c", "a", "b"]);
+    label(&mut world, &[4, 5, 6]);
+    world.append([assign_shop("gold").into()].into());
+    assert_stable(&mut world);
+    let log = &world.image.topic(retry_topic).unwrap().partitions[0];
+    let brokers = BTreeSet::from_iter(log.replicas.iter().map(|replica| replica.broker.0));
+    assert!(brokers.contains(&5) && brokers.contains(&6), "{brokers:?}");
+}
+
+#[test]
+fn retry_log_does_not_take_the_room_of_its_source_in_a_pool() {
+    let (mut world, source, retry_topic) = subscribed_cluster(&["a", "b", "c", "c"]);
     label(&mut world, &[4]);
     world.append([assign_shop("gold").into()].into());
     assert_stable(&mut world);
