@@ -1,7 +1,7 @@
 // `corelog dev --secure --demo`, as an operator, a tenant admin and a restricted user.
 
 import assert from "node:assert/strict";
-import { input, run } from "./browser.mjs";
+import { input, run, until } from "./browser.mjs";
 
 await run(async ({ page, api, open, follow, see, seeAll, click, fill, card }) => {
   async function signIn(user, password) {
@@ -27,7 +27,12 @@ await run(async ({ page, api, open, follow, see, seeAll, click, fill, card }) =>
   await see("account-13", card("Paused keys"));
   await see("the payload is not JSON", card("Dead letters"));
   await open("topic", { topic: "demo-orders" });
-  await see("customer-42", card("Hot keys"));
+  // On a busy machine, the demo alone stays below the 100 kB/s that make its key hot.
+  const messages = Array(5).fill({ message_key: "customer-42", payload: "x".repeat(100_000) });
+  await until("the hot key", async () => {
+    await api("POST", "topics/demo-orders/messages:publish", { messages });
+    return card("Hot keys").getByText("customer-42").first().isVisible();
+  });
 
   const password = "pässword:1";
   await api("POST", "users", { name: "alice", tenant: "demo-shop", role: "admin", password });
