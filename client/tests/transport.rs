@@ -243,15 +243,22 @@ async fn rejected_record_does_not_block_next_record() {
 
 #[tokio::test]
 async fn lost_responses_yield_unknown_outcome_at_delivery_timeout() {
-    let settings = ProducerSettings {
-        delivery_timeout_ms: 300,
-        ..settings()
-    };
-    let (outcomes, _) = publish(&[Step::Close; 1_000], settings).await;
-    assert!(
-        matches!(outcomes[0], Err(PublishError::Unknown(_))),
-        "{outcomes:?}"
-    );
+    for delivery_timeout_ms in [300, 1_200, 4_800] {
+        let settings = ProducerSettings {
+            delivery_timeout_ms,
+            ..settings()
+        };
+        let (outcomes, received) = publish(&[Step::Close; 10_000], settings).await;
+        // On a busy machine, the timeout can expire before the first request is sent.
+        if !received.is_empty() {
+            assert!(
+                matches!(outcomes[0], Err(PublishError::Unknown(_))),
+                "{outcomes:?}"
+            );
+            return;
+        }
+    }
+    panic!("the broker received no Produce request");
 }
 
 #[tokio::test]
