@@ -253,7 +253,6 @@ fn leader_survives_a_rollback_that_the_startup_check_missed() {
         let (mut cluster, [leader, victim, lagging], backup) = with_lagging_member();
         cluster.members[leader].reachable.send_replace(false);
         restore_undetectably(&mut cluster.members[victim], &backup);
-        cluster.members[victim].set_restarts_after_rollback(true);
         cluster.members[victim].start();
         let rejected = &cluster.members[leader].counters.rejected_messages;
         let was_rejected = (0..500).any(|_| {
@@ -265,8 +264,10 @@ fn leader_survives_a_rollback_that_the_startup_check_missed() {
         }
         cluster.members[leader].reachable.send_replace(true);
         cluster.members[lagging].start();
+        let failure = cluster.members[victim].wait_for_start();
         cluster.converge();
-        cluster.members[victim].rollbacks() == 1
+        matches!(failure, Some(ControlError::RolledBack(_)))
+            && cluster.members[victim].rollbacks() == 1
     };
     assert!((0..10).any(is_detected));
 }
