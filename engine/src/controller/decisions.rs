@@ -11,7 +11,9 @@ use super::rebalance::Targets;
 use super::retry_logs::source_of;
 use super::view::{LeaderCounts, View};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionId, RandomId};
-use crate::metadata::{ElectionStarted, LeaderAssigned, MetadataRecord, ReplicaAssignment};
+use crate::metadata::{
+    ElectionStarted, LeaderAssigned, MetadataRecord, Replica, ReplicaAssignment,
+};
 use crate::partition::protocol::ControlRequest;
 
 /// Keeps an entry of the metadata log within a few hundred kilobytes.
@@ -85,7 +87,7 @@ impl<'a> Decisions<'a> {
 
     pub(super) fn send_request(
         &mut self,
-        replica: &crate::metadata::Replica,
+        replica: &Replica,
         partition: PartitionId,
         request: ControlRequest,
     ) {
@@ -151,6 +153,26 @@ impl<'a> Decisions<'a> {
         let replica = loads.assign(broker, core, self.random_id).ok()?;
         self.targets.on_placed(id, broker);
         Some(replica)
+    }
+
+    /// The record that starts an optional move of `source` to `target`, unless that would use the target's reserves for dead letters.
+    pub(super) fn start_optional_move(
+        &mut self,
+        view: &View<'a>,
+        id: PartitionId,
+        source: &Replica,
+        target: BrokerId,
+    ) -> Option<MetadataRecord> {
+        if !self.has_spare_room(view, id, target) {
+            return None;
+        }
+        let replica = self.assign_replica(view, id, target)?;
+        self.learners_left -= 1;
+        Some(MetadataRecord::ReplicaAdded {
+            partition: id,
+            replica,
+            replaces: Some(source.log_id),
+        })
     }
 
     fn loads<'l>(

@@ -90,16 +90,7 @@ impl<'a> ZoneMove<'a> {
         let target = out.choose_broker(view, self.id, self.zone, |broker| {
             self.accepts(broker, view)
         })?;
-        if !out.has_spare_room(view, self.id, target) {
-            return None;
-        }
-        let replica = out.assign_replica(view, self.id, target)?;
-        out.learners_left -= 1;
-        Some(MetadataRecord::ReplicaAdded {
-            partition: self.id,
-            replica,
-            replaces: Some(self.source.log_id),
-        })
+        out.start_optional_move(view, self.id, self.source, target)
     }
 }
 

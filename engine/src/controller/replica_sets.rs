@@ -328,16 +328,7 @@ fn move_to_pool<'a>(
     let target = out.choose_broker(view, id, zone, |broker| {
         is_better_host(pool, partition, replica, broker, view)
     })?;
-    if !out.has_spare_room(view, id, target) {
-        return None;
-    }
-    let successor = out.assign_replica(view, id, target)?;
-    out.learners_left -= 1;
-    Some(MetadataRecord::ReplicaAdded {
-        partition: id,
-        replica: successor,
-        replaces: Some(replica.log_id),
-    })
+    out.start_optional_move(view, id, replica, target)
 }
 
 /// Whether a non-voting replica can never become a voter, because it retired or another voter
