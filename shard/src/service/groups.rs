@@ -75,10 +75,22 @@ impl Groups<'_> {
 
     /// Whether a consumer group is known to have this id.
     pub async fn is_consumer_group(self, group: &str) -> bool {
-        let described = self.call(group, DescribeGroup).await;
-        described.is_ok_and(|description| {
-            description.state != GroupState::Dead && description.group_type != GroupType::Share
-        })
+        self.reject_consumer_group(group).await == Err(Rejection::WrongGroupType)
+    }
+
+    /// Fails with `WrongGroupType` if a consumer group is known to have this id, and with a retriable error if the
+    /// coordinator is unavailable.
+    pub(super) async fn reject_consumer_group(self, group: &str) -> Result<(), Rejection> {
+        match self.call(group, DescribeGroup).await {
+            Ok(found)
+                if found.state != GroupState::Dead && found.group_type != GroupType::Share =>
+            {
+                Err(Rejection::WrongGroupType)
+            }
+            Err(rejection) if rejection.is_retriable() => Err(rejection),
+            // The principal may be allowed to read the group, but not to describe it.
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Like [`Self::describe`], for several groups concurrently. The results are in order.

@@ -127,6 +127,10 @@ impl Subscriptions<'_> {
         if let Some(retry_topic) = self.find(group, source, kind)? {
             return Ok(retry_topic);
         }
+        if kind != SubscriptionKind::Consumer {
+            // The claim would also reject it, but only after the lookups and the other checks.
+            cluster.groups().reject_consumer_group(group).await?;
+        }
         let now_ms = self.service.shard.now().wall.0;
         let from = match from {
             Start::At(chosen) => chosen,
@@ -157,13 +161,7 @@ impl Subscriptions<'_> {
             self.service.propose(plan).await?;
         } else {
             // A claim for a subscription that is then rejected would leave an empty share group.
-            if let Err(error) = self.service.validate(plan.clone()).await {
-                // No remedy for that error would help with a consumer group's id.
-                if cluster.groups().is_consumer_group(group).await {
-                    return Err(Rejection::WrongGroupType.into());
-                }
-                return Err(error);
-            }
+            self.service.validate(plan.clone()).await?;
             claim().await?;
             self.service.propose(plan).await?;
             // The group may have been deleted since the first claim.
