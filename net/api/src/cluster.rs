@@ -78,6 +78,9 @@ pub struct PartitionCounts {
     pub changing_leader: u64,
     /// Partitions with fewer in-sync replicas than their replication factor.
     pub under_replicated: u64,
+    /// Partitions of topics whose replication factor is being raised. They count until the topic has its final durability.
+    #[serde(default)]
+    pub raising_replication: u64,
     /// Replicas on brokers outside their tenant's pool.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]

@@ -40,6 +40,7 @@ pub fn count_partitions(image: &Image, view: &ClusterView) -> PartitionCounts {
         let is_under_replicated =
             has_missing_replicas || in_sync.count() < partition.replication_factor().max(target);
         counts.under_replicated += u64::from(is_under_replicated);
+        counts.raising_replication += u64::from(target > 0);
     }
     counts
 }

@@ -90,6 +90,11 @@ fn first_problem(status: &Cluster) -> Option<String> {
             counts.under_replicated,
             "under-replicated partition",
         ))
+    } else if counts.raising_replication > 0 {
+        let partitions = counted(counts.raising_replication, "partition");
+        Some(format!(
+            "the replication factor of {partitions} is being raised"
+        ))
     } else {
         None
     }
@@ -125,8 +130,25 @@ fn max_lag(metrics: &str) -> u64 {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn wait_continues_until_a_raised_topic_has_its_durability() {
+        let status = json!({
+            "cluster": "c", "controller_id": 1, "brokers": [], "partitions": 2, "leaderless": 0, "under_replicated": 0,
+        });
+        let mut status: Cluster = serde_json::from_value(status).unwrap();
+        assert_eq!(first_problem(&status), None);
+        status.partitions.raising_replication = 2;
+        assert_eq!(
+            first_problem(&status).unwrap(),
+            "the replication factor of 2 partitions is being raised"
+        );
+    }
 
     #[test]
     fn max_lag_covers_all_cores() {

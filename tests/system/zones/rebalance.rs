@@ -102,6 +102,9 @@ fn empty_broker_fills_under_load_after_a_cancelled_attempt() {
 
     cluster.create_topic_with_replicas("single", 2, 1).unwrap();
     run(broker, "raise-replication single --to 3");
+    run(broker, "wait");
+    let topic = wait::for_value("a description", || get_json(broker, "/v1/topics/single"));
+    assert_eq!(topic["durability"], "two-zones");
     wait::for_state(
         || replicas(broker, "single"),
         |counts| matches!(counts, Some((_, 6))),

@@ -200,6 +200,7 @@ fn snapshot() -> Snapshot {
             leaderless: 1,
             changing_leader: 0,
             under_replicated: 2,
+            raising_replication: 0,
             misplaced_replicas: 0,
             misplaced_leaders: 0,
         },
