@@ -1,7 +1,6 @@
 //! Startup, shutdown and the public API of the control plane.
 
 use std::collections::{BTreeMap, HashMap};
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -34,16 +33,12 @@ use crate::server::Server;
 use crate::state_machine::{AppliedIndex, Shared, Subscription};
 use crate::store::Store;
 use crate::transfer::LeadershipTransfer;
-use crate::types::TypeConfig;
+use crate::types::{BoxFuture, TypeConfig};
 use crate::validation::Receiver;
 use crate::{discovery, log_size, transfer};
 
 /// A standalone broker elects itself immediately, so reaching this timeout indicates a failure.
 const STANDALONE_ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A boxed future. Boxing compiles the Raft code once, in this crate, instead of in every crate
-/// that awaits it.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A cloneable handle to the control plane of one broker. Dropping all handles without
 /// [`Control::shutdown`] loses no data.
@@ -254,15 +249,17 @@ impl Control {
     ///
     /// # Errors
     /// [`ControlError::Storage`].
-    pub async fn clear_stale_replicas(&self) -> Result<(), ControlError> {
-        match self.admission.upgrade() {
-            Some(admission) => {
-                admission
-                    .update(|stored| stored.has_stale_replicas = false)
-                    .await
+    pub fn clear_stale_replicas(&self) -> BoxFuture<'_, Result<(), ControlError>> {
+        Box::pin(async move {
+            match self.admission.upgrade() {
+                Some(admission) => {
+                    admission
+                        .update(|stored| stored.has_stale_replicas = false)
+                        .await
+                }
+                None => Ok(()),
             }
-            None => Ok(()),
-        }
+        })
     }
 
     /// Watches the Raft leader as known to this broker.
@@ -325,12 +322,14 @@ impl Control {
     ///
     /// # Errors
     /// The failure of the name lookup, the connection or the handshake.
-    pub async fn check_connection(&self, broker: BrokerId) -> std::io::Result<()> {
-        let id = u64::from(broker.get());
-        match self.members.nodes().remove(&id) {
-            Some(node) => self.network.check_connection(id, node).await,
-            None => Ok(()),
-        }
+    pub fn check_connection(&self, broker: BrokerId) -> BoxFuture<'_, std::io::Result<()>> {
+        Box::pin(async move {
+            let id = u64::from(broker.get());
+            match self.members.nodes().remove(&id) {
+                Some(node) => self.network.check_connection(id, node).await,
+                None => Ok(()),
+            }
+        })
     }
 
     /// Returns `(broker, address, is_voter)` for each member of the group.
@@ -348,7 +347,16 @@ impl Control {
     ///
     /// # Errors
     /// [`ControlError::Unreachable`]. The message may still have been delivered.
-    pub async fn call(
+    pub fn call(
+        &self,
+        broker: BrokerId,
+        payload: Vec<u8>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Vec<u8>, ControlError>> {
+        Box::pin(self.call_inner(broker, payload, timeout))
+    }
+
+    async fn call_inner(
         &self,
         broker: BrokerId,
         payload: Vec<u8>,
@@ -407,15 +415,17 @@ impl Control {
     ///
     /// # Errors
     /// [`ControlError::Unreachable`] if no leader has a quorum.
-    pub async fn catch_up(&self) -> Result<(), ControlError> {
-        let last = self
-            .describe_quorum()
-            .await?
-            .high_watermark
-            .saturating_sub(1);
-        let mut applied = self.applied();
-        let reached = applied.wait_for(|index| index.0 >= last).await;
-        reached.map(drop).map_err(stopped)
+    pub fn catch_up(&self) -> BoxFuture<'_, Result<(), ControlError>> {
+        Box::pin(async move {
+            let last = self
+                .describe_quorum()
+                .await?
+                .high_watermark
+                .saturating_sub(1);
+            let mut applied = self.applied();
+            let reached = applied.wait_for(|index| index.0 >= last).await;
+            reached.map(drop).map_err(stopped)
+        })
     }
 
     /// Calls `read` with the current image.
@@ -500,7 +510,11 @@ impl Control {
         self.commit(Change::SizeCheck(records)).await.map(drop)
     }
 
-    async fn commit(&self, change: Change) -> Result<AppliedIndex, ControlError> {
+    fn commit(&self, change: Change) -> BoxFuture<'_, Result<AppliedIndex, ControlError>> {
+        Box::pin(self.commit_inner(change))
+    }
+
+    async fn commit_inner(&self, change: Change) -> Result<AppliedIndex, ControlError> {
         let (response_tx, response_rx) = oneshot::channel();
         let proposal = PendingProposal {
             change,

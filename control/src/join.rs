@@ -24,7 +24,7 @@ use crate::rpc::{Request, Response};
 use crate::rpc_client::{Identity, connect};
 use crate::stream::ControlTls;
 use crate::transport::Outcome;
-use crate::types::TypeConfig;
+use crate::types::{BoxFuture, TypeConfig};
 
 /// Timeout of a join request, which includes the time for the leader to send its log.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,7 +60,17 @@ pub(crate) async fn listen(address: SocketAddr) -> Result<TcpListener, ControlEr
 ///
 /// # Errors
 /// [`ControlError::Unreachable`] if a handshake is rejected, which is not retriable.
-pub async fn discover_cluster_id(
+pub fn discover_cluster_id<'a>(
+    addresses: &'a [String],
+    broker: BrokerId,
+    secret: &'a Secret,
+    tls: Option<ControlTls>,
+    random_id: fn() -> [u8; 16],
+) -> BoxFuture<'a, Result<ClusterId, ControlError>> {
+    Box::pin(discover(addresses, broker, secret, tls, random_id))
+}
+
+async fn discover(
     addresses: &[String],
     broker: BrokerId,
     secret: &Secret,

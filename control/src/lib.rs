@@ -56,7 +56,7 @@ pub mod transport;
 mod types;
 mod validation;
 
-pub use control::{BoxFuture, Control};
+pub use control::Control;
 pub use counters::FaultCounters;
 pub use error::ControlError;
 pub use inbound::Inbound;
@@ -71,6 +71,7 @@ pub use rpc::{QuorumDescription, QuorumMember};
 pub use state_machine::{AppliedIndex, AppliedRecord, Subscription};
 pub use stored_state::StoredState;
 pub use stream::ControlTls;
+pub use types::BoxFuture;
 
 /// Whether the bytes are a valid request, a valid response, and a valid log entry with index 0.
 #[doc(hidden)]

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::Cursor;
+use std::pin::Pin;
 
 use openraft::{BasicNode, LeaderId};
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,10 @@ openraft::declare_raft_types!(
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = Cursor<Vec<u8>>,
 );
+
+/// A boxed future. Boxing compiles the Raft code once, in this crate, instead of in every crate
+/// that awaits it.
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 pub(crate) type Entry = openraft::Entry<TypeConfig>;
 pub(crate) type LogId = openraft::LogId<u64>;
