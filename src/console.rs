@@ -1,6 +1,6 @@
 //! The files of the web console, which are embedded in the binary.
 
-use corelog_shard::http::ConsoleFiles;
+use corelog_service::ConsoleFiles;
 
 macro_rules! embedded {
     ($($path:literal,)*) => {

@@ -3,8 +3,8 @@
 use std::sync::OnceLock;
 
 use anstream::ColorChoice;
+use corelog_node::{LIBRARY_DIRECTIVES, LogFilter};
 use corelog_shard::log_limiter::{LogLimiter, SuppressionReporter};
-use corelog_shard::{LIBRARY_DIRECTIVES, LogFilter};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::{Context, SubscriberExt};

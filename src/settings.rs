@@ -22,7 +22,7 @@ use std::str::FromStr;
 
 use clap::Args;
 use clap::builder::ValueParser;
-use corelog_shard::{
+use corelog_node::{
     AuthenticationMode, Capacity, ClientAuth, ClusterOptions, CompactionSettings, IoBackend,
     IoLimits, METADATA_BYTES_MAX, PEER_ROUND_TRIP_MS_MAX, PeerTlsMode, ProducerLimits,
     ResourceOptions, Secret, StoreSettings, TOPIC_PARTITIONS_MAX, TlsMode, TlsOptions, TopicLimits,

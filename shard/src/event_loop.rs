@@ -1,61 +1,81 @@
-//! The main task of a core. It creates the [`Shard`], starts the listeners and the periodic tasks, serves each client
-//! connection with the adapter of its protocol, and reads the core's inbox until the broker stops.
+//! The main task of a core. It creates the [`Shard`], starts the listeners and the periodic tasks, passes each client
+//! connection to the core's [`Handlers`], and reads the core's inbox until the broker stops.
 
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_engine::core_state::CoreSettings;
-use corelog_engine::fairness::Share;
 use corelog_engine::ids::CoreIndex;
 use corelog_engine::metadata::Image;
 use corelog_runtime::channel::{Reply, Sender};
-use corelog_runtime::{Accepted, BoundAddress, spawn_local, tenants};
-use futures_lite::future::or;
+use corelog_runtime::{Accepted, BoundAddress, CoreHandle, CoreOptions, run_core, spawn_local};
 
 use crate::acceptor::accept;
 use crate::audit::AuditLog;
-use crate::authentication::{Session, Sessions, sweep_sessions};
-use crate::connection_limit::{ConnectionLimit, Protocol};
-use crate::counters::{AdmissionRejection, Counter};
-use crate::http::{self, ConsoleFiles};
+use crate::connection_limit::Protocol;
+use crate::counters::AdmissionRejection;
+use crate::handlers::{Handlers, StartHandlers};
 use crate::mesh::{CoreSenders, Inbox, ToCore, ToSupport};
+use crate::peer_server;
 use crate::settings::ApiSettings;
 use crate::shard::{Shard, TenantInboxes};
-use crate::support::startup::PROGRESS_INTERVAL;
-use crate::{kafka, peer_server, support, tls};
+
+/// The time between two reports of a core's floors, and the minimum time between two writes of them.
+pub const FLOORS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a starting broker logs its progress.
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Timeout for a graceful shutdown. Logs that are not closed by then are recovered at the next
 /// start.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The state that moves to a core's thread at startup.
-pub(crate) struct CoreSetup {
+pub struct CoreSetup {
+    /// The settings of the engine.
     pub settings: CoreSettings,
+    /// The metadata that precedes the records in `inbox`.
     pub image: Image,
+    /// The broker's audit log.
     pub audit: AuditLog,
+    /// The messages for this core.
     pub inbox: Inbox,
+    /// The inboxes of all cores, by index.
     pub senders: CoreSenders,
+    /// The inbox of the support thread.
     pub to_support: Sender<ToSupport>,
+    /// The settings for client connections.
     pub api_settings: ApiSettings,
-    pub console: ConsoleFiles,
+    /// Creates the service layer.
+    pub handlers: StartHandlers,
     /// The Kafka and HTTP sockets.
     pub client_sockets: Vec<(BoundAddress, Protocol)>,
+    /// The core's own sockets.
     pub addresses: CoreAddresses,
+    /// Completed once the core listens. After an error, the core exits.
     pub listening: Reply<io::Result<()>>,
 }
 
 /// The listener sockets that are specific to one core.
-pub(crate) struct CoreAddresses {
+pub struct CoreAddresses {
     /// The core's virtual node listener for Kafka clients.
     pub node: Option<BoundAddress>,
     /// The listener for links from other brokers.
     pub links: Option<BoundAddress>,
 }
 
-/// Runs one core until it receives [`ToCore::Finish`].
-pub(crate) async fn run(setup: CoreSetup) {
-    let resources = setup.api_settings.resources;
+/// Starts the thread of a core, which runs until it receives [`ToCore::Finish`].
+///
+/// This function is neither generic nor `async`, so that the core's loop is compiled and optimized in this crate.
+///
+/// # Errors
+/// See [`run_core`].
+pub fn start(options: CoreOptions, setup: CoreSetup) -> io::Result<CoreHandle<()>> {
+    run_core(options, move || run(setup))
+}
+
+async fn run(setup: CoreSetup) {
     let shard = Shard::new(
         setup.settings,
         setup.image,
@@ -66,9 +86,7 @@ pub(crate) async fn run(setup: CoreSetup) {
     );
     let server = Rc::new(Server {
         shard: Rc::clone(&shard),
-        connection_limit: ConnectionLimit::new(resources.connections, resources.admin_connections),
-        sessions: Rc::new(Sessions::new()),
-        console: setup.console,
+        handlers: (setup.handlers)(&shard),
     });
     let listen_result = server.listen(setup.client_sockets, setup.addresses);
     let failed = listen_result.is_err();
@@ -76,11 +94,6 @@ pub(crate) async fn run(setup: CoreSetup) {
     if failed {
         return;
     }
-    spawn_local(sweep_sessions(
-        Rc::clone(&shard),
-        Rc::clone(&server.sessions),
-    ))
-    .detach();
     spawn_local(log_recovery_progress(Rc::clone(&shard))).detach();
     spawn_local(report_floors(Rc::clone(&shard))).detach();
     if shard.settings().peers.is_some() {
@@ -91,9 +104,9 @@ pub(crate) async fn run(setup: CoreSetup) {
         match message {
             ToCore::Finish => break,
             ToCore::Accepted(accepted, protocol) => server.serve(accepted, protocol, None),
-            ToCore::TokenKeys(keys) => server.sessions.on_keys(&shard, keys),
+            ToCore::TokenKeys(keys) => server.handlers.on_token_keys(keys),
             ToCore::Metadata(_) => {
-                server.sessions.request_sweep();
+                server.handlers.on_metadata();
                 shard.on_message(message);
             }
             _ => {
@@ -109,7 +122,7 @@ pub(crate) async fn run(setup: CoreSetup) {
 async fn report_floors(shard: Rc<Shard>) {
     while !shard.is_stopping() {
         shard.report_floors().await;
-        corelog_runtime::sleep(support::FLOORS_INTERVAL).await;
+        corelog_runtime::sleep(FLOORS_INTERVAL).await;
     }
 }
 
@@ -125,12 +138,10 @@ async fn log_recovery_progress(shard: Rc<Shard>) {
     }
 }
 
-/// Accepts and serves the connections of one core.
+/// Accepts the connections of one core.
 struct Server {
     shard: Rc<Shard>,
-    connection_limit: Rc<ConnectionLimit>,
-    sessions: Rc<Sessions>,
-    console: ConsoleFiles,
+    handlers: Rc<dyn Handlers>,
 }
 
 impl Server {
@@ -142,7 +153,7 @@ impl Server {
     ) -> io::Result<()> {
         let shard = &self.shard;
         if let Some((identity, bound)) = shard.settings().peers.as_ref().zip(addresses.links) {
-            peer_server::listen(shard, identity, bound)?;
+            peer_server::listen(shard, &self.handlers, identity, bound)?;
         }
         for (bound, protocol) in client_sockets {
             self.accept_round_robin(bound, protocol)?;
@@ -184,53 +195,7 @@ impl Server {
         })
     }
 
-    /// Serves a client connection in a task. `node` is the virtual node that it was made to.
-    fn serve(self: &Rc<Self>, accepted: Accepted, protocol: Protocol, node: Option<u16>) {
-        let shard = &self.shard;
-        let guard = shard.track_connection(protocol);
-        let stream = match accepted.into_stream() {
-            Ok(stream) => stream,
-            Err(error) => return tracing::debug!(%error, "connection closed before it was served"),
-        };
-        let limit = &self.connection_limit;
-        let slot = Rc::new(if shard.settings().requires_authentication {
-            limit.accept_pending(protocol, stream.peer_address().ip())
-        } else {
-            limit.accept(protocol)
-        });
-        let session = Session::new(shard, &self.sessions, stream.peer_address().ip(), &slot);
-        let server = Rc::clone(self);
-        spawn_local(async move {
-            let shard = &server.shard;
-            tenants::assign(Share::UNAUTHENTICATED);
-            let evicted = async {
-                slot.evicted().await;
-                if slot.is_pending() {
-                    shard.counters.increment(Counter::SessionClosed("evicted"))
-                } else {
-                    shard.reject_connection()
-                }
-            };
-            let served = async {
-                let stopping = async {
-                    shard.until_stopping().await;
-                    None
-                };
-                let negotiated = tls::listener::accept(shard.tls(), stream, protocol);
-                let Some(stream) = or(negotiated, stopping).await else {
-                    return;
-                };
-                session.set_transport(&stream);
-                match protocol {
-                    Protocol::Kafka => kafka::serve(shard, stream, node, &slot, &session).await,
-                    Protocol::Http => {
-                        http::serve(shard, &server.console, stream, &slot, &session).await
-                    }
-                }
-            };
-            or(or(evicted, session.ended()), served).await;
-            drop(guard);
-        })
-        .detach();
+    fn serve(&self, accepted: Accepted, protocol: Protocol, node: Option<u16>) {
+        Rc::clone(&self.handlers).serve_client(accepted, protocol, node);
     }
 }

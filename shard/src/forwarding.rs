@@ -50,7 +50,7 @@ pub(crate) const PENDING_PER_CORE_MAX: usize = REQUESTS_MAX * 5 / 4;
 const WRITE_FRAMES_MAX: usize = 64;
 
 /// Maximum queued frames per remote core.
-pub(crate) const QUEUED_FRAMES_MAX: usize = 1_024;
+pub const QUEUED_FRAMES_MAX: usize = 1_024;
 
 /// The send queue of a connection grows with the remote cores that it serves, up to this many.
 const LIMIT_FACTOR_MAX: usize = 128;
@@ -194,7 +194,7 @@ enum Route {
 
 /// One core's forwarding connections to other brokers.
 #[derive(Debug)]
-pub struct Forwarder {
+pub(crate) struct Forwarder {
     context: Rc<CoreContext>,
     pools: Rc<Pools>,
     connections: RefCell<HashMap<Route, Rc<LeaderConnection>>>,
@@ -379,7 +379,7 @@ async fn exchange_frames(
 }
 
 /// The frames for one write: `first`, and those that are already queued behind it.
-pub(crate) fn with_queued<T>(first: T, queue: &Receiver<T>) -> Vec<T> {
+pub fn with_queued<T>(first: T, queue: &Receiver<T>) -> Vec<T> {
     let queued = std::iter::from_fn(|| queue.try_recv().ok().flatten());
     std::iter::once(first)
         .chain(queued)

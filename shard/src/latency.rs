@@ -60,7 +60,8 @@ pub struct LatencyReport {
 }
 
 impl LatencyReport {
-    pub(crate) fn merge(&mut self, other: &Self) {
+    /// Adds the samples of `other`.
+    pub fn merge(&mut self, other: &Self) {
         self.publish.merge(&other.publish);
         self.fetch.merge(&other.fetch);
         for (tenant, latency) in &other.tenants {
@@ -70,7 +71,7 @@ impl LatencyReport {
 }
 
 /// Recording allocates only for the first sample of a tenant.
-pub(crate) struct Latencies {
+pub struct Latencies {
     publishes: PublishRecorder,
     fetches: Recorder,
     tenants: BTreeMap<TenantId, Box<PublishRecorder>>,
@@ -87,6 +88,7 @@ impl Default for Latencies {
 }
 
 impl Latencies {
+    /// Records the duration of a fetch.
     pub fn record_fetch(&mut self, duration_us: u64) {
         self.fetches.record(duration_us);
     }
@@ -97,7 +99,7 @@ impl Latencies {
     }
 
     /// Whether this core records the samples of `tenant` even if it is not its home.
-    pub fn has_room_for(&self, tenant: TenantId) -> bool {
+    pub(crate) fn has_room_for(&self, tenant: TenantId) -> bool {
         self.tenants.len() < LOCAL_TENANTS_MAX || self.tenants.contains_key(&tenant)
     }
 
@@ -117,6 +119,7 @@ impl Latencies {
         self.tenants.insert(tenant, recorder);
     }
 
+    /// The histograms that `selection` names.
     pub fn report(&self, selection: &Selection) -> LatencyReport {
         let of_tenant = |tenant: &TenantId, stage: fn(&Recorder) -> Histogram| {
             Some(self.tenants.get(tenant)?.report(stage))

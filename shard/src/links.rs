@@ -64,7 +64,7 @@ const RECEIVE_BYTES: usize = 32 << 10;
 
 /// All links of one core.
 #[derive(Debug, Default)]
-pub struct Links(RefCell<SendQueues>);
+pub(crate) struct Links(RefCell<SendQueues>);
 
 type SendQueues = BTreeMap<Owner, Rc<RefCell<SendQueue>>>;
 
@@ -279,7 +279,7 @@ async fn send_messages(stream: &Stream, queue: &RefCell<SendQueue>) -> io::Error
 ///
 /// # Errors
 /// If the broker is unknown or unreachable, or the handshake fails.
-pub async fn connect(
+pub(crate) async fn connect(
     context: &CoreContext,
     identity: &PeerIdentity,
     broker: BrokerId,
@@ -321,7 +321,7 @@ async fn connect_to_host(host: &str, port: u16) -> io::Result<Stream> {
 }
 
 /// Removes the next frame from `received` and strips its length prefix, if the frame is complete.
-pub fn take_frame(received: &mut BytesMut) -> io::Result<Option<Bytes>> {
+pub(crate) fn take_frame(received: &mut BytesMut) -> io::Result<Option<Bytes>> {
     let length = replication::frame_length(received).map_err(io::Error::other)?;
     let length = length.filter(|length| LENGTH_BYTES + length <= received.len());
     Ok(length.map(|length| {

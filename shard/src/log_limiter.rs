@@ -42,7 +42,7 @@ thread_local! {
 }
 
 /// The number of suppressed lines reported so far.
-pub(crate) fn suppressed_total() -> u64 {
+pub fn suppressed_total() -> u64 {
     SUPPRESSED_TOTAL.load(Ordering::Relaxed)
 }
 

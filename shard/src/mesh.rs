@@ -47,7 +47,7 @@ use crate::tls::TlsState;
 
 /// The listener name under which a broker registers the address of its first core. The other cores
 /// use the following ports.
-pub(crate) const PEER_LISTENER: &str = "peer";
+pub const PEER_LISTENER: &str = "peer";
 
 /// Capacity of a core's inbox. When it is full, requests are rejected with `Overloaded`.
 pub const INBOX_MESSAGES_MAX: usize = 16_384;

@@ -21,7 +21,8 @@ use corelog_runtime::{Worker, spawn_local};
 use crate::randomness::random_id;
 use crate::semaphore::{Permit, Semaphore};
 
-pub(crate) const HASHES: [ScramMechanism; 2] = [ScramMechanism::Sha256, ScramMechanism::Sha512];
+/// The mechanisms for which every password has a credential.
+pub const HASHES: [ScramMechanism; 2] = [ScramMechanism::Sha256, ScramMechanism::Sha512];
 
 thread_local! {
     /// The sources that have jobs. Each job belongs to an open connection, which bounds their number.
@@ -29,7 +30,7 @@ thread_local! {
 }
 
 /// Permission to queue one job.
-pub(crate) struct WorkerPermit(Permit);
+pub struct WorkerPermit(Permit);
 
 impl WorkerPermit {
     /// Waits for the earlier jobs of `client`. All password changes share the source `None`.
@@ -80,12 +81,12 @@ pub async fn hash_password(password: String) -> Result<Vec<ScramCredential>, Det
 }
 
 /// Derives the credentials of the password in a file, on the calling thread.
-pub(crate) fn hash_password_file(path: &Path) -> Result<Vec<ScramCredential>, String> {
+pub fn hash_password_file(path: &Path) -> Result<Vec<ScramCredential>, String> {
     derive(&read_password_file(path)?)
 }
 
 /// Reads the password in a file and checks its length.
-pub(crate) fn read_password_file(path: &Path) -> Result<String, String> {
+pub fn read_password_file(path: &Path) -> Result<String, String> {
     let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let password = text.trim_end_matches(['\r', '\n']);
     check_length(password).map(|()| password.to_owned())

@@ -22,13 +22,13 @@ use crate::counters::Counter;
 use crate::memory_pool::{MemoryPool, Ticket};
 
 /// Each connection may have one admin request of up to this size in flight without waiting for memory.
-pub(crate) const ADMIN_REQUEST_BYTES: usize = 64 << 10;
+pub const ADMIN_REQUEST_BYTES: usize = 64 << 10;
 
 /// Requests of at least this size use [`Pool::LargeRequests`].
 const LARGE_REQUEST_BYTES: usize = 4 << 20;
 
 /// [`Pool::Descriptions`] holds the budget divided by this number.
-pub(crate) const DESCRIPTION_DIVISOR: usize = 8;
+pub const DESCRIPTION_DIVISOR: usize = 8;
 
 /// Each tenant is guaranteed the size of [`Pool::Descriptions`] divided by this number.
 const GUARANTEE_DIVISOR: usize = 4;
@@ -163,7 +163,7 @@ impl Pools {
     }
 
     /// Reserved bytes that the engine's budget does not include (invariant 4).
-    pub fn uncharged_bytes(&self) -> usize {
+    pub(crate) fn uncharged_bytes(&self) -> usize {
         self.reserved_bytes.get() - self.charged_bytes.get()
     }
 

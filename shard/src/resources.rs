@@ -308,7 +308,7 @@ impl Resources {
     }
 
     /// Returns `core` with these limits and caps applied.
-    pub(crate) fn apply(&self, capacity: &Capacity, mut core: CoreSettings) -> CoreSettings {
+    pub fn apply(&self, capacity: &Capacity, mut core: CoreSettings) -> CoreSettings {
         core.memory_bytes = self.budget_bytes();
         core.tail_cache_bytes = self.tail_cache_bytes;
         // The disk monitor sets the limit once it knows the free space.
@@ -329,7 +329,7 @@ impl Resources {
 
     /// The preallocation limit of one of `drives`: at most half of its space above the low threshold.
     /// It falls by halves, so that the cores are rarely notified.
-    pub(crate) fn preallocation_limit(&self, drives: usize, spare_bytes: u64) -> u64 {
+    pub fn preallocation_limit(&self, drives: usize, spare_bytes: u64) -> u64 {
         let mut limit = self.preallocation_bytes / drives.max(1) as u64;
         while limit > spare_bytes / 2 {
             limit /= 2;

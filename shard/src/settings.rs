@@ -1,7 +1,5 @@
 //! Settings of the Kafka and HTTP APIs.
 
-mod authentication;
-
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,11 +10,9 @@ use corelog_net::http::payloads::UrlSigner;
 use corelog_store::Store;
 
 use crate::resources::Resources;
-use crate::support::schema_relay::SchemaRelay;
+use crate::support_handles::{KeyReloader, SchemaRelay};
 use crate::tls::TlsState;
 use crate::tls::peer::PeerIdentity;
-
-pub use self::authentication::{AuthenticationMode, AuthenticationOptions, AuthenticationSettings};
 
 /// Settings shared by all client connections of a broker.
 #[derive(Clone, Debug)]
@@ -34,7 +30,7 @@ pub struct ApiSettings {
     /// The data directory.
     pub data_dir: PathBuf,
     /// The drives, by index. There is at least one.
-    pub drives: Arc<[crate::data_directory::Drive]>,
+    pub drives: Arc<[DriveSettings]>,
     /// Whether an unknown topic is created when a client first uses it.
     pub auto_create_topics: bool,
     /// Whether clients must authenticate. Otherwise an anonymous client is an operator.
@@ -78,7 +74,7 @@ pub struct ApiSettings {
     /// The lifetime of upload and download URLs, in milliseconds.
     pub url_ttl_ms: u64,
     /// Set if the broker has a schema registry.
-    pub(crate) schema_relay: Option<SchemaRelay>,
+    pub schema_relay: Option<SchemaRelay>,
 }
 
 impl ApiSettings {
@@ -92,5 +88,34 @@ impl ApiSettings {
     /// every broker accepts controller requests.
     pub fn controller_id(&self) -> BrokerId {
         self.known_controller_id().unwrap_or(self.broker)
+    }
+}
+
+/// One data directory, as the broker found it at startup.
+#[derive(Clone, Debug)]
+pub struct DriveSettings {
+    /// The absolute path. For a failed drive it is the last known one.
+    pub path: PathBuf,
+    /// Whether it was unusable.
+    pub is_failed: bool,
+}
+
+/// How the cores accept credentials.
+#[derive(Clone, Debug, Default)]
+pub struct AuthenticationSettings {
+    /// Whether other machines may authenticate without TLS.
+    pub allow_plaintext_credentials: bool,
+    /// Requests a reload of the key set. `None` if tokens are disabled.
+    pub reload_keys: Option<KeyReloader>,
+    /// Host names that anonymous HTTP clients may use.
+    pub allowed_hosts: Vec<String>,
+    /// Whether `allowed_hosts` also applies to clients on other machines.
+    pub restricts_remote_hosts: bool,
+}
+
+impl AuthenticationSettings {
+    /// Whether bearer tokens are enabled.
+    pub fn accepts_tokens(&self) -> bool {
+        self.reload_keys.is_some()
     }
 }

@@ -68,8 +68,8 @@ mod tenant_inboxes;
 mod vitals;
 mod watchers;
 
-pub(crate) use ack_timer::AckTimer;
-pub(crate) use fetches::read_parked;
+pub use ack_timer::AckTimer;
+pub use fetches::read_parked;
 use intake::Recipient;
 pub use pending::PendingResponse;
 pub(crate) use tenant_inboxes::TenantInboxes;
@@ -117,7 +117,8 @@ pub struct Shard {
     settlements: RefCell<Vec<Event>>,
     watchers: watchers::Watchers,
     sessions: fetches::Sessions,
-    pub(crate) share_watches: Rc<share_watches::ShareWatches>,
+    /// The watches on which the share fetches of this core wait.
+    pub share_watches: Rc<share_watches::ShareWatches>,
     timer_deadline: Cell<Option<Monotonic>>,
     cores: CoreSenders,
     backlogs: backlogs::Backlogs,
@@ -134,16 +135,20 @@ pub struct Shard {
     /// Kafka requests whose response has not been sent.
     kafka_requests_in_flight: Cell<usize>,
     /// Limits concurrent validation and recompression of large batches.
-    pub(crate) validation_permits: Rc<Semaphore>,
-    pub(crate) pools: Rc<Pools>,
-    pub(crate) quotas: Rc<CoreQuotas>,
+    pub validation_permits: Rc<Semaphore>,
+    /// The pools of the core's memory budget.
+    pub pools: Rc<Pools>,
+    /// The accounts of the tenants.
+    pub quotas: Rc<CoreQuotas>,
     links: Links,
     forwarder: Rc<Forwarder>,
     lag_history: RefCell<LagHistory>,
-    pub(crate) audit: AuditLog,
-    pub(crate) failovers: RefCell<FailoverTracker>,
+    /// The broker's audit log.
+    pub audit: AuditLog,
+    /// The failovers that are in progress.
+    pub failovers: RefCell<FailoverTracker>,
     /// See [`ToCore::LastNeeded`].
-    pub(crate) last_needed_at: Cell<Monotonic>,
+    pub last_needed_at: Cell<Monotonic>,
     /// The counters of the Kafka and HTTP APIs.
     pub counters: Rc<ShardCounters>,
 }
@@ -156,7 +161,7 @@ impl std::fmt::Debug for Shard {
 
 impl Shard {
     /// Creates a core and starts opening the logs that `image` assigns to it.
-    pub fn new(
+    pub(crate) fn new(
         core: CoreSettings,
         image: Image,
         audit: AuditLog,
@@ -221,7 +226,7 @@ impl Shard {
     }
 
     /// The core's TLS configuration.
-    pub(crate) fn tls(&self) -> &CoreTls {
+    pub fn tls(&self) -> &CoreTls {
         &self.context.tls
     }
 
@@ -236,13 +241,13 @@ impl Shard {
     }
 
     /// Whether authentication is required although the first operator does not exist yet.
-    pub(crate) fn lacks_operator(&self) -> bool {
+    pub fn lacks_operator(&self) -> bool {
         self.context.settings.requires_authentication
             && !self.image(|image| image.registry().has_operator())
     }
 
     /// Whether the image may be missing revocations, because the control lease has ended.
-    pub(crate) fn has_stale_credentials(&self) -> bool {
+    pub fn has_stale_credentials(&self) -> bool {
         self.context.settings.peers.is_some()
             && self.context.state.borrow().has_stale_metadata()
             && self.image(|image| image.registry().has_users())
@@ -259,13 +264,13 @@ impl Shard {
     }
 
     /// Whether the controller has found this broker's disk hung. The image then stays at an earlier state.
-    pub(crate) fn has_hung_disk(&self) -> bool {
+    pub fn has_hung_disk(&self) -> bool {
         let (view, _) = &*self.cluster_view.borrow();
         view.demoted.get(&self.settings().broker) == Some(&DemotionCause::HungDisk)
     }
 
     /// The best level of free space among the broker's drives.
-    pub(crate) fn disk_level(&self) -> DiskLevel {
+    pub fn disk_level(&self) -> DiskLevel {
         self.context.state.borrow().disk_level()
     }
 
@@ -280,7 +285,7 @@ impl Shard {
     }
 
     /// Passes an event to the engine and executes the resulting effects.
-    pub fn step(self: &Rc<Self>, event: Event) {
+    pub(crate) fn step(self: &Rc<Self>, event: Event) {
         if self.joins_settlements(&event) {
             return self.step_all(self.settlements.take().into_iter().chain([event]));
         }
@@ -445,7 +450,7 @@ impl Shard {
     }
 
     /// Handles a message from another core or the support thread.
-    pub fn on_message(self: &Rc<Self>, message: ToCore) {
+    pub(crate) fn on_message(self: &Rc<Self>, message: ToCore) {
         match message {
             ToCore::Request {
                 id,
@@ -616,7 +621,7 @@ impl Shard {
     }
 
     /// Sends a request to the support thread. The request is enqueued before this returns.
-    pub(crate) fn call_support<T>(
+    pub fn call_support<T>(
         &self,
         build_message: impl FnOnce(Reply<Result<T, DetailedRejection>>) -> ToSupport,
     ) -> impl Future<Output = Result<T, DetailedRejection>> {
@@ -661,7 +666,7 @@ impl Shard {
     }
 
     /// Counts and logs a connection that is closed because of the connection limit.
-    pub(crate) fn reject_connection(&self) {
+    pub fn reject_connection(&self) {
         self.counters
             .record_rejection(AdmissionRejection::Connection);
         let limit = self.context.settings.resources.connections;
@@ -693,7 +698,7 @@ impl Shard {
 
     /// Closes every log: rejects new publishes, then writes checkpoints and clean-shutdown markers.
     /// Returns once the final responses are also sent, or after `timeout`.
-    pub async fn finish(self: &Rc<Self>, timeout: Duration) {
+    pub(crate) async fn finish(self: &Rc<Self>, timeout: Duration) {
         self.context.stopping.trigger();
         self.step(Event::Stop);
         let deadline = self.now().monotonic.plus_ms(timeout.as_millis() as u64);

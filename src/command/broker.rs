@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_cluster::ClusterDirectory;
-use corelog_shard::data_directory::{DataDirectory, format_drive};
-use corelog_shard::http::ConsoleFiles;
-use corelog_shard::object_store::DEFAULT_DIRECTORY;
-use corelog_shard::{
+use corelog_node::data_directory::{DataDirectory, format_drive};
+use corelog_node::object_store::DEFAULT_DIRECTORY;
+use corelog_node::{
     AuthenticationMode, Broker, BrokerOptions, CompactionSettings, IoBackend, ListenerAddress,
     MachineShare, TlsMode, VirtualNodeOptions, directory_url,
 };
+use corelog_service::ConsoleFiles;
 use corelog_tools::CODE_INTERRUPTED;
 use rustix::process::Signal;
 use serde::Serialize;
@@ -239,7 +239,6 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             kafka: ListenerAddress::loopback(arguments.kafka_port.unwrap_or(KAFKA_PORT)),
             http: ListenerAddress::loopback(arguments.http_port.unwrap_or(HTTP_PORT)),
             nodes: arguments.nodes(0),
-            console: console::files(),
             schema_registry: settings.schema_registry()?,
             resources: settings.resources(),
             busy_poll_us: settings.busy_poll_us,
@@ -252,6 +251,7 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             data_dirs: arguments.create_drives(&arguments.data_dir)?,
             ..BrokerOptions::new(&arguments.data_dir)
         },
+        console::files(),
         security.as_ref(),
         arguments.demo,
         output,
@@ -272,10 +272,15 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
         stop_on_stdin_close();
     }
     if let Some(path) = &arguments.cost_file {
-        corelog_shard::count_costs_into(path).map_err(|error| {
+        corelog_node::count_costs_into(path).map_err(|error| {
             Failure::usage(format!("cannot count costs in {}: {error}", path.display()))
         })?;
     }
+    let console = if settings.console {
+        console::files()
+    } else {
+        ConsoleFiles::default()
+    };
     run(
         BrokerOptions {
             broker: settings.broker_id,
@@ -288,11 +293,6 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
                 .filter(|port| *port != 0),
             http: settings.http_listener()?,
             schema_registry: settings.schema_registry()?,
-            console: if settings.console {
-                console::files()
-            } else {
-                ConsoleFiles::default()
-            },
             nodes: settings.nodes()?,
             tls: settings.tls_options(),
             resources: settings.resources(),
@@ -322,6 +322,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             drive_timeout_ms: settings.drive_timeout_ms,
             ..BrokerOptions::new(&settings.data_dir)
         },
+        console,
         None,
         false,
         output,
@@ -353,6 +354,7 @@ fn print_settings(format: ReferenceFormat, output: &Output) -> Result<(), Failur
 /// Runs a broker until a signal requests shutdown.
 fn run(
     options: BrokerOptions,
+    console: ConsoleFiles,
     security: Option<&DevSecurity>,
     has_demo: bool,
     output: &Output,
@@ -375,10 +377,11 @@ fn run(
     } else {
         "https"
     };
-    let has_console = !options.console.is_empty();
+    let has_console = !console.is_empty();
+    let handlers = corelog_service::handlers(console);
     let data_dir = options.data_dir.display().to_string();
     let started_at = Instant::now();
-    let startup_thread = std::thread::spawn(move || Broker::start(options));
+    let startup_thread = std::thread::spawn(move || Broker::start(options, &handlers));
     // Startup can block on other brokers. Exiting at any point is safe because no requests are
     // served yet.
     while !startup_thread.is_finished() {

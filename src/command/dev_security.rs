@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use corelog_client::admin::AdminSettings;
 use corelog_cluster::security::SecurityFiles;
 use corelog_cluster::shell_quote;
-use corelog_shard::{AuthenticationMode, TlsMode};
+use corelog_node::{AuthenticationMode, TlsMode};
 use corelog_tools::StopRequest;
 use serde::Serialize;
 

@@ -5,10 +5,10 @@ mod accept_loss;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use corelog_shard::data_directory::segments::{
+use corelog_node::data_directory::segments::{
     BatchRow, SEGMENT_EXTENSION, SegmentReport, SegmentScan, find_segments,
 };
-use corelog_shard::data_directory::{DataDirectory, has_journal_records};
+use corelog_node::data_directory::{DataDirectory, has_journal_records};
 
 use crate::failure::Failure;
 use crate::output::{Output, Unit};

@@ -35,7 +35,7 @@ use clap::Args;
 use corelog_client::core::TopicMetadata;
 use corelog_client::tokio::Client;
 use corelog_client::transport::{ClientError, ClientSettings};
-use corelog_shard::Endpoint;
+use corelog_node::Endpoint;
 
 use crate::failure::Failure;
 use crate::profile::{Profile, tls_remedy};

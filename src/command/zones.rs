@@ -8,8 +8,8 @@ use corelog_client::admin::AdminSettings;
 use corelog_cluster::{
     BrokerInfo, ClusterDirectory, LocalCluster, LocalClusterOptions, Ports, demo,
 };
-use corelog_shard::IoBackend;
-use corelog_shard::data_directory::DataDirectory;
+use corelog_node::IoBackend;
+use corelog_node::data_directory::DataDirectory;
 use corelog_tools::StopRequest;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use corelog_shard::{AuthenticationOptions, OauthOptions};
+use corelog_node::{AuthenticationOptions, OauthOptions};
 
 use super::Settings;
 use crate::failure::Failure;

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use corelog_shard::{AuthenticationMode, Endpoint, ListenerAddress, TlsMode, VirtualNodeOptions};
+use corelog_node::{AuthenticationMode, Endpoint, ListenerAddress, TlsMode, VirtualNodeOptions};
 
 use super::Settings;
 use crate::failure::Failure;

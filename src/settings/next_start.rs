@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corelog_node::{BrokerOptions, SettingsLoader, StartSettings, is_read_once};
 use corelog_shard::cpus::read_topology;
-use corelog_shard::{BrokerOptions, SettingsLoader, StartSettings, is_read_once};
 use corelog_tuning::probe::{Placement, Topology};
 
 use super::{SettingFlags, Settings};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use corelog_shard::{StoreOptions, StoreSettings};
+use corelog_node::{StoreOptions, StoreSettings};
 
 use super::Settings;
 use super::authentication::optional_path;

@@ -1,7 +1,7 @@
 //! Generates the settings reference as a configuration file or as `docs/configuration.md`.
 
 use clap::ValueEnum;
-use corelog_shard::ClusterSetting;
+use corelog_node::ClusterSetting;
 use serde::Serialize;
 
 use super::rows;

@@ -1,6 +1,6 @@
 //! Validates the settings of the schema registry.
 
-use corelog_shard::SchemaRegistryOptions;
+use corelog_node::SchemaRegistryOptions;
 
 use super::Settings;
 use super::authentication::optional_path;

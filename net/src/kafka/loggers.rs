@@ -16,10 +16,12 @@ pub const LIBRARY_DIRECTIVES: &str = "openraft=off,object_store=warn";
 const ROOT: &str = "root";
 
 /// The loggers that exist without a level of their own. `kafka-configs` changes only those that the broker lists.
-const BUILT_IN: [&str; 6] = [
+const BUILT_IN: [&str; 8] = [
     ROOT,
     "corelog",
     "corelog_control",
+    "corelog_node",
+    "corelog_service",
     "corelog_shard",
     "object_store",
     "openraft",

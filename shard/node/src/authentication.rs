@@ -6,7 +6,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::mesh::CoreSenders;
-use crate::support::token_keys::{self, KeyReloader, OauthOptions};
+use crate::settings::AuthenticationSettings;
+use crate::support::token_keys::{self, LastLoad, OauthOptions};
 
 /// Whether clients must authenticate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,41 +49,26 @@ pub struct AuthenticationOptions {
     pub http_allowed_hosts: Vec<String>,
 }
 
-/// The part of the options that the cores use.
-#[derive(Clone, Debug, Default)]
-pub struct AuthenticationSettings {
-    pub(crate) allow_plaintext_credentials: bool,
-    /// Requests a reload of the key set. `None` if tokens are disabled.
-    pub(crate) reload_keys: Option<KeyReloader>,
-    /// Host names that anonymous HTTP clients may use.
-    pub(crate) allowed_hosts: Vec<String>,
-    /// Whether `allowed_hosts` also applies to clients on other machines.
-    pub(crate) restricts_remote_hosts: bool,
-}
-
-impl AuthenticationSettings {
-    /// Derives the settings and starts loading the key set, if there is one.
+impl AuthenticationOptions {
+    /// Derives the settings of the cores and starts loading the key set, if there is one.
     pub(crate) fn start(
-        options: &AuthenticationOptions,
+        &self,
         advertised_host: &str,
         cores: &CoreSenders,
-    ) -> Result<Self, String> {
-        let reload_keys = options.oauth.as_ref().map(|oauth| {
+    ) -> Result<(AuthenticationSettings, Option<LastLoad>), String> {
+        let loader = self.oauth.as_ref().map(|oauth| {
             token_keys::start(oauth, cores.clone())
                 .map_err(|error| format!("failed to load oauth_jwks = {}: {error}", oauth.jwks))
         });
-        let mut allowed_hosts = options.http_allowed_hosts.clone();
+        let (reload_keys, last_load) = loader.transpose()?.unzip();
+        let mut allowed_hosts = self.http_allowed_hosts.clone();
         allowed_hosts.push(advertised_host.to_owned());
-        Ok(Self {
-            allow_plaintext_credentials: options.allow_plaintext_credentials,
-            reload_keys: reload_keys.transpose()?,
+        let settings = AuthenticationSettings {
+            allow_plaintext_credentials: self.allow_plaintext_credentials,
+            reload_keys,
             allowed_hosts,
-            restricts_remote_hosts: !options.http_allowed_hosts.is_empty(),
-        })
-    }
-
-    /// Whether bearer tokens are enabled.
-    pub(crate) fn accepts_tokens(&self) -> bool {
-        self.reload_keys.is_some()
+            restricts_remote_hosts: !self.http_allowed_hosts.is_empty(),
+        };
+        Ok((settings, last_load))
     }
 }

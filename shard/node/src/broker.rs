@@ -21,22 +21,23 @@ use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
 use corelog_runtime::channel::{SendError, Sender, bounded, deferrable, reply};
 use corelog_runtime::{
     BoundAddress, CoreHandle, CoreOptions, IoBackend, SocketOptions, check_io_uring,
-    check_locked_memory, clock, run_core,
+    check_locked_memory, clock,
 };
 use corelog_store::StoreOptions;
 use corelog_tuning::probe::MachineShare;
 
 use crate::audit::{AuditLog, AuditWriters};
+use crate::authentication::{AuthenticationMode, AuthenticationOptions};
 use crate::connection_limit::Protocol;
 use crate::cpus::Cpus;
 use crate::data_directory::drives::{any_exists, directory_to_adopt, reject_unformatted};
-use crate::data_directory::loss::remedy;
 use crate::data_directory::objects::{
     DEFAULT_DIRECTORY, StorePaths, contains_files, missing_directory,
 };
 use crate::data_directory::{BrokenDrives, DataDirectory, FindCluster};
+use crate::data_loss::remedy;
 use crate::event_loop::{self, CoreAddresses, CoreSetup};
-use crate::http::ConsoleFiles;
+use crate::handlers::StartHandlers;
 use crate::io_limits::IoLimits;
 use crate::mesh::{
     CoreSenders, INBOX_BULK_MESSAGES_MAX, INBOX_MESSAGES_MAX, Inbox, SUPPORT_MESSAGES_MAX, ToCore,
@@ -46,13 +47,11 @@ use crate::object_store;
 use crate::password_hashing::hash_password_file;
 use crate::randomness::random_id;
 use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
-use crate::settings::{
-    ApiSettings, AuthenticationMode, AuthenticationOptions, AuthenticationSettings,
-};
+use crate::settings::{ApiSettings, AuthenticationSettings, DriveSettings};
 use crate::support::certificates::CertificateReloader;
 use crate::support::drives::Drives;
 use crate::support::preflight::{Preflight, SettingsLoader, StartSettings};
-use crate::support::schema_relay::{SchemaRegistryOptions, SchemaRelay};
+use crate::support::schema_relay::{self, SchemaRegistryOptions};
 use crate::support::startup::StartupServer;
 use crate::support::{
     self, InitialOperator, LogFilter, PeerSettings, SupportOptions, SupportThread,
@@ -91,8 +90,6 @@ pub struct BrokerOptions {
     pub external_http_port: Option<u16>,
     /// The HTTP listener. Port 0 selects a free port.
     pub http: ListenerAddress,
-    /// The files of the web console, which the HTTP listener serves.
-    pub console: ConsoleFiles,
     /// The registry to which schema lookups are relayed, if any.
     pub schema_registry: Option<SchemaRegistryOptions>,
     /// The virtual node listener, if enabled.
@@ -203,7 +200,6 @@ impl BrokerOptions {
             external_kafka: None,
             external_http_port: None,
             http: ListenerAddress::loopback(8080),
-            console: ConsoleFiles::default(),
             schema_registry: None,
             nodes: None,
             tls: TlsOptions::default(),
@@ -340,15 +336,15 @@ pub struct Broker {
 
 impl Broker {
     /// Starts a broker and returns once it is listening. Logs may still be opening: see
-    /// [`Broker::is_ready`].
+    /// [`Broker::is_ready`]. The `handlers` serve its clients, and come from `corelog_service::handlers`.
     ///
     /// # Errors
     /// If the data directory or the metadata cannot be opened, a listener cannot be bound, or a
     /// core fails to start.
-    pub fn start(options: BrokerOptions) -> Result<Self, BrokerError> {
+    pub fn start(options: BrokerOptions, handlers: &StartHandlers) -> Result<Self, BrokerError> {
         let mut broken = BrokenDrives::default();
         loop {
-            let error = match Self::start_without(options.clone(), &broken) {
+            let error = match Self::start_without(options.clone(), handlers, &broken) {
                 Ok(broker) => return Ok(broker),
                 Err(error) => error,
             };
@@ -362,6 +358,7 @@ impl Broker {
     /// One attempt of [`Broker::start`].
     fn start_without(
         mut options: BrokerOptions,
+        handlers: &StartHandlers,
         broken: &BrokenDrives,
     ) -> Result<Self, BrokerError> {
         let broker = BrokerId(options.broker);
@@ -417,7 +414,7 @@ impl Broker {
         check_ports(&options).map_err(|message| BrokerError::new("failed to listen", message))?;
         let mut client_sockets = bind_client_listeners(&mut options)?;
         let (kafka, http) = (options.kafka.bind, options.http.bind);
-        let core_addresses = (0..options.cores).map(|index| CoreAddresses::bind(&options, index));
+        let core_addresses = (0..options.cores).map(|index| bind_core_addresses(&options, index));
         let core_addresses = core_addresses.collect::<Result<Vec<_>, _>>()?;
         let startup_server = client_sockets
             .iter()
@@ -471,17 +468,15 @@ impl Broker {
         let mut support_options =
             support_options(&options, &certificates, &directory, &defaults, resources);
         support_options.has_object_store = store_options.is_some();
-        let authentication = AuthenticationSettings::start(
-            &options.authentication,
-            &options.http.advertised.host,
-            &senders,
-        )
-        .map_err(BrokerError::from_message)?;
-        support_options.preflight.token_keys = authentication.reload_keys.clone();
+        let (authentication, last_key_load) = options
+            .authentication
+            .start(&options.http.advertised.host, &senders)
+            .map_err(BrokerError::from_message)?;
+        support_options.preflight.token_keys = last_key_load;
         let schema_relay = options
             .schema_registry
             .as_ref()
-            .map(SchemaRelay::start)
+            .map(schema_relay::start)
             .transpose()
             .map_err(|error| BrokerError::new("failed to start the schema relay", error))?;
         let audit_drives = support_options.drives.clone();
@@ -586,7 +581,7 @@ impl Broker {
                 senders: senders.clone(),
                 to_support: to_support.clone(),
                 api_settings: api_settings.clone(),
-                console: options.console.clone(),
+                handlers: Arc::clone(handlers),
                 // The first core accepts client connections for all cores.
                 client_sockets: std::mem::take(&mut client_sockets),
                 addresses,
@@ -600,10 +595,8 @@ impl Broker {
                 name: format!("core-{index}"),
                 ..CoreOptions::default()
             };
-            let handle = run_core(cpus.place(index, core_options), move || {
-                event_loop::run(setup)
-            })
-            .map_err(|error| BrokerError::new("failed to start a core", error))?;
+            let handle = event_loop::start(cpus.place(index, core_options), setup)
+                .map_err(|error| BrokerError::new("failed to start a core", error))?;
             cores.push(handle);
             listening.push(receiver);
         }
@@ -857,27 +850,28 @@ fn bind_client_listeners(
     Ok(sockets)
 }
 
-impl CoreAddresses {
-    fn bind(options: &BrokerOptions, index: usize) -> Result<Self, BrokerError> {
-        let index = u16::try_from(index).unwrap_or(u16::MAX);
-        let add_to_port = |mut address: SocketAddr, ports: u16| {
-            address.set_port(address.port().saturating_add(ports));
-            address
-        };
-        let node = options.nodes.filter(|nodes| index < nodes.count);
-        let node = node.map(|nodes| add_to_port(nodes.first, index));
-        let links = options.cluster.as_ref();
-        let links = links.map(|cluster| add_to_port(cluster.listen, index.saturating_add(1)));
-        let bind = |address: Option<SocketAddr>, options: SocketOptions| {
-            address
-                .map(|address| bind_address(address, &options))
-                .transpose()
-        };
-        Ok(Self {
-            node: bind(node, SocketOptions::default())?,
-            links: bind(links, SocketOptions::inter_broker())?,
-        })
-    }
+fn bind_core_addresses(
+    options: &BrokerOptions,
+    index: usize,
+) -> Result<CoreAddresses, BrokerError> {
+    let index = u16::try_from(index).unwrap_or(u16::MAX);
+    let add_to_port = |mut address: SocketAddr, ports: u16| {
+        address.set_port(address.port().saturating_add(ports));
+        address
+    };
+    let node = options.nodes.filter(|nodes| index < nodes.count);
+    let node = node.map(|nodes| add_to_port(nodes.first, index));
+    let links = options.cluster.as_ref();
+    let links = links.map(|cluster| add_to_port(cluster.listen, index.saturating_add(1)));
+    let bind = |address: Option<SocketAddr>, options: SocketOptions| {
+        address
+            .map(|address| bind_address(address, &options))
+            .transpose()
+    };
+    Ok(CoreAddresses {
+        node: bind(node, SocketOptions::default())?,
+        links: bind(links, SocketOptions::inter_broker())?,
+    })
 }
 
 fn bind_address(address: SocketAddr, options: &SocketOptions) -> Result<BoundAddress, BrokerError> {
@@ -1044,9 +1038,17 @@ fn build_api_settings(
     defaults: TopicDefaults,
     resources: Resources,
 ) -> ApiSettings {
+    let drives = directory
+        .members()
+        .drives
+        .iter()
+        .map(|drive| DriveSettings {
+            path: drive.path.clone(),
+            is_failed: drive.is_failed,
+        });
     ApiSettings {
         cluster: directory.cluster().to_string(),
-        drives: directory.members().drives.clone().into(),
+        drives: drives.collect(),
         broker: BrokerId(options.broker),
         zone: options.zone.clone(),
         external_http: options

@@ -5,42 +5,17 @@
 //! seccomp filters of containers deny.
 
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use corelog_engine::drive::DriveIndex;
-use corelog_runtime::{CoreOptions, confine_threads, nearest_existing_directory};
-use corelog_tuning::probe::readings::{DEVICE_PATTERNS, TOPOLOGY_PATTERNS, format_cpu_list};
-use corelog_tuning::probe::{DeviceNumber, MachineShare, Placement, Readings, Storage, Topology};
+use corelog_runtime::{CoreOptions, confine_threads};
+use corelog_shard::cpus::{read_topology, storage_of};
+use corelog_tuning::probe::readings::{DEVICE_PATTERNS, format_cpu_list};
+use corelog_tuning::probe::{MachineShare, Placement, Topology};
 use corelog_tuning::sysfs;
 
 use crate::data_directory::Drive;
-
-/// Reads the topology. Once a broker runs in this process, only its support CPUs appear as usable.
-pub fn read_topology() -> Topology {
-    Topology::from_readings(&sysfs::read(Path::new("/"), TOPOLOGY_PATTERNS))
-}
-
-/// The CPUs of a broker with `cores` and the directory `data`, for benchmarks. Empty if there are too few.
-pub fn core_cpus(cores: usize, data: Option<&Path>) -> Vec<usize> {
-    let storage =
-        data.and_then(|path| storage_of(&sysfs::read(Path::new("/"), DEVICE_PATTERNS), path));
-    let disk_cpu = storage.and_then(|storage| storage.interrupt_cpu());
-    Placement::automatic(&read_topology(), cores, MachineShare::WHOLE, disk_cpu).core_cpus
-}
-
-/// The device of the file system that contains `path`.
-///
-/// # Errors
-/// If `path` cannot be accessed.
-pub fn device_number(path: &Path) -> io::Result<DeviceNumber> {
-    let device = path.metadata()?.dev();
-    Ok(DeviceNumber {
-        major: rustix::fs::major(device),
-        minor: rustix::fs::minor(device),
-    })
-}
 
 /// The CPUs of one broker.
 #[derive(Debug)]
@@ -155,18 +130,10 @@ impl Cpus {
     }
 }
 
-fn storage_of(readings: &Readings, path: &Path) -> Option<Storage> {
-    let path = nearest_existing_directory(path)?.canonicalize().ok()?;
-    let device = device_number(&path).ok()?;
-    Some(Storage::from_readings(
-        readings,
-        &path.to_string_lossy(),
-        device,
-    ))
-}
-
 #[cfg(test)]
 mod tests {
+    use corelog_tuning::probe::Readings;
+
     use super::*;
 
     fn on_two_nodes(cores: usize) -> Cpus {

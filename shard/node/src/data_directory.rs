@@ -32,13 +32,14 @@ use corelog_engine::metadata::DecodeError;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::time::Wall;
 
+use crate::data_loss::remedy;
 use crate::randomness::random_id;
 use drives::DriveSet;
 pub use drives::faults::BrokenDrives;
 pub use drives::{Drive, FindCluster, Members, format_drive};
 pub use floors::write_floors;
 pub use journal::{JournalLoss, discard_journals, has_journal_records};
-use loss::{LossList, remedy};
+use loss::LossList;
 pub use metadata_store::update_identity;
 use trial::ExpectedLog;
 

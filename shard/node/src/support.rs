@@ -62,7 +62,6 @@ use self::cleanup::{DeleteRequest, scan_data_directory};
 use self::controller::{run_controller, run_heartbeats, send_to_broker, send_to_controller};
 use self::health_monitor::HealthMonitor;
 pub use self::initial_operator::InitialOperator;
-pub(crate) use self::losses::FLOORS_INTERVAL;
 use self::losses::FloorWriter;
 pub use self::metadata_events::LogFilter;
 use self::quotas::QuotaDriver;

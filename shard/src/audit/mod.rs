@@ -207,7 +207,7 @@ pub struct AuditLog {
 
 /// The threads that write the audit log. Dropping them writes the queued entries.
 #[derive(Debug)]
-pub(crate) struct AuditWriters(Vec<(Sender<Message>, JoinHandle<()>)>);
+pub struct AuditWriters(Vec<(Sender<Message>, JoinHandle<()>)>);
 
 impl Drop for AuditWriters {
     fn drop(&mut self) {
@@ -220,7 +220,7 @@ impl Drop for AuditWriters {
 
 impl AuditLog {
     /// Starts the writers. `directories` returns one for each working drive, which is created with its first entry.
-    pub(crate) fn start(
+    pub fn start(
         directories: impl Fn() -> Vec<PathBuf> + Send + Sync + 'static,
         broker: BrokerId,
     ) -> io::Result<(Self, AuditWriters)> {

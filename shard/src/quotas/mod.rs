@@ -35,7 +35,7 @@ pub struct CoreQuotas {
 }
 
 impl CoreQuotas {
-    pub fn new(context: &Rc<CoreContext>) -> Rc<Self> {
+    pub(crate) fn new(context: &Rc<CoreContext>) -> Rc<Self> {
         Rc::new(Self {
             context: Rc::clone(context),
             accounts: RefCell::default(),

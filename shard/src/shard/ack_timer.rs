@@ -13,7 +13,7 @@ use crate::latency::{Sample, home_core};
 use crate::mesh::ToCore;
 
 /// Records one sample when it is dropped, if any batch of its request was acknowledged.
-pub(crate) struct AckTimer {
+pub struct AckTimer {
     shard: Rc<Shard>,
     tenant: TenantId,
     arrived_at: Monotonic,
@@ -21,6 +21,7 @@ pub(crate) struct AckTimer {
 }
 
 impl AckTimer {
+    /// Starts to time a request of `tenant`.
     pub fn new(shard: &Rc<Shard>, tenant: TenantId, arrived_at: Monotonic) -> Rc<Self> {
         Rc::new(Self {
             shard: Rc::clone(shard),

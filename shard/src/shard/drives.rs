@@ -25,11 +25,10 @@ use corelog_runtime::{
 use futures_lite::future;
 
 use super::Shard;
-use crate::data_directory::Drive;
 use crate::disk::Disk;
 use crate::disk_queue::{DiskOperation, DiskQueue, IN_FLIGHT_MAX, IoClass, QueueDepths};
 use crate::mesh::{DriveReport, DriveUse, ToCore, ToSupport};
-use crate::settings::ApiSettings;
+use crate::settings::{ApiSettings, DriveSettings};
 
 /// How often a core checks whether it still needs the copy that it waits for.
 const COPY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -50,7 +49,7 @@ impl CoreDrive {
         if count > 1 {
             isolate_drives(count * IN_FLIGHT_MAX);
         }
-        let open = |(index, drive): (usize, &Drive)| Self {
+        let open = |(index, drive): (usize, &DriveSettings)| Self {
             disk: Disk::new(&drive.path, settings.resources.open_files.div_ceil(count)),
             queue: RefCell::new(DiskQueue::new(settings.shared_disk_window_bytes)),
             pools: if count > 1 {

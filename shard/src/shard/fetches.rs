@@ -101,7 +101,7 @@ async fn expire_sessions(idle: Rc<IdleSessions>) {
 
 impl Shard {
     /// The most that one fetch may read, in bytes. One slow consumer must not fill the response pool.
-    pub(crate) fn response_bytes_max(&self) -> usize {
+    pub fn response_bytes_max(&self) -> usize {
         self.settings().resources.memory_bytes / 16
     }
 
@@ -182,7 +182,7 @@ impl Shard {
 
     /// Reads the partitions that have changed, and waits for changes until `interrupted` completes. All `owners` must be cores of
     /// this broker. Returns one result per partition, or `None` if the fetch must be parked.
-    pub(crate) async fn read_watched(
+    pub async fn read_watched(
         self: &Rc<Self>,
         watcher: &FetchWatcher,
         fetch: &Fetch,
@@ -264,7 +264,7 @@ struct ParkedPart {
 ///
 /// The missing bytes are divided among the owners, so the total cannot reach the minimum before one of them has gained its share.
 /// That owner ends the round, and the next round divides what is still missing.
-pub(crate) async fn read_parked(
+pub async fn read_parked(
     shard: &Shard,
     fetch: &Fetch,
     owners: &[Owner],

@@ -84,7 +84,7 @@ impl Shard {
     }
 
     /// Commits the records that `plan` derives from the latest image, and waits until all cores have applied them.
-    pub(crate) async fn commit_metadata(
+    pub async fn commit_metadata(
         &self,
         plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
     ) -> Result<(), DetailedRejection> {

@@ -4,7 +4,7 @@ use corelog_engine::effect::Report;
 use corelog_runtime::spawn_local;
 
 use super::Shard;
-use crate::data_directory::loss::remedy;
+use crate::data_loss::remedy;
 use crate::mesh::ToSupport;
 
 impl Shard {

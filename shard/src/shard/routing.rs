@@ -77,7 +77,7 @@ impl Shard {
     }
 
     /// Like [`Shard::send_to_core`], but that core rejects the request unless its metadata satisfies `fence`.
-    pub(crate) fn send_fenced(
+    pub fn send_fenced(
         self: &Rc<Self>,
         core: CoreIndex,
         request: Request,
@@ -121,7 +121,7 @@ impl Shard {
     }
 
     /// Sends a request that another broker has forwarded to the core of its partition.
-    pub(crate) fn relay(self: &Rc<Self>, request: Request) -> PendingResponse {
+    pub fn relay(self: &Rc<Self>, request: Request) -> PendingResponse {
         let broker = self.context.settings.broker;
         let owner = self.image(|image| Some(image.replica(request.partition()?, broker)?.core));
         let core = match &request {
@@ -160,7 +160,7 @@ impl Shard {
     }
 
     /// Sends a group of publishes to a core of this broker. Waits while its inbox is full.
-    pub(crate) async fn send_publishes(
+    pub async fn send_publishes(
         self: &Rc<Self>,
         core: CoreIndex,
         publishes: Vec<Publish>,
@@ -200,7 +200,8 @@ impl Shard {
         self.send_from(Origin::Client(principal), owner, request)
     }
 
-    pub(crate) fn send_from(
+    /// Enqueues a request for `owner`, and forwards it on behalf of `origin` if that core is on another broker.
+    pub fn send_from(
         self: &Rc<Self>,
         origin: Origin<'_>,
         owner: Owner,
@@ -227,7 +228,7 @@ impl Shard {
     }
 
     /// Completes a fetch that is waiting on a core of this broker.
-    pub(crate) fn complete_early(self: &Rc<Self>, core: CoreIndex, id: RequestId) {
+    pub fn complete_early(self: &Rc<Self>, core: CoreIndex, id: RequestId) {
         if core == self.context.core {
             if !self.sessions.complete_early(id) {
                 self.step(Event::CompleteEarly(id));

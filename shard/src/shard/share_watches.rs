@@ -44,7 +44,7 @@ impl WatchKey {
 
 /// The watches that one core has started.
 #[derive(Default)]
-pub(crate) struct ShareWatches {
+pub struct ShareWatches {
     /// The fetches that rely on each watch. Dropping an entry wakes them.
     waiters: RefCell<BTreeMap<WatchKey, Vec<LocalReply<()>>>>,
     log_count: Cell<usize>,

@@ -42,44 +42,52 @@ static PEER_VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 /// The current TLS configurations of a broker.
 #[derive(Clone, Debug)]
 pub struct TlsState {
-    pub(crate) client: Loaded<ListenerTls>,
-    pub(crate) peer: Loaded<PeerTls>,
+    /// For the Kafka and HTTP listeners.
+    pub client: Loaded<ListenerTls>,
+    /// For connections between brokers.
+    pub peer: Loaded<PeerTls>,
 }
 
 /// The TLS configuration of the client listeners.
 #[derive(Clone, Debug)]
-pub(crate) struct ListenerTls {
-    pub(crate) server: Arc<ServerConfig>,
-    pub(crate) is_required: bool,
+pub struct ListenerTls {
+    /// The certificate, and the verification of clients.
+    pub server: Arc<ServerConfig>,
+    /// Whether plaintext connections are rejected.
+    pub is_required: bool,
 }
 
+/// A configuration that is reloaded from files.
 #[derive(Clone, Debug)]
-pub(crate) struct Loaded<T> {
+pub struct Loaded<T> {
     /// `None` if TLS is off.
-    pub(crate) config: Option<T>,
-    pub(crate) status: FileStatus,
+    pub config: Option<T>,
+    /// The state of its files.
+    pub status: FileStatus,
 }
 
 /// The metrics of one configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FileStatus {
+pub struct FileStatus {
     /// The earliest expiry in each certificate file in use, by setting, in seconds since the Unix epoch.
-    pub(crate) expiries: Vec<(&'static str, u64)>,
-    pub(crate) reloads: u64,
-    pub(crate) reload_failures: u64,
+    pub expiries: Vec<(&'static str, u64)>,
+    /// How often changed files were applied.
+    pub reloads: u64,
+    /// How often changed files were rejected.
+    pub reload_failures: u64,
     /// Whether the files on disk were rejected.
-    pub(crate) is_stale: bool,
+    pub is_stale: bool,
 }
 
 /// The TLS files of a broker. The methods block on file I/O.
-pub(crate) struct TlsFiles {
+pub struct TlsFiles {
     client: Option<Watched<ListenerTls>>,
     peer: Option<Watched<PeerTls>>,
 }
 
 impl TlsFiles {
     /// Loads the files. `peer_host` is the host advertised to other brokers, or `None` for a standalone broker.
-    pub(crate) fn load(options: &TlsOptions, peer_host: Option<String>) -> Result<Self, String> {
+    pub fn load(options: &TlsOptions, peer_host: Option<String>) -> Result<Self, String> {
         let has_certificate = options.certificate_file.is_some();
         if has_certificate && options.mode == TlsMode::Off {
             tracing::warn!(
@@ -94,7 +102,7 @@ impl TlsFiles {
     }
 
     /// Checks that [`Self::load`] would succeed now.
-    pub(crate) fn check(options: &TlsOptions, peer_host: Option<String>) -> Result<(), String> {
+    pub fn check(options: &TlsOptions, peer_host: Option<String>) -> Result<(), String> {
         Self::read(options, peer_host).map(drop)
     }
 
@@ -133,12 +141,13 @@ impl TlsFiles {
         })
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether TLS is off for both clients and brokers.
+    pub fn is_empty(&self) -> bool {
         self.client.is_none() && self.peer.is_none()
     }
 
     /// Reads the files again, and returns whether the state changed.
-    pub(crate) fn poll(&mut self) -> bool {
+    pub fn poll(&mut self) -> bool {
         let client = self
             .client
             .as_mut()
@@ -147,7 +156,8 @@ impl TlsFiles {
         client || peer
     }
 
-    pub(crate) fn state(&self) -> Arc<TlsState> {
+    /// The configurations from the last valid files.
+    pub fn state(&self) -> Arc<TlsState> {
         Arc::new(TlsState {
             client: loaded(self.client.as_ref()),
             peer: loaded(self.peer.as_ref()),

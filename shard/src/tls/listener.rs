@@ -24,7 +24,7 @@ const LINGER_READ_BYTES: usize = 512;
 const PLAINTEXT_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 10];
 
 /// Returns the stream to serve, or `None` if the connection was rejected.
-pub(crate) async fn accept(core: &CoreTls, stream: Stream, protocol: Protocol) -> Option<Stream> {
+pub async fn accept(core: &CoreTls, stream: Stream, protocol: Protocol) -> Option<Stream> {
     let tls = core.state().client.config.clone();
     if !tls.as_ref().is_some_and(|tls| tls.is_required) {
         // A plaintext client may stay idle before its first request.
@@ -97,7 +97,7 @@ fn count(core: &CoreTls, outcome: Outcome) {
 }
 
 /// The response to a plaintext request on a listener that requires TLS.
-pub(crate) fn plaintext_rejection(protocol: Protocol) -> Vec<u8> {
+pub fn plaintext_rejection(protocol: Protocol) -> Vec<u8> {
     if protocol == Protocol::Kafka {
         return PLAINTEXT_ALERT.to_vec();
     }

@@ -5,10 +5,10 @@
 //!    resumed, so cores share no cache or ticket key, and every new connection is verified against the current CAs.
 //! 2. Pending handshakes are bounded in number, size and time, and their signatures are computed off the core.
 
-pub(crate) mod files;
-pub(crate) mod listener;
+pub mod files;
+pub mod listener;
 mod options;
-pub(crate) mod peer;
+pub mod peer;
 mod pending;
 
 use std::cell::RefCell;
@@ -29,7 +29,7 @@ const CLIENT_HANDSHAKES_MAX: usize = 1_024;
 const PEER_HANDSHAKES_MAX: usize = 128;
 
 /// The TLS configuration and the pending handshakes of one core.
-pub(crate) struct CoreTls {
+pub struct CoreTls {
     state: RefCell<Arc<TlsState>>,
     clients: Rc<PendingHandshakes>,
     peers: Rc<PendingHandshakes>,
@@ -53,7 +53,8 @@ impl CoreTls {
         }
     }
 
-    pub(crate) fn state(&self) -> Arc<TlsState> {
+    /// The configurations for new connections.
+    pub fn state(&self) -> Arc<TlsState> {
         self.state.borrow().clone()
     }
 

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use corelog_api::cluster::{BrokerState, Cluster};
 use corelog_api::config::{self, ChangeConfigRequest, ConfigEntry, ConfigSource};
-use corelog_shard::ClusterSetting;
+use corelog_node::ClusterSetting;
 
 use crate::command::http_client::ConnectionArguments;
 use crate::failure::Failure;

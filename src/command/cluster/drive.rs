@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use corelog_api::cluster::Cluster;
 use corelog_api::drives::{self, Drive, DriveChange, DriveQuery, DriveState, SpaceLevel};
 use corelog_client::admin::AdminClient;
-use corelog_shard::data_directory::format_drive;
+use corelog_node::data_directory::format_drive;
 use serde::Serialize;
 
 use super::ConnectionArguments;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use corelog_cluster::setup::{ClusterPlan, Created, PlannedBroker, write_files};
 use corelog_cluster::{Ports, shell_quote};
-use corelog_shard::Endpoint;
+use corelog_node::Endpoint;
 use serde_json::json;
 
 use crate::failure::Failure;

@@ -4,7 +4,7 @@ use std::env;
 use std::path::PathBuf;
 
 use clap::Args;
-use corelog_shard::data_directory::recovery::{RecoveryOptions, RecoveryRecord, Survivor};
+use corelog_node::data_directory::recovery::{RecoveryOptions, RecoveryRecord, Survivor};
 use serde_json::json;
 
 use crate::failure::Failure;

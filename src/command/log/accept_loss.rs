@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use corelog_shard::data_directory::loss::{self, LossReport, PartitionLoss};
+use corelog_node::data_directory::loss::{self, LossReport, PartitionLoss};
 
 use crate::failure::Failure;
 use crate::output::Output;

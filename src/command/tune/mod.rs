@@ -13,7 +13,7 @@ mod progress;
 mod setup;
 
 use clap::Subcommand;
-use corelog_shard::{IoBackend, check_io_uring};
+use corelog_node::{IoBackend, check_io_uring};
 
 use crate::failure::Failure;
 use crate::output::Output;

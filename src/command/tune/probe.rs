@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anstyle::{AnsiColor, Style};
 use clap::Args;
-use corelog_shard::BrokerOptions;
+use corelog_node::BrokerOptions;
 use corelog_tuning::probe::{Finding, Report, Severity};
 
 use crate::failure::Failure;

@@ -55,6 +55,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "corelog-shard",
         &[
+            "corelog-engine",
+            "corelog-net",
+            "corelog-control",
+            "corelog-tuning",
+            "corelog-runtime",
+            "corelog-store",
+        ],
+    ),
+    // The next two do not depend on each other, so they compile in parallel.
+    (
+        "corelog-service",
+        &[
             "corelog-batch",
             "corelog-wire",
             "corelog-engine",
@@ -63,6 +75,20 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corelog-tuning",
             "corelog-runtime",
             "corelog-store",
+            "corelog-shard",
+        ],
+    ),
+    (
+        "corelog-node",
+        &[
+            "corelog-batch",
+            "corelog-engine",
+            "corelog-net",
+            "corelog-control",
+            "corelog-tuning",
+            "corelog-runtime",
+            "corelog-store",
+            "corelog-shard",
         ],
     ),
     ("corelog-allocator", &["corelog-runtime"]),
@@ -74,6 +100,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corelog-tuning",
             "corelog-runtime",
             "corelog-shard",
+            "corelog-node",
         ],
     ),
     // The tools and the load generators do not link the broker, so a change to it does not rebuild them.
@@ -153,6 +180,8 @@ const ALL: &[&str] = &[
     "corelog-runtime",
     "corelog-store",
     "corelog-shard",
+    "corelog-service",
+    "corelog-node",
     "corelog-allocator",
     "corelog-hardware",
     "corelog-tools",

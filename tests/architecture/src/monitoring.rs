@@ -8,7 +8,7 @@ use super::source::{SourceFile, has_word};
 
 /// Alert rules, their tests and the dashboard.
 const MONITORING_DIRECTORY: &str = "docs/monitoring/";
-/// The metrics reference. A test in `corelog-shard` compares it with the metrics that a broker
+/// The metrics reference. A test in `corelog-service` compares it with the metrics that a broker
 /// exports.
 const REFERENCE: &str = "docs/metrics.md";
 /// Also the references of the canary and the mirror, which have tests of their own.

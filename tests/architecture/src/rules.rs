@@ -46,8 +46,14 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
     ApiRestriction {
         subject: "authorization, which the service layer performs",
         patterns: &["authorize", "Authorizer", "RequestClass", "Catalog::new"],
-        scope: &["shard/src/", "net/src/kafka/", "net/src/http/"],
-        allowed: &["shard/src/service/", "shard/src/authentication/"],
+        scope: &[
+            "shard/src/",
+            "shard/api/src/",
+            "shard/node/src/",
+            "net/src/kafka/",
+            "net/src/http/",
+        ],
+        allowed: &["shard/api/src/service/", "shard/api/src/authentication/"],
     },
     ApiRestriction {
         subject: "access to cores or metadata that bypasses the service layer",
@@ -69,7 +75,11 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "topic_named",
             "topics_of",
         ],
-        scope: &["shard/src/kafka/", "shard/src/http/", "net/src/kafka/"],
+        scope: &[
+            "shard/api/src/kafka/",
+            "shard/api/src/http/",
+            "net/src/kafka/",
+        ],
         allowed: &[],
     },
     ApiRestriction {
@@ -82,7 +92,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "corelog_api",
             "hyper",
         ],
-        scope: &["shard/src/service/"],
+        scope: &["shard/api/src/service/"],
         allowed: &[],
     },
     ApiRestriction {
@@ -99,7 +109,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "control/",
             "client/",
             "examples/",
-            "shard/src/support",
+            "shard/node/src/support",
             "shard/runtime/src/channel",
             "shard/store/",
             "src/",
@@ -155,7 +165,8 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         scope: &[],
         allowed: &[
             "shard/runtime/src/",
-            "shard/src/support",
+            "shard/node/src/support",
+            "shard/src/support_handles",
             "shard/store/",
             "control/",
             "tests/",

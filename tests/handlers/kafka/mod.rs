@@ -17,7 +17,7 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_fixture::Broker;
 use corelog_harness::broker::free_ports;
 use corelog_harness::{http, kafka, message_api};
-use corelog_shard::VirtualNodeOptions;
+use corelog_node::VirtualNodeOptions;
 use corelog_steps::kafka::TOPIC;
 use corelog_wire::{
     ApiVersionsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic, MetadataRequest,

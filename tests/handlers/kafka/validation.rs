@@ -1,7 +1,7 @@
 //! Validation of topic names and configs, and the resulting error messages.
 
 use corelog_harness::kafka::Connection;
-use corelog_shard::ClusterSetting;
+use corelog_node::ClusterSetting;
 use corelog_steps::kafka::create_topic;
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterableConfig, DescribeConfigsRequest,

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use corelog_fixture::Broker;
 use corelog_harness::access::Stream;
 use corelog_harness::wait;
-use corelog_shard::AuthenticationMode;
+use corelog_node::AuthenticationMode;
 use corelog_steps::security::authentication::{
     count, failed_login, is_served, read_until_closed, wait_for_closed_sessions, whoami,
 };

@@ -5,7 +5,7 @@ use std::thread;
 
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
-use corelog_shard::SchemaRegistryOptions;
+use corelog_node::SchemaRegistryOptions;
 use corelog_steps::schemas::serve_registry;
 use corelog_steps::security::write_secret;
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use corelog_harness::network::Network;
 use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{BrokerSpec, TestCluster, metadata};
 use corelog_harness::{threads, wait};
-use corelog_shard::data_directory::format_drive;
+use corelog_node::data_directory::format_drive;
 
 use super::{TOPIC, cli, get, wait_for_metric, wait_until_healthy};
 use crate::is_long;

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use corelog_node::BrokerOptions;
 use corelog_runtime::{
     check_locked_memory, directory, nearest_existing_directory, probe_direct_io, probe_io_uring,
 };
-use corelog_shard::broker::BrokerOptions;
 use corelog_shard::cpus::device_number;
 use corelog_shard::resources::Resources;
 use corelog_tuning::probe::{

@@ -97,7 +97,7 @@ mod tests {
 
     fn report(is_ready: bool, open_logs: usize, logs: usize) -> CoreReport {
         CoreReport {
-            io_backend: crate::IoBackend::IoUring,
+            io_backend: corelog_runtime::IoBackend::IoUring,
             shard_counters: Default::default(),
             is_ready,
             open_logs,

@@ -55,15 +55,6 @@ const REPORT_NAME: &str = "report.jsonl";
 
 const OPEN_FILES_MAX: usize = 16;
 
-/// The sentence that ends every report of lost data.
-pub(crate) fn remedy(root: &Path) -> String {
-    format!(
-        "If no other broker has the data, restore the file, or stop the broker and accept the loss with \
-         `corelog log accept-loss --data-dir {}`",
-        root.display()
-    )
-}
-
 /// The losses that an operator has accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LossList {

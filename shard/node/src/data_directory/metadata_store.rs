@@ -17,11 +17,11 @@ use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 
 use super::drives::faults::BrokenDrives;
 use super::drives::{Members, is_broken};
-use super::loss::remedy;
 use super::{
     DataDirectory, IDENTITY_NAME, TOPICS_NAME, create_all, ignore_not_found, list_names,
     write_durably,
 };
+use crate::data_loss::remedy;
 
 /// The contents of the store's file.
 pub(super) enum StoreFile {

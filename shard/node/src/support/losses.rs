@@ -15,14 +15,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::{SupportOptions, decide_with_retry};
-use crate::data_directory::loss::{LossList, remedy};
+use crate::data_directory::loss::LossList;
 use crate::data_directory::{Drive, JournalLoss, discard_journals, update_identity, write_floors};
+use crate::data_loss::remedy;
+use crate::event_loop::FLOORS_INTERVAL;
 
 /// The minimum time between two updates of the identity file.
 const IDENTITY_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The time between two reports of a core's floors, and the minimum time between two writes of them.
-pub(crate) const FLOORS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The replicas of a starting broker that may lack acknowledged records.
 #[derive(Clone, Default)]

@@ -35,7 +35,7 @@ use super::controller::send_to_broker;
 use super::drive_requests;
 use super::drives::Drives;
 use super::health_monitor::HealthMonitor;
-use super::token_keys::{self, KeyReloader, OauthOptions};
+use super::token_keys::{self, LastLoad, OauthOptions};
 use crate::data_directory::DataDirectory;
 use crate::data_directory::drives::next_start;
 use crate::data_directory::objects::{DEFAULT_DIRECTORY, contains_files, required_directory};
@@ -102,7 +102,7 @@ pub(crate) struct Preflight {
     pub(crate) running: StartSettings,
     /// `None` if the settings cannot change.
     pub(crate) loader: Option<SettingsLoader>,
-    pub(crate) token_keys: Option<KeyReloader>,
+    pub(crate) token_keys: Option<LastLoad>,
 }
 
 /// Fails if a working drive is `removed` before it has been drained.

@@ -13,29 +13,25 @@ use std::error::Error;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 use std::{fmt, fs, thread};
 
-use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_net::operations::schemas::{
-    RegisteredSchema, SchemaError, TENANT_PLACEHOLDER, basic_credentials, look_up, registry_url,
+    RegisteredSchema, SchemaError, TENANT_PLACEHOLDER, basic_credentials, look_up,
 };
-use corelog_runtime::channel::{Receiver, Reply, Sender, bounded, reply};
-use corelog_runtime::timeout;
+use corelog_runtime::channel::{Receiver, bounded};
 use tokio::sync::Semaphore;
 use ureq::Agent;
 use ureq::http::Uri;
 use ureq::http::header::AUTHORIZATION;
 
 use super::token_keys::tls_config;
+use crate::support_handles::{LOOKUP_TIMEOUT, Lookup, SchemaRelay, overloaded, timed_out};
 
 const THREADS: usize = 8;
 const TENANT_THREADS: usize = 2;
 /// Limits on the lookups that wait or run.
 const LOOKUPS_MAX: usize = 256;
 const TENANT_LOOKUPS_MAX: usize = 32;
-/// The time for a lookup, including its wait for a thread and all references.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The schema registry to which a broker relays lookups.
 #[derive(Clone, Debug, Default)]
@@ -58,55 +54,18 @@ impl SchemaRegistryOptions {
     }
 }
 
-struct Lookup {
-    /// The URL of the tenant's registry.
-    url: String,
-    id: u32,
-    reply: Reply<Result<RegisteredSchema, SchemaError>>,
-}
-
-/// A handle to the threads, which exit when the last handle is dropped.
-#[derive(Clone)]
-pub(crate) struct SchemaRelay {
-    url: String,
-    lookups: Sender<Lookup>,
-}
-
-impl fmt::Debug for SchemaRelay {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "SchemaRelay({})", self.url)
-    }
-}
-
-impl SchemaRelay {
-    pub fn start(options: &SchemaRegistryOptions) -> io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .max_blocking_threads(THREADS)
-            .thread_name("schemas")
-            .build()?;
-        let (lookups, inbox) = bounded(LOOKUPS_MAX);
-        let shared = Arc::new(options.clone());
-        thread::Builder::new()
-            .name("schemas".into())
-            .spawn(move || runtime.block_on(dispatch(inbox, shared)))?;
-        Ok(Self {
-            url: options.url.clone(),
-            lookups,
-        })
-    }
-
-    /// Looks up a schema in the registry of `tenant`. It is called on a core.
-    pub async fn get(&self, tenant: &str, id: u32) -> Result<RegisteredSchema, SchemaError> {
-        let url = registry_url(&self.url, tenant).ok_or(SchemaError::NoRegistry)?;
-        let (reply, response) = reply();
-        self.lookups
-            .try_send(Lookup { url, id, reply })
-            .map_err(|_| overloaded())?;
-        let response = timeout(LOOKUP_TIMEOUT, response)
-            .await
-            .ok_or_else(timed_out)?;
-        response.map_err(|_| overloaded())?
-    }
+/// Starts the threads.
+pub(crate) fn start(options: &SchemaRegistryOptions) -> io::Result<SchemaRelay> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .max_blocking_threads(THREADS)
+        .thread_name("schemas")
+        .build()?;
+    let (lookups, inbox) = bounded(LOOKUPS_MAX);
+    let shared = Arc::new(options.clone());
+    thread::Builder::new()
+        .name("schemas".into())
+        .spawn(move || runtime.block_on(dispatch(inbox, shared)))?;
+    Ok(SchemaRelay::new(options.url.clone(), lookups))
 }
 
 async fn dispatch(inbox: Receiver<Lookup>, options: Arc<SchemaRegistryOptions>) {
@@ -192,15 +151,4 @@ fn agent(options: &SchemaRegistryOptions) -> Result<Agent, Box<dyn Error>> {
         )?);
     }
     Ok(config.build().into())
-}
-
-fn overloaded() -> SchemaError {
-    let detail = String::from("too many schema lookups are in progress; retry later");
-    SchemaError::Rejected(DetailedRejection::new(Rejection::Overloaded, detail))
-}
-
-fn timed_out() -> SchemaError {
-    SchemaError::Failed(format!(
-        "the schema registry did not respond within {LOOKUP_TIMEOUT:?}"
-    ))
 }

@@ -26,6 +26,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::certificates::CertificateReloader;
 use crate::connection_limit::Protocol;
+use crate::event_loop::PROGRESS_INTERVAL;
 use crate::tls::TlsState;
 use crate::tls::files::ListenerTls;
 use crate::tls::listener::plaintext_rejection;
@@ -36,9 +37,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 const CONNECTIONS_MAX: usize = 64;
-
-/// How often a starting broker logs its progress.
-pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 const REASON: &str = "no controller: the broker is starting and waiting for the quorum";
 

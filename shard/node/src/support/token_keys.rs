@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 use crate::mesh::{CoreSenders, ToCore};
+use crate::support_handles::KeyReloader;
 
 /// Minimum time between loads. Any client can request one by sending a token with an unknown key id.
 const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(2);
@@ -45,19 +46,8 @@ pub struct OauthOptions {
     pub subject_claim: String,
 }
 
-/// A handle to the thread, which exits when the last handle is dropped.
-#[derive(Clone, Debug)]
-pub(crate) struct KeyReloader {
-    requests: SyncSender<()>,
-    last_load: watch::Receiver<Result<(), String>>,
-}
-
-impl KeyReloader {
-    /// Requests a reload, unless one is already pending.
-    pub fn request(&self) {
-        let _ = self.requests.try_send(());
-    }
-}
+/// The outcome of the latest load.
+pub(crate) type LastLoad = watch::Receiver<Result<(), String>>;
 
 struct KeyLoader {
     options: OauthOptions,
@@ -69,7 +59,7 @@ struct KeyLoader {
 pub(crate) fn start(
     options: &OauthOptions,
     cores: CoreSenders,
-) -> Result<KeyReloader, Box<dyn Error>> {
+) -> Result<(KeyReloader, LastLoad), Box<dyn Error>> {
     let is_url = options.jwks.starts_with("https://");
     let loader = KeyLoader {
         options: options.clone(),
@@ -83,16 +73,13 @@ pub(crate) fn start(
     thread::Builder::new()
         .name("jwks".into())
         .spawn(move || loader.run(&requests, &cores, &outcomes))?;
-    Ok(KeyReloader {
-        requests: sender,
-        last_load,
-    })
+    Ok((KeyReloader::new(sender), last_load))
 }
 
-/// Checks that a starting broker would get the keys. For a URL, this is the result of the last download by `reloader`.
+/// Checks that a starting broker would get the keys. For a URL, this is `last_load`.
 pub(super) fn check(
     options: &OauthOptions,
-    reloader: Option<&KeyReloader>,
+    last_load: Option<&LastLoad>,
 ) -> Result<(), Box<dyn Error>> {
     if !options.jwks.starts_with("https://") {
         let loader = KeyLoader {
@@ -104,7 +91,7 @@ pub(super) fn check(
     if options.jwks_ca_file.is_some() {
         https_client(options)?;
     }
-    Ok(reloader.map_or(Ok(()), |reloader| reloader.last_load.borrow().clone())?)
+    Ok(last_load.map_or(Ok(()), |outcome| outcome.borrow().clone())?)
 }
 
 impl KeyLoader {

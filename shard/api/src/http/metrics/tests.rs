@@ -20,7 +20,7 @@ use crate::counters::{AdmissionRejection, CloseReason, Counter, CounterValues, P
 use crate::latency::{Latencies, Sample, Selection};
 use crate::mesh::ReplicaActivity;
 
-const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
+const REFERENCE: &str = include_str!("../../../../../docs/metrics.md");
 
 fn latency() -> LatencyMetrics {
     let sample = Sample {
@@ -86,7 +86,7 @@ fn snapshot() -> Snapshot {
             (Counter::PayloadTransfer(Direction::Download, "success"), 1),
             (Counter::CommitPastEnd(PastEndOutcome::Stored), 2),
         ]),
-        io_backend: crate::IoBackend::Epoll,
+        io_backend: corelog_runtime::IoBackend::Epoll,
         budget_used_bytes: 10,
         budget_bytes: 20,
         tail_cache_bytes: 5,
