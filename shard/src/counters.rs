@@ -221,6 +221,7 @@ pub struct ShardCounters(RefCell<CounterValues>);
 
 impl ShardCounters {
     /// Adds one to `counter`.
+    #[inline]
     pub fn increment(&self, counter: Counter) {
         self.add(counter, 1);
     }

@@ -231,6 +231,7 @@ impl Shard {
     }
 
     /// The current monotonic and wall-clock time.
+    #[inline]
     pub fn now(&self) -> Now {
         clock::now()
     }
