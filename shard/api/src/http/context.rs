@@ -11,6 +11,7 @@ use corelog_engine::time::Monotonic;
 use corelog_net::http::limits::ENTRY_BYTES;
 use corelog_net::http::{JsonBody, Problem};
 use corelog_runtime::{Stream, timeout};
+use futures_util::future::LocalBoxFuture;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
@@ -118,9 +119,13 @@ impl RequestContext {
     }
 
     /// Reads a JSON body, checks its limits, and reserves the memory for its entries.
-    pub(super) async fn read_json(&mut self) -> Result<JsonBody, Problem> {
-        let bytes = self.read_prefix(usize::MAX).await?;
-        self.admit_json(bytes).await
+    ///
+    /// The future is boxed so that its code is not repeated in each handler.
+    pub(super) fn read_json(&mut self) -> LocalBoxFuture<'_, Result<JsonBody, Problem>> {
+        Box::pin(async move {
+            let bytes = self.read_prefix(usize::MAX).await?;
+            self.admit_json(bytes).await
+        })
     }
 
     /// Like [`Self::read_json`], for a body that has been read.

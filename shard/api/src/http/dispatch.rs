@@ -1,7 +1,6 @@
 //! Routes a request to its handler and converts the result to a hyper response.
 
 use std::cell::Cell;
-use std::pin::Pin;
 use std::rc::Rc;
 
 use corelog_engine::rejection::Rejection;
@@ -13,6 +12,7 @@ use corelog_net::http::{
     openapi_response, options_response, route,
 };
 use corelog_runtime::Stream;
+use futures_util::future::LocalBoxFuture;
 use hyper::body::Incoming;
 use hyper::header::{
     ALLOW, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, EXPECT, HeaderMap,
@@ -209,138 +209,140 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
     if let Some(bytes_max) = listing_bytes_max(route) {
         context.reserve_listing(bytes_max).await?;
     }
-    match route {
-        Route::CreateTopic => boxed(|| topics::create(context)).await,
-        Route::ListTopics(page) => topics::list(context, page).await,
-        Route::DescribeTopic { topic } => boxed(|| topics::describe(context, topic)).await,
-        Route::DescribeTopicSettings { topic } => topics::settings(context, topic),
-        Route::ListTopicUsage(page) => boxed(|| topics::usage(context, page)).await,
-        Route::ChangeTopic { topic } => boxed(|| topics::change(context, topic)).await,
-        Route::DeleteTopic { topic } => topics::delete(context, topic).await,
-        Route::Publish { topic, parameters } => publish::publish(context, topic, parameters).await,
-        Route::CreateUpload { topic } => boxed(|| payloads::create_upload(context, topic)).await,
-        Route::CreateDownload { topic } => {
-            boxed(|| payloads::create_download(context, topic)).await
+    // The requests of publishers and consumers are awaited in place, which saves an allocation.
+    let handler = match route {
+        Route::CreateTopic => boxed(|| topics::create(context)),
+        Route::ListTopics(page) => boxed(|| topics::list(context, page)),
+        Route::DescribeTopic { topic } => boxed(|| topics::describe(context, topic)),
+        Route::DescribeTopicSettings { topic } => return topics::settings(context, topic),
+        Route::ListTopicUsage(page) => boxed(|| topics::usage(context, page)),
+        Route::ChangeTopic { topic } => boxed(|| topics::change(context, topic)),
+        Route::DeleteTopic { topic } => boxed(|| topics::delete(context, topic)),
+        Route::Publish { topic, parameters } => {
+            return publish::publish(context, topic, parameters).await;
         }
-        Route::PutObject => boxed(|| payloads::put(context)).await,
-        Route::GetObject => boxed(|| payloads::get(context)).await,
-        Route::DeleteMessages { topic } => boxed(|| messages::delete(context, topic)).await,
+        Route::CreateUpload { topic } => boxed(|| payloads::create_upload(context, topic)),
+        Route::CreateDownload { topic } => boxed(|| payloads::create_download(context, topic)),
+        Route::PutObject => boxed(|| payloads::put(context)),
+        Route::GetObject => boxed(|| payloads::get(context)),
+        Route::DeleteMessages { topic } => boxed(|| messages::delete(context, topic)),
         Route::ReadMessage {
             topic,
             partition,
             offset,
             query,
-        } => messages::read(context, topic, *partition, *offset, *query).await,
-        Route::ReadMessages { topic } => boxed(|| fetch::read_positions(context, topic)).await,
-        Route::TraceMessages { topic } => boxed(|| trace::trace(context, topic)).await,
-        Route::SearchMessages { topic } => boxed(|| search::search(context, topic)).await,
-        Route::GetSchema { topic, schema } => boxed(|| schemas::get(context, topic, *schema)).await,
-        Route::InitProducer => producers::init(context).await,
+        } => boxed(|| messages::read(context, topic, *partition, *offset, *query)),
+        Route::ReadMessages { topic } => boxed(|| fetch::read_positions(context, topic)),
+        Route::TraceMessages { topic } => boxed(|| trace::trace(context, topic)),
+        Route::SearchMessages { topic } => boxed(|| search::search(context, topic)),
+        Route::GetSchema { topic, schema } => boxed(|| schemas::get(context, topic, *schema)),
+        Route::InitProducer => boxed(|| producers::init(context)),
         Route::RunTransaction { transactional_id } => {
-            boxed(|| transactions::run(context, transactional_id)).await
+            boxed(|| transactions::run(context, transactional_id))
         }
-        Route::ListTransactions(page) => boxed(|| transactions::list(context, page)).await,
+        Route::ListTransactions(page) => boxed(|| transactions::list(context, page)),
         Route::DescribeTransaction { transactional_id } => {
-            boxed(|| transactions::describe(context, transactional_id)).await
+            boxed(|| transactions::describe(context, transactional_id))
         }
         Route::AbortTransaction { transactional_id } => {
-            boxed(|| transactions::abort(context, transactional_id)).await
+            boxed(|| transactions::abort(context, transactional_id))
         }
         Route::ListOpenTransactions { topic, partition } => {
-            boxed(|| transactions::list_open(context, topic, *partition)).await
+            boxed(|| transactions::list_open(context, topic, *partition))
         }
         Route::AbortHangingTransaction {
             topic,
             partition,
             offset,
-        } => boxed(|| transactions::abort_hanging(context, topic, *partition, *offset)).await,
-        Route::Fetch { group } => fetch::fetch(context, group).await,
-        Route::Ack { group } => share::settle(context, group, AckBody::validate).await,
-        Route::Nack { group } => share::settle(context, group, NackBody::validate).await,
-        Route::Extend { group } => share::settle(context, group, ExtendBody::validate).await,
-        Route::ListPausedKeys { group, query } => {
-            boxed(|| share::list_paused(context, group, query)).await
+        } => boxed(|| transactions::abort_hanging(context, topic, *partition, *offset)),
+        Route::Fetch { group } => return fetch::fetch(context, group).await,
+        Route::Ack { group } => return share::settle(context, group, AckBody::validate).await,
+        Route::Nack { group } => return share::settle(context, group, NackBody::validate).await,
+        Route::Extend { group } => {
+            return share::settle(context, group, ExtendBody::validate).await;
         }
-        Route::SkipKey { group } => boxed(|| share::skip(context, group)).await,
-        Route::CommitOffsets { group } => offsets::commit(context, group).await,
-        Route::ResetOffsets { group } => boxed(|| offsets::reset(context, group)).await,
-        Route::JoinGroup { group } => boxed(|| groups::join(context, group)).await,
-        Route::Heartbeat { group } => groups::heartbeat(context, group).await,
-        Route::LeaveGroup { group } => groups::leave(context, group).await,
-        Route::ListGroups(page) => boxed(|| groups::list(context, page)).await,
-        Route::DescribeGroup { group } => boxed(|| groups::describe(context, group)).await,
-        Route::DescribeGroupSettings { group } => groups::settings(context, group),
-        Route::ChangeGroupSettings { group } => groups::change_settings(context, group).await,
-        Route::DeleteGroup { group } => boxed(|| groups::delete(context, group)).await,
-        Route::DeadLetter { group } => boxed(|| dead_letters::create(context, group)).await,
+        Route::ListPausedKeys { group, query } => {
+            boxed(|| share::list_paused(context, group, query))
+        }
+        Route::SkipKey { group } => boxed(|| share::skip(context, group)),
+        Route::CommitOffsets { group } => return offsets::commit(context, group).await,
+        Route::ResetOffsets { group } => boxed(|| offsets::reset(context, group)),
+        Route::JoinGroup { group } => boxed(|| groups::join(context, group)),
+        Route::Heartbeat { group } => return groups::heartbeat(context, group).await,
+        Route::LeaveGroup { group } => boxed(|| groups::leave(context, group)),
+        Route::ListGroups(page) => boxed(|| groups::list(context, page)),
+        Route::DescribeGroup { group } => boxed(|| groups::describe(context, group)),
+        Route::DescribeGroupSettings { group } => return groups::settings(context, group),
+        Route::ChangeGroupSettings { group } => boxed(|| groups::change_settings(context, group)),
+        Route::DeleteGroup { group } => boxed(|| groups::delete(context, group)),
+        Route::DeadLetter { group } => boxed(|| dead_letters::create(context, group)),
         Route::ListDeadLetters { group, query } => {
             let query = query.validate()?;
-            boxed(|| dead_letters::list(context, group, &query)).await
+            boxed(|| async move { dead_letters::list(context, group, &query).await })
         }
-        Route::CreateRedrive { group } => {
-            boxed(|| dead_letters::create_redrive(context, group)).await
-        }
-        Route::ListRedrives { group } => {
-            boxed(|| dead_letters::list_redrives(context, group)).await
-        }
+        Route::CreateRedrive { group } => boxed(|| dead_letters::create_redrive(context, group)),
+        Route::ListRedrives { group } => boxed(|| dead_letters::list_redrives(context, group)),
         Route::DescribeRedrive { group, id } => {
-            boxed(|| dead_letters::describe_redrive(context, group, id)).await
+            boxed(|| dead_letters::describe_redrive(context, group, id))
         }
         Route::PauseRedrive { group, id } => {
-            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Paused)).await
+            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Paused))
         }
         Route::ResumeRedrive { group, id } => {
-            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Running)).await
+            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Running))
         }
         Route::CancelRedrive { group, id } => {
-            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Canceled)).await
+            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Canceled))
         }
-        Route::WhoAmI => users::whoami(context),
-        Route::ListPermissions(query) => users::permissions(context, query),
-        Route::ListTenants(page) => tenants::list(context, page).await,
-        Route::CreateTenant => tenants::create(context).await,
-        Route::DescribeTenant { tenant } => tenants::describe(context, tenant),
-        Route::ChangeTenant { tenant } => tenants::change(context, tenant).await,
-        Route::DeleteTenant { tenant } => tenants::delete(context, tenant).await,
-        Route::DescribeQuotas { tenant } => tenants::describe_quotas(context, tenant),
-        Route::ChangeQuotas { tenant } => tenants::change_quotas(context, tenant).await,
-        Route::ListAcls { tenant } => tenants::list_acls(context, tenant).await,
-        Route::CreateAcls { tenant } => tenants::create_acls(context, tenant).await,
-        Route::DeleteAcls { tenant } => tenants::delete_acls(context, tenant).await,
-        Route::ListUsers(page) => users::list(context, page).await,
-        Route::CreateUser => users::create(context).await,
-        Route::DescribeUser { user } => users::describe(context, user),
-        Route::ChangeUser { user } => users::change(context, user).await,
-        Route::DeleteUser { user } => users::delete(context, user).await,
-        Route::DescribeCluster => cluster::describe(context),
-        Route::ListPartitions(page) => cluster::partitions(context, page),
-        Route::DescribeLatency(query) => performance::latency(context, query).await,
-        Route::DescribeResources => performance::resources(context).await,
-        Route::DescribeRebalance => cluster::describe_rebalance(context).await,
-        Route::PlanRebalance => cluster::plan_rebalance(context).await,
-        Route::ListDrives(query) => boxed(|| drives::list(context, query)).await,
-        Route::ChangeDrive => boxed(|| drives::change(context)).await,
-        Route::ClusterHealth => cluster::health(context),
-        Route::DescribeConfig => config::describe(context),
-        Route::ChangeConfig => config::change(context).await,
-        Route::FinalizeUpgrade => config::finalize_upgrade(context).await,
-        Route::ChangeCluster => cluster::change(context).await,
-        Route::ListStoredTopics(page) => boxed(|| store::list(context, page)).await,
-        Route::CheckStore => boxed(|| store::check(context)).await,
-        Route::AbortRestore => boxed(|| store::abort_restore(context)).await,
-        Route::RestoreTopic => boxed(|| store::restore(context)).await,
-        Route::OpenApi => Ok(openapi_response()),
-        Route::Options { allow } => Ok(options_response(allow)),
-        Route::Live => Ok(health::live()),
-        Route::Ready => Ok(health::ready(&context.shard, &context.service).await),
-        Route::Metrics => boxed(|| metrics::metrics(&context.shard, &context.service)).await,
-    }
+        Route::WhoAmI => return users::whoami(context),
+        Route::ListPermissions(query) => return users::permissions(context, query),
+        Route::ListTenants(page) => boxed(|| tenants::list(context, page)),
+        Route::CreateTenant => boxed(|| tenants::create(context)),
+        Route::DescribeTenant { tenant } => return tenants::describe(context, tenant),
+        Route::ChangeTenant { tenant } => boxed(|| tenants::change(context, tenant)),
+        Route::DeleteTenant { tenant } => boxed(|| tenants::delete(context, tenant)),
+        Route::DescribeQuotas { tenant } => return tenants::describe_quotas(context, tenant),
+        Route::ChangeQuotas { tenant } => boxed(|| tenants::change_quotas(context, tenant)),
+        Route::ListAcls { tenant } => boxed(|| tenants::list_acls(context, tenant)),
+        Route::CreateAcls { tenant } => boxed(|| tenants::create_acls(context, tenant)),
+        Route::DeleteAcls { tenant } => boxed(|| tenants::delete_acls(context, tenant)),
+        Route::ListUsers(page) => boxed(|| users::list(context, page)),
+        Route::CreateUser => boxed(|| users::create(context)),
+        Route::DescribeUser { user } => return users::describe(context, user),
+        Route::ChangeUser { user } => boxed(|| users::change(context, user)),
+        Route::DeleteUser { user } => boxed(|| users::delete(context, user)),
+        Route::DescribeCluster => return cluster::describe(context),
+        Route::ListPartitions(page) => return cluster::partitions(context, page),
+        Route::DescribeLatency(query) => boxed(|| performance::latency(context, query)),
+        Route::DescribeResources => boxed(|| performance::resources(context)),
+        Route::DescribeRebalance => boxed(|| cluster::describe_rebalance(context)),
+        Route::PlanRebalance => boxed(|| cluster::plan_rebalance(context)),
+        Route::ListDrives(query) => boxed(|| drives::list(context, query)),
+        Route::ChangeDrive => boxed(|| drives::change(context)),
+        Route::ClusterHealth => return cluster::health(context),
+        Route::DescribeConfig => return config::describe(context),
+        Route::ChangeConfig => boxed(|| config::change(context)),
+        Route::FinalizeUpgrade => boxed(|| config::finalize_upgrade(context)),
+        Route::ChangeCluster => boxed(|| cluster::change(context)),
+        Route::ListStoredTopics(page) => boxed(|| store::list(context, page)),
+        Route::CheckStore => boxed(|| store::check(context)),
+        Route::AbortRestore => boxed(|| store::abort_restore(context)),
+        Route::RestoreTopic => boxed(|| store::restore(context)),
+        Route::OpenApi => return Ok(openapi_response()),
+        Route::Options { allow } => return Ok(options_response(allow)),
+        Route::Live => return Ok(health::live()),
+        Route::Ready => {
+            boxed(|| async { Ok(health::ready(&context.shard, &context.service).await) })
+        }
+        Route::Metrics => boxed(|| metrics::metrics(&context.shard, &context.service)),
+    };
+    handler.await
 }
 
-/// Puts a large handler on the heap, so that it enlarges neither the future of every request nor
+/// Puts a handler on the heap, so that it enlarges neither the future of every request nor
 /// the stack frame of [`handle`].
 #[inline(never)]
-fn boxed<F: Future>(handler: impl FnOnce() -> F) -> Pin<Box<F>> {
+fn boxed<'a, F: Future + 'a>(handler: impl FnOnce() -> F) -> LocalBoxFuture<'a, F::Output> {
     Box::pin(handler())
 }
 
