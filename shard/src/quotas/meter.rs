@@ -3,7 +3,9 @@
 //! A request pays its estimated cost before its body is read, so it holds no memory while it waits, and
 //! concurrent requests cannot spend the same tokens. The difference is settled once the cost is known.
 
+use std::any::Any;
 use std::cell::Cell;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,6 +21,9 @@ use super::CoreQuotas;
 use super::account::{Account, Wait};
 use crate::counters::AdmissionRejection;
 use crate::mesh::QuotaRequest;
+
+/// The result of offloaded work.
+type AnyOutput = Box<dyn Any + Send>;
 
 /// The assumed size of a record until the tenant has published a batch, in bytes.
 const ASSUMED_RECORD_BYTES: u64 = 16;
@@ -230,13 +235,27 @@ impl Meter {
 
     /// Runs `work` on the blocking pool and charges its CPU time.
     pub async fn offload<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let measured = blocking(move || {
-            let start_ns = clock::thread_cpu_ns();
-            (work(), clock::thread_cpu_ns().saturating_sub(start_ns))
-        });
-        let (result, cpu_ns) = measured.await;
-        self.account.spend(Rate::Cpu, cpu_ns / 1_000, 0);
-        result
+        let offloaded = self.offload_erased(Box::new(move || Box::new(work())));
+        match offloaded.await.downcast() {
+            Ok(output) => *output,
+            Err(_) => unreachable!("offloaded work returned another type"),
+        }
+    }
+
+    /// The part of [`Self::offload`] that is compiled once for all callers.
+    fn offload_erased(
+        &self,
+        work: Box<dyn FnOnce() -> AnyOutput + Send>,
+    ) -> Pin<Box<dyn Future<Output = AnyOutput> + '_>> {
+        Box::pin(async move {
+            let measured = blocking(move || {
+                let start_ns = clock::thread_cpu_ns();
+                (work(), clock::thread_cpu_ns().saturating_sub(start_ns))
+            });
+            let (result, cpu_ns) = measured.await;
+            self.account.spend(Rate::Cpu, cpu_ns / 1_000, 0);
+            result
+        })
     }
 
     /// Pays for a publish of `bytes`. A request whose size was unknown at admission calls this once its
