@@ -84,6 +84,25 @@ impl Pending {
     }
 }
 
+/// The response of any API, for code that is compiled once for all of them.
+pub(super) trait ErasedResponse {
+    /// See [`Value::heap_bytes`].
+    fn memory_bytes(&self) -> usize;
+
+    /// See [`Call::respond`].
+    fn respond_to(&self, call: &Call) -> ResponseAction;
+}
+
+impl<R: corelog_wire::Response> ErasedResponse for R {
+    fn memory_bytes(&self) -> usize {
+        self.heap_bytes()
+    }
+
+    fn respond_to(&self, call: &Call) -> ResponseAction {
+        call.respond(self)
+    }
+}
+
 /// The reason a connection was closed.
 #[derive(Debug)]
 pub(super) enum Disconnect {
@@ -283,12 +302,9 @@ impl Call {
     }
 
     /// Like [`Self::respond`], for a deferred handler. Waits for the memory that it has not reserved.
-    pub async fn reserve_and_respond<R: corelog_wire::Response>(
-        &self,
-        response: R,
-    ) -> ResponseAction {
-        self.reserve_total(2 * response.heap_bytes()).await;
-        let mut action = self.respond(&response);
+    pub async fn reserve_and_respond(&self, response: &dyn ErasedResponse) -> ResponseAction {
+        self.reserve_total(2 * response.memory_bytes()).await;
+        let mut action = response.respond_to(self);
         if let ResponseAction::Send(encoded, reservation) = &mut action {
             *reservation = self
                 .response_memory
@@ -309,15 +325,25 @@ impl Call {
         reservation: Option<Reservation>,
     ) -> ResponseAction {
         let throttle_time_ms = self.throttle.time_ms(&self.service);
-        match encode_throttled_response(
+        let encoded = encode_throttled_response(
             self.correlation_id,
             self.version,
             response,
             throttle_time_ms,
-        ) {
+        );
+        self.send_encoded(R::API, encoded, reservation)
+    }
+
+    fn send_encoded(
+        &self,
+        api: ApiKey,
+        encoded: Result<EncodedBytes, corelog_wire::EncodeError>,
+        reservation: Option<Reservation>,
+    ) -> ResponseAction {
+        match encoded {
             Ok(encoded) => {
                 if let Some(code) = encoded.first_error_code() {
-                    let counter = Counter::KafkaError(R::API.name(), code.name());
+                    let counter = Counter::KafkaError(api.name(), code.name());
                     self.shard.counters.increment(counter);
                 }
                 ResponseAction::Send(encoded, reservation)
@@ -339,6 +365,6 @@ impl Call {
         self,
         response: impl Future<Output = R> + 'static,
     ) -> Pending {
-        Pending::deferred(async move { self.reserve_and_respond(response.await).await })
+        Pending::deferred(async move { self.reserve_and_respond(&response.await).await })
     }
 }

@@ -10,8 +10,9 @@ use corelog_wire::{
     ApiKey, ApiVersionsRequest, DecodeLimits, JoinGroupRequest, Message, MetadataRequest, Reader,
     Request, WireString,
 };
+use futures_util::future::LocalBoxFuture;
 
-use super::call::{Call, Disconnect, Pending, ResponseAction};
+use super::call::{Call, Disconnect, ErasedResponse, Pending, ResponseAction};
 use super::connection::Connection;
 
 use super::{
@@ -220,16 +221,27 @@ fn defer<R: Request + 'static>(
     is_listing: bool,
     handler: impl AsyncFnOnce(&Call, R) -> R::Response + 'static,
 ) -> Pending {
+    let handler: ErasedHandler = Box::new(move |call| {
+        Box::pin(async move { Box::new(handler(call, request).await) as Box<dyn ErasedResponse> })
+    });
+    defer_erased(call, R::API, is_listing, handler)
+}
+
+/// A handler together with its request.
+type ErasedHandler = Box<dyn FnOnce(&Call) -> LocalBoxFuture<'_, Box<dyn ErasedResponse>>>;
+
+/// The part of [`defer`] that is compiled once for all APIs.
+fn defer_erased(call: Call, api: ApiKey, is_listing: bool, handler: ErasedHandler) -> Pending {
     Pending::deferred(async move {
         // The lease may have ended while the earlier requests were running.
-        if let Err(reason) = check_control_lease(&call, R::API) {
+        if let Err(reason) = check_control_lease(&call, api) {
             return ResponseAction::Close(reason);
         }
-        let response = handler(&call, request).await;
+        let response = handler(&call).await;
         if is_listing && call.service.require_session().is_err() {
             return ResponseAction::Close(Disconnect::StaleCredentials);
         }
-        call.reserve_and_respond(response).await
+        call.reserve_and_respond(&*response).await
     })
 }
 
