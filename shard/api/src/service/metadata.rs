@@ -7,6 +7,7 @@ use corelog_engine::disk::DiskLevel;
 use corelog_engine::metadata::Image;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Author, Registry, Role};
+use futures_util::future::LocalBoxFuture;
 
 use super::Service;
 use crate::counters::AdmissionRejection;
@@ -18,19 +19,29 @@ impl Service {
         self.propose(|_, _, _| Ok(Vec::new())).await
     }
 
-    pub(super) async fn propose(
+    pub(super) fn propose(
         &self,
         plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
-    ) -> Result<(), DetailedRejection> {
-        self.pace_metadata_change().await?;
-        let fence = self.fence.as_deref().cloned();
-        let committed = self.shard.commit_metadata(move |image, defaults, level| {
-            if let Some(fence) = &fence {
-                fence.check(image)?;
-            }
-            plan(image, defaults, level)
-        });
-        committed.await
+    ) -> LocalBoxFuture<'_, Result<(), DetailedRejection>> {
+        self.propose_erased(Proposal(Arc::new(plan)))
+    }
+
+    /// The part of [`Self::propose`] that is compiled once for all plans.
+    fn propose_erased(
+        &self,
+        Proposal(plan): Proposal,
+    ) -> LocalBoxFuture<'_, Result<(), DetailedRejection>> {
+        Box::pin(async move {
+            self.pace_metadata_change().await?;
+            let fence = self.fence.as_deref().cloned();
+            let committed = self.shard.commit_metadata(move |image, defaults, level| {
+                if let Some(fence) = &fence {
+                    fence.check(image)?;
+                }
+                plan(image, defaults, level)
+            });
+            committed.await
+        })
     }
 
     /// A dry run of [`Self::propose`]. The caller paces it.

@@ -207,7 +207,7 @@ impl Sending {
     async fn response(self) -> RequestResult {
         match self {
             Self::Once(pending) => pending.await,
-            Self::Retried(retry, pending) => Box::pin(retry.response(pending)).await,
+            Self::Retried(retry, pending) => retry.boxed_response(pending).await,
             Self::Deferred(response) => response.await,
         }
     }
@@ -223,6 +223,14 @@ struct Retry {
 }
 
 impl Retry {
+    /// Erases the type of [`Self::response`], so that its code is not repeated in each caller.
+    fn boxed_response(
+        self,
+        pending: PendingResponse,
+    ) -> Pin<Box<dyn Future<Output = RequestResult>>> {
+        Box::pin(self.response(pending))
+    }
+
     /// Waits for the final response. A read-only request times out even if the leader does not
     /// respond. Other requests keep waiting, because the caller needs their outcome.
     async fn response(self, mut pending: PendingResponse) -> RequestResult {
