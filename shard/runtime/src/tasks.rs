@@ -231,17 +231,7 @@ pub(super) fn spawn<T: 'static>(
     priority: Priority,
     future: impl Future<Output = T> + 'static,
 ) -> FallibleTask<T, Metadata> {
-    let live_task = LiveTask {
-        waker: None,
-        owner: Share::SYSTEM,
-    };
-    let (remote, registration) = SCHEDULER.with_borrow_mut(|scheduler| match scheduler {
-        Some(scheduler) => (
-            Arc::clone(&scheduler.remote),
-            Registration(scheduler.live_tasks.insert(live_task), PhantomData),
-        ),
-        None => unreachable!("task spawned outside a core thread"),
-    });
+    let (remote, registration) = register();
     let key = registration.0;
     let tracked = TrackedFuture {
         future,
@@ -251,6 +241,28 @@ pub(super) fn spawn<T: 'static>(
     let (ready, task) = Builder::new()
         .metadata(Metadata { priority, key })
         .spawn_local(|_| tracked, schedule);
+    launch(ready);
+    task.fallible()
+}
+
+/// Adds a task to `live_tasks`. This and [`launch`] are the parts of [`spawn`] that do not depend on the future's type.
+fn register() -> (Arc<RemoteHandle>, Registration) {
+    let live_task = LiveTask {
+        waker: None,
+        owner: Share::SYSTEM,
+    };
+    SCHEDULER.with_borrow_mut(|scheduler| match scheduler {
+        Some(scheduler) => (
+            Arc::clone(&scheduler.remote),
+            Registration(scheduler.live_tasks.insert(live_task), PhantomData),
+        ),
+        None => unreachable!("task spawned outside a core thread"),
+    })
+}
+
+/// Stores the waker of a registered task, and queues the task.
+fn launch(ready: ReadyTask) {
+    let key = ready.metadata().key;
     let waker = ready.waker();
     SCHEDULER.with_borrow_mut(|scheduler| {
         let registration = scheduler
@@ -259,7 +271,6 @@ pub(super) fn spawn<T: 'static>(
         registration.map(|registration| registration.waker.insert(waker));
     });
     ready.schedule();
-    task.fallible()
 }
 
 pin_project! {
