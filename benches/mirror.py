@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the rate at which a mirror catches up, with and without a round-trip delay of 80 ms to its source.
 
-    cargo build --release
+    cargo build --release -p corelog -p corelog-bench
     benches/mirror.py --directory /var/tmp/corelog-mirror
 
 Both measurements pass through the same TCP proxy, which has no bandwidth limit. Prints a Markdown table and exits with

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures large payloads and tiered storage against a plain client of the same store, as ratios within one run.
 
-    cargo build --release && cargo build --release -p corelog-engine --example synthetic_tier
+    cargo build --release -p corelog -p corelog-bench && cargo build --release -p corelog-engine --example synthetic_tier
     benches/objects.py --directory /var/tmp/corelog-objects [--only PART]...
 
 Prints Markdown tables and exits with status 1 if a target is missed. Takes about five minutes, and needs 10 GB of disk

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what producers with default settings notice of a rolling restart, a sick broker and a scale-out.
 
-    cargo build --release && tests/clients/install target/clients --all
+    cargo build --release -p corelog -p corelog-bench && tests/clients/install target/clients --all
     benches/operations.py --directory /var/tmp/corelog-operations
 
 Each scenario starts three zones and takes about a minute. The scale-out needs 6 GB of disk space. Prints a Markdown table and

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Reproduces the measurements in docs/performance.md on one machine.
 
-    cargo build --release && benches/performance.py --directory /var/tmp/corelog-performance [--only PART]...
+    cargo build --release -p corelog -p corelog-bench && benches/performance.py --directory /var/tmp/corelog-performance [--only PART]...
 
 Starts release-build brokers in an empty data directory under --directory and prints Markdown tables. The directory must
 be on the disk under test and have 40 GB free. Requires fio. Each part measures its baseline in the same run, because

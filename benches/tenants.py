@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures quotas, isolation between tenants and the cost of security, as ratios within one run.
 
-    cargo build --release && benches/tenants.py --directory /var/tmp/corelog-tenants [--only PART]...
+    cargo build --release -p corelog -p corelog-bench && benches/tenants.py --directory /var/tmp/corelog-tenants [--only PART]...
 
 Prints Markdown tables and exits with status 1 if a target is missed. Takes about five minutes, and needs two CPUs and
 15 GB on the disk under test. Load generators stay off the CPU of a single-core broker, and those of a noisy neighbor

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures transactions against Apache Kafka, plain publishes against an earlier build, and compaction, within one run.
 
-    cargo build --release
+    cargo build --release -p corelog -p corelog-bench
     benches/transactions.py --directory /var/tmp/corelog-transactions [--previous PROGRAM] [--only PART]...
 
 Prints Markdown tables and exits with status 1 if a target is missed. Takes about 25 minutes, and needs 10 GB of disk

@@ -2,28 +2,24 @@
 // The futures of the mirror wrap the deeply nested ones of the client.
 #![recursion_limit = "256"]
 
+mod bench_program;
 mod command;
 mod console;
-mod failure;
 mod logging;
 mod notify;
-mod output;
-mod profile;
 mod schemas;
-mod secret;
 mod settings;
-mod signals;
-mod suggestions;
-mod table;
-mod units;
 
-use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use corelog_cli::{failure, forwarded, invocation, output, profile, secret, signals, table, units};
 
 use crate::failure::Failure;
 use crate::output::{FormatFlags, Output};
+
+/// Display order that lists a command after those that [`forwarded::declare`] appends.
+const AFTER_FORWARDED: usize = 900;
 
 /// A Kafka-compatible, thread-per-core distributed log.
 #[derive(Debug, Parser)]
@@ -96,54 +92,33 @@ enum Command {
     Log(command::log::LogCommand),
     /// Check a cluster end to end for lost, duplicated and delayed messages.
     Canary(command::canary::CanaryArguments),
-    /// Generate load and measure broker performance.
-    #[command(subcommand)]
-    Bench(command::bench::BenchCommand),
     /// Measure the hardware, calibrate settings and plan capacity.
     #[command(subcommand)]
     Tune(command::tune::TuneCommand),
     /// Print a shell completion script.
+    #[command(display_order = AFTER_FORWARDED)]
     Completion(command::shell::CompletionArguments),
     /// Write manual pages, one for each command.
+    #[command(display_order = AFTER_FORWARDED)]
     Man(command::shell::ManArguments),
 }
 
+fn definition() -> clap::Command {
+    forwarded::declare(CommandLine::command())
+}
+
 fn main() -> ExitCode {
-    let command_line = CommandLine::try_parse_from(move_connection_flags(std::env::args_os()))
-        .unwrap_or_else(|error| suggestions::add_equivalent(error).exit());
+    let arguments = invocation::arguments();
+    if forwarded::is_forwarded(&arguments) {
+        let Err(failure) = bench_program::exec(&arguments);
+        return Output::from_arguments(&arguments).failure(&failure);
+    }
+    let command_line: CommandLine = invocation::parse(definition(), &arguments);
     let output = Output::new(command_line.format);
     match run(command_line.command, &output) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => output.failure(&failure),
     }
-}
-
-/// Moves `-b` and `--profile` from before the command to after it. They are not global flags,
-/// because only client commands accept them.
-fn move_connection_flags(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
-    const FLAGS: [&str; 5] = [
-        "-b",
-        "--bootstrap",
-        "--bootstrap-server",
-        "--brokers",
-        "--profile",
-    ];
-    let mut rest = arguments.peekable();
-    let (mut kept, mut moved) = (Vec::from_iter(rest.next()), Vec::new());
-    while let Some(flag) = rest.next_if(|argument| argument.as_encoded_bytes().starts_with(b"-")) {
-        let text = flag.to_string_lossy();
-        let value = rest.next_if(|_| text == "--output" || FLAGS.contains(&&*text));
-        let target = if FLAGS.iter().any(|name| text.starts_with(name)) {
-            &mut moved
-        } else {
-            &mut kept
-        };
-        target.extend([flag].into_iter().chain(value));
-    }
-    kept.extend(std::iter::from_fn(|| {
-        rest.next_if(|argument| argument != "--")
-    }));
-    kept.into_iter().chain(moved).chain(rest).collect()
 }
 
 fn run(command: Command, output: &Output) -> Result<(), Failure> {
@@ -171,12 +146,16 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Whoami(arguments) => command::user::whoami(&arguments, output),
         Command::Log(command) => command::log::run(&command, output),
         Command::Canary(arguments) => command::canary::run(&arguments, output),
-        Command::Bench(command) => command::bench::run(&command, output),
         Command::Tune(command) => command::tune::run(&command, output),
-        Command::Completion(arguments) => {
-            command::shell::completion(CommandLine::command(), &arguments)
-        }
-        Command::Man(arguments) => command::shell::man(CommandLine::command(), &arguments, output),
+        Command::Completion(arguments) => command::shell::completion(
+            bench_program::add_commands(definition(), output),
+            &arguments,
+        ),
+        Command::Man(arguments) => command::shell::man(
+            bench_program::add_commands(definition(), output),
+            &arguments,
+            output,
+        ),
     }
 }
 
@@ -188,7 +167,7 @@ mod tests {
 
     #[test]
     fn command_line_definition_is_consistent() {
-        CommandLine::command().debug_assert();
+        definition().debug_assert();
     }
 
     #[test]
@@ -236,28 +215,11 @@ mod tests {
             "corelog cluster unsafe-recover t 0 --survivors 1,2 --accept-loss-from 7",
             "corelog log verify p",
             "corelog log inspect p --json",
-            "corelog bench publish --bootstrap h:1 --topic t --partitions 4 --producers 2 \
-             --record-bytes 100 --batch-bytes 1000 --in-flight 4 --linger-ms 1 --keys 10 --rate max \
-             --seconds 1 --broker-pid 1 --json",
-            "corelog bench publish --topic t --rate 1000",
-            "corelog bench consume --topic t --seconds 1",
-            "corelog bench round-trip --topic t --rate 1000 --seconds 1",
-            "corelog tune disk --data-dir d --seconds 12 --json",
             "corelog tune probe --data-dir d --cores 4 --json",
             "corelog tune apply --data-dirs a,b --cpus 2-15 --execute",
-            "corelog tune net --seconds 30 --connections 16 --json",
-            "corelog tune net --listen 0.0.0.0:9100",
-            "corelog tune net --connect h:9100",
-            "corelog tune core --data-dir d --seconds 27 --json",
-            "corelog tune plan --partition-mb-per-s 40 --partition-records-per-s 40000 --json",
-            "corelog tune plan --calibration f.toml --steady-records-per-s 200k --retention 7d",
-            "corelog tune report f.toml --compare g.toml --html page.html",
             "corelog topic list --output json",
             "corelog --output table topic list",
             "corelog serve --memory-bytes-per-core 1GiB --control-lease-ms 7d --preallocation-bytes auto",
-            "corelog bench publish -t t -p 2 --record-bytes 1KiB --seconds 1m --linger-ms 1s",
-            "corelog bench consume -t t --fetch-bytes 1MiB",
-            "corelog tune calibrate --restart --minutes 1h --target-p99-ms 1s",
             "corelog completion bash",
             "corelog man pages",
         ] {
@@ -284,24 +246,12 @@ mod tests {
             "corelog consume t -f %z",
             "corelog consume t --from 12:00:00",
             "corelog topic create t -c retention.ms=1GiB",
-            "corelog tune disk --seconds 2h",
             "corelog consume t --from yesterday",
-            "corelog bench publish --topic t --rate fast",
-            "corelog bench publish --topic t --record-bytes 99999999999",
-            "corelog bench round-trip --topic t --batch-bytes 99999999999",
-            "corelog bench publish --topic t --keys 99999999999",
-            "corelog bench publish --topic t --seconds 18446744073709551615",
-            "corelog bench run steady --set busy_poll_us",
             "corelog topic create t --partitions 0",
             "corelog serve --config f --cores many",
             "corelog topic list --json --output table",
             "corelog topic list --output xml",
             "corelog completion",
-            "corelog tune net --listen h:1 --connect h:1",
-            "corelog tune net --connections 100000",
-            "corelog tune plan --calibration f.toml --partition-mb-per-s 40",
-            "corelog tune plan --retention soon",
-            "corelog tune report",
         ] {
             let parsed = CommandLine::try_parse_from(line.split_whitespace());
             assert!(parsed.is_err(), "{line}");

@@ -723,7 +723,7 @@ mod tests {
         assert_eq!(settings.io_limits(), IoLimits::default());
         assert_eq!(settings.capacity(), Capacity::default());
         assert_eq!(settings.store_options(), Default::default());
-        for tunable in corelog_tuning::search::settings::TUNABLES {
+        for tunable in corelog_analysis::search::settings::TUNABLES {
             let rows = rows();
             let row = rows.iter().find(|row| row.key == tunable.setting).unwrap();
             if row.default != "\"auto\"" {

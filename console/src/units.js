@@ -1,4 +1,4 @@
-// Parses sizes, durations and times in the forms that the command line accepts (src/units.rs).
+// Parses sizes, durations and times in the forms that the command line accepts (tools/cli/src/units.rs).
 
 /** Microseconds by unit, the largest first. */
 const TIME_UNITS = { d: 86_400_000_000n, h: 3_600_000_000n, min: 60_000_000n, s: 1_000_000n, ms: 1_000n, us: 1n };

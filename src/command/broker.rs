@@ -25,6 +25,7 @@ use crate::settings::cpus::cores;
 use crate::settings::reference::{ReferenceFormat, reference};
 use crate::settings::{SettingFlags, Settings};
 use crate::signals::stop_on_signal;
+use crate::units::parse_zones;
 use crate::{console, notify};
 
 /// The default Kafka port of `dev`.
@@ -81,7 +82,7 @@ pub struct DevArguments {
     #[arg(long, default_value_t = 9192, value_parser = clap::value_parser!(u16).range(1..=60000))]
     pub virtual_nodes_port: u16,
     /// Number of zones, each with one broker process: 1, 3 or 5.
-    #[arg(long, default_value_t = 1, value_parser = zones::parse_zones)]
+    #[arg(long, default_value_t = 1, value_parser = parse_zones)]
     pub zones: u16,
     /// Kernel interface for I/O: auto, io_uring or epoll.
     #[arg(long, env = "CORELOG_IO_BACKEND", default_value = "auto")]
@@ -226,10 +227,7 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
         } else {
             arguments.object_store_url.clone()
         },
-        ..security
-            .as_ref()
-            .map(DevSecurity::settings)
-            .unwrap_or_default()
+        ..security.as_ref().map(secure_settings).unwrap_or_default()
     };
     let settings = Settings::load(flags, None)?;
     report_calibrated_settings(&settings, output);
@@ -256,6 +254,20 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
         arguments.demo,
         output,
     )
+}
+
+/// The settings of a standalone broker under `dev --secure`.
+fn secure_settings(security: &DevSecurity) -> SettingFlags {
+    let files = security.files().clone();
+    SettingFlags {
+        authentication: Some(AuthenticationMode::Required),
+        initial_operator_password_file: Some(files.password),
+        tls: Some(TlsMode::Required),
+        tls_certificate_file: Some(files.certificate),
+        tls_key_file: Some(files.key),
+        tls_client_ca_file: Some(files.ca),
+        ..SettingFlags::default()
+    }
 }
 
 /// Runs a broker from its configuration.

@@ -242,7 +242,7 @@ async fn show_status(arguments: &StatusArguments, output: &Output) -> Result<(),
         .link
         .connect(&Exclusions::default(), output)
         .await?;
-    let topics = status::describe(&mirror).await?;
+    let topics = status::describe(&mirror).await.map_err(mirror_failure)?;
     if topics.is_empty() {
         return Err(Failure::new(
             "neither cluster has a selected topic; check the topic names",
@@ -323,7 +323,9 @@ async fn switchover(arguments: &SwitchoverArguments, output: &Output) -> Result<
         deleted: arguments.accept_deleted,
         repeats: arguments.accept_repeats,
     };
-    let promotions = promotion::switchover(&mirror, accepted, arguments.timeout.timeout).await?;
+    let promotions = promotion::switchover(&mirror, accepted, arguments.timeout.timeout)
+        .await
+        .map_err(mirror_failure)?;
     print_offsets(&promotions, "end_offset", output)?;
     let records = if arguments.accept_deleted {
         "every record that it has not deleted"
@@ -357,7 +359,7 @@ async fn promote(arguments: &PromoteArguments, output: &Output) -> Result<(), Fa
         print_offsets(&promotions, "may_be_missing_from", output)?;
         output.note("these topics accept publishes; when the former primary returns, stop its clients and run `corelog mirror failback`");
     }
-    Ok(promoted?)
+    promoted.map_err(mirror_failure)
 }
 
 async fn failback(arguments: &FailbackArguments, output: &Output) -> Result<(), Failure> {
@@ -370,7 +372,8 @@ async fn failback(arguments: &FailbackArguments, output: &Output) -> Result<(), 
         arguments.delete_diverged,
         arguments.timeout.timeout,
     )
-    .await?;
+    .await
+    .map_err(mirror_failure)?;
     output.list(&topics, |topics| {
         let rows = topics.iter().flat_map(|topic| {
             let ranges = topic.divergence.iter().map(Some);
@@ -412,8 +415,6 @@ async fn failback(arguments: &FailbackArguments, output: &Output) -> Result<(), 
     Ok(())
 }
 
-impl From<MirrorError> for Failure {
-    fn from(error: MirrorError) -> Self {
-        Self::new(error.to_string())
-    }
+fn mirror_failure(error: MirrorError) -> Failure {
+    Failure::new(error.to_string())
 }

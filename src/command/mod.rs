@@ -1,12 +1,10 @@
 //! Subcommand implementations, one module per command group.
 
 pub mod acl;
-pub mod bench;
 pub mod broker;
 pub mod canary;
 pub mod cluster;
 pub mod consume;
-mod dev_security;
 pub mod dlq;
 pub mod group;
 pub mod log;
@@ -25,169 +23,14 @@ pub mod trace;
 pub mod transaction;
 pub mod tune;
 pub mod user;
-pub mod http_client;
 pub mod zones;
 
-use std::cell::OnceCell;
-use std::io::ErrorKind;
-
-use clap::Args;
+use corelog_cli::connection::Bootstrap;
+use corelog_cli::{dev_security, http_client};
 use corelog_client::core::TopicMetadata;
-use corelog_client::tokio::Client;
-use corelog_client::transport::{ClientError, ClientSettings};
-use corelog_node::Endpoint;
 
 use crate::failure::Failure;
-use crate::profile::{Profile, tls_remedy};
 use crate::units::counted;
-
-/// The Kafka addresses used to discover the cluster, and the client profile.
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Connection")]
-pub struct Bootstrap {
-    /// Bootstrap brokers, as a comma-separated list of HOST or HOST:PORT. Defaults to those of the
-    /// profile, or to 127.0.0.1. The default port is 9092.
-    #[arg(short, visible_alias = "brokers", alias = "bootstrap-server")]
-    #[arg(long, env = "CORELOG_BOOTSTRAP")]
-    bootstrap: Option<String>,
-    #[command(flatten)]
-    flags: Profile,
-    #[arg(skip)]
-    resolved: OnceCell<Box<Profile>>,
-    /// Replaces the client's remedy for a broker that does not accept connections.
-    #[arg(skip)]
-    unreachable_remedy: Option<&'static str>,
-}
-
-impl Bootstrap {
-    /// Uses `profile` as it is, without flags or environment variables.
-    fn from_profile(profile: Profile, unreachable_remedy: &'static str) -> Self {
-        Self {
-            bootstrap: None,
-            flags: Profile::default(),
-            resolved: Box::new(profile).into(),
-            unreachable_remedy: Some(unreachable_remedy),
-        }
-    }
-
-    /// The effective profile, which is loaded on first use.
-    fn profile(&self) -> Result<&Profile, Failure> {
-        if let Some(profile) = self.resolved.get() {
-            return Ok(profile);
-        }
-        let flags = Profile {
-            bootstrap: self.bootstrap.clone(),
-            ..self.flags.clone()
-        };
-        let profile = Box::new(flags.resolve()?);
-        Ok(self.resolved.get_or_init(|| profile))
-    }
-
-    /// Default client settings with the profile's TLS settings and credentials.
-    pub fn client_settings(&self) -> Result<ClientSettings, Failure> {
-        self.profile()?.client_settings()
-    }
-
-    /// Connects a client with [`Bootstrap::client_settings`].
-    pub async fn connect(&self) -> Result<Client, Failure> {
-        self.connect_with(self.client_settings()?).await
-    }
-
-    /// Connects a client with the given settings.
-    pub async fn connect_with(&self, settings: ClientSettings) -> Result<Client, Failure> {
-        let profile = self.profile()?;
-        let addresses = self.addresses()?;
-        let connected = Client::connect(&addresses, settings).await;
-        connected.map_err(|error| {
-            let is_unreachable = match &error {
-                ClientError::Connect { error, .. } => is_unreachable(error),
-                error => matches!(error, ClientError::Timeout { .. }),
-            };
-            explain_connect_error(profile, &addresses, &error, self.unreachable_remedy)
-                .unreachable_if(is_unreachable)
-        })
-    }
-
-    /// The validated addresses, separated by commas.
-    pub fn addresses(&self) -> Result<String, Failure> {
-        let profile = self.profile()?;
-        let list = profile.bootstrap.as_deref().unwrap_or("127.0.0.1");
-        let addresses = parse_addresses("--bootstrap", list, 9092)?;
-        addresses
-            .iter()
-            .try_for_each(|address| profile.check_destination(address))?;
-        Ok(addresses.join(","))
-    }
-}
-
-const CHECK_BROKERS: &str =
-    "check that the brokers have started, and the addresses in the profile or --bootstrap";
-
-/// Whether nothing answers at an address, as opposed to a broker that rejects the client's settings.
-fn is_unreachable(error: &std::io::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::ConnectionRefused | ErrorKind::HostUnreachable | ErrorKind::TimedOut
-    )
-}
-
-/// Adds the likely remedy. A Kafka broker reports missing TLS or credentials only by disconnecting.
-fn explain_connect_error(
-    profile: &Profile,
-    addresses: &str,
-    error: &ClientError,
-    unreachable_remedy: Option<&str>,
-) -> Failure {
-    let (address, cause, remedy) = match error {
-        ClientError::Tls { address, error } | ClientError::Disconnected { address, error } => {
-            (address, error.to_string(), tls_remedy(error))
-        }
-        ClientError::Connect { address, error }
-            if matches!(
-                error.kind(),
-                ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
-            ) =>
-        {
-            (address, error.to_string(), None)
-        }
-        ClientError::Connect { address, error } if unreachable_remedy.is_some() => {
-            (address, error.to_string(), unreachable_remedy)
-        }
-        // The client's remedy suggests `corelog dev`, which would not serve these profiles.
-        ClientError::Connect { address, error } if addresses.contains(',') => {
-            return Failure::new(format!(
-                "failed to connect to any of {addresses}: {address}: {error}; {CHECK_BROKERS}"
-            ));
-        }
-        ClientError::Connect { address, error } if profile.uses_tls() => {
-            (address, error.to_string(), Some(CHECK_BROKERS))
-        }
-        ClientError::Protocol { address, error } => (address, error.to_string(), None),
-        _ => return Failure::new(error.to_string()),
-    };
-    let remedy = remedy.unwrap_or(match (profile.uses_tls(), profile.has_login()) {
-        (false, false) => "if the broker requires TLS or authentication, pass --profile or set CORELOG_PROFILE",
-        (false, true) => "if the broker requires TLS, pass --tls or --ca-file",
-        (true, false) if profile.certificate_file.is_some() => "check that the common name of the client certificate is a user, and that the broker sets tls_client_ca_file",
-        (true, false) => "if the broker requires authentication, pass --profile or --auth-user; if the port does not use TLS, pass --tls=false",
-        (true, true) => "check the broker log, or pass --tls=false if the port does not use TLS",
-    });
-    Failure::new(format!("failed to connect to {address}: {cause}; {remedy}"))
-}
-
-/// Parses the comma-separated `HOST[:PORT]` list given for `flag`.
-fn parse_addresses(flag: &str, text: &str, default_port: u16) -> Result<Vec<String>, Failure> {
-    let items = text
-        .split(',')
-        .map(str::trim)
-        .filter(|item| !item.is_empty());
-    let parse = |item: &str| Endpoint::new(item, default_port).or_else(|_| item.parse());
-    match items.map(parse).collect::<Result<Vec<_>, _>>() {
-        Ok(list) if list.is_empty() => Err(Failure::usage(format!("{flag}: expected HOST:PORT"))),
-        Ok(list) => Ok(list.iter().map(Endpoint::to_string).collect()),
-        Err(error) => Err(Failure::usage(format!("{flag}: {error}"))),
-    }
-}
 
 /// Rejects `TENANT/TOPIC`. An operator receives the metadata of such a topic but cannot access its
 /// records, and the broker's denial does not give the remedy.
@@ -209,21 +52,4 @@ fn check_partition(topic: &str, metadata: &TopicMetadata, partition: i32) -> Res
         "topic {topic} has no partition {partition}; it has {}, numbered from 0",
         counted(metadata.partitions.len(), "partition")
     )))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hosts_without_a_port_get_the_default_port() {
-        let parse = |text| Some(parse_addresses("-b", text, 9092).ok()?.join(" "));
-        assert_eq!(
-            parse("a, b:1,[::1],[::1]:2").as_deref(),
-            Some("a:9092 b:1 [::1]:9092 [::1]:2")
-        );
-        for text in ["", "a:", "9092", "http://a"] {
-            assert_eq!(parse(text), None, "{text}");
-        }
-    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use corelog_api::tenants::{self, QuotaChanges, TenantDescription};
-use corelog_tuning::plan::quantity::parse_count;
+use corelog_tuning::quantity::parse_count;
 use serde::Serialize;
 use serde_json::json;
 

@@ -22,17 +22,6 @@ use crate::signals::stop_on_signal;
 /// Interval between checks of the broker processes and signals.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Parses the number of zones.
-pub fn parse_zones(text: &str) -> Result<u16, String> {
-    match text.parse() {
-        Ok(zones @ (1 | 3 | 5)) => Ok(zones),
-        _ => Err(String::from(
-            "expected 1, 3 or 5; an even number of zones tolerates no more failures than the \
-             odd number below it",
-        )),
-    }
-}
-
 /// The summary printed once all brokers are ready.
 #[derive(Debug, Serialize)]
 struct ClusterInfo<'a> {

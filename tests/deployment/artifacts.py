@@ -97,7 +97,7 @@ def check_documents():
     assert {*checked, "SHA256SUMS"} == set(os.listdir(ARTIFACTS)), checked
     components = json.loads(artifact("*.cdx.json").read_text())["components"]
     names = {component["name"] for component in components}
-    assert {"openraft", "preact", "glibc"} <= names and not {"proptest", "esbuild"} & names, names
+    assert {"openraft", "maud", "preact", "glibc"} <= names and not {"proptest", "esbuild"} & names, names
     licenses = artifact(LICENSES).read_text()
     for component in components:
         if not component["name"].startswith("corelog"):
@@ -105,8 +105,9 @@ def check_documents():
 
 
 def check_contents(root):
-    """The package and the image must have the binary of the archive, and the licenses."""
-    assert filecmp.cmp("corelog", f"{root}/usr/bin/corelog", shallow=False), root
+    """The package and the image must have the binaries of the archive, and the licenses."""
+    for name in ("corelog", "corelog-bench"):
+        assert filecmp.cmp(name, f"{root}/usr/bin/{name}", shallow=False), (root, name)
     assert filecmp.cmp(artifact(LICENSES), f"{root}/usr/share/doc/corelog/{LICENSES}", shallow=False), root
 
 
@@ -129,6 +130,7 @@ def check_image(host):
     (volume,) = Path("images").glob("vfs-containers/*/userdata/buildah-volumes/*")
     os.symlink(volume, "image")
     terminal = Terminal("image", "wrapper")
+    assert "steady" in terminal.run("corelog bench run --list")
 
     serve = shlex.join(["corelog", *config["Cmd"]])
     with terminal.serving(serve):
@@ -146,6 +148,7 @@ def test():
     run("tar", "--extract", "--strip-components=1", "--file", artifact("*.tar.gz"))
     run("dpkg-deb", "--extract", artifact("*.deb"), "unpacked")
     check_contents("unpacked")
+    assert Path("unpacked/usr/share/man/man1/corelog-bench-publish.1.gz").exists()
     os.mkdir("package")
     package = Terminal("package", "unpacked/usr/bin")
     quick_start(package, "corelog serve --config ../unpacked/etc/corelog/corelog.toml --data-dir data", package)

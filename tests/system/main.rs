@@ -8,6 +8,7 @@
 mod runtimes;
 
 mod acceptance;
+mod bench_program;
 mod broker_harness;
 mod calibration;
 mod canary;

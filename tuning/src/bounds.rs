@@ -17,6 +17,7 @@ pub fn require(
     }
 }
 
+/// Requires a value within `range`.
 pub fn require_range<T: PartialOrd + Display>(
     name: &str,
     value: T,
@@ -26,11 +27,13 @@ pub fn require_range<T: PartialOrd + Display>(
     require(range.contains(&value), name, value, &expected)
 }
 
+/// Requires a finite value above 0.
 pub fn require_positive(name: &str, value: f64) -> Result<(), String> {
     let is_valid = value.is_finite() && value > 0.0;
     require(is_valid, name, value, "finite and greater than 0")
 }
 
+/// Requires a finite value of at least 0.
 pub fn require_non_negative(name: &str, value: f64) -> Result<(), String> {
     let is_valid = value.is_finite() && value >= 0.0;
     require(is_valid, name, value, "finite and at least 0")

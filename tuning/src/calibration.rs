@@ -19,11 +19,11 @@ pub const CELLS_MIN: usize = 4;
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 
 /// The size of a record batch without records.
-pub(crate) const BATCH_HEADER_BYTES: u64 = 61;
+pub const BATCH_HEADER_BYTES: u64 = 61;
 /// Approximate encoded size of a record without its key and value.
-pub(crate) const RECORD_OVERHEAD_BYTES: u64 = 10;
+pub const RECORD_OVERHEAD_BYTES: u64 = 10;
 /// Size of the keys that the load generator uses.
-pub(crate) const KEY_BYTES: u64 = 16;
+pub const KEY_BYTES: u64 = 16;
 
 /// The results of one calibration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -101,6 +101,30 @@ pub struct ServeSettings {
     pub trials: Vec<Trial>,
 }
 
+impl ServeSettings {
+    /// Returns the name and value of each setting that is present.
+    pub fn values(&self) -> Vec<(&'static str, u64)> {
+        let all = [
+            ("tail_cache_bytes_per_core", self.tail_cache_bytes_per_core),
+            ("busy_poll_us", self.busy_poll_us),
+            (
+                "writes_in_flight_per_partition",
+                self.writes_in_flight_per_partition,
+            ),
+            ("write_bytes_max", self.write_bytes_max),
+            ("write_coalesce_bytes", self.write_coalesce_bytes),
+            (
+                "request_bytes_per_connection",
+                self.request_bytes_per_connection,
+            ),
+        ];
+        let set = all
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)));
+        set.collect()
+    }
+}
+
 /// The runs for one candidate value of a setting.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Trial {
@@ -130,6 +154,13 @@ pub struct Cell {
     pub limited_by: String,
     /// All runs, in chronological order.
     pub runs: Vec<Run>,
+}
+
+impl Cell {
+    /// The number of completed rate searches.
+    pub fn repetitions(&self) -> u32 {
+        self.runs.last().map_or(0, |run| run.repetition)
+    }
 }
 
 /// The load parameters that determine broker throughput.

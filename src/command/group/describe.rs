@@ -10,7 +10,7 @@ use corelog_api::{Open, Verbatim};
 use corelog_client::tokio::Client;
 use corelog_client::transport::GroupPosition;
 use corelog_client::wire::WireString;
-use corelog_tuning::plan::quantity::pluralize;
+use corelog_tuning::quantity::pluralize;
 use serde::Serialize;
 
 use super::GroupArguments;

@@ -1,6 +1,7 @@
 //! `tune probe`: inspects the machine and reports problems.
 
 mod facts;
+mod machine;
 
 use std::path::PathBuf;
 
@@ -72,8 +73,7 @@ impl ProbeArguments {
                 path.display()
             ));
         }
-        corelog_hardware::tune_probe(&options, &self.root()?)
-            .map_err(|error| Failure::new(error.to_string()))
+        machine::probe(&options, &self.root()?).map_err(|error| Failure::new(error.to_string()))
     }
 }
 

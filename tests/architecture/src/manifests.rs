@@ -37,6 +37,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["corelog-base", "corelog-metadata", "corelog-engine"],
     ),
     ("corelog-tuning", &[]),
+    ("corelog-analysis", &["corelog-tuning"]),
     ("corelog-runtime", &["corelog-base"]),
     ("corelog-store", &[]),
     (
@@ -98,6 +99,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corelog-batch",
             "corelog-engine",
             "corelog-tuning",
+            "corelog-analysis",
             "corelog-runtime",
             "corelog-shard",
             "corelog-node",
@@ -111,9 +113,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["corelog-tuning", "corelog-client", "corelog-tools"],
     ),
     (
-        "corelog-bench",
+        "corelog-load",
         &[
             "corelog-tuning",
+            "corelog-analysis",
             "corelog-client",
             "corelog-tools",
             "corelog-cluster",
@@ -123,13 +126,26 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "corelog-faults",
         &[
             "corelog-tuning",
+            "corelog-analysis",
             "corelog-client",
             "corelog-tools",
             "corelog-cluster",
-            "corelog-bench",
+            "corelog-load",
             "corelog-canary",
         ],
     ),
+    (
+        "corelog-cli",
+        &[
+            "corelog-api",
+            "corelog-net",
+            "corelog-tuning",
+            "corelog-client",
+            "corelog-tools",
+            "corelog-cluster",
+        ],
+    ),
+    ("corelog-bench", ALL),
     ("corelog", ALL),
     ("corelog-architecture", &[]),
     ("corelog-model", &[]),
@@ -183,16 +199,26 @@ const ALL: &[&str] = &[
     "corelog-service",
     "corelog-node",
     "corelog-allocator",
+    "corelog-analysis",
     "corelog-hardware",
+    "corelog-cli",
     "corelog-tools",
     "corelog-cluster",
     "corelog-canary",
-    "corelog-bench",
+    "corelog-load",
     "corelog-faults",
     "corelog-delivery-checker",
     "corelog-harness",
     "corelog-fuzzer",
     "corelog-steps",
+];
+
+/// The crates that only `corelog-bench` links, which keeps them out of the broker and its build.
+const BENCH_ONLY: [&str; 4] = [
+    "corelog-analysis",
+    "corelog-hardware",
+    "corelog-load",
+    "corelog-faults",
 ];
 
 const SECTIONS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
@@ -236,7 +262,13 @@ pub fn check_crate_layering(files: &[SourceFile]) -> Vec<Violation> {
         for section in SECTIONS {
             let table = manifest.get(section).and_then(Value::as_table);
             for dependency in table.into_iter().flat_map(Table::keys) {
-                if dependency.starts_with("corelog") && !allowed.contains(&dependency.as_str()) {
+                let is_allowed = match (name, section) {
+                    ("corelog", "dependencies") if BENCH_ONLY.contains(&dependency.as_str()) => {
+                        false
+                    }
+                    _ => allowed.contains(&dependency.as_str()),
+                };
+                if dependency.starts_with("corelog") && !is_allowed {
                     let line = line_of(&file.text, dependency);
                     let reason = format!("`{name}` must not depend on `{dependency}`");
                     violations.push(Violation::new(&file.path, line, reason));
@@ -346,6 +378,16 @@ mod tests {
         let downward = "[dependencies]\ncorelog-batch.workspace = true\nbytes = \"1\"\n";
         assert!(check_crate_layering(&package("corelog-engine", downward)).is_empty());
         assert_eq!(check_crate_layering(&package("corelog-new", "")).len(), 1);
+    }
+
+    #[test]
+    fn detects_benchmark_crate_in_the_broker() {
+        let violations = |section| {
+            let rest = format!("[{section}]\ncorelog-faults.workspace = true\n");
+            check_crate_layering(&package("corelog", &rest)).len()
+        };
+        assert_eq!(violations("dependencies"), 1);
+        assert_eq!(violations("dev-dependencies"), 0);
     }
 
     #[test]

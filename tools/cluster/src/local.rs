@@ -35,6 +35,8 @@ pub const PROXIED_HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// Options for starting a [`LocalCluster`].
 #[derive(Clone, Debug, Default)]
 pub struct LocalClusterOptions {
+    /// The `corelog` executable. Defaults to that of this process.
+    pub program: Option<PathBuf>,
     /// Cores per broker; 0 uses all available CPUs.
     pub cores: usize,
     /// The ports of the first broker. The other brokers use the following Kafka and HTTP ports, and
@@ -425,7 +427,11 @@ impl LocalBroker {
             http: loopback(ports.http),
             arguments,
         };
-        let program = std::env::current_exe()
+        let program = options
+            .program
+            .clone()
+            .map_or_else(std::env::current_exe, Ok);
+        let program = program
             .map_err(|error| Error::io("failed to locate the corelog executable", &error))?;
         let mut argv: Vec<OsString> = Vec::new();
         if let Some(cpus) = get_cyclic(&options.cpus, index) {

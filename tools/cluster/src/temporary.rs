@@ -12,6 +12,7 @@ use rustix::fs::{major, minor};
 
 use crate::directory::ClusterDirectory;
 use crate::local::{LocalCluster, LocalClusterOptions};
+use crate::programs::find_corelog;
 
 /// Name prefix of benchmark data directories.
 const DIRECTORY_PREFIX: &str = "corelog-measured-";
@@ -78,13 +79,14 @@ impl TemporaryCluster {
     /// Starts `count` brokers in `directory` without waiting for them.
     ///
     /// # Errors
-    /// See [`LocalCluster::start`].
+    /// See [`find_corelog`] and [`LocalCluster::start`].
     pub fn spawn(
         directory: TemporaryDirectory,
         count: u16,
         options: LocalClusterOptions,
     ) -> Result<Self, Error> {
         let options = LocalClusterOptions {
+            program: Some(find_corelog()?),
             ignores_environment: true,
             ..options
         };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use corelog_tuning::scenario::DeliveryResult;
+use corelog_tuning::workload::DeliveryResult;
 use serde::Serialize;
 
 /// The names of the assertions, in the order of their verdicts.

@@ -13,7 +13,8 @@ use std::time::Duration;
 use corelog_canary::Summary;
 use corelog_client::api::{topics, users};
 use corelog_cluster::{
-    LocalClusterOptions, TemporaryCluster, TemporaryDirectory, remove_settings_from_environment,
+    LocalClusterOptions, TemporaryCluster, TemporaryDirectory, find_corelog,
+    remove_settings_from_environment,
 };
 use corelog_tools::{Error, StopRequest};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -51,10 +52,11 @@ impl Process {
         logs: &Path,
     ) -> Result<Self, Error> {
         let output = logs.join(format!("{name}.out"));
+        let corelog = find_corelog()?;
         let spawn = || {
             let mut command = Command::new("/bin/sh");
             command.args(["-c", SUPERVISOR, name]);
-            command.arg(std::env::current_exe()?).arg(name);
+            command.arg(&corelog).arg(name);
             command.args(arguments.split_whitespace());
             remove_settings_from_environment(&mut command, &[]);
             command.current_dir(directory).process_group(0);

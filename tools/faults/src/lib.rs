@@ -37,8 +37,8 @@ use self::cluster::Cluster;
 pub use self::rows::{ROWS, Row};
 use self::soak::Soak;
 pub use self::soak::{ResourceUsage, SoakResult};
-use corelog_bench::machine::{current_machine, utc_now};
 use corelog_client::admin::AdminSettings;
+use corelog_load::machine::{current_machine, utc_now};
 use corelog_tools::{Error, StopRequest, block_on};
 
 /// The tenants of the clients. Each has an admin of the same name. Only a soak uses the second.

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use corelog_bench::scenario::{Load, LoadTarget, Runner, SharedLoad, new_topic};
+use corelog_analysis::scenario::{GroupSpec, LoadSpec, Scenario, TopicSpec};
 use corelog_client::api::cluster::{self, ClusterChange};
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::{Client, Consumer};
 use corelog_client::wire::FindCoordinatorRequest;
+use corelog_load::scenario::{Load, LoadTarget, Runner, SharedLoad, new_topic};
 use corelog_tools::Error;
-use corelog_tuning::scenario::{GroupSpec, LoadSpec, Scenario, TopicSpec};
 use tokio::task::{LocalSet, spawn_local};
 
 use super::api::{Api, wait_until, wait_within};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use corelog_bench::processes::Processes;
 use corelog_canary::Summary;
+use corelog_load::processes::Processes;
 use corelog_tools::{Error, StopRequest};
 use corelog_tuning::workload::splitmix64;
 use serde::Serialize;

@@ -11,12 +11,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use corelog_analysis::core_cost::{CoreCell, CoreMeasurement, CorePlan, CpuUsage, Stage};
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_engine::batch_validation::{self, BatchValidator, PublishRules, VerifiedBatches};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_runtime::{CoreOptions, clock, directory, run_core, yield_now};
 use corelog_shard::cpus::core_cpus;
-use corelog_tuning::core_cost::{CoreCell, CoreMeasurement, CorePlan, CpuUsage, Stage};
 
 use super::{Progress, Steps, pseudorandom_bytes, raise_locked_memory_limit};
 

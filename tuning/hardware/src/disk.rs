@@ -5,13 +5,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use corelog_analysis::disk::{DiskCell, DiskMeasurement, DiskPlan, DiskReport};
 use corelog_runtime::{
     CoreOptions, DirectBuffer, DirectFile, FilledBuffer, SyncMode, clock, directory, run_core,
     spawn_local, yield_now,
 };
 use corelog_shard::cpus::core_cpus;
 use corelog_shard::resources::IO_MEMORY_BYTES;
-use corelog_tuning::{DiskCell, DiskMeasurement, DiskPlan, DiskReport, Latencies};
+use corelog_tuning::Latencies;
 
 use futures_lite::future::zip;
 

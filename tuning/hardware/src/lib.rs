@@ -5,7 +5,6 @@
 mod core;
 mod disk;
 mod net;
-mod probe;
 
 use std::cell::Cell;
 use std::future::Future;
@@ -20,7 +19,6 @@ use futures_lite::future::or;
 pub use self::core::tune_core;
 pub use self::disk::tune_disk;
 pub use self::net::{serve_tune_net, tune_net};
-pub use self::probe::tune_probe;
 
 /// Receives the completed and total step counts, and returns `false` to cancel. A canceled
 /// measurement returns its partial results.

@@ -1,7 +1,7 @@
 //! Measures the network through the broker's own connection code, with one core on each side.
 //!
 //! The server discards each message and responds to it. Message sizes and the number of connections
-//! are bounded (`corelog_tuning::net`). The server is unauthenticated, so it runs only for the
+//! are bounded (`corelog_analysis::net`). The server is unauthenticated, so it runs only for the
 //! duration of a measurement.
 
 use std::collections::VecDeque;
@@ -13,6 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use corelog_analysis::net::{
+    CONNECTIONS_MAX, Handshake, MESSAGE_BYTES_MAX, NetCell, NetMeasurement, NetPlan,
+};
 use corelog_runtime::channel::reply;
 use corelog_runtime::{
     Connector, CoreOptions, Listener, SocketOptions, Stream, clock, run_core, sleep, spawn_local,
@@ -20,9 +23,6 @@ use corelog_runtime::{
 };
 use corelog_shard::cpus::core_cpus;
 use corelog_tuning::Latencies;
-use corelog_tuning::net::{
-    CONNECTIONS_MAX, Handshake, MESSAGE_BYTES_MAX, NetCell, NetMeasurement, NetPlan,
-};
 use futures_lite::future::or;
 
 use super::{Progress, Steps, pseudorandom_bytes, raise_locked_memory_limit};

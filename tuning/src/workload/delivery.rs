@@ -7,10 +7,32 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 use super::record::RecordId;
-use crate::scenario::DeliveryResult;
 
 const BITS: u64 = u64::BITS as u64;
+
+/// A comparison of the consumed records with the published records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryResult {
+    /// Distinct records consumed.
+    pub records: u64,
+    /// Records redelivered at the same offset, which happens when a group resumes from its last
+    /// commit.
+    pub redelivered: u64,
+    /// Acknowledged records that the group did not read and that had not expired.
+    pub unread: u64,
+    /// Acknowledged records that retention deleted before the group read them.
+    #[serde(default)]
+    pub expired: u64,
+    /// Records that appeared again at a different offset.
+    pub duplicates: u64,
+    /// Records that arrived after a later record from the same producer and partition.
+    pub out_of_order: u64,
+    /// Records that do not match any published record.
+    pub corrupt: u64,
+}
 
 /// A set of one producer's sequence numbers. It stores one bit per sequence, starting at the first
 /// gap.

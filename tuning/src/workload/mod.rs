@@ -10,5 +10,5 @@ pub mod spans;
 #[cfg(test)]
 mod tests;
 
-pub use self::delivery::{DeliveryTracker, ReadOutcome, RecordPosition};
-pub use self::record::{RecordGenerator, RecordId, splitmix64};
+pub use self::delivery::{DeliveryResult, DeliveryTracker, ReadOutcome, RecordPosition};
+pub use self::record::{RECORD_BYTES_MIN, RecordGenerator, RecordId, splitmix64};

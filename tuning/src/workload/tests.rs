@@ -1,5 +1,4 @@
 use super::*;
-use crate::scenario::DeliveryResult;
 
 fn at(partition: usize, offset: i64) -> RecordPosition {
     RecordPosition { partition, offset }

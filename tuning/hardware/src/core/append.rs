@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use corelog_analysis::core_cost::CpuUsage;
 use corelog_engine::disk::DiskRequest;
 use corelog_engine::ids::{LeaderEpoch, LogId, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::log::{
@@ -10,7 +11,6 @@ use corelog_engine::log::{
 };
 use corelog_runtime::clock;
 use corelog_shard::disk::Disk;
-use corelog_tuning::core_cost::CpuUsage;
 
 use super::{Sample, verify};
 

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::thread;
 
 use bytes::{Bytes, BytesMut};
+use corelog_analysis::core_cost::CpuUsage;
 use corelog_runtime::{Listener, SocketOptions, Stream, blocking, clock};
-use corelog_tuning::core_cost::CpuUsage;
 
 use super::Sample;
 

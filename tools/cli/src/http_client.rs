@@ -1,0 +1,278 @@
+//! Finds the HTTP addresses of the brokers for the admin client, and adds command-line remedies to its errors.
+
+use std::ffi::OsStr;
+use std::{env, io};
+
+use clap::Args;
+use corelog_api::problem::Problem;
+use corelog_client::admin::{AdminClient, AdminError, BrokerFailure, FailureCause};
+use corelog_client::tokio::Client;
+use corelog_client::transport::ClientSettings;
+use corelog_client::wire::{DescribeConfigsRequest, DescribeConfigsResource};
+use corelog_cluster::shell_quote;
+
+use crate::connection::{self, Bootstrap, parse_addresses};
+use crate::failure::Failure;
+use crate::profile::{Profile, tls_remedy, unencrypted_credentials};
+use crate::signals::runtime;
+
+/// Timeout for looking up a broker's HTTP address, in milliseconds.
+const DISCOVERY_TIMEOUT_MS: u64 = 1_000;
+/// The same timeout if a TLS handshake or a login is needed, or if no broker has responded in time.
+const SLOW_DISCOVERY_TIMEOUT_MS: u64 = 5_000;
+/// The problem types whose detail already names the user and a remedy.
+const DENIALS_WITH_REMEDY: [&str; 3] = [
+    "topic_authorization_failed",
+    "group_authorization_failed",
+    "transactional_id_authorization_failed",
+];
+/// The broker setting that holds the advertised HTTP address.
+const HTTP_ADDRESS_SETTING: &str = "corelog.http";
+/// The resource type of a broker in DescribeConfigs.
+const RESOURCE_BROKER: i8 = 4;
+/// The `--http` flag.
+#[derive(Args, Clone, Debug)]
+pub struct HttpAddress {
+    /// HTTP addresses of brokers, as a comma-separated list of HOST:PORT that is tried in order.
+    /// Discovered through the bootstrap brokers by default.
+    #[arg(long, env = "CORELOG_HTTP")]
+    http: Option<String>,
+}
+
+/// The connection flags of a command that uses only the HTTP API.
+#[derive(Args, Clone, Debug)]
+pub struct ConnectionArguments {
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+    #[command(flatten)]
+    address: HttpAddress,
+}
+
+impl ConnectionArguments {
+    /// Like [`HttpAddress::discover`], but blocking.
+    pub fn discover(&self) -> Result<AdminClient, Failure> {
+        runtime()?.block_on(self.address.discover(&self.bootstrap))
+    }
+
+    /// Connects over the Kafka protocol.
+    pub async fn connect(&self) -> Result<Client, Failure> {
+        self.bootstrap.connect().await
+    }
+
+    /// The effective profile.
+    pub fn profile(&self) -> Result<Profile, Failure> {
+        self.address.profile(&self.bootstrap)
+    }
+
+    /// The quoted flags with which another command in the same shell gets the same connection.
+    pub fn to_flags(&self) -> Vec<String> {
+        fn flag(name: &str, variable: &str, value: Option<impl AsRef<OsStr>>) -> Option<String> {
+            let value = value?;
+            let is_inherited = env::var_os(variable).as_deref() == Some(value.as_ref());
+            (!is_inherited).then(|| format!("--{name}={}", shell_quote(value.as_ref())))
+        }
+
+        let Bootstrap {
+            bootstrap, flags, ..
+        } = self.bootstrap.clone();
+        let tls = flags.tls.map(|tls| tls.to_string());
+        let flags = [
+            flag("profile", "CORELOG_PROFILE", flags.path),
+            flag("bootstrap", "CORELOG_BOOTSTRAP", bootstrap),
+            flag("http", "CORELOG_HTTP", self.address.http.as_ref()),
+            flag("tls", "CORELOG_CLIENT_TLS", tls),
+            flag("ca-file", "CORELOG_CA_FILE", flags.ca_file),
+            flag(
+                "certificate-file",
+                "CORELOG_CERTIFICATE_FILE",
+                flags.certificate_file,
+            ),
+            flag("key-file", "CORELOG_KEY_FILE", flags.key_file),
+            flag("auth-user", "CORELOG_USER", flags.user),
+            flag(
+                "auth-password-file",
+                "CORELOG_PASSWORD_FILE",
+                flags.password_file,
+            ),
+            flag("auth-mechanism", "CORELOG_MECHANISM", flags.mechanism),
+            flag("auth-token-file", "CORELOG_TOKEN_FILE", flags.token_file),
+        ];
+        flags.into_iter().flatten().collect()
+    }
+}
+
+impl HttpAddress {
+    fn profile(&self, bootstrap: &Bootstrap) -> Result<Profile, Failure> {
+        let mut profile = bootstrap.profile()?.clone();
+        profile.http = self.http.clone().or(profile.http);
+        Ok(profile)
+    }
+
+    /// Returns a client for the configured addresses, or for those that it discovers over the Kafka protocol.
+    pub async fn discover(&self, bootstrap: &Bootstrap) -> Result<AdminClient, Failure> {
+        let profile = self.profile(bootstrap)?;
+        let addresses = match &profile.http {
+            Some(configured) => parse_addresses("--http", configured, 8080)?,
+            None => fetch_http_addresses(bootstrap).await?,
+        };
+        Ok(AdminClient::new(addresses, profile.admin_settings()?))
+    }
+}
+
+/// The HTTP addresses of all brokers that respond over the Kafka protocol.
+pub async fn fetch_http_addresses(bootstrap: &Bootstrap) -> Result<Vec<String>, Failure> {
+    let brokers = bootstrap.connect().await?.metadata().brokers().clone();
+    let mut settings = bootstrap.client_settings()?;
+    let timeouts_ms: &[u64] = match (&settings.tls, &settings.credentials) {
+        (None, None) => &[DISCOVERY_TIMEOUT_MS, SLOW_DISCOVERY_TIMEOUT_MS],
+        _ => &[SLOW_DISCOVERY_TIMEOUT_MS],
+    };
+    for address in brokers.values() {
+        bootstrap
+            .profile()?
+            .check_destination(&address.host_port())?;
+    }
+    for &timeout_ms in timeouts_ms {
+        (settings.connect_timeout_ms, settings.request_timeout_ms) = (timeout_ms, timeout_ms);
+        // Query the brokers concurrently, because some may be down.
+        let lookups = brokers.iter().map(|(id, address)| {
+            tokio::spawn(fetch_http_address(
+                *id,
+                address.host_port(),
+                settings.clone(),
+            ))
+        });
+        let mut addresses = Vec::new();
+        for lookup in lookups.collect::<Vec<_>>() {
+            addresses.extend(lookup.await.ok().flatten());
+        }
+        if !addresses.is_empty() {
+            return Ok(addresses);
+        }
+    }
+    Err(Failure::new(
+        "no broker responded at its advertised Kafka address; pass an HTTP address with --http HOST:PORT",
+    )
+    .unreachable_if(true))
+}
+
+/// Fetches the HTTP address that a broker advertises, the only broker setting that needs no ACL.
+async fn fetch_http_address(
+    broker: i32,
+    kafka: String,
+    settings: ClientSettings,
+) -> Option<String> {
+    let request = DescribeConfigsRequest {
+        resources: vec![DescribeConfigsResource {
+            resource_type: RESOURCE_BROKER,
+            resource_name: broker.to_string().as_str().into(),
+            configuration_keys: Some(vec![HTTP_ADDRESS_SETTING.into()]),
+        }],
+        ..DescribeConfigsRequest::default()
+    };
+    let mut client = Client::connect(&kafka, settings).await.ok()?;
+    let configs = client.call(&request).await.ok()?.results.pop()?.configs;
+    let setting = configs
+        .into_iter()
+        .find(|setting| setting.name.as_str() == HTTP_ADDRESS_SETTING)?;
+    Some(setting.value?.to_string())
+}
+
+impl From<AdminError> for Failure {
+    fn from(error: AdminError) -> Self {
+        let (problem, remedy) = match error {
+            AdminError::Rejected(problem) => return Self::new(explain_problem(&problem)),
+            AdminError::LoginRequired(problem) => (
+                problem,
+                "pass credentials with --profile or CORELOG_PROFILE".into(),
+            ),
+            AdminError::PasswordRejected { user, problem } => {
+                (problem, format!("check the password of user {user}"))
+            }
+            AdminError::TokenRejected(problem) => (
+                problem,
+                "check that the token is valid and names an existing user".into(),
+            ),
+            AdminError::Forbidden(problem) if DENIALS_WITH_REMEDY.contains(&&*problem.kind) => {
+                return Self::new(problem.detail);
+            }
+            AdminError::Forbidden(problem) => {
+                (problem, "`corelog whoami` shows your user and role".into())
+            }
+            AdminError::Throttled {
+                problem,
+                retry_after,
+            } => (
+                problem,
+                format!("retry in {retry_after:?}; `corelog quota describe` shows the limits"),
+            ),
+            AdminError::Unavailable { failures, uses_tls } => {
+                return no_usable_broker(&failures, uses_tls);
+            }
+            AdminError::TlsRequired { address } => return unencrypted_credentials(&address),
+            AdminError::NoToken(error) => return Self::usage(error.to_string()),
+            error => return Self::new(error.to_string()),
+        };
+        Self::new(format!("{}; {remedy}", explain_problem(&problem)))
+    }
+}
+
+/// Formats an error with a command-line remedy, if one is known.
+fn explain_problem(problem: &Problem) -> String {
+    let message = problem.message();
+    let remedy = match &*problem.kind {
+        "unknown_topic_or_partition" => {
+            return "no such topic or partition; `corelog topic list` shows the topics and their \
+                    partition counts (partitions are numbered from 0)"
+                .to_owned();
+        }
+        "not_leader_or_follower" if problem.detail.is_empty() => {
+            return "a partition has no reachable leader; `corelog cluster health` shows the \
+                    unavailable brokers and partitions"
+                .to_owned();
+        }
+        "group_id_not_found" => "`corelog group list` shows the existing groups",
+        "not_paused" => "`corelog group paused` shows the paused keys",
+        "non_empty_group" => "stop its consumers first, and let their leases expire",
+        "unknown_tenant" => "`corelog tenant list` shows the existing tenants",
+        "unknown_user" => "`corelog user list` shows the existing users",
+        _ if message.contains("requires TLS") => "pass --profile, --ca-file or --tls",
+        _ => return message.to_owned(),
+    };
+    format!("{message}; {remedy}")
+}
+
+fn no_usable_broker(failures: &[BrokerFailure], uses_tls: bool) -> Failure {
+    let remedy = failures.iter().find_map(|failure| match &failure.cause {
+        FailureCause::Io(error) => tls_remedy(error),
+        FailureCause::Problem(_) => None,
+    });
+    let is_refused = failures.iter().all(|failure| {
+        matches!(&failure.cause, FailureCause::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+    });
+    let tls_hint = if is_refused || remedy.is_some() {
+        ""
+    } else if uses_tls {
+        ", or pass --tls=false if the port does not use TLS"
+    } else {
+        ", or pass --profile or --tls if the port requires TLS"
+    };
+    let remedy = remedy.unwrap_or(
+        "specify one with --http HOST:PORT, using the HTTP port (8080 by default) rather than the Kafka port",
+    );
+    let causes = failures.iter().map(|failure| match &failure.cause {
+        FailureCause::Io(_) => failure.to_string(),
+        FailureCause::Problem(problem) => {
+            format!("{}: {}", failure.address, explain_problem(problem))
+        }
+    });
+    let is_unreachable = failures.iter().all(|failure| match &failure.cause {
+        FailureCause::Io(error) => connection::is_unreachable(error),
+        FailureCause::Problem(problem) => problem.kind == "not_ready",
+    });
+    Failure::new(format!(
+        "no broker is available over HTTP ({}); {remedy}{tls_hint}",
+        Vec::from_iter(causes).join(", ")
+    ))
+    .unreachable_if(is_unreachable)
+}

@@ -1,0 +1,48 @@
+//! Reads and parses the arguments of the process.
+
+use std::ffi::OsString;
+
+use clap::{Command, FromArgMatches};
+
+use crate::suggestions::add_equivalent;
+
+/// The arguments of this process, starting with the program's name, in the order that [`parse`] expects.
+pub fn arguments() -> Vec<OsString> {
+    move_connection_flags(std::env::args_os())
+}
+
+/// Parses `arguments`. For `--help`, `--version` and invalid arguments, prints the text and exits.
+pub fn parse<T: FromArgMatches>(definition: Command, arguments: &[OsString]) -> T {
+    definition
+        .try_get_matches_from(arguments)
+        .and_then(|mut matches| T::from_arg_matches_mut(&mut matches))
+        .unwrap_or_else(|error| add_equivalent(error).exit())
+}
+
+/// Moves `-b` and `--profile` from before the command to after it. They are not global flags,
+/// because only client commands accept them.
+fn move_connection_flags(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    const FLAGS: [&str; 5] = [
+        "-b",
+        "--bootstrap",
+        "--bootstrap-server",
+        "--brokers",
+        "--profile",
+    ];
+    let mut rest = arguments.peekable();
+    let (mut kept, mut moved) = (Vec::from_iter(rest.next()), Vec::new());
+    while let Some(flag) = rest.next_if(|argument| argument.as_encoded_bytes().starts_with(b"-")) {
+        let text = flag.to_string_lossy();
+        let value = rest.next_if(|_| text == "--output" || FLAGS.contains(&&*text));
+        let target = if FLAGS.iter().any(|name| text.starts_with(name)) {
+            &mut moved
+        } else {
+            &mut kept
+        };
+        target.extend([flag].into_iter().chain(value));
+    }
+    kept.extend(std::iter::from_fn(|| {
+        rest.next_if(|argument| argument != "--")
+    }));
+    kept.into_iter().chain(moved).chain(rest).collect()
+}

@@ -1,0 +1,168 @@
+//! Command output as text or JSON. Progress bars and colors appear only on a terminal.
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal, Write};
+use std::process::ExitCode;
+
+use clap::{Args, ValueEnum};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
+
+use crate::failure::Failure;
+use crate::table::Table;
+
+/// The output format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Human-readable text and tables.
+    Table,
+    /// One JSON object per line.
+    Json,
+}
+
+/// Display order that lists global flags after a command's own flags.
+const LAST_IN_HELP: usize = 900;
+
+/// Global flags that select the output format.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct FormatFlags {
+    /// Output format.
+    #[arg(
+        long,
+        global = true,
+        display_order = LAST_IN_HELP,
+        value_enum,
+        value_name = "FORMAT",
+        default_value = "table"
+    )]
+    output: Format,
+    /// Shorthand for --output json.
+    #[arg(long, global = true, display_order = LAST_IN_HELP, conflicts_with = "output")]
+    json: bool,
+}
+
+/// Prints a command's results, notes and errors in the selected format.
+#[derive(Clone, Copy, Debug)]
+pub struct Output {
+    json: bool,
+}
+
+impl Output {
+    /// Prints JSON regardless of the flags.
+    pub const JSON: Self = Self { json: true };
+
+    /// Uses the format selected by `flags`.
+    pub fn new(flags: FormatFlags) -> Self {
+        Self {
+            json: flags.json || flags.output == Format::Json,
+        }
+    }
+
+    /// Uses the format selected by a command line that this program does not parse.
+    pub fn from_arguments(arguments: &[OsString]) -> Self {
+        let is_flag = |argument: &OsString| argument == "--json" || argument == "--output=json";
+        Self {
+            json: arguments.iter().any(is_flag)
+                || arguments
+                    .windows(2)
+                    .any(|pair| pair == ["--output", "json"]),
+        }
+    }
+
+    /// Whether the format is JSON.
+    pub fn is_json(self) -> bool {
+        self.json
+    }
+
+    /// Prints a list as a table or as one JSON object per line.
+    pub fn list<T: Serialize>(
+        self,
+        rows: &[T],
+        table: impl FnOnce(&[T]) -> Table,
+    ) -> Result<(), Failure> {
+        if !self.json {
+            return self.result(&rows, |rows| table(rows).to_string());
+        }
+        rows.iter()
+            .try_for_each(|row| self.result(row, |_| String::new()))
+    }
+
+    /// Prints one result as text or as a line of JSON.
+    pub fn result<T: Serialize>(
+        self,
+        object: &T,
+        text: impl FnOnce(&T) -> String,
+    ) -> Result<(), Failure> {
+        if self.json {
+            let line = serde_json::to_string(object).map_err(|error| {
+                Failure::new(format!("failed to serialize the result: {error}"))
+            })?;
+            let mut out = io::stdout().lock();
+            writeln!(out, "{line}")?;
+            out.flush()?;
+        } else {
+            // anstream strips colors if the output does not support them.
+            let mut out = anstream::stdout().lock();
+            writeln!(out, "{}", text(object))?;
+            out.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Prints an informational message to standard error.
+    pub fn note(self, text: &str) {
+        let line = if self.json {
+            serde_json::json!({ "note": text }).to_string()
+        } else {
+            text.to_owned()
+        };
+        // Standard error may be closed.
+        let _ = writeln!(io::stderr(), "{line}");
+    }
+
+    /// Prints the error and returns its exit code.
+    pub fn failure(self, failure: &Failure) -> ExitCode {
+        if failure.code != 0 {
+            let line = if self.json {
+                serde_json::json!({ "error": failure.message }).to_string()
+            } else {
+                format!("corelog: {}", failure.message)
+            };
+            let _ = writeln!(io::stderr(), "{line}");
+        }
+        ExitCode::from(failure.code)
+    }
+
+    /// Creates a progress bar, or a spinner if `total` is `None`. It is hidden if the format is
+    /// JSON or standard error is not a terminal.
+    pub fn progress(self, total: Option<u64>, unit: Unit) -> ProgressBar {
+        if self.json || !io::stderr().is_terminal() {
+            return ProgressBar::hidden();
+        }
+        let template = match (total, unit) {
+            (Some(_), Unit::Bytes) => {
+                "{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta} {msg}"
+            }
+            (_, Unit::Fraction) => "{wide_bar} {percent}% {msg}",
+            (Some(_), Unit::Steps) => "{wide_bar} {pos}/{len} {eta} {msg}",
+            (None, Unit::Bytes) => "{spinner} {bytes} {bytes_per_sec} {msg}",
+            (None, Unit::Steps) => "{spinner} {human_pos} {per_sec} {msg}",
+        };
+        let bar = total.map_or_else(ProgressBar::new_spinner, ProgressBar::new);
+        bar.set_style(
+            ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()),
+        );
+        bar
+    }
+}
+
+/// The unit of a progress bar.
+#[derive(Clone, Copy, Debug)]
+pub enum Unit {
+    /// Sizes, with a rate.
+    Bytes,
+    /// A count.
+    Steps,
+    /// The message has the amounts and the time left.
+    Fraction,
+}

@@ -1,0 +1,375 @@
+//! Client profiles: the addresses, TLS settings and credentials of the client commands.
+//!
+//! Precedence, highest first: flag, environment variable, profile file.
+//!
+//! Invariants:
+//! 1. No flag takes a secret, and no error message contains one.
+//! 2. The password in a profile file is never combined with another user name.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{env, fs};
+
+use clap::Args;
+use corelog_client::admin::{AdminSettings, Login, load_tls};
+use corelog_client::core::{Credentials, Mechanism};
+use corelog_client::transport::{CertificateFiles, ClientSettings, Tls, TlsSettings};
+use serde::{Deserialize, Serialize};
+
+use crate::failure::Failure;
+use crate::secret::{PrivateFile, Secret};
+
+/// The keys of a profile file, and the flags that override them.
+#[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
+#[command(next_help_heading = "Connection")]
+#[serde(deny_unknown_fields)]
+pub struct Profile {
+    /// TOML file with addresses, TLS settings and credentials. Defaults to CORELOG_PROFILE.
+    #[arg(id = "profile", long = "profile", value_name = "FILE")]
+    #[serde(skip)]
+    pub path: Option<PathBuf>,
+    /// Bootstrap brokers, separated by commas.
+    #[arg(skip)]
+    pub bootstrap: Option<String>,
+    /// HTTP addresses of brokers, separated by commas.
+    #[arg(skip)]
+    pub http: Option<String>,
+    /// Connect with TLS. A CA file or a client certificate implies it.
+    #[arg(long, env = "CORELOG_CLIENT_TLS", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub tls: Option<bool>,
+    /// PEM file of the CAs to trust. Defaults to those of the system.
+    #[arg(long, env = "CORELOG_CA_FILE", value_name = "FILE")]
+    pub ca_file: Option<PathBuf>,
+    /// PEM file of the client certificate.
+    #[arg(long, env = "CORELOG_CERTIFICATE_FILE", value_name = "FILE")]
+    pub certificate_file: Option<PathBuf>,
+    /// PEM file of the client certificate's key.
+    #[arg(long, env = "CORELOG_KEY_FILE", value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+    /// Log in as this user, with the password in CORELOG_PASSWORD or --auth-password-file.
+    #[arg(
+        id = "auth_user",
+        long = "auth-user",
+        env = "CORELOG_USER",
+        value_name = "USER"
+    )]
+    pub user: Option<String>,
+    /// The password of the user.
+    #[arg(skip)]
+    pub password: Option<Secret>,
+    /// Log in with the password in this file.
+    #[arg(
+        long = "auth-password-file",
+        env = "CORELOG_PASSWORD_FILE",
+        value_name = "FILE"
+    )]
+    pub password_file: Option<PathBuf>,
+    /// SASL mechanism for a password: SCRAM-SHA-256 (the default), SCRAM-SHA-512 or PLAIN.
+    #[arg(long = "auth-mechanism", env = "CORELOG_MECHANISM")]
+    pub mechanism: Option<String>,
+    /// An OAuth token.
+    #[arg(skip)]
+    pub token: Option<Secret>,
+    /// Log in with the OAuth token in this file. CORELOG_TOKEN takes the token itself.
+    #[arg(
+        long = "auth-token-file",
+        env = "CORELOG_TOKEN_FILE",
+        value_name = "FILE"
+    )]
+    pub token_file: Option<PathBuf>,
+}
+
+impl Profile {
+    /// Completes the flags in `self` from the environment and the profile file.
+    pub fn resolve(mut self) -> Result<Self, Failure> {
+        let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+        self.password = variable("CORELOG_PASSWORD").map(Secret);
+        self.token = variable("CORELOG_TOKEN").map(Secret);
+        if let Some(path) = self
+            .path
+            .take()
+            .or(variable("CORELOG_PROFILE").map(PathBuf::from))
+        {
+            self = self.overriding(Self::read(&path)?);
+        }
+        self.load_secrets()
+    }
+
+    /// Reads the password file, and checks that the credentials are complete.
+    pub fn load_secrets(mut self) -> Result<Self, Failure> {
+        // The file may be a pipe, which can be read only once.
+        if let Some(path) = self.password_file.take() {
+            self.password = Some(Secret::from_file(&path)?);
+        }
+        self.check().map_err(Failure::usage)?;
+        Ok(self)
+    }
+
+    /// Reads a profile file. Relative paths in it are relative to its directory.
+    pub fn read(path: &Path) -> Result<Self, Failure> {
+        Self::read_with(path, |cause| {
+            format!("{cause}; check --profile and CORELOG_PROFILE")
+        })
+    }
+
+    /// Like [`Self::read`]. If the file is unreadable, `explain` adds where its name came from.
+    pub fn read_with(path: &Path, explain: impl FnOnce(&str) -> String) -> Result<Self, Failure> {
+        let name = path.display();
+        let text = fs::read_to_string(path).map_err(|error| {
+            Failure::usage(explain(&format!("failed to read profile {name}: {error}")))
+        })?;
+        let mut profile: Self = toml::from_str(&text).map_err(|error| {
+            // The full error quotes the line, which may hold a password.
+            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+            let line = 1 + before.filter(|byte| *byte == b'\n').count();
+            Failure::usage(format!(
+                "invalid TOML profile {name}, line {line}: {}",
+                error.message()
+            ))
+        })?;
+        let files = [
+            &mut profile.ca_file,
+            &mut profile.certificate_file,
+            &mut profile.key_file,
+            &mut profile.password_file,
+            &mut profile.token_file,
+        ];
+        for file in files.into_iter().flatten() {
+            *file = path.with_file_name(&file);
+        }
+        Ok(profile)
+    }
+
+    fn overriding(mut self, file: Self) -> Self {
+        let implies_tls = self.uses_tls();
+        let is_other_identity = match &self.user {
+            Some(_) => self.user != file.user,
+            None => self.has_token() || self.certificate_file.is_some(),
+        };
+        if !is_other_identity {
+            self.user = file.user;
+            if self.password.is_none() && self.password_file.is_none() {
+                (self.password, self.password_file) = (file.password, file.password_file);
+            }
+            self.token = self.token.or(file.token);
+            self.token_file = self.token_file.or(file.token_file);
+        }
+        Self {
+            // Other bootstrap brokers may belong to another cluster.
+            http: file.http.filter(|_| self.bootstrap.is_none()),
+            bootstrap: self.bootstrap.or(file.bootstrap),
+            tls: self.tls.or(implies_tls.then_some(true)).or(file.tls),
+            ca_file: self.ca_file.or(file.ca_file),
+            certificate_file: self.certificate_file.or(file.certificate_file),
+            key_file: self.key_file.or(file.key_file),
+            mechanism: self.mechanism.or(file.mechanism),
+            ..self
+        }
+    }
+
+    fn check(&self) -> Result<(), String> {
+        match (&self.user, &self.password) {
+            (Some(user), _) if self.has_token() => Err(format!(
+                "both user {user} and a token are configured; use only one"
+            )),
+            (Some(user), None) => Err(format!(
+                "no password for user {user}; set CORELOG_PASSWORD or pass --auth-password-file"
+            )),
+            (None, Some(_)) => {
+                Err("a password is configured without a user; pass --auth-user".into())
+            }
+            _ if self.certificate_file.is_some() != self.key_file.is_some() => {
+                Err("a client certificate needs both --certificate-file and --key-file".into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A profile for the same cluster with other credentials.
+    pub fn for_user(&self, user: &str, password: &Secret) -> Self {
+        Self {
+            bootstrap: self.bootstrap.clone(),
+            http: self.http.clone(),
+            tls: self.tls.or(self.uses_tls().then_some(true)),
+            ca_file: self
+                .ca_file
+                .clone()
+                .map(|path| std::path::absolute(&path).unwrap_or(path)),
+            user: Some(user.to_owned()),
+            password: Some(password.clone()),
+            ..Self::default()
+        }
+    }
+
+    /// Prepares to write this profile to `path`.
+    pub fn stage(&self, path: &Path) -> Result<PrivateFile, Failure> {
+        let text = toml::to_string(self)
+            .map_err(|error| Failure::new(format!("failed to serialize the profile: {error}")))?;
+        PrivateFile::stage(path, &text)
+    }
+
+    /// Whether connections use TLS.
+    pub fn uses_tls(&self) -> bool {
+        self.tls
+            .unwrap_or(self.ca_file.is_some() || self.certificate_file.is_some())
+    }
+
+    /// Whether a password or a token is configured.
+    pub fn has_login(&self) -> bool {
+        self.user.is_some() || self.has_token()
+    }
+
+    fn has_token(&self) -> bool {
+        self.token.is_some() || self.token_file.is_some()
+    }
+
+    /// Rejects a login to another machine without TLS, unless TLS is disabled explicitly.
+    pub fn check_destination(&self, address: &str) -> Result<(), Failure> {
+        let is_local = address
+            .strip_prefix("localhost:")
+            .is_some_and(|port| port.parse::<u16>().is_ok())
+            || address
+                .parse()
+                .is_ok_and(|address: std::net::SocketAddr| address.ip().is_loopback());
+        if is_local || !self.has_login() || self.uses_tls() || self.tls == Some(false) {
+            return Ok(());
+        }
+        Err(unencrypted_credentials(address))
+    }
+
+    /// The default settings of a Kafka client, with TLS and credentials.
+    pub fn client_settings(&self) -> Result<ClientSettings, Failure> {
+        let credentials = match (&self.user, &self.password, self.token_file.clone()) {
+            (Some(user), Some(Secret(password)), _) => {
+                Some(Credentials::new(self.sasl_mechanism()?, user, password))
+            }
+            (.., Some(path)) => Some(Credentials::token_provider(move || {
+                std::future::ready(read_token(&path))
+            })),
+            _ => self
+                .token
+                .as_ref()
+                .map(|Secret(token)| Credentials::token(token)),
+        };
+        let tls = self.tls_settings().as_ref().map(Tls::new).transpose();
+        Ok(ClientSettings {
+            tls: tls.map_err(|error| Failure::usage(error.to_string()))?,
+            credentials,
+            allow_plaintext_credentials: self.tls == Some(false),
+            ..ClientSettings::default()
+        })
+    }
+
+    fn sasl_mechanism(&self) -> Result<Mechanism, Failure> {
+        let known = [
+            Mechanism::ScramSha256,
+            Mechanism::ScramSha512,
+            Mechanism::Plain,
+        ];
+        let name = self.mechanism.as_deref().unwrap_or(known[0].name());
+        let found = known
+            .into_iter()
+            .find(|mechanism| mechanism.name().eq_ignore_ascii_case(name));
+        found.ok_or_else(|| {
+            Failure::usage(format!(
+                "unknown mechanism {name}; expected one of {}",
+                known.map(Mechanism::name).join(", ")
+            ))
+        })
+    }
+
+    fn tls_settings(&self) -> Option<TlsSettings> {
+        let files = self.certificate_file.clone().zip(self.key_file.clone());
+        self.uses_tls().then(|| TlsSettings {
+            ca_file: self.ca_file.clone(),
+            certificate: files.map(|(chain_file, key_file)| CertificateFiles {
+                chain_file,
+                key_file,
+            }),
+        })
+    }
+
+    /// The default settings of an admin client, with TLS and credentials.
+    pub fn admin_settings(&self) -> Result<AdminSettings, Failure> {
+        let login = match (self.user.clone(), self.password.clone()) {
+            (Some(user), Some(Secret(password))) => Login::Password { user, password },
+            _ => match (self.token_file.clone(), self.token.clone()) {
+                (Some(path), _) => Login::Token(Arc::new(move || read_token(&path))),
+                (None, Some(Secret(token))) => Login::Token(Arc::new(move || Ok(token.clone()))),
+                (None, None) => Login::Anonymous,
+            },
+        };
+        let tls = self.tls_settings().as_ref().map(load_tls).transpose();
+        Ok(AdminSettings {
+            tls: tls.map_err(|error| Failure::usage(error.to_string()))?,
+            login,
+            allow_plaintext_credentials: self.tls == Some(false),
+            ..AdminSettings::default()
+        })
+    }
+}
+
+fn read_token(path: &Path) -> std::io::Result<String> {
+    match Secret::from_file(path) {
+        Ok(Secret(token)) => Ok(token),
+        Err(failure) => Err(std::io::Error::other(failure.message)),
+    }
+}
+
+/// The error for a login to another machine without TLS.
+pub fn unencrypted_credentials(address: &str) -> Failure {
+    Failure::usage(format!(
+        "credentials would be sent to {address} unencrypted; pass --tls or --ca-file, or --tls=false to allow it"
+    ))
+}
+
+/// The remedy for a connection error, if TLS caused it.
+pub fn tls_remedy(error: &std::io::Error) -> Option<&'static str> {
+    use rustls::CertificateError::{BadSignature, Other, UnknownIssuer};
+    use rustls::Error::{AlertReceived, InvalidCertificate};
+
+    Some(match error.get_ref()?.downcast_ref()? {
+        InvalidCertificate(UnknownIssuer | BadSignature) => {
+            "the broker's certificate is not signed by a trusted CA; pass its CA with --ca-file"
+        }
+        InvalidCertificate(Other(_)) => {
+            "check that the broker's certificate is X.509 version 3 and is not a CA certificate"
+        }
+        InvalidCertificate(_) => {
+            "check the host names and the validity period of the broker's certificate"
+        }
+        AlertReceived(_) => {
+            "check the client certificate (--certificate-file), or pass --tls=false if the port does not use TLS"
+        }
+        _ => "pass --tls=false if the port does not use TLS",
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn localhost_as_url_user_is_not_a_local_destination() {
+        let profile = Profile::default().for_user("alice", &Secret("secret".into()));
+        assert!(profile.check_destination("localhost:80").is_ok());
+        assert!(
+            profile
+                .check_destination("localhost:80@site.example:80")
+                .is_err()
+        );
+    }
+
+    #[test]
+    fn certificate_flag_overrides_a_plaintext_profile() {
+        let flags = Profile {
+            certificate_file: Some("alice.pem".into()),
+            ..Profile::default()
+        };
+        let file = Profile {
+            tls: Some(false),
+            ..Profile::default()
+        };
+        assert!(flags.overriding(file).uses_tls());
+    }
+}
