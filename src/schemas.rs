@@ -93,10 +93,7 @@ impl Codec {
     pub fn load(admin: &AdminClient, topic: &str, id: u32) -> Loaded {
         let schema = match admin.call(&schemas::get(topic, id)) {
             Ok(schema) => schema,
-            // Older brokers lack the route.
-            Err(AdminError::Rejected(problem))
-                if matches!(&*problem.kind, "no_schema_registry" | "no_such_route") =>
-            {
+            Err(AdminError::Rejected(problem)) if problem.kind == "no_schema_registry" => {
                 return Ok(None);
             }
             Err(error) => return Err(Failure::from(error).message),

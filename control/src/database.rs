@@ -43,7 +43,7 @@ const SNAPSHOT_META: &str = "snapshot_meta";
 const SNAPSHOT: &str = "snapshot";
 const MUST_JOIN: &str = "must_join";
 
-const FORMAT_VERSION: u32 = 2;
+const FORMAT_VERSION: u32 = 3;
 
 /// Size of redb's page cache in bytes. It can be small because readers keep the image in memory.
 const CACHE_BYTES: usize = 8 << 20;
@@ -189,7 +189,7 @@ impl Database {
             .mode(FILE_MODE)
             .open(path)
             .map_err(|error| storage(&error))?;
-        // An earlier version may have created the file. Only its owner can change the mode, and a
+        // The file may have been restored with another mode. Only its owner can change the mode, and a
         // container may have access through its group instead.
         if let Err(error) = file.set_permissions(Permissions::from_mode(FILE_MODE)) {
             let path = path.display();

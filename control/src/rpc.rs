@@ -56,11 +56,11 @@ pub(crate) enum Request {
     Message(#[serde(with = "byte_string")] Vec<u8>),
     /// Requests the leader's view of the quorum.
     DescribeQuorum,
-    /// The caller's current address, for use until the membership records it. Since version 2.
+    /// The caller's current address, for use until the membership records it.
     Announce(String),
     /// The sender's state, for detecting rollbacks and duplicates.
     Status(Box<Status>),
-    /// The leader asks a voter to replace it. Requires feature level 13.
+    /// The leader asks a voter to replace it.
     Campaign,
 }
 

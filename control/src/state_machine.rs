@@ -159,7 +159,7 @@ impl Shared {
                     }
                     // From here on, this build would reject records that the other members apply.
                     let level = state.image.feature_level();
-                    if level > FeatureRange::SUPPORTED.max {
+                    if level > FeatureRange::WITH_TEST_LEVEL.max {
                         return Err(AnyError::new(&ApplyError::UnsupportedFeatureLevel(level)));
                     }
                     if let Some(maybe_deleted) = &mut state.maybe_deleted {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_base::ids::BrokerId;
-use corelog_metadata::{Broker, FeatureLevel, Image, commit_quorum};
+use corelog_metadata::{Broker, Image, commit_quorum};
 use openraft::{BasicNode, Raft, RaftMetrics};
 use tokio::sync::RwLock;
 use tokio::task::JoinSet;
@@ -92,8 +92,7 @@ pub(crate) fn successors(
     image: &Image,
     lag_max: u64,
 ) -> Vec<(u64, BasicNode)> {
-    let is_supported = image.feature_level() >= FeatureLevel::OPERATIONS;
-    let Some(matched) = metrics.replication.as_ref().filter(|_| is_supported) else {
+    let Some(matched) = metrics.replication.as_ref() else {
         return Vec::new();
     };
     let broker = |id: u64| image.broker(BrokerId(u32::try_from(id).ok()?));

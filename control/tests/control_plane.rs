@@ -341,11 +341,12 @@ fn appended_records_are_checked_when_applied_and_visible_to_decisions() {
     let directory = Directory::new();
     on_support_thread(async {
         let control = open(directory.path()).await;
-        let level = FeatureLevel::TENANTS;
+        let level = FeatureLevel::TEST;
         let topic = corelog_engine::ids::TopicId(random_id());
         let invalid = MetadataRecord::TopicDeleted {
             topic,
             expected: None,
+            retry_topics: Vec::new(),
         };
         let (rejected, raised, seen) = tokio::join!(
             control.append(invalid),
@@ -458,7 +459,7 @@ fn idle_standalone_broker_keeps_leadership() {
 #[test]
 fn newer_records_are_not_proposed_and_a_newer_level_stops_the_member() {
     let directory = Directory::new();
-    let level = FeatureLevel(FeatureRange::SUPPORTED.max.0 + 1);
+    let level = FeatureLevel(FeatureLevel::TEST.0 + 1);
     on_support_thread(async {
         let options = || ControlOptions::new(directory.path(), BROKER);
         let control = Control::open(options()).await.unwrap();
@@ -564,7 +565,7 @@ fn ten_thousand_partitions_survive_a_restart() {
                 partition,
                 log_id,
                 creator: IncarnationId::ZERO,
-                proposer: None,
+                proposer: start(1).incarnation,
             }
         });
         control.propose(records.collect()).await.unwrap();

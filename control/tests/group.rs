@@ -615,12 +615,11 @@ async fn five_voters_transfer_the_leadership_under_a_stream_of_proposals() {
         values: vec![("controller_voters".into(), Some("5".into()))],
         ..ClusterConfigChange::default()
     };
-    let level = FeatureLevel::OPERATIONS.max(controls[0].read(Image::feature_level));
-    let records = vec![
-        MetadataRecord::FeatureLevel { level },
-        MetadataRecord::ClusterConfigChanged(change),
-    ];
-    commit(&controls, records).await;
+    commit(
+        &controls,
+        vec![MetadataRecord::ClusterConfigChanged(change)],
+    )
+    .await;
     let has_five = |control: &Control| {
         !control.is_changing_members() && control.members().iter().all(|member| member.2)
     };

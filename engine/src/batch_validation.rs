@@ -239,7 +239,7 @@ impl VerifiedBatches {
     }
 }
 
-/// Encodes only the bytes, unless there are references, which require [`crate::metadata::FeatureLevel::OBJECTS`].
+/// Encodes only the bytes, unless there are references.
 impl<C> Encode<C> for VerifiedBatches {
     fn encode<W: encode::Write>(
         &self,

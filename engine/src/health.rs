@@ -112,7 +112,7 @@ pub struct BrokerHealth {
     /// The startup settings that must be equal on all brokers, by name. They contain no secret.
     #[cbor(n(7), skip_if = "BTreeMap::is_empty")]
     pub uniform_settings: BTreeMap<String, String>,
-    /// The broker's drives. Empty if its build predates several drives.
+    /// The broker's drives.
     #[cbor(n(8), skip_if = "Vec::is_empty")]
     pub drives: Vec<DriveHealth>,
 }

@@ -82,12 +82,11 @@ pub enum Request {
     #[n(14)]
     Marker(#[n(0)] PartitionId, #[n(1)] Marker),
     /// Find the first record that this fetch would deliver from each partition, without waiting for one. Only for brokers.
-    /// Requires feature level 10.
     #[n(15)]
     FindRecords(#[n(0)] Fetch),
     /// The publishes of one client request to partitions of this core. The shard passes them to its
     /// [`Intake`](crate::intake::Intake). The sender chooses the core, so that the move of one partition does not misdirect the
-    /// others. Requires feature level 12.
+    /// others.
     #[n(16)]
     Publishes(#[n(0)] CoreIndex, #[n(1)] Vec<Publish>),
 }

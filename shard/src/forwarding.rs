@@ -2,7 +2,7 @@
 //! any broker, whereas Kafka clients find the leader themselves.
 //!
 //! A core has one connection to each other broker. It leads to the core with the same index, which relays each request to the core of
-//! its partition. Below feature level 11, a core connects to every remote core that it sends requests to.
+//! its partition.
 //!
 //! Invariants:
 //! 1. Every accepted request gets exactly one response: the leader's, or a local error when the
@@ -22,7 +22,6 @@ use bytes::{Bytes, BytesMut};
 use corelog_control::handshake::ConnectionKind;
 use corelog_engine::fairness::SharedLimit;
 use corelog_engine::ids::{CoreIndex, TenantId};
-use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult};
@@ -186,8 +185,6 @@ impl LeaderConnection {
 enum Route {
     /// For all partitions of the broker.
     Relay(Owner),
-    /// For the partitions of that core, below feature level 11.
-    Direct(Owner),
     /// For a mirror's writes to that core, which must check their fence itself.
     Fenced(Owner),
 }
@@ -212,7 +209,7 @@ impl Forwarder {
     /// Sends a request to a core of another broker.
     ///
     /// # Errors
-    /// [`Rejection::Overloaded`] if too many requests are pending, or
+    /// [`Rejection::NotLeader`] for an unknown broker, [`Rejection::Overloaded`] if too many requests are pending, or
     /// [`Rejection::MessageTooLarge`] if the request cannot be encoded.
     pub fn send_request(
         self: &Rc<Self>,
@@ -225,11 +222,9 @@ impl Forwarder {
         let mut connections = self.connections.borrow_mut();
         let (route, cores) = match (origin, self.relay_for(owner)) {
             (Origin::Mirror(..), _) => (Route::Fenced(owner), 1),
-            // An existing direct connection stays in use, so that a change of the feature level reorders no requests.
-            (_, Some((relay, cores))) if !connections.contains_key(&Route::Direct(owner)) => {
-                (Route::Relay(relay), cores)
-            }
-            _ => (Route::Direct(owner), 1),
+            (_, Some((relay, cores))) => (Route::Relay(relay), cores),
+            // The owner came from another core or broker, whose metadata is ahead.
+            (_, None) => return Err(Rejection::NotLeader),
         };
         let connection = connections.entry(route).or_insert_with(|| {
             let counters = &self.context.counters;
@@ -278,8 +273,7 @@ impl Forwarder {
         self.context.image(|image| {
             let cores = image.broker(owner.broker)?.cores();
             let core = CoreIndex(self.context.core.get().checked_rem(cores)?);
-            (image.feature_level() >= FeatureLevel::MANY_CORES)
-                .then_some((Owner { core, ..owner }, cores.into()))
+            Some((Owner { core, ..owner }, cores.into()))
         })
     }
 
@@ -287,7 +281,7 @@ impl Forwarder {
     pub fn complete_early(&self, owner: Owner, id: RequestId) {
         let connections = self.connections.borrow();
         let relay = self.relay_for(owner).map(|(relay, _)| Route::Relay(relay));
-        let connection = [Route::Direct(owner), Route::Fenced(owner)]
+        let connection = [Route::Fenced(owner)]
             .into_iter()
             .chain(relay)
             .find_map(|route| {
@@ -322,7 +316,7 @@ async fn run_connection(
     connection: Rc<LeaderConnection>,
     frames: Receiver<(TenantId, Bytes)>,
 ) {
-    let (Route::Relay(owner) | Route::Direct(owner) | Route::Fenced(owner)) = route;
+    let (Route::Relay(owner) | Route::Fenced(owner)) = route;
     let lane = ConnectionKind::Requests { core: owner.core };
     let connected = timeout(
         CONNECT_TIMEOUT,

@@ -346,8 +346,8 @@ pub enum ToSupport {
         log_id: LogId,
         /// The broker incarnation that created the log.
         creator: IncarnationId,
-        /// This incarnation, if the feature level lets the record name it.
-        proposer: Option<IncarnationId>,
+        /// This incarnation.
+        proposer: IncarnationId,
     },
     /// Creates the default dead-letter topic for this retry topic, on the broker's own authority. There is no reply.
     CreateDeadLetterTopic(TopicId),

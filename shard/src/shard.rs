@@ -23,7 +23,7 @@ use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::intake::Intake;
 use corelog_engine::lag::LagHistory;
-use corelog_engine::metadata::{DemotionCause, FeatureLevel, Image, MetadataRecord};
+use corelog_engine::metadata::{DemotionCause, Image, MetadataRecord};
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::partition::protocol::PeerMessage;
@@ -726,11 +726,6 @@ impl Shard {
     pub fn is_leaving(&self) -> bool {
         let id = self.settings().broker;
         self.is_stopping() || self.image(|image| image.broker(id).is_some_and(|own| own.stopping))
-    }
-
-    /// Whether every broker supports transactions. Clients learn this before they authenticate.
-    pub fn supports_transactions(&self) -> bool {
-        self.image(|image| image.feature_level() >= FeatureLevel::TRANSACTIONS)
     }
 }
 

@@ -9,8 +9,8 @@ use corelog_cluster::ClusterDirectory;
 use corelog_node::data_directory::{DataDirectory, format_drive};
 use corelog_node::object_store::DEFAULT_DIRECTORY;
 use corelog_node::{
-    AuthenticationMode, Broker, BrokerOptions, CompactionSettings, IoBackend, ListenerAddress,
-    MachineShare, TlsMode, VirtualNodeOptions, directory_url,
+    AuthenticationMode, Broker, BrokerOptions, CompactionSettings, FeatureRange, IoBackend,
+    ListenerAddress, MachineShare, TlsMode, VirtualNodeOptions, directory_url,
 };
 use corelog_service::ConsoleFiles;
 use corelog_tools::CODE_INTERRUPTED;
@@ -163,6 +163,9 @@ pub struct ServeArguments {
     /// Count allocations and work in this new file. For tests, because it slows the broker down.
     #[arg(long, hide = true)]
     cost_file: Option<PathBuf>,
+    /// Act as a later version, with one more feature level. For tests of upgrades.
+    #[arg(long, hide = true)]
+    test_feature_level: Option<bool>,
     /// This broker's share of the machine's CPUs, such as "1/3" for the first of three local
     /// brokers.
     #[arg(long, hide = true, value_parser = parse_machine_share)]
@@ -332,6 +335,10 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             data_dirs: settings.data_dirs.0,
             removed_drives: settings.removed_drives.0,
             drive_timeout_ms: settings.drive_timeout_ms,
+            feature_levels: match arguments.test_feature_level {
+                Some(true) => FeatureRange::WITH_TEST_LEVEL,
+                _ => FeatureRange::SUPPORTED,
+            },
             ..BrokerOptions::new(&settings.data_dir)
         },
         console,

@@ -447,9 +447,7 @@ fn format_preview(preview: &RedrivePreview) -> String {
         counted(preview.matched, "dead letter"),
         preview.already_redriven
     );
-    if let Some(eligible) = preview.eligible {
-        text += &format!(", {eligible} would be delivered");
-    }
+    text += &format!(", {} would be delivered", preview.eligible);
     text
 }
 

@@ -2,13 +2,14 @@
 
 mod accept_loss;
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use corelog_node::data_directory::segments::{
     BatchRow, SEGMENT_EXTENSION, SegmentReport, SegmentScan, find_segments,
 };
-use corelog_node::data_directory::{DataDirectory, has_journal_records};
+use corelog_node::data_directory::{DataDirectory, check_version, has_journal_records};
 
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
@@ -45,6 +46,20 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
     let mut segments = Vec::new();
     for path in &arguments.paths {
         find_segments(path, &mut segments).map_err(|error| Failure::new(error.to_string()))?;
+    }
+    // A path may be above, at or below a data directory.
+    let mut directories = BTreeSet::new();
+    for segment in &segments {
+        let path = std::path::absolute(&segment.path)?;
+        directories.extend(path.ancestors().skip(1).map(Path::to_owned));
+    }
+    for directory in directories
+        .iter()
+        .filter(|path| DataDirectory::exists(path))
+    {
+        check_version(directory).map_err(|error| Failure::new(error.to_string()))?;
+    }
+    for path in &arguments.paths {
         let path = path.canonicalize()?;
         if let Some(root) = path.ancestors().find(|ancestor| DataDirectory::exists(ancestor))
             // The journal of a running broker changes while it is read, and may then look corrupt.

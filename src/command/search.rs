@@ -275,8 +275,8 @@ impl Searcher<'_> {
                     "partition {partition} of topic {topic} does not exist or has no leader; check `corelog topic describe {topic}`"
                 ))
             })?;
-            let end = match (self.arguments.isolation, log.last_stable_offset) {
-                (Some(Isolation::ReadCommitted), Some(stable)) => stable,
+            let end = match self.arguments.isolation {
+                Some(Isolation::ReadCommitted) => log.last_stable_offset,
                 _ => log.high_watermark,
             };
             Ok((partition, end))

@@ -248,6 +248,7 @@ fn find_source(
     arguments: &RestoreArguments,
 ) -> Result<Verbatim<StoredTopic>, Failure> {
     let wanted = arguments.topic.as_str();
+    let has_unreadable = topics.iter().any(|topic| topic.error.is_some());
     topics.retain(|topic| {
         let is_in_cluster = match &arguments.cluster {
             Some(cluster) => topic.cluster_id == *cluster,
@@ -258,6 +259,10 @@ fn find_source(
         is_in_cluster && is_named && topic.error.is_none()
     });
     match topics.len() {
+        // The name of an unreadable topic is unknown.
+        0 if has_unreadable => Err(Failure::new(format!(
+            "the store has no topic {wanted} that can be restored; it may be one of the unreadable topics that `corelog store list` reports"
+        ))),
         0 => Err(Failure::new(format!(
             "the store has no topic {wanted} of {}; see `corelog store list`, which omits topics that were deleted or are not tiered, and check that both clusters have the same object_store_url",
             if arguments.cluster.is_some() {

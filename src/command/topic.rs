@@ -345,8 +345,7 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             latest: kafka_offsets
                 .map(|offsets| offsets.latest)
                 .or(log.map(|log| log.high_watermark.cast_signed())),
-            last_stable: stable
-                .or(log.and_then(|log| log.last_stable_offset.map(u64::cast_signed))),
+            last_stable: stable.or(log.map(|log| log.last_stable_offset.cast_signed())),
             local_bytes: log.map(|log| log.log_bytes),
             remote: log.and_then(|log| log.remote),
             compaction: log.and_then(|log| log.compaction),

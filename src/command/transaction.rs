@@ -135,7 +135,7 @@ async fn select_hanging(
             let offset = candidate.first_offset.unsigned_abs();
             listed
                 .iter()
-                .any(|transaction| transaction.is_hanging() && transaction.first_offset == offset)
+                .any(|transaction| transaction.hanging && transaction.first_offset == offset)
         };
         hanging.extend(candidates.iter().filter(is_hanging).cloned());
     }

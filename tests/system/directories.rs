@@ -1,25 +1,8 @@
-//! On-disk compatibility: every build must open, and append to, data directories written by earlier
-//! builds.
+//! A broker reopens a data directory that uses every stored format, and refuses one of another version.
 //!
-//! `tests/data/directory_N.tar.gz` contains a data directory and `manifest.json`, a manifest of the
-//! acknowledged writes. Add an archive whenever the version of an on-disk format or the feature
-//! level changes:
-//!
-//! ```sh
-//! CORELOG_WRITE_DIRECTORY=tests/data/directory_11.tar.gz cargo test --test system current_format
-//! ```
-//!
-//! Never modify an existing archive. Each contains batches in every codec, closed segments with
-//! their indexes and seals, a clean-shutdown checkpoint followed by more writes and a SIGKILL, a
-//! deleted topic, producer state, and group offsets committed over Kafka and HTTP. Time-based
-//! retention is disabled. From number 5, each also has a tenant with users, ACLs, a quota, a producer
-//! and group offsets. From number 6, each has a share group with settings, an acknowledged message and
-//! a paused key with its dead letter. From number 7, each has a tiered topic and a large payload, in the default
-//! object store inside the directory. From number 8, each has a committed, an aborted and an open transaction, and a
-//! compacted topic. From number 9, each has a journal with records that are not in their segment. From number 14, each has
-//! settings of the cluster and of its broker.
-//!
-//! `tests/data/unsupported.tar.gz` has format version 1, which must be rejected.
+//! The directory has batches in every codec, closed segments, a clean-shutdown checkpoint followed by more writes and
+//! a SIGKILL, a deleted topic, producer state, group offsets, a tenant, a share group, a tiered topic, a large payload,
+//! transactions, a compacted topic, a journal and cluster settings.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,12 +19,6 @@ use corelog_steps::kafka::transactions::Producer;
 use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, ErrorCode};
 use serde_json::{Value, json};
 
-/// Environment variable with the path at which to save a new archive.
-const ARCHIVE_PATH_VARIABLE: &str = "CORELOG_WRITE_DIRECTORY";
-
-/// Size limit for an archive, which is checked into the repository.
-const ARCHIVE_BYTES_MAX: u64 = 200 << 10;
-
 /// The writes that a broker acknowledged.
 #[derive(Default)]
 struct Manifest {
@@ -53,97 +30,9 @@ struct Manifest {
     producers: BTreeMap<(i64, i16, String, i32), i32>,
     /// The writes of the tenant `shop`.
     tenant: Option<Box<Manifest>>,
-    /// Whether the directory has the state of [`populate_share_group`].
-    has_share_group: bool,
-    /// Whether the directory has the state of [`populate_object_store`].
-    has_objects: bool,
-    /// Whether the directory has the state of [`populate_transactions`] and [`populate_compacted_topic`].
-    has_transactions: bool,
-    /// Whether the directory has the state of [`populate_config`].
-    has_config: bool,
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex(text: &str) -> Bytes {
-    let digits: Vec<u8> = text
-        .chars()
-        .map(|digit| digit.to_digit(16).unwrap() as u8)
-        .collect();
-    digits
-        .chunks(2)
-        .map(|pair| pair[0] << 4 | pair[1])
-        .collect()
 }
 
 impl Manifest {
-    fn to_json(&self) -> Value {
-        let batches = self.batches.iter();
-        let batches = batches.map(|((topic, partition, offset), batch)| {
-            json!({ "topic": topic, "partition": partition, "offset": offset, "batch": hex(batch) })
-        });
-        let offsets = self.offsets.iter();
-        let offsets = offsets.map(|((group, topic, partition), offset)| {
-            json!({ "group": group, "topic": topic, "partition": partition, "offset": offset })
-        });
-        let producers = self.producers.iter();
-        let producers = producers.map(|((id, epoch, topic, partition), next)| {
-            json!({ "id": id, "epoch": epoch, "topic": topic, "partition": partition, "next": next })
-        });
-        json!({
-            "batches": batches.collect::<Vec<_>>(),
-            "offsets": offsets.collect::<Vec<_>>(),
-            "producers": producers.collect::<Vec<_>>(),
-            "tenant": self.tenant.as_deref().map(Self::to_json),
-            "has_share_group": self.has_share_group,
-            "has_objects": self.has_objects,
-            "has_transactions": self.has_transactions,
-            "has_config": self.has_config,
-        })
-    }
-
-    fn from_json(document: &Value) -> Self {
-        let entries = |name: &str| document[name].as_array().unwrap().clone();
-        let text = |entry: &Value, name: &str| entry[name].as_str().unwrap().to_owned();
-        let number = |entry: &Value, name: &str| entry[name].as_i64().unwrap();
-        let topic_partition =
-            |entry: &Value| (text(entry, "topic"), number(entry, "partition") as i32);
-        let tenant = document.get("tenant").filter(|tenant| !tenant.is_null());
-        let mut manifest = Self {
-            tenant: tenant.map(Self::from_json).map(Box::new),
-            has_share_group: document["has_share_group"] == true,
-            has_objects: document["has_objects"] == true,
-            has_transactions: document["has_transactions"] == true,
-            has_config: document["has_config"] == true,
-            ..Self::default()
-        };
-        for entry in entries("batches") {
-            let (topic, partition) = topic_partition(&entry);
-            let key = (topic, partition, number(&entry, "offset"));
-            manifest.batches.insert(key, unhex(&text(&entry, "batch")));
-        }
-        for entry in entries("offsets") {
-            let (topic, partition) = topic_partition(&entry);
-            let key = (text(&entry, "group"), topic, partition);
-            manifest.offsets.insert(key, number(&entry, "offset"));
-        }
-        for entry in entries("producers") {
-            let (topic, partition) = topic_partition(&entry);
-            let key = (
-                number(&entry, "id"),
-                number(&entry, "epoch") as i16,
-                topic,
-                partition,
-            );
-            manifest
-                .producers
-                .insert(key, number(&entry, "next") as i32);
-        }
-        manifest
-    }
-
     fn publish(
         &mut self,
         kafka: &mut kafka::Connection,
@@ -285,7 +174,6 @@ fn populate_directory(data: &Path) -> Manifest {
             assert_eq!(deleted.status, 204);
             populate_transactions(&broker);
             populate_compacted_topic(&broker);
-            manifest.has_transactions = true;
             assert!(broker.stop().unwrap().success());
             broker.restart().unwrap();
             kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
@@ -303,9 +191,7 @@ fn populate_directory(data: &Path) -> Manifest {
     manifest.tenant = Some(Box::new(populate_tenant(&broker)));
     populate_share_group(&broker);
     populate_object_store(&broker);
-    (manifest.has_share_group, manifest.has_objects) = (true, true);
     populate_config(&broker);
-    manifest.has_config = true;
     let journaled = || broker.counter("corelog_journal_appends_total").unwrap();
     wait::until("a batch is in the journal", || {
         let (before, small) = (journaled(), batch(Codec::None, None, -1, &values(0, 1)));
@@ -327,29 +213,10 @@ fn populate_config(broker: &Broker) {
     }
 }
 
-/// Asserts that an object quota can be set only from feature level 4, but can be removed at any level with quotas.
-fn assert_object_quotas_are_gated(broker: &Broker) {
-    let level = broker.counter("corelog_cluster_feature_level").unwrap();
-    for (limit, level_min) in [(json!(1_u64 << 40), 4), (Value::Null, 2)] {
-        let change = json!({ "payload_bytes": limit }).to_string();
-        let mut http = broker.http().unwrap();
-        let response = http.request("PATCH", "/v1/tenants/default/quotas", change.as_bytes());
-        assert_eq!(
-            response.unwrap().status == 200,
-            level >= level_min,
-            "{change} at level {level}"
-        );
-    }
-}
-
-/// Asserts that restarts have kept the stored settings and the feature level, and then finalizes the upgrade.
-fn assert_config_and_finalize(broker: &Broker, manifest: &Manifest) {
+/// Asserts that restarts have kept the stored settings and that there is no upgrade to finalize.
+fn assert_config(broker: &Broker) {
     let metric = |name| broker.counter(name).unwrap();
-    assert_eq!(
-        metric("corelog_stored_settings"),
-        if manifest.has_config { 2 } else { 0 }
-    );
-    assert!(manifest.has_config || metric("corelog_cluster_upgrade_pending") == 1);
+    assert_eq!(metric("corelog_stored_settings"), 2);
     let mut http = broker.http().unwrap();
     let response = http.request("POST", "/v1/cluster/upgrade:finalize", b"");
     assert_eq!(response.unwrap().status, 200);
@@ -528,20 +395,15 @@ fn populate_share_group(broker: &Broker) {
     });
 }
 
-/// Asserts that a skip can name an offset only from feature level 14. This one names the wrong message.
-fn assert_skip_offsets_are_gated(broker: &Broker) {
-    let status = corelog_harness::zones::cluster_status(broker).unwrap();
-    let expected = match status["feature_level"].as_u64().unwrap() {
-        ..14 => "works without an offset",
-        _ => "nothing was skipped",
-    };
+/// Asserts that a skip that names the wrong message has no effect.
+fn assert_skip_checks_offset(broker: &Broker) {
     let skip = || {
         let body = br#"{"topic": "jobs", "message_key": "a", "offset": 1}"#;
         let mut http = broker.http().unwrap();
         let response = http.request("POST", "/v1/groups/workers/keys:skip", body);
         response.unwrap().json().unwrap().to_string()
     };
-    wait::for_state(skip, |problem| problem.contains(expected));
+    wait::for_state(skip, |problem| problem.contains("nothing was skipped"));
 }
 
 /// Asserts that the key is still paused, and resumes in order after a redrive.
@@ -647,20 +509,12 @@ fn assert_opens(data: &Path, manifest: &Manifest) {
         }
         broker.restart().unwrap();
     }
-    if manifest.has_share_group {
-        assert_skip_offsets_are_gated(&broker);
-    }
+    assert_skip_checks_offset(&broker);
     assert_accepts_writes(&broker, manifest);
-    if manifest.has_share_group {
-        assert_share_group(&broker);
-    }
-    if manifest.has_objects {
-        assert_object_store(&broker);
-    }
-    if manifest.has_transactions {
-        assert_transactions(&broker);
-        assert_compacted_topic(&broker);
-    }
+    assert_share_group(&broker);
+    assert_object_store(&broker);
+    assert_transactions(&broker);
+    assert_compacted_topic(&broker);
 }
 
 /// Asserts that every batch is at its original offset and that there are no other batches.
@@ -761,80 +615,16 @@ fn assert_accepts_writes(broker: &Broker, manifest: &Manifest) {
     message_api::create_topic(&mut http, "gone", 1).unwrap();
     assert_eq!(kafka.fetch("gone", 0, 0).unwrap().high_watermark, 0);
     message_api::publish(&mut http, "empty", &[("key", "not any more")]).unwrap();
-    assert_object_quotas_are_gated(broker);
-    assert_config_and_finalize(broker, manifest);
-    // This requires the current feature level.
+    assert_config(broker);
     http.post("/v1/tenants", &json!({ "name": "new" })).unwrap();
 }
 
-fn tar(arguments: &[&str], archive: &Path, directory: &Path) {
-    let status = Command::new("tar")
-        .args(arguments)
-        .arg(archive)
-        .arg("-C")
-        .arg(directory)
-        .args(if arguments[0] == "-x" {
-            &[]
-        } else {
-            &["data", "manifest.json"][..]
-        })
-        .status()
-        .unwrap();
-    assert!(status.success(), "tar {arguments:?}: {status}");
-}
-
-fn repository() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
-}
-
-#[test]
-fn archived_directories_open_and_accept_writes() {
-    let mut archives: Vec<PathBuf> = fs::read_dir(repository().join("tests/data"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.to_string_lossy().contains("data/directory_"))
-        .collect();
-    archives.sort();
-    assert!(!archives.is_empty());
-    for archive in archives {
-        let scratch = Scratch::new("reference-directory").unwrap();
-        tar(&["-x", "-z", "-f"], &archive, scratch.path());
-        let text = fs::read(scratch.path().join("manifest.json")).unwrap();
-        let manifest = Manifest::from_json(&serde_json::from_slice(&text).unwrap());
-        eprintln!("{}: {} batches", archive.display(), manifest.batches.len());
-        assert_opens(&scratch.path().join("data"), &manifest);
-    }
-}
-
-/// Reopens a directory written by this build. If [`ARCHIVE_PATH_VARIABLE`] is set, also saves it
-/// for testing later builds.
 #[test]
 fn current_format_opens_and_accepts_writes() {
     let scratch = Scratch::new("new-directory").unwrap();
     let data = scratch.path().join("data");
     let manifest = populate_directory(&data);
-    fs::write(
-        scratch.path().join("manifest.json"),
-        manifest.to_json().to_string(),
-    )
-    .unwrap();
-    let archive = match std::env::var_os(ARCHIVE_PATH_VARIABLE) {
-        Some(path) => repository().join(path),
-        None => scratch.path().join("directory.tar.gz"),
-    };
-    let owner = ["--owner=0", "--group=0", "--numeric-owner"];
-    tar(
-        &["-c", "--sparse", owner[0], owner[1], owner[2], "-z", "-f"],
-        &archive,
-        scratch.path(),
-    );
-    let bytes = fs::metadata(&archive).unwrap().len();
-    eprintln!("{}: {bytes} bytes", archive.display());
-    assert!(
-        bytes < ARCHIVE_BYTES_MAX,
-        "archive of {bytes} bytes exceeds the limit of {ARCHIVE_BYTES_MAX}"
-    );
-    assert_opens(&data, &Manifest::from_json(&manifest.to_json()));
+    assert_opens(&data, &manifest);
 }
 
 /// Every path below `directory`, with its contents if it is a file.
@@ -852,11 +642,23 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
 }
 
 #[test]
-fn older_directory_is_rejected_untouched_and_its_segments_stay_readable() {
-    let scratch = Scratch::new("older-directory").unwrap();
-    let archive = repository().join("tests/data/unsupported.tar.gz");
-    tar(&["-x", "-z", "-f"], &archive, scratch.path());
+fn directory_of_an_earlier_format_is_refused_and_left_unchanged() {
+    let scratch = Scratch::new("earlier-directory").unwrap();
     let data = scratch.path().join("data");
+    let mut broker = start(&data);
+    let mut kafka = broker.kafka().unwrap();
+    create_topics(&mut kafka, "262144");
+    Manifest::default().publish(
+        &mut kafka,
+        "codecs",
+        0,
+        batch(Codec::None, None, -1, &values(0, 1)),
+    );
+    broker.kill9().unwrap();
+    // The version follows the magic, and is checked before the checksum.
+    let mut identity = fs::read(data.join("corelog.identity")).unwrap();
+    identity[8] = 2;
+    fs::write(data.join("corelog.identity"), identity).unwrap();
     fs::remove_file(data.join("lock")).unwrap();
     let before = contents(&data);
     let run = |arguments: &str| {
@@ -874,16 +676,17 @@ fn older_directory_is_rejected_untouched_and_its_segments_stay_readable() {
         "serve --data-dir",
         "cluster recover --data-dir",
         "cluster recover --accept-data-loss --data-dir",
+        "cluster drive format",
+        "log verify",
+        "log inspect",
+        "log accept-loss --data-dir",
     ] {
         let output = run(arguments);
         let expected =
-            "the data directory has format version 1, but this build requires at least 2";
+            "the data directory has format version 2, but this build requires at least 4";
         let is_explained = String::from_utf8_lossy(&output.stderr).contains(expected);
         assert!(!output.status.success() && is_explained, "{output:?}");
     }
-    let output = run("log verify");
-    let lists_segments = String::from_utf8_lossy(&output.stdout).contains(".log");
-    assert!(output.status.success() && lists_segments, "{output:?}");
 
     fs::rename(&data, scratch.path().join("zone-b")).unwrap();
     fs::write(scratch.path().join("zone-a.log"), "the previous run").unwrap();
@@ -899,7 +702,7 @@ fn older_directory_is_rejected_untouched_and_its_segments_stay_readable() {
             .output()
             .unwrap();
         assert!(
-            String::from_utf8_lossy(&output.stderr).contains("format version 1"),
+            String::from_utf8_lossy(&output.stderr).contains("format version 2"),
             "{output:?}"
         );
         assert!(

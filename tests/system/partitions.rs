@@ -15,7 +15,7 @@ use corelog_harness::wait;
 use corelog_harness::zones::leader;
 use corelog_steps::delivery::{payloads, receipts};
 use corelog_steps::native_client::block_on;
-use corelog_steps::partitions::{classic_member, commit, connect, grow, key_of};
+use corelog_steps::partitions::{classic_member, connect, grow, key_of};
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;

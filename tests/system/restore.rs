@@ -557,6 +557,28 @@ fn restore_rejects_settings_that_would_delete_its_records() {
 }
 
 #[test]
+fn restore_refuses_objects_of_an_earlier_format_and_leaves_them_unchanged() {
+    let directory = Scratch::new("corelog-restore").unwrap();
+    let body = write_expired_topic(directory.path());
+    let manifest = files_named(directory.path(), ".manifest").remove(0);
+    let mut bytes = fs::read(&manifest).unwrap();
+    // The version follows the magic, and is checked before the checksum.
+    bytes[8] = 1;
+    fs::write(&manifest, &bytes).unwrap();
+    let target = start(directory_arguments(directory.path()), &[]);
+    for accept_loss in [false, true] {
+        let mut body = body.clone();
+        body["accept_loss"] = json!(accept_loss);
+        let (_, problem) = target.request("POST", "/v1/store:restore", &body);
+        let expected = "has format version 1, but this build requires at least 2";
+        assert!(problem.to_string().contains(expected), "{problem}");
+    }
+    assert_eq!(fs::read(&manifest).unwrap(), bytes);
+    assert_eq!(files_named(directory.path(), ".manifest"), [manifest]);
+    assert!(files_named(directory.path(), "restoring").is_empty());
+}
+
+#[test]
 fn restore_checks_the_metadata_limit_before_it_copies() {
     let directory = Scratch::new("corelog-restore").unwrap();
     let mut body = write_expired_topic(directory.path());

@@ -4,7 +4,6 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_batch::headers::{APPLICATION_HEADERS_MAX, PACKED_HEADERS};
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_batch::{
     BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, BatchBuilder, BatchHeader, BatchOptions, Codec,
@@ -23,7 +22,6 @@ use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
 use crate::is_long;
-use crate::request_costs::records::plant_in;
 use crate::{mirror, restore};
 
 const THROTTLED_REPLICAS: [&str; 2] = [
@@ -381,65 +379,6 @@ fn rest_of_a_batch_that_fits_only_in_its_original_compression_is_mirrored() {
         .fetch("large", 0, 1)
         .unwrap();
     assert!(values(fetched.records.to_bytes()).pop() == Some(value.into()));
-}
-
-#[test]
-fn record_of_an_earlier_version_with_too_many_headers_is_mirrored() {
-    let (mut source, target) = (Fixture::standalone(), Fixture::standalone());
-    source.create_topic("legacy", 1, json!({}));
-    let header = HeaderRef {
-        key: b"a",
-        value: Some(b"b"),
-    };
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    let headers = vec![header; APPLICATION_HEADERS_MAX + 2];
-    builder.append(1, None, Some(b"old"), &headers).unwrap();
-    let kafka = source.broker().kafka().unwrap();
-    let broker = &mut source.cluster.brokers[0];
-    plant_in(broker, kafka, "legacy", &builder.build().unwrap().freeze());
-    broker.restart().unwrap();
-    source.publish("legacy", &[("key", "new")]);
-
-    let _mirror = mirror::start(&source, &target);
-    assert_values(&target, "legacy", &["old", "new"].map(Bytes::from));
-    let message = target.get("/v1/topics/legacy/partitions/0/messages/0");
-    let copied = message["headers"].as_array().unwrap();
-    assert_eq!(copied[0]["name"], PACKED_HEADERS);
-    assert_eq!(copied[0]["value"], "\x02a\x02b".repeat(3));
-    let kept = copied.iter().filter(|header| header["name"] == "a");
-    assert_eq!(kept.count(), headers.len() - 3);
-}
-
-/// Without `CORELOG_LONG=1`, it has only an uncompressed record with one header too many.
-#[test]
-fn largest_record_of_an_earlier_version_with_too_many_headers_is_mirrored() {
-    let mut cases = vec![(BATCH_BYTES_MAX, Codec::None, APPLICATION_HEADERS_MAX + 1)];
-    if is_long() {
-        let decompressed_max = HEADER_BYTES + BATCH_DECOMPRESSED_BYTES_MAX;
-        cases.extend([
-            (decompressed_max, Codec::Zstd, APPLICATION_HEADERS_MAX + 1),
-            (BATCH_BYTES_MAX, Codec::None, 1 << 20),
-            (decompressed_max, Codec::Zstd, 1 << 20),
-        ]);
-    }
-    let header = HeaderRef {
-        key: b"a",
-        value: Some(b"b"),
-    };
-    for (bytes, codec, count) in cases {
-        let start = || start_broker(vec!["--memory-bytes-per-core=128MiB".into()]);
-        let (mut source, target) = (start(), start());
-        let settings = json!({ "max.message.bytes": BATCH_BYTES_MAX.to_string() });
-        source.create_topic("legacy", 1, settings);
-        let batch = batch_with_headers(bytes, codec, &vec![header; count]);
-        let kafka = source.broker().kafka().unwrap();
-        let broker = &mut source.cluster.brokers[0];
-        plant_in(broker, kafka, "legacy", &batch);
-        broker.restart().unwrap();
-
-        let _mirror = mirror::start(&source, &target);
-        assert_values(&target, "legacy", &values(batch));
-    }
 }
 
 #[test]

@@ -117,11 +117,6 @@ impl Quota {
         Self::DownloadBytesPerS,
     ];
 
-    /// Whether this quota limits the use of the object store.
-    pub fn limits_objects(self) -> bool {
-        (Self::PayloadBytes..=Self::DownloadBytesPerS).contains(&self)
-    }
-
     /// The name in the HTTP API, in errors and in metrics.
     pub const fn name(self) -> &'static str {
         match self {

@@ -2,13 +2,13 @@
 //! since the Unix epoch.
 //!
 //! A share group sets the *delivery headers* when it re-encodes a record. A broker removes them from a
-//! publish ([`without_forwarded`]), and from the deliveries of records that an earlier version stored with them.
+//! publish ([`without_forwarded`]).
 //!
 //! Invariants:
 //!
 //! 1. A record is stored only if it passes [`check`], so each name in this module, other than those
 //!    of [`dead_letter`], occurs at most once.
-//! 2. Earlier versions accepted repeated names. Every value is therefore read with [`last`], and
+//! 2. Readers do not rely on that. Every value is therefore read with [`last`], and
 //!    every record is re-encoded with [`without_repeats`], which keeps the same value.
 //! 3. The headers of this module do not count toward [`APPLICATION_HEADERS_MAX`], so a broker or a
 //!    mirror can add them to any accepted record.
@@ -16,11 +16,8 @@
 use std::borrow::Cow;
 use std::str::FromStr;
 
-use crate::codec::Codec;
-use crate::codecs::compress;
 use crate::error::RecordError;
 use crate::header_ref::HeaderRef;
-use crate::varint::{put_nullable, put_varlong};
 
 pub use crate::limits::{APPLICATION_HEADERS_MAX, DEAD_LETTER_HEADERS_MAX};
 
@@ -49,9 +46,6 @@ pub const DELIVER_AT: &str = "corelog.deliver-at";
 pub const UPLOAD_ID: &str = "corelog.upload-id";
 /// Set by the broker on a record whose payload is in object storage ([`crate::payload`]).
 pub const OBJECT: &str = "corelog.object";
-
-/// Set by a mirror on a record that exceeds the header limits ([`Packed`]). It counts as an application header.
-pub const PACKED_HEADERS: &str = "corelog.packed-headers";
 
 /// Delivery header: the attempt, from 1. The count continues after a redrive.
 pub const ATTEMPT: &str = "corelog.attempt";
@@ -194,113 +188,6 @@ pub fn without_repeats<'a>(
     })
 }
 
-/// The earliest headers of a record that has more than [`check`] permits, which only earlier versions stored. They become
-/// the value of one [`PACKED_HEADERS`] header, in the encoding that they have in a record.
-#[derive(Debug)]
-pub struct Packed {
-    excess: Counts,
-    value: Vec<u8>,
-}
-
-/// Numbers of the headers whose names may repeat.
-#[derive(Clone, Copy, Debug, Default)]
-struct Counts {
-    application: usize,
-    dead_letter: usize,
-}
-
-impl Counts {
-    fn of<'a>(headers: impl Iterator<Item = HeaderRef<'a>>) -> Self {
-        let mut counts = Self::default();
-        for header in headers {
-            if let Some(count) = counts.count_of(header.key) {
-                *count += 1;
-            }
-        }
-        counts
-    }
-
-    fn is_excessive(self) -> bool {
-        self.application > APPLICATION_HEADERS_MAX || self.dead_letter > DEAD_LETTER_HEADERS_MAX
-    }
-
-    fn count_of(&mut self, name: &[u8]) -> Option<&mut usize> {
-        if is_dead_letter_header(name) {
-            Some(&mut self.dead_letter)
-        } else if unique_index(name).is_none() {
-            Some(&mut self.application)
-        } else {
-            None
-        }
-    }
-
-    /// Decrements the count that includes `name`. Returns false if there is none, or if it is zero.
-    fn take(&mut self, name: &[u8]) -> bool {
-        let count = self.count_of(name).filter(|count| **count > 0);
-        count.map(|count| *count -= 1).is_some()
-    }
-}
-
-impl Packed {
-    /// Packs the excess of `headers`, if there is any.
-    pub fn new<'a>(headers: impl Iterator<Item = HeaderRef<'a>> + Clone) -> Self {
-        let counts = Counts::of(headers.clone());
-        let (mut excess, mut value) = (Counts::default(), Vec::new());
-        if counts.is_excessive() {
-            excess = Counts {
-                application: (counts.application + 1).saturating_sub(APPLICATION_HEADERS_MAX),
-                dead_letter: counts.dead_letter.saturating_sub(DEAD_LETTER_HEADERS_MAX),
-            };
-            let mut remaining = excess;
-            for header in headers.filter(|header| remaining.take(header.key)) {
-                put_nullable(&mut value, Some(header.key));
-                put_nullable(&mut value, header.value);
-            }
-        }
-        Self { excess, value }
-    }
-
-    /// Like [`Self::new`], for a record near a size limit, which has no room for the 28 bytes of another header.
-    ///
-    /// It packs all headers whose names may repeat: first their lengths as one gzip member (RFC 1952), then their names and
-    /// values. Thousands of lengths shrink by more than 28 bytes, even if the names and values are incompressible.
-    pub fn compact<'a>(headers: impl Iterator<Item = HeaderRef<'a>> + Clone) -> Self {
-        let excess = Counts::of(headers.clone());
-        if !excess.is_excessive() {
-            return Self::new(headers);
-        }
-        let mut remaining = excess;
-        let packed = headers.clone();
-        let packed = packed.filter(move |header| remaining.take(header.key));
-        let fields = packed.flat_map(|header| [Some(header.key), header.value]);
-        let (mut lengths, mut value) = (Vec::new(), Vec::new());
-        for field in fields.clone() {
-            put_varlong(&mut lengths, field.map_or(-1, |bytes| bytes.len() as i64));
-        }
-        if compress(Codec::Gzip, None, &lengths, &mut value).is_err() {
-            return Self::new(headers);
-        }
-        for bytes in fields.flatten() {
-            value.extend_from_slice(bytes);
-        }
-        Self { excess, value }
-    }
-
-    /// Replaces the excess of `headers`, which must be those that were packed.
-    pub fn replace<'a>(
-        &'a self,
-        headers: impl Iterator<Item = HeaderRef<'a>> + Clone,
-    ) -> impl Iterator<Item = HeaderRef<'a>> + Clone {
-        let packed = (!self.value.is_empty()).then_some(HeaderRef {
-            key: PACKED_HEADERS.as_bytes(),
-            value: Some(&self.value),
-        });
-        let mut remaining = self.excess;
-        let kept = headers.filter(move |header| !remaining.take(header.key));
-        packed.into_iter().chain(kept)
-    }
-}
-
 /// The id in the [`MESSAGE_ID`] header. A value that is null or not UTF-8 is not an id.
 pub fn message_id<'a>(headers: impl IntoIterator<Item = HeaderRef<'a>>) -> Option<&'a str> {
     str::from_utf8(last(headers, MESSAGE_ID)?).ok()
@@ -389,28 +276,6 @@ mod tests {
         for name in ["", "corelog.unknown", dead_letter::MAC] {
             let headers = full.clone().chain([header(name, "")]);
             assert_eq!(check(headers), Err(RecordError::TooManyHeaders));
-        }
-    }
-
-    #[test]
-    fn excess_of_either_limit_is_packed() {
-        let (own, failure) = (header("a", "b"), header(dead_letter::FAILURE, ""));
-        for (own_excess, failure_excess) in [(0, 0), (1, 0), (0, 1), (9, 9)] {
-            let headers = repeat_n(own, APPLICATION_HEADERS_MAX + own_excess)
-                .chain([header(MESSAGE_ID, "id")])
-                .chain(repeat_n(failure, DEAD_LETTER_HEADERS_MAX + failure_excess));
-            let headers = Vec::from_iter(headers);
-            let packed = Packed::new(headers.iter().copied());
-            let replaced = packed.replace(headers.iter().copied());
-            assert_eq!(check(replaced.clone()), Ok(()));
-            assert_eq!(message_id(replaced.clone()), Some("id"));
-            if own_excess + failure_excess == 0 {
-                assert!(replaced.eq(headers.iter().copied()));
-            } else {
-                let mut expected = b"\x02a\x02b".repeat(own_excess + 1);
-                expected.extend(b"\x26corelog.dlq.failure\x00".repeat(failure_excess));
-                assert_eq!(last(replaced, PACKED_HEADERS), Some(&expected[..]));
-            }
         }
     }
 

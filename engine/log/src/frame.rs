@@ -16,7 +16,7 @@ const CRC_POSITION: usize = 16;
 pub(super) struct Format {
     /// First eight bytes.
     pub magic: [u8; 8],
-    /// The version that this build writes, and the newest that it reads.
+    /// The version that this build writes and reads.
     pub version: u16,
     /// The name used in error messages.
     pub name: &'static str,
@@ -63,14 +63,6 @@ pub(super) fn encode(format: &Format, body: &[u8]) -> Vec<u8> {
 
 /// Returns the body of the frame at the start of `bytes`. Trailing bytes are ignored.
 pub(super) fn decode<'a>(format: &Format, bytes: &'a [u8]) -> Result<&'a [u8], FrameError> {
-    decode_versioned(format, bytes).map(|(_, body)| body)
-}
-
-/// Like [`decode`], but also returns the format version.
-pub(super) fn decode_versioned<'a>(
-    format: &Format,
-    bytes: &'a [u8],
-) -> Result<(u16, &'a [u8]), FrameError> {
     if bytes.iter().all(|byte| *byte == 0) {
         return Err(FrameError::Blank);
     }
@@ -97,14 +89,14 @@ pub(super) fn decode_versioned<'a>(
         return Err(invalid(reason));
     }
     // The version field can be trusted only after the checksum is verified.
-    if version > format.version {
-        return Err(FrameError::UnsupportedVersion(format!(
-            "{}: unsupported format version {version}; this build supports up to {}",
-            format.name, format.version
-        )));
-    }
     if version == 0 {
         return Err(invalid("invalid format version 0".into()));
     }
-    Ok((version, body))
+    if version != format.version {
+        return Err(FrameError::UnsupportedVersion(format!(
+            "{}: unsupported format version {version}; this build supports version {}",
+            format.name, format.version
+        )));
+    }
+    Ok(body)
 }

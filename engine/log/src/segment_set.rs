@@ -207,7 +207,7 @@ impl SegmentSet {
         };
         let index = self.count_up_to(base) - 1;
         for segment in self.segments.range_mut(..index).rev() {
-            // An intact seal keeps its time, even if the next one is older, as the salvage of earlier builds could make it.
+            // An intact seal keeps its time, even if the next one is older.
             let has_seal = segment.crc().is_some();
             if has_seal || segment.last_append_ms().is_none_or(|ms| ms <= limit_ms) {
                 break;

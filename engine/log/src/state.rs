@@ -44,13 +44,8 @@ const INDEX_DELTA_MAX: u64 = u32::MAX as u64;
 
 const FORMAT: Format = Format {
     magic: *b"corelogS",
-    version: 4,
+    version: 5,
     name: "log state",
-};
-/// The format of a log that was never compacted, which builds without compaction can read.
-const UNCOMPACTED_FORMAT: Format = Format {
-    version: 3,
-    ..FORMAT
 };
 /// Maximum length of [`Compacted::tombstones`].
 const TOMBSTONE_TIMES_MAX: usize = 8;
@@ -201,7 +196,7 @@ pub(super) struct DurableState {
     /// and the checkpoint's producer snapshot are valid.
     pub resetting: bool,
     pub history: Vec<EpochStart>,
-    /// Set once the log may contain a batch that compaction has changed. Only in version 4.
+    /// Set once the log may contain a batch that compaction has changed.
     pub compacted: Option<Box<Compacted>>,
 }
 
@@ -370,29 +365,20 @@ impl DurableState {
             body.put_u32(entry.epoch.get());
             body.put_u64(entry.first_offset.get());
         }
-        let Some(compacted) = &self.compacted else {
-            return frame::encode(&UNCOMPACTED_FORMAT, &body);
-        };
-        compacted.encode(&mut body);
+        body.put_u8(u8::from(self.compacted.is_some()));
+        if let Some(compacted) = &self.compacted {
+            compacted.encode(&mut body);
+        }
         frame::encode(&FORMAT, &body)
     }
 
     /// Decodes one slot into its sequence number and state.
     pub fn decode(slot: &[u8]) -> Result<(u64, Self), FrameError> {
-        let (version, body) = frame::decode_versioned(&FORMAT, slot)?;
-        // Earlier versions exist only in data directories of version 1, which no broker opens.
-        if version < UNCOMPACTED_FORMAT.version {
-            let reason = format!(
-                "{}: format version {version} is no longer supported",
-                FORMAT.name
-            );
-            return Err(FrameError::UnsupportedVersion(reason));
-        }
-        Self::decode_body(version, Fields(body))
+        Self::decode_body(Fields(frame::decode(&FORMAT, slot)?))
             .map_err(|reason| FrameError::Invalid(format!("{}: {reason}", FORMAT.name)))
     }
 
-    fn decode_body(version: u16, mut body: Fields<'_>) -> Result<(u64, Self), String> {
+    fn decode_body(mut body: Fields<'_>) -> Result<(u64, Self), String> {
         let sequence = body.u64("sequence number", SEQUENCE_MAX)?;
         let mut state = Self {
             partition: PartitionId {
@@ -433,7 +419,7 @@ impl DurableState {
                 first_offset: body.offset("epoch start offset")?,
             });
         }
-        if version >= 4 {
+        if body.flag("compaction flag")? {
             state.compacted = Some(Box::new(Compacted::decode(&mut body)?));
         }
         at_most("number of trailing bytes", body.0.len(), 0)?;
@@ -567,7 +553,7 @@ pub(super) fn read_slots(file: &[u8]) -> Slots {
                     });
                 }
             }
-            // A newer build has written this file, so the other slot may be stale.
+            // Another build has written this file, so the other slot may be stale.
             Err(error @ FrameError::UnsupportedVersion(_)) => return Slots::Invalid(error),
             Err(FrameError::Blank) => blank += 1,
             Err(invalid) => error = Some(invalid),

@@ -50,8 +50,8 @@ impl fmt::Display for DecodeError {
                 }
                 write!(
                     f,
-                    "requires at least {min}; open it with the older corelog that wrote it, or \
-                     start with an empty data directory"
+                    "requires at least {min} and cannot convert it; read the records with the corelog \
+                     that wrote it, and publish them to a cluster with empty data directories"
                 )
             }
             Self::Truncated(context) => write!(f, "{context} is truncated"),

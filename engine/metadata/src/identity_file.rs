@@ -10,16 +10,16 @@ use minicbor::{Decode, Encode};
 
 use super::frame::{DecodeError, Format};
 
-/// The format version of the data directory. Version 1 has an incompatible metadata encoding.
-const VERSION: u32 = 2;
+/// The format version of the data directory. A broker checks it before it writes anything, so it rises with every
+/// incompatible change of a file in the directory.
+const VERSION: u32 = 4;
 
-/// The version of one drive among several. A build that took it for the whole broker would miss the logs on the others.
-const DRIVE_VERSION: u32 = 3;
+const LIST_VERSION: u32 = 2;
 
 const FORMAT: Format = Format {
     name: "the data directory",
     magic: b"CORELOGD",
-    versions: VERSION..=DRIVE_VERSION,
+    versions: VERSION..=VERSION,
     body_bytes_max: 4_096,
 };
 
@@ -60,7 +60,7 @@ pub struct StoreIdentity {
 impl DataDirectoryIdentity {
     /// Encodes the contents of the identity file.
     pub fn encode(&self) -> Vec<u8> {
-        FORMAT.encode(self.drive.map_or(VERSION, |_| DRIVE_VERSION), self)
+        FORMAT.encode(VERSION, self)
     }
 
     /// Decodes the contents of an identity file.
@@ -75,7 +75,7 @@ impl DataDirectoryIdentity {
 const LIST_FORMAT: Format = Format {
     name: "the list of drives",
     magic: b"CORELOGV",
-    versions: 1..=1,
+    versions: LIST_VERSION..=LIST_VERSION,
     body_bytes_max: 1 << 20,
 };
 
@@ -110,14 +110,13 @@ pub struct DriveMember {
     pub is_draining: bool,
     /// Whether the metadata store has given up its copy on this drive, so that another drive has every write.
     #[n(4)]
-    #[cbor(default)]
     pub is_released: bool,
 }
 
 impl DriveList {
     /// Encodes the contents of the file.
     pub fn encode(&self) -> Vec<u8> {
-        LIST_FORMAT.encode(1, self)
+        LIST_FORMAT.encode(LIST_VERSION, self)
     }
 
     /// Decodes the contents of the file.

@@ -1,7 +1,7 @@
 //! Which partitions may have the messages of a key, given how the topic has grown and checked its keys.
 //!
-//! Invariant: a topic has a history only if that covers all its records. A topic that is older than
-//! [`FeatureLevel::DRIVES`], was restored, or has ever been a mirror or left the placement to its producers has none.
+//! Invariant: a topic has a history only if that covers all its records. A topic that was restored,
+//! or has ever been a mirror or left the placement to its producers has none.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -10,7 +10,6 @@ use corelog_base::encoding::bounded;
 use corelog_base::partitioner::KeyHashes;
 use minicbor::{Decode, Encode};
 
-use crate::FeatureLevel;
 use crate::settings::{KeyPlacement, TopicSettings};
 
 /// A topic that has had more partition counts loses its history.
@@ -40,10 +39,7 @@ pub enum KeyPartitions {
 
 impl KeyHistory {
     /// The history of a new, empty topic.
-    pub(crate) fn new(level: FeatureLevel, settings: &TopicSettings, count: u32) -> Option<Self> {
-        if level < FeatureLevel::DRIVES {
-            return None;
-        }
+    pub(crate) fn new(settings: &TopicSettings, count: u32) -> Option<Self> {
         let empty = Self {
             counts: Vec::new(),
             checked: Some(KeyHashes::ALL),
@@ -91,14 +87,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_starts_at_its_feature_level_and_is_bounded() {
+    fn history_is_bounded() {
         let settings = TopicSettings::default();
-        assert_eq!(
-            KeyHistory::new(FeatureLevel::OPERATIONS, &settings, 1),
-            None
-        );
 
-        let mut history = KeyHistory::new(FeatureLevel::DRIVES, &settings, 1);
+        let mut history = KeyHistory::new(&settings, 1);
         for count in 1..=COUNTS_MAX as u32 + 1 {
             assert!(history.is_some(), "before {count} partitions");
             history = history.and_then(|history| history.after_change(&settings, count, false));

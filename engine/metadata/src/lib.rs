@@ -54,7 +54,7 @@ mod weights;
 pub use apply::Applied;
 pub use apply_error::ApplyError;
 pub use demotion::DemotionCause;
-pub use features::{FeatureLevel, FeatureRange};
+pub use features::{FeatureLevel, FeatureRange, TEST_LEVEL_TOPIC};
 pub use frame::DecodeError;
 pub use frame::Format;
 pub use image::{

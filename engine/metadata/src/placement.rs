@@ -21,7 +21,7 @@ use corelog_base::partitioner::{KeyHashes, PartitionerConflict};
 use corelog_batch::{KeyHash, SlotTable};
 use minicbor::{Decode, Encode};
 
-use super::{FeatureLevel, Image, KeyPartitions, MetadataRecord, Partitioner, Topic};
+use super::{Image, KeyPartitions, MetadataRecord, Partitioner, Topic};
 use crate::slot_map::{KeyRouting, SlotMap};
 
 pub use crate::settings::KeyPlacement;
@@ -83,14 +83,11 @@ impl Topic {
 }
 
 impl Image {
-    /// Whether dead letters follow the partitioner of their topic. A redrive on an older broker would not find them.
-    pub fn places_dead_letters(&self) -> bool {
-        self.feature_level() >= FeatureLevel::KEY_ORDER && holds(Rule::DeadLetterPlaced)
-    }
-
     /// The routing that dead letters follow in `topic`. A topic that has one keeps it.
     pub fn dead_letter_routing(&self, topic: TopicId) -> Option<KeyRouting> {
-        let topic = self.topic(topic).filter(|_| self.places_dead_letters())?;
+        let topic = self
+            .topic(topic)
+            .filter(|_| holds(Rule::DeadLetterPlaced))?;
         topic.key_routing()
     }
 }

@@ -3,7 +3,7 @@
 //! Every producer gets a range of [`PRODUCER_ID_SPREAD`] ids to itself. The position of its id in that
 //! range, rotated by a hash of the range, is a *tag* that names the tenant. Ownership therefore needs
 //! no table, and ids stay sparse and small enough for JSON. An id whose tag names no tenant belongs
-//! to `default`, because older builds chose the position at random.
+//! to `default`.
 //!
 //! Invariants:
 //! 1. Epochs are tracked per tenant, and producer state per partition. Even a tenant that presents
@@ -71,10 +71,7 @@ impl Image {
     }
 
     fn epochs(&self, tenant: TenantId) -> Option<&BTreeMap<ProducerId, ProducerEpoch>> {
-        match tenant {
-            TenantId::ZERO => Some(&self.producer_epochs.0),
-            _ => Some(&self.tenant_producer_epochs.get(&tenant)?.0),
-        }
+        Some(&self.producer_epochs.get(&tenant)?.0)
     }
 }
 

@@ -21,12 +21,12 @@ use super::frame::{DecodeError, Format};
 use super::settings::{ClusterConfigChange, GroupSetting, Partitioner, TopicSettings};
 use super::{
     BROKER_ADDRESSES_MAX, CORES_MAX, FeatureLevel, FeatureRange, PARTITIONS_MAX, REPLICAS_MAX,
-    STRING_BYTES_MAX, TopicTag,
+    STRING_BYTES_MAX, TEST_LEVEL_TOPIC, TopicTag,
 };
 use crate::image::RebalanceState;
 use crate::share::{Redrive, RedriveId, RedriveState, Subscription, TOPIC_SUBSCRIPTIONS_MAX};
 use crate::slot_map::SlotMap;
-use crate::tenant::{Author, RegistryChange, Role, UserPatch};
+use crate::tenant::{Author, RegistryChange};
 
 pub use crate::image::Address;
 
@@ -96,6 +96,9 @@ pub enum MetadataRecord {
         /// If set, the record applies only while the topic has this tag.
         #[n(1)]
         expected: Option<TopicTag>,
+        /// All of its retry topics, ordered by group.
+        #[cbor(n(2), decode_with = "bounded::<TOPIC_SUBSCRIPTIONS_MAX, _, _>")]
+        retry_topics: Vec<TopicId>,
     },
     /// Replaces a topic's settings and adds partitions atomically, unless another change was committed first.
     #[n(7)]
@@ -128,9 +131,9 @@ pub enum MetadataRecord {
         #[n(2)]
         creator: IncarnationId,
         /// The incarnation that has the log open. The record has no effect once the broker has started again,
-        /// because it may then create the log on another drive. `None` below [`FeatureLevel::DRIVES`].
+        /// because it may then create the log on another drive.
         #[n(3)]
-        proposer: Option<IncarnationId>,
+        proposer: IncarnationId,
     },
     /// Grants a block of producer ids to a broker.
     #[n(9)]
@@ -147,7 +150,7 @@ pub enum MetadataRecord {
     },
     /// Bumps a producer's epoch, which fences its older epochs.
     #[n(10)]
-    ProducerEpochBumped(#[n(0)] Producer),
+    ProducerEpochBumped(#[n(0)] TenantId, #[n(1)] Producer),
     /// Starts leader elections in new epochs.
     #[n(11)]
     ElectionsStarted(#[n(0)] Vec<ElectionStarted>),
@@ -207,7 +210,7 @@ pub enum MetadataRecord {
         /// If set, the record does not apply to the last voter. Brokers mark their logs concurrently, so each of them may
         /// have seen another voter.
         #[n(2)]
-        keeps_last_voter: Option<bool>,
+        keeps_last_voter: bool,
     },
     /// Forces a partition to continue without a quorum.
     #[n(18)]
@@ -259,25 +262,9 @@ pub enum MetadataRecord {
         #[n(1)]
         change: RegistryChange,
     },
-    /// Like [`Self::ProducerEpochBumped`], for a tenant other than `default`.
-    #[n(50)]
-    TenantProducerEpochBumped(#[n(0)] TenantId, #[n(1)] Producer),
     /// Subscribes a group to a topic. [`Self::TopicDeleted`] for the retry topic removes the subscription.
     #[n(70)]
     SubscriptionCreated(#[n(0)] Box<SubscriptionCreated>),
-    /// Like [`Self::TopicDeleted`], for a topic with subscriptions.
-    #[n(71)]
-    SubscribedTopicDeleted {
-        /// The topic.
-        #[n(0)]
-        topic: TopicId,
-        /// If set, the record applies only while the topic has this tag.
-        #[n(1)]
-        expected: Option<TopicTag>,
-        /// All of its retry topics, ordered by group.
-        #[cbor(n(2), decode_with = "bounded::<TOPIC_SUBSCRIPTIONS_MAX, _, _>")]
-        retry_topics: Vec<TopicId>,
-    },
     /// Changes a group's settings.
     #[n(72)]
     GroupConfigChanged(#[n(0)] GroupConfigChange),
@@ -517,19 +504,6 @@ pub struct GroupConfigChange {
     pub values: Vec<(String, Option<String>)>,
 }
 
-impl GroupConfigChange {
-    /// The feature level at which all brokers know the settings that the change names.
-    pub fn min_feature_level(&self) -> FeatureLevel {
-        let settings = self
-            .values
-            .iter()
-            .filter_map(|(name, _)| GroupSetting::named(name));
-        settings
-            .map(GroupSetting::min_feature_level)
-            .fold(FeatureLevel::DELIVERY, Ord::max)
-    }
-}
-
 /// A change to the redrives of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RedriveChange {
@@ -686,8 +660,7 @@ impl MetadataRecord {
     /// The topics that the record deletes if it applies.
     pub fn deleted_topics(&self) -> Vec<TopicId> {
         match self {
-            Self::TopicDeleted { topic, .. } => alloc::vec![*topic],
-            Self::SubscribedTopicDeleted {
+            Self::TopicDeleted {
                 topic,
                 retry_topics,
                 ..
@@ -718,7 +691,7 @@ impl MetadataRecord {
         let frame = FORMAT.split(bytes)?;
         let level = FeatureLevel(frame.version);
         // Decoding the body would drop the unknown fields that change its meaning.
-        if level > FeatureRange::SUPPORTED.max {
+        if level > FeatureRange::WITH_TEST_LEVEL.max {
             return Ok((Self::Unsupported { level }, frame.rest));
         }
         let record: Self = FORMAT.decode_body(frame.body)?;
@@ -727,119 +700,14 @@ impl MetadataRecord {
         }
         Ok((record, frame.rest))
     }
-}
 
-impl MetadataRecord {
     /// The lowest feature level at which this record may be applied. It depends on the values: a
     /// record that uses a field or setting of a later level requires that level.
     pub fn min_feature_level(&self) -> FeatureLevel {
         match self {
             Self::Unsupported { level } => *level,
-            Self::LogMarkedLost {
-                keeps_last_voter: Some(_),
-                ..
-            } => FeatureLevel::KEY_ORDER,
-            Self::BrokerStopping { .. }
-            | Self::BrokerDemoted { .. }
-            | Self::BrokerDrained { .. } => FeatureLevel::OPERATIONS,
-            Self::GroupConfigChanged(change) => change.min_feature_level(),
-            Self::ClusterConfigChanged(change) => change.min_feature_level(),
-            Self::RestoreAborted(_) => FeatureLevel::RELEASE_0_1,
-            Self::PartitionUnpinned(_) => FeatureLevel::DRIVES,
-            Self::RebalanceChanged { .. }
-            | Self::PartitionPinned(_)
-            | Self::PartitionsUnpinned
-            | Self::ReplicationRequested { .. }
-            | Self::ReplicationReached { .. } => FeatureLevel::OPERATIONS,
-            Self::LogInitialized {
-                proposer: Some(_), ..
-            } => FeatureLevel::DRIVES,
-            Self::LeadersAssigned(leaders)
-                if leaders.iter().any(|leader| leader.log_start.is_some()) =>
-            {
-                FeatureLevel::RELEASE_0_1
-            }
-            Self::CoreMoved(_) => FeatureLevel::CORE_MOVES,
-            Self::SlotsMirrored(_) => FeatureLevel::MIRRORS,
-            Self::CutoverRecorded { .. } => FeatureLevel::SCALE,
-            Self::SlotsMoved(moved) => FeatureLevel::SCALE.max(moved.settings.min_feature_level()),
-            Self::TopicCreated(created) if created.partitioner == Partitioner::Routed => {
-                FeatureLevel::SCALE.max(created.settings.min_feature_level())
-            }
-            Self::TopicRestored(restored) if restored.slot_map.is_some() => {
-                FeatureLevel::HARDENING.max(restored.topic.settings.min_feature_level())
-            }
-            Self::TopicRestored(restored) if restored.topic.partitioner == Partitioner::Routed => {
-                FeatureLevel::SCALE.max(restored.topic.settings.min_feature_level())
-            }
-            Self::TopicRestored(restored) => {
-                FeatureLevel::OBJECTS.max(restored.topic.settings.min_feature_level())
-            }
-            Self::RegistryChanged {
-                change:
-                    RegistryChange::CreateUser {
-                        role: Role::Monitor,
-                        ..
-                    }
-                    | RegistryChange::AlterUser {
-                        patch:
-                            UserPatch {
-                                role: Some(Role::Monitor),
-                                ..
-                            },
-                        ..
-                    },
-                ..
-            } => FeatureLevel::HARDENING,
-            Self::RegistryChanged {
-                change:
-                    RegistryChange::CreateTenant {
-                        settings: patch, ..
-                    }
-                    | RegistryChange::AlterTenant { patch, .. },
-                ..
-            } if patch.quotas.keys().any(|quota| quota.limits_objects()) => FeatureLevel::OBJECTS,
-            Self::RegistryChanged { .. } | Self::TenantProducerEpochBumped(..) => {
-                FeatureLevel::TENANTS
-            }
-            Self::RemoteLogChanged { .. } | Self::RemoteTopicPurged(_) => FeatureLevel::OBJECTS,
-            Self::TopicCreated(created)
-                if created.internal && created.name == super::OBJECTS_TOPIC =>
-            {
-                FeatureLevel::OBJECTS
-            }
-            Self::TopicCreated(created)
-                if created.internal && created.name == super::TRANSACTIONS_TOPIC =>
-            {
-                FeatureLevel::TRANSACTIONS
-            }
-            Self::TopicCreated(created) if created.tenant_id.is_some() => {
-                FeatureLevel::TENANTS.max(created.settings.min_feature_level())
-            }
-            Self::SubscriptionCreated(_)
-            | Self::SubscribedTopicDeleted { .. }
-            | Self::RedriveChanged(..) => FeatureLevel::DELIVERY,
-            Self::BrokerPoolChanged { .. } => FeatureLevel::TENANTS,
-            Self::TopicCreated(created) => created.settings.min_feature_level(),
-            Self::TopicChanged { settings, .. } => settings.min_feature_level(),
-            Self::FeatureLevel { .. }
-            | Self::BrokerRegistered(_)
-            | Self::BrokerStarted { .. }
-            | Self::CoresChanged { .. }
-            | Self::TopicDeleted { .. }
-            | Self::LogInitialized { .. }
-            | Self::ProducerIdBlockGranted { .. }
-            | Self::ProducerEpochBumped(_)
-            | Self::ElectionsStarted(_)
-            | Self::LeadersAssigned(_)
-            | Self::EpochsEstablished(_)
-            | Self::ReplicaAdded { .. }
-            | Self::ReplicaRemoved { .. }
-            | Self::ReplicasReassigned { .. }
-            | Self::LogMarkedLost { .. }
-            | Self::LossAccepted(_)
-            | Self::BrokerCordoned { .. }
-            | Self::BrokerFenced { .. } => FeatureLevel::INITIAL,
+            Self::TopicCreated(created) if created.name == TEST_LEVEL_TOPIC => FeatureLevel::TEST,
+            _ => FeatureLevel::INITIAL,
         }
     }
 }

@@ -69,11 +69,8 @@ impl Image {
         self.check_recovery(&request)
             .map_err(|detail| DetailedRejection::new(Rejection::InvalidRequest, detail))?;
         self.next_producer_id.0 += PRODUCER_ID_GAP;
-        self.producer_epochs = Default::default();
-        self.tenant_producer_epochs.clear();
-        if self.feature_level >= super::FeatureLevel::TENANTS {
-            self.registry.skip_lost_ids();
-        }
+        self.producer_epochs.clear();
+        self.registry.skip_lost_ids();
         let survivors = &request.survivors;
         let lost = self
             .brokers()
@@ -89,7 +86,7 @@ impl Image {
         let (mut unclean_partitions, mut offline_partitions) = (0, 0);
         let mut topics = core::mem::take(&mut self.topics);
         for topic in topics.values_mut() {
-            topic.revise(self.feature_level, REVISION_GAP);
+            topic.revise(REVISION_GAP);
             let is_tiered = topic.settings.is_tiered();
             for partition in topic
                 .partitions

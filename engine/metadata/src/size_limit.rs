@@ -1,6 +1,6 @@
 //! Keeps the metadata small enough for a snapshot, without which a broker can neither join nor catch up.
 //!
-//! The limit applies when a record is proposed, so larger metadata of an earlier version stays usable.
+//! The limit applies when a record is proposed, so the metadata stays usable if the limit is lowered.
 //!
 //! Invariants:
 //! 1. Only requests that add topics, partitions, slots or other unbounded state are rejected. Elections, repairs, uploads,

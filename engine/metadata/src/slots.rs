@@ -22,7 +22,7 @@ pub use crate::slot_map::{KeyRouting, RetainedCutover, SOURCES_PER_TOPIC_MAX, Sl
 impl Topic {
     /// Whether partitions are added with a cutover.
     pub fn keeps_key_order(&self) -> bool {
-        self.slot_map.is_some() || self.settings.needs_cutover()
+        self.slot_map.is_some() || self.settings.contract().needs_cutover()
     }
 
     /// The map from which the next cutover starts.

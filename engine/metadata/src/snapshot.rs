@@ -13,7 +13,7 @@ use super::{FeatureLevel, FeatureRange, Image, Topic};
 const FORMAT: Format = Format {
     name: "the metadata snapshot",
     magic: b"CORELOGM",
-    versions: FeatureRange::SUPPORTED.min.0..=FeatureRange::SUPPORTED.max.0,
+    versions: FeatureRange::SUPPORTED.min.0..=FeatureRange::WITH_TEST_LEVEL.max.0,
     body_bytes_max: u32::MAX as usize,
 };
 

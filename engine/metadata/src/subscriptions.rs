@@ -19,8 +19,8 @@ use corelog_base::rejection::{DetailedRejection, Rejection};
 
 use super::topic_name::{dead_letter_names, retry_topic_name};
 use super::{
-    FeatureLevel, GroupConfig, GroupConfigChange, GroupSetting, Image, STRING_BYTES_MAX, Setting,
-    Topic, TopicSettings,
+    GroupConfig, GroupConfigChange, GroupSetting, Image, STRING_BYTES_MAX, Setting, Topic,
+    TopicSettings,
 };
 use crate::Isolation;
 use crate::image::SubscriptionIndex;
@@ -147,8 +147,7 @@ impl Image {
             &[GroupSetting::DeadLettersPerMinuteMax],
             Setting::DeadLettersPerMinuteMax,
         );
-        let reads_committed = config.value(GroupSetting::IsolationLevel) == Some("read_committed")
-            && self.feature_level() >= FeatureLevel::TRANSACTIONS;
+        let reads_committed = config.value(GroupSetting::IsolationLevel) == Some("read_committed");
         Some(RetryPolicy {
             contract: source.settings.contract(),
             attempts_max: value(&attempts, Setting::RetryMaxAttempts)? as u32,
@@ -263,7 +262,7 @@ impl Image {
     }
 
     /// Checks that no group names `topic` as its dead-letter topic, even before it subscribes. This applies only to
-    /// proposals, because earlier versions have committed such changes.
+    /// proposals.
     pub fn check_may_compact(&self, topic: &Topic) -> Result<(), DetailedRejection> {
         let tenant = self.registry.tenant_named(&topic.tenant);
         let groups = tenant.and_then(|tenant| self.group_configs.get(&tenant.id));

@@ -37,10 +37,7 @@ impl ProducerIdAllocator {
         previous: Producer,
     ) -> (Vec<MetadataRecord>, Option<Producer>) {
         let bumped = bump_producer_epoch(image, tenant, previous).unwrap_or(None);
-        let record = |bumped| match tenant {
-            TenantId::ZERO => MetadataRecord::ProducerEpochBumped(bumped),
-            _ => MetadataRecord::TenantProducerEpochBumped(tenant, bumped),
-        };
+        let record = |bumped| MetadataRecord::ProducerEpochBumped(tenant, bumped);
         (Vec::from_iter(bumped.map(record)), bumped)
     }
 

@@ -19,8 +19,7 @@ use super::{
 };
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{
-    FeatureLevel, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, RebalanceState,
-    Replica,
+    Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, RebalanceState, Replica,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::check_name;
@@ -280,10 +279,13 @@ impl AdminCommand {
             Self::SetPool { broker, pool } => set_pool(*broker, pool.clone(), view),
             Self::Unpin(id) => {
                 find_partition(*id, view)?;
-                rebalance::unpin(view.image, *id)
+                Ok(vec![MetadataRecord::PartitionUnpinned(*id)])
             }
-            Self::Rebalance => rebalance::change_state(view.image, RebalanceState::Running),
-            Self::CancelRebalance => rebalance::change_state(view.image, RebalanceState::Cancelled),
+            Self::Rebalance => Ok(rebalance::change_state(view.image, RebalanceState::Running)),
+            Self::CancelRebalance => Ok(rebalance::change_state(
+                view.image,
+                RebalanceState::Cancelled,
+            )),
             Self::RaiseReplication { topic, factor } => {
                 let limits = view.settings.replica_limits();
                 replication_factor::request(view.image, *topic, *factor, limits)
@@ -463,8 +465,6 @@ fn drain(
     view: &View<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     check_registered(broker, view)?;
-    let supported = view.image.require_feature_level(FeatureLevel::OPERATIONS);
-    supported.or_else(|error| reject(error.to_string()))?;
     Ok(vec![MetadataRecord::BrokerDrained { broker, drained }])
 }
 
@@ -474,8 +474,6 @@ fn set_pool(
     view: &View<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     check_registered(broker, view)?;
-    let supported = view.image.require_feature_level(FeatureLevel::TENANTS);
-    supported.or_else(|error| reject(error.to_string()))?;
     if let Some(pool) = &pool {
         check_name("pool", pool, "._-").or_else(reject)?;
     }
@@ -643,7 +641,7 @@ impl<'a> UnsafeRecovery<'a, '_> {
             records.push(MetadataRecord::LogMarkedLost {
                 partition: id,
                 log_id: lost.log_id,
-                keeps_last_voter: None,
+                keeps_last_voter: false,
             });
         }
         records.push(MetadataRecord::ReplicaAdded {

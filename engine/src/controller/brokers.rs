@@ -14,7 +14,7 @@ use crate::ids::{
 use crate::metadata::record::{Address, BrokerRegistered, LossAccepted, MetadataRecord};
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, PRODUCER_ID_GAP};
 use crate::metadata::{
-    BROKER_ADDRESSES_MAX, CORES_MAX, FeatureLevel, FeatureRange, HostedReplica, Image, Partition,
+    BROKER_ADDRESSES_MAX, CORES_MAX, FeatureRange, HostedReplica, Image, Partition,
     STRING_BYTES_MAX, Topic,
 };
 use crate::rejection::{DetailedRejection, Rejection};
@@ -50,7 +50,11 @@ pub fn start_broker(
     start_broker_with_levels(image, start, FeatureRange::SUPPORTED)
 }
 
-pub(super) fn start_broker_with_levels(
+/// Like [`start_broker`], for a broker that supports `feature_levels`.
+///
+/// # Errors
+/// See [`start_broker`].
+pub fn start_broker_with_levels(
     image: &Image,
     start: &BrokerStart,
     feature_levels: FeatureRange,
@@ -100,7 +104,7 @@ pub fn mark_replicas_lost(image: &Image, broker: BrokerId) -> Vec<MetadataRecord
             .replica_on(broker)
             .filter(|replica| replica.initialized)?;
         let has_other_voter = partition.has_voter_besides(broker);
-        has_other_voter.then(|| mark_lost(image, id, replica.log_id))
+        has_other_voter.then(|| mark_lost(id, replica.log_id))
     };
     image
         .topics()
@@ -110,12 +114,11 @@ pub fn mark_replicas_lost(image: &Image, broker: BrokerId) -> Vec<MetadataRecord
 }
 
 /// Marks a log as lost, unless it has become the last voter by the time that the record is applied.
-pub(super) fn mark_lost(image: &Image, partition: PartitionId, log_id: LogId) -> MetadataRecord {
-    let is_supported = image.feature_level() >= FeatureLevel::KEY_ORDER;
+pub(super) fn mark_lost(partition: PartitionId, log_id: LogId) -> MetadataRecord {
     MetadataRecord::LogMarkedLost {
         partition,
         log_id,
-        keeps_last_voter: is_supported.then_some(true),
+        keeps_last_voter: true,
     }
 }
 
@@ -344,7 +347,7 @@ pub fn initialize_log(
     partition: PartitionId,
     log_id: LogId,
     creator: IncarnationId,
-    proposer: Option<IncarnationId>,
+    proposer: IncarnationId,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let found = image.partition(partition).and_then(|found| {
         let mut replicas = found.replicas.iter();

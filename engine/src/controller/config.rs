@@ -8,18 +8,16 @@ use alloc::{format, vec};
 use super::TopicDefaults;
 use super::leader_zones::check_coordinator_zone;
 use crate::ids::BrokerId;
-use crate::metadata::settings::{NEW_TOPIC_RETENTION_MS, RETENTION_MS_DEFAULT};
 use crate::metadata::{
-    ApplyError, ClusterConfig, ClusterConfigChange, ClusterSetting, ConfigSource, FeatureLevel,
-    Image, MetadataRecord,
+    ApplyError, ClusterConfig, ClusterConfigChange, ClusterSetting, ConfigSource, Image,
+    MetadataRecord,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 
 /// Returns the record that changes settings, or none if they already have these values.
 ///
 /// # Errors
-/// [`Rejection::InvalidConfig`] naming the setting, [`Rejection::InvalidRequest`] for an unknown broker, or
-/// [`Rejection::UnsupportedVersion`] below [`ClusterConfigChange::min_feature_level`].
+/// [`Rejection::InvalidConfig`] naming the setting, or [`Rejection::InvalidRequest`] for an unknown broker.
 pub fn change_config(
     image: &Image,
     change: &ClusterConfigChange,
@@ -31,10 +29,6 @@ pub fn change_config(
         Ok(true) => Ok(vec![MetadataRecord::ClusterConfigChanged(change)]),
         Ok(false) => Ok(Vec::new()),
         Err(ApplyError::Config(rejection)) => Err(rejection),
-        Err(error @ ApplyError::FeatureLevelTooLow { .. }) => Err(DetailedRejection::new(
-            Rejection::UnsupportedVersion,
-            error.to_string(),
-        )),
         Err(error) => Err(DetailedRejection::new(
             Rejection::InvalidRequest,
             error.to_string(),
@@ -97,20 +91,10 @@ pub fn finalize_upgrade(image: &Image) -> Result<Vec<MetadataRecord>, DetailedRe
     Ok(vec![MetadataRecord::FeatureLevel { level }])
 }
 
-/// Brokers of both versions must create equal topics until an upgrade is finalized.
-fn default_retention_ms(image: &Image) -> u64 {
-    if image.feature_level() >= FeatureLevel::OPERATIONS {
-        NEW_TOPIC_RETENTION_MS
-    } else {
-        RETENTION_MS_DEFAULT
-    }
-}
-
 impl TopicDefaults {
     /// These defaults, overridden by the cluster settings.
     pub fn with_config(&self, image: &Image) -> Self {
         let (mut defaults, config) = (self.clone(), image.config());
-        defaults.topic.retention_ms = Some(default_retention_ms(image));
         config.apply_topic_defaults(&mut defaults.topic);
         config.apply(ClusterSetting::DefaultPartitions, &mut defaults.partitions);
         config.apply(
@@ -160,15 +144,11 @@ impl StartupConfig {
     /// Describes all settings, with the stored values of `broker` or with only those of the cluster.
     pub fn describe(&self, image: &Image, broker: Option<BrokerId>) -> Vec<ConfigDescription> {
         let config = broker.map_or(image.config(), |broker| image.config_of(broker));
-        self.describe_with(image, config)
+        self.describe_with(config)
     }
 
     /// Describes all settings as if `config` were stored.
-    pub fn describe_with(
-        &self,
-        image: &Image,
-        config: ClusterConfig<'_>,
-    ) -> Vec<ConfigDescription> {
+    pub fn describe_with(&self, config: ClusterConfig<'_>) -> Vec<ConfigDescription> {
         let describe = |&setting: &ClusterSetting| {
             let mut values = Vec::from_iter(
                 config
@@ -177,12 +157,7 @@ impl StartupConfig {
             );
             let startup = self.0.get(&setting).cloned();
             values.extend(startup.map(|value| (ConfigSource::Startup, value)));
-            let default = if setting == ClusterSetting::DefaultRetentionMs {
-                default_retention_ms(image).to_string()
-            } else {
-                setting.default_value()
-            };
-            values.push((ConfigSource::Default, default));
+            values.push((ConfigSource::Default, setting.default_value()));
             let (source, value) = values.remove(0);
             ConfigDescription {
                 setting,

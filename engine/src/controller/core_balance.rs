@@ -13,7 +13,7 @@ use super::view::View;
 use super::work_queue::WorkQueue;
 use crate::ids::{BrokerId, CoreIndex, PartitionId};
 use crate::load::{BrokerLoad, ClusterLoad, FollowerLoad, WINDOW_MS};
-use crate::metadata::{FeatureLevel, Partition, Setting};
+use crate::metadata::{Partition, Setting};
 use crate::partition::protocol::ControlRequest;
 use crate::time::Monotonic;
 
@@ -99,9 +99,5 @@ fn core_move(
         .cores
         .get(usize::from(partition.replica_on(broker)?.core.0))?;
     let gain = gain(high, *low, follower.load, follower.load)?;
-    (view.image.feature_level() >= FeatureLevel::CORE_MOVES).then_some((
-        (high, gain),
-        follower.partition,
-        CoreIndex(to),
-    ))
+    Some(((high, gain), follower.partition, CoreIndex(to)))
 }

@@ -18,9 +18,7 @@ use alloc::vec::Vec;
 use super::{Controller, ControllerEffect};
 use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
-use crate::metadata::{
-    ClusterSetting, DemotionCause, FeatureLevel, Image, MetadataRecord, Setting, VoterSet,
-};
+use crate::metadata::{ClusterSetting, DemotionCause, Image, MetadataRecord, Setting, VoterSet};
 use crate::time::Monotonic;
 use crate::vitals::{
     ClusterVitals, LOSS_PERMILLE, Link, LossyLinks, SLOW_DISK_MS, Vitals, is_outlier,
@@ -364,9 +362,6 @@ impl Controller {
         now: Monotonic,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        if self.image.feature_level() < FeatureLevel::OPERATIONS {
-            return;
-        }
         let with_space = self.demotions.observe(&self.image, reports, now);
         let Some(term) = &mut self.term else { return };
         for (broker, vitals) in reports {

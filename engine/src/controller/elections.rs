@@ -286,10 +286,10 @@ impl PartitionReconciler {
             .iter()
             .filter_map(|replica| self.valid_promise(replica, view))
             .filter(shares_offsets)
-            .filter_map(|promise| promise.log_start)
+            .map(|promise| promise.log_start)
             .max()?
             .min(own.durable_end);
-        (highest > own.log_start.unwrap_or_default()).then_some(highest)
+        (highest > own.log_start).then_some(highest)
     }
 
     /// Whether the promise of an available voter is outstanding.

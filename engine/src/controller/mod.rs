@@ -74,7 +74,7 @@ use crate::invariants::{CheckSchedule, Checker};
 pub use brokers::{
     AcceptedLoss, BrokerStart, accept_loss, bump_producer_epoch, grant_producer_ids,
     initialize_log, keeps_former_replica, last_replicas, mark_replicas_lost, missing_replicas,
-    start_broker,
+    start_broker, start_broker_with_levels,
 };
 pub use config::{ConfigDescription, StartupConfig, change_config, finalize_upgrade};
 pub use evacuation::evacuation_targets;

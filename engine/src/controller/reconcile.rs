@@ -212,7 +212,7 @@ impl PartitionReconciler {
         }
         let lost = self.log_to_mark_lost(partition);
         if let Some(log_id) = lost.or_else(|| self.dispensable_missing_log(partition, view)) {
-            let record = super::brokers::mark_lost(view.image, id, log_id);
+            let record = super::brokers::mark_lost(id, log_id);
             return self.propose(vec![record], view, out);
         }
         match view.leader(partition) {

@@ -28,8 +28,7 @@ use super::view::View;
 use super::work_queue::Requeue;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
-    ElectionStarted, FeatureLevel, MetadataRecord, Partition, Replica, VoterSet, Votes,
-    commit_quorum,
+    ElectionStarted, MetadataRecord, Partition, Replica, VoterSet, Votes, commit_quorum,
 };
 use crate::mutations::{Rule, holds};
 
@@ -162,12 +161,9 @@ impl PartitionReconciler {
             .durability
             .min_replicas();
         let leader = view.leader(partition)?;
-        // Leaders at earlier feature levels do not report on voters.
-        let has_reports = view.image.feature_level() >= FeatureLevel::OPERATIONS;
         let is_in_sync = |replica: &Replica| {
             let reported_at = self.caught_up.get(&replica.log_id);
-            !has_reports
-                || replica.log_id == leader.log_id
+            replica.log_id == leader.log_id
                 || reported_at.is_some_and(|at| view.now.ms_since(*at) < IN_SYNC_REPORT_TTL_MS)
         };
         let is_safe = remaining.clone().count() >= required

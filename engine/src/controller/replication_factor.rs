@@ -4,7 +4,7 @@
 //! 1. A partition gets one replica at a time, in a zone that has none.
 //! 2. A target is removed once it is reached, so it does not undo a later reassignment.
 
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::cmp::Reverse;
@@ -16,8 +16,7 @@ use super::pools::Pool;
 use super::view::View;
 use crate::ids::{BrokerId, PartitionId, TopicId};
 use crate::metadata::{
-    Broker, Durability, FeatureLevel, Image, MetadataRecord, Partition, REPLICAS_MAX, Setting,
-    Topic, VoterSet,
+    Broker, Durability, Image, MetadataRecord, Partition, REPLICAS_MAX, Setting, Topic, VoterSet,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::time::Monotonic;
@@ -38,9 +37,7 @@ pub(super) fn request(
     let topic = image.topic(id).ok_or(Rejection::UnknownTopicOrPartition)?;
     let (name, current) = (&topic.name, topic.min_replication_factor());
     let max = image.zone_count().min(REPLICAS_MAX);
-    if let Err(error) = image.require_feature_level(FeatureLevel::OPERATIONS) {
-        reject(error.to_string())
-    } else if topic.internal {
+    if topic.internal {
         reject(format!(
             "topic {name} is internal, and gets its replicas automatically"
         ))
@@ -247,6 +244,8 @@ fn completion(topic: &Topic, target: u8, factor: usize) -> Vec<MetadataRecord> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use alloc::string::ToString;
+
     use super::*;
     use crate::controller::{TopicRequest, start_broker};
     use crate::tenant::DEFAULT_TENANT;

@@ -1,7 +1,7 @@
 //! Creates a topic whose records are already in the object store.
 
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use siphasher::sip::SipHasher24;
@@ -12,8 +12,7 @@ use crate::encoding::encoded_bytes;
 use crate::ids::{LeaderEpoch, RandomId, TenantId, TopicId};
 use crate::metadata::slots::SlotMap;
 use crate::metadata::{
-    FeatureLevel, Image, MetadataRecord, Partitioner, RemoteLog, Setting, SizeLimit, TopicRestored,
-    TopicSettings,
+    Image, MetadataRecord, Partitioner, RemoteLog, Setting, SizeLimit, TopicRestored, TopicSettings,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::tier::TopicState;
@@ -49,7 +48,7 @@ impl RestoreRequest {
     ///
     /// # Errors
     /// [`Rejection::InvalidConfig`] for an invalid override.
-    pub fn outcome(&self, image: &Image) -> Result<RestoreOutcome, DetailedRejection> {
+    pub fn outcome(&self) -> Result<RestoreOutcome, DetailedRejection> {
         let original = &self.original;
         let (mut settings, chosen) = original
             .description
@@ -65,7 +64,6 @@ impl RestoreRequest {
         let partitioner = chosen.or(slot_map.as_ref().map(SlotMap::partitioner));
         let slot_map = slot_map
             .filter(|map| Some(map.partitioner()) == partitioner)
-            .filter(|_| image.feature_level() >= FeatureLevel::HARDENING)
             .and_then(|map| map.restored(&logs));
         Ok(RestoreOutcome {
             settings,
@@ -126,7 +124,7 @@ pub fn restore_topic(
     disk: DiskLevel,
     random_id: RandomId<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    let outcome = request.outcome(image)?;
+    let outcome = request.outcome()?;
     let defaults = TopicDefaults {
         topic: request.original.description.settings.clone(),
         ..defaults.clone()
@@ -173,11 +171,9 @@ pub fn restore_topic(
 /// Returns the record that gives up the restore of the topic `id`.
 ///
 /// # Errors
-/// [`Rejection::InvalidRequest`] if the topic exists, or if the feature level is too low.
+/// [`Rejection::InvalidRequest`] if the topic exists.
 pub fn abort_restore(image: &Image, id: TopicId) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let invalid = |detail: String| DetailedRejection::new(Rejection::InvalidRequest, detail);
-    let supported = image.require_feature_level(FeatureLevel::RELEASE_0_1);
-    supported.map_err(|error| invalid(error.to_string()))?;
     match image.topic(id) {
         Some(topic) => Err(invalid(format!(
             "the restore has created topic {}; delete that instead",
@@ -191,7 +187,7 @@ fn check_settings(request: &RestoreRequest, outcome: &RestoreOutcome) -> Result<
     if !outcome.settings.is_tiered() {
         return Err("remote.storage.enable must be true for a restored topic".into());
     }
-    let had_slot_map = request.original.description.has_slot_map == Some(true);
+    let had_slot_map = request.original.description.has_slot_map;
     if had_slot_map && outcome.slot_map.is_none() && outcome.settings.contract().needs_cutover() {
         return Err(
             "the original topic placed keys with a slot table that cannot be restored, so the messages of a key would lose \

@@ -14,8 +14,7 @@ use crate::disk::DiskLevel;
 use crate::ids::{Offset, RandomId, TenantId, TopicId};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::{
-    FeatureLevel, GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting,
-    SubscriptionCreated, Topic,
+    GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting, SubscriptionCreated, Topic,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::share::{Redrive, RedriveId, RedriveState, Subscription, SubscriptionKind};
@@ -46,7 +45,6 @@ pub struct SubscriptionRequest {
 ///
 /// # Errors
 /// - [`Rejection::WrongGroupType`] if the subscription is of another kind;
-/// - [`Rejection::UnsupportedVersion`] until all brokers support [`FeatureLevel::DELIVERY`];
 /// - [`Rejection::UnknownTopicId`], [`Rejection::InvalidGroupId`], or [`Rejection::InvalidTopic`] for an internal topic;
 /// - [`Rejection::InvalidConfig`] if the source is the group's dead-letter topic;
 /// - [`Rejection::MetadataLimitReached`].
@@ -63,7 +61,6 @@ pub fn find_subscription(
         ..
     }) = image.retry_topic(group, source.id)
     else {
-        check_feature_level(image)?;
         return image.check_subscription(group, source).map(|()| None);
     };
     let actual = match existing.kind {
@@ -160,19 +157,16 @@ fn deletion(retry_topic: &Topic) -> MetadataRecord {
     MetadataRecord::TopicDeleted {
         topic: retry_topic.id,
         expected: None,
+        retry_topics: Vec::new(),
     }
 }
 
 /// Plans a change to a group's settings.
 ///
 /// # Errors
-/// [`Rejection::InvalidConfig`] naming the key, [`Rejection::InvalidGroupId`],
-/// [`Rejection::MetadataLimitReached`] or [`Rejection::UnsupportedVersion`].
+/// [`Rejection::InvalidConfig`] naming the key, [`Rejection::InvalidGroupId`] or
+/// [`Rejection::MetadataLimitReached`].
 pub fn change_group_config(image: &Image, mut change: GroupConfigChange) -> Plan {
-    let supported = image.require_feature_level(change.min_feature_level());
-    supported.map_err(|error| {
-        DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
-    })?;
     let config = image.changed_group_config(&change)?;
     // Normalized values are short, which bounds the record.
     for (name, value) in &mut change.values {
@@ -261,10 +255,4 @@ pub fn create_dead_letter_topic(
     defaults.limits.replicas_per_core_max = u32::MAX;
     defaults.limits.uses_reserve = true;
     Ok(create_topic(image, &request, &defaults, DiskLevel::Normal, random_id)?.records)
-}
-
-fn check_feature_level(image: &Image) -> Result<(), DetailedRejection> {
-    let supported = image.require_feature_level(FeatureLevel::DELIVERY);
-    supported
-        .map_err(|error| DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string()))
 }

@@ -20,10 +20,7 @@ use crate::metadata::placement::KeyPlacement;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment};
 use crate::metadata::settings::{ListEdit, Setting, TopicSettings};
 use crate::metadata::slots::{SlotMap, SlotsMirrored, SlotsMoved};
-use crate::metadata::{
-    ClusterSetting, Durability, FeatureLevel, Image, Partition, Partitioner, Topic, TopicTag,
-    VoterSet,
-};
+use crate::metadata::{Durability, Image, Partition, Partitioner, Topic, TopicTag, VoterSet};
 use crate::rejection::{DetailedRejection, Rejection};
 
 /// A request to change a topic. Unspecified properties keep their values.
@@ -105,7 +102,7 @@ pub fn change_topic(
         Some(total) => {
             check_partition_increase(topic, total)?;
             if !is_mirrored {
-                table = plan_cutover(image, topic, &settings, total, &change.moved_slots)?;
+                table = plan_cutover(topic, &settings, total, &change.moved_slots)?;
             }
             defaults.limits.check_partitions(total)?;
             image
@@ -220,15 +217,7 @@ fn changed_settings(
     change: &TopicChange,
     defaults: &TopicDefaults,
 ) -> Result<TopicSettings, DetailedRejection> {
-    let (mut settings, mut restored) = (topic.settings.clone(), defaults.topic.clone());
-    // An upgrade alone must not shorten the retention to which a topic returns.
-    if image
-        .config()
-        .get::<i64>(ClusterSetting::DefaultRetentionMs)
-        .is_none()
-    {
-        restored.retention_ms = topic.former_default_retention_ms.or(restored.retention_ms);
-    }
+    let mut settings = topic.settings.clone();
     let is_listed =
         |setting: &Setting| change.settings.iter().any(|(key, _)| key == setting.name());
     if change.replaces_settings {
@@ -237,7 +226,7 @@ fn changed_settings(
             |setting: &&Setting| !matches!(setting, Setting::Partitioner | Setting::MirrorSource);
         let others = Setting::ALL.iter().filter(is_reset);
         for setting in others.filter(|setting| !is_listed(setting)) {
-            settings.reset(*setting, &restored)?;
+            settings.reset(*setting, &defaults.topic)?;
         }
     }
     let (mut values, resets): (Vec<_>, Vec<_>) = change
@@ -253,7 +242,7 @@ fn changed_settings(
             Some(Setting::Partitioner) if topic.partitioner == Partitioner::Routed => {
                 return Err(routed_is_fixed());
             }
-            Some(setting) => settings.reset(setting, &restored)?,
+            Some(setting) => settings.reset(setting, &defaults.topic)?,
             None => return Err(crate::metadata::settings::unknown_setting(key)),
         }
     }
@@ -263,7 +252,7 @@ fn changed_settings(
         return Err(routed_is_fixed());
     }
     if topic.partitioner != Partitioner::Routed {
-        update_placement(image, topic, change, &mut settings)?;
+        update_placement(topic, change, &mut settings)?;
     }
     if topic.settings.is_tiered()
         && !settings.is_tiered()
@@ -320,7 +309,6 @@ fn routed_is_fixed() -> DetailedRejection {
 
 /// Starts the key checks of a topic that gets a contract, and keeps those of a topic that has them.
 fn update_placement(
-    image: &Image,
     topic: &Topic,
     change: &TopicChange,
     settings: &mut TopicSettings,
@@ -328,32 +316,12 @@ fn update_placement(
     if let Some(mirrored) = &change.mirrored {
         settings.placement = mirrored.placement;
     } else {
-        if !topic.settings.has_key_contract() && image.feature_level() >= FeatureLevel::KEY_ORDER {
+        if !topic.settings.has_key_contract() {
             settings.start_key_checks();
         }
         settings.keep_hashes(topic.settings.enforced_hashes(topic.slot_map.is_some()))?;
     }
-    require_placement(image, settings)
-}
-
-/// Checks that all brokers support the partitioner of `settings`.
-pub(super) fn require_placement(
-    image: &Image,
-    settings: &TopicSettings,
-) -> Result<(), DetailedRejection> {
-    match (
-        settings.placement,
-        image.require_feature_level(FeatureLevel::KEY_ORDER),
-    ) {
-        (Some(placement), Err(reason)) => {
-            let detail = format!(
-                "cannot set corelog.partitioner={}: {reason}",
-                placement.name()
-            );
-            Err(DetailedRejection::new(Rejection::InvalidConfig, detail))
-        }
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 /// Checks that every partition and retry log has the two voters that two-zone durability requires.
@@ -386,24 +354,16 @@ fn check_two_zone_durability(image: &Image, topic: &Topic) -> Result<(), Detaile
 /// The most separate ranges of slots that one change can move. Every broker stores the table, and sends it to clients.
 const MOVED_RANGES_MAX: usize = 32;
 
-/// Checks that all brokers support slot tables.
-pub(super) fn require_cutovers(image: &Image, error: Rejection) -> Result<(), DetailedRejection> {
-    let supported = image.require_feature_level(FeatureLevel::SCALE);
-    supported.map_err(|reason| DetailedRejection::new(error, format!("{reason}")))
-}
-
 /// The slot table for `total` partitions, or `None` if the topic grows without a cutover.
 fn plan_cutover(
-    image: &Image,
     topic: &Topic,
     settings: &TopicSettings,
     total: u32,
     moved_slots: &[u32],
 ) -> Result<Option<Arc<SlotTable>>, DetailedRejection> {
-    if topic.slot_map.is_none() && !settings.needs_cutover() && moved_slots.is_empty() {
+    if topic.slot_map.is_none() && !settings.contract().needs_cutover() && moved_slots.is_empty() {
         return Ok(None);
     }
-    require_cutovers(image, Rejection::InvalidPartitions)?;
     if settings.is_compacted() || topic.settings.is_compacted() {
         let detail = "cannot move the keys of a compacted topic, because their earlier records would \
             stay in the old partitions forever; migrate to a new topic";

@@ -18,9 +18,7 @@ use crate::limits::{
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
 use crate::metadata::settings::{ClusterSetting, Partitioner, Setting, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
-use crate::metadata::{
-    Durability, FeatureLevel, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag,
-};
+use crate::metadata::{Durability, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag};
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::DEFAULT_TENANT;
 
@@ -267,12 +265,9 @@ pub fn create_topic(
     check_new_name(image, &request.tenant, &request.name)?;
     let (mut settings, partitioner) = defaults.topic.with_configs(&request.configs)?;
     let partitioner = partitioner.unwrap_or_default();
-    if partitioner == Partitioner::Routed {
-        super::topic_changes::require_cutovers(image, Rejection::InvalidConfig)?;
-    } else if image.feature_level() >= FeatureLevel::KEY_ORDER {
+    if partitioner != Partitioner::Routed {
         settings.start_key_checks();
     }
-    super::topic_changes::require_placement(image, &settings)?;
     super::leader_zones::check_leader_zone(image, &defaults.topic, &settings)?;
     check_disk(disk)?;
     defaults.limits.check_new_topic(image)?;
@@ -362,14 +357,10 @@ pub fn delete_topic(
             .retry_topics_on(topic)
             .map(|retry_topic| retry_topic.id),
     );
-    let record = if retry_topics.is_empty() {
-        MetadataRecord::TopicDeleted { topic, expected }
-    } else {
-        MetadataRecord::SubscribedTopicDeleted {
-            topic,
-            expected,
-            retry_topics,
-        }
+    let record = MetadataRecord::TopicDeleted {
+        topic,
+        expected,
+        retry_topics,
     };
     Ok(alloc::vec![record])
 }
@@ -422,10 +413,6 @@ pub fn ensure_objects_topic(
     if image.objects_topic().is_some() {
         return Ok(Vec::new());
     }
-    let supported = image.require_feature_level(crate::metadata::FeatureLevel::OBJECTS);
-    supported.map_err(|error| {
-        DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
-    })?;
     let shape = (
         crate::metadata::OBJECTS_TOPIC,
         crate::objects::CATALOG_PARTITIONS,
@@ -437,7 +424,7 @@ pub fn ensure_objects_topic(
 /// Returns the record that creates the topic of the transaction coordinators, unless it exists.
 ///
 /// # Errors
-/// If a broker does not support transactions, or too few brokers are available.
+/// If too few brokers are available.
 pub fn ensure_transactions_topic(
     image: &Image,
     defaults: &TopicDefaults,
@@ -446,17 +433,9 @@ pub fn ensure_transactions_topic(
     if image.transactions_topic().is_some() {
         return Ok(Vec::new());
     }
-    let supported = image.require_feature_level(crate::metadata::FeatureLevel::TRANSACTIONS);
-    supported.map_err(|error| {
-        DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
-    })?;
-    // Earlier builds assume a fixed number.
-    let offsets = image
+    let partitions = image
         .offsets_topic()
-        .filter(|_| image.feature_level() >= crate::metadata::FeatureLevel::MANY_CORES);
-    let partitions = offsets.map_or(crate::transaction::COORDINATOR_PARTITIONS, |topic| {
-        topic.partition_count()
-    });
+        .map_or(defaults.coordinator_partitions, Topic::partition_count);
     let shape = (
         crate::metadata::TRANSACTIONS_TOPIC,
         partitions,

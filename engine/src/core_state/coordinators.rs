@@ -96,11 +96,6 @@ impl Coordinators {
         if state.has_failed() || role.check_lease(env).is_err() {
             return Err(Rejection::CoordinatorUnavailable);
         }
-        // The sender has checked the feature level, so this core's metadata is behind.
-        let required = request.action.min_feature_level();
-        if required.is_some_and(|level| env.image.feature_level() < level) {
-            return Err(Rejection::CoordinatorLoading);
-        }
         let tenant = env.image.registry().tenant(request.tenant());
         if let Some(&limit) = tenant.and_then(|tenant| tenant.quotas.get(&Quota::Groups))
             && state.coordinator.creates_group(&request)

@@ -122,7 +122,7 @@ fn propose(source: PartitionId, slot_epoch: u32, offset: Offset, cx: &mut Contex
 }
 
 /// Decides whether a partition of `topic` owns the keys of a publish.
-pub(super) fn judge_keys(publish: &Publish, topic: &Topic, image: &Image) -> Verdict {
+pub(super) fn judge_keys(publish: &Publish, topic: &Topic) -> Verdict {
     let check = publish.key_check.unwrap_or_default();
     let (map, candidates) = (topic.slot_map.as_deref(), topic.checked_hashes());
     if map.is_none() && candidates.is_none() {
@@ -134,7 +134,7 @@ pub(super) fn judge_keys(publish: &Publish, topic: &Topic, image: &Image) -> Ver
         };
     }
     let is_outbox = (publish.batches.start()).is_some_and(|start| start.producer.id.is_outbox());
-    if is_outbox && !image.places_dead_letters() {
+    if is_outbox && !holds(Rule::DeadLetterPlaced) {
         return Verdict::Accept;
     }
     let epoch = map.map_or(0, SlotMap::epoch);
@@ -167,7 +167,7 @@ pub(super) fn check_keys(
     image: &Image,
 ) -> Result<(), Rejection> {
     let topic = image.topic(publish.partition.topic);
-    let rejection = match topic.map_or(Verdict::Accept, |topic| judge_keys(publish, topic, image)) {
+    let rejection = match topic.map_or(Verdict::Accept, |topic| judge_keys(publish, topic)) {
         Verdict::Accept => return Ok(()),
         Verdict::Undecided => Rejection::SlotPaused,
         Verdict::Narrow(_) => Rejection::PartitionerUndecided,

@@ -31,7 +31,7 @@ use crate::effect::{CallId, Event};
 use crate::ids::PartitionId;
 use crate::limits::APPENDS_WAITING_MAX;
 use crate::log::{Journals, LogProgress};
-use crate::metadata::{Applied, FeatureLevel, MetadataRecord};
+use crate::metadata::{Applied, MetadataRecord};
 use crate::objects::{Catalog, ObjectAction, ObjectResponse};
 use crate::partition::protocol::{PeerBody, PeerMessage};
 use crate::partition::{
@@ -539,7 +539,7 @@ impl Subsystems {
     /// Delivers disk completions, performs the scheduled work, and passes the logs' disk requests to the journal.
     fn finish_step(&mut self, mut first: usize, cx: &mut CoreContext) {
         let (now, env) = (cx.now, cx.env);
-        let is_enabled = !env.is_stopping && env.image.feature_level() >= FeatureLevel::SCALE;
+        let is_enabled = !env.is_stopping;
         let is_shared = env.image.has_several_tenants();
         loop {
             while let Some((operation, result)) = self.journal.next_completion(now) {

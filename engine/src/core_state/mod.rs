@@ -402,8 +402,7 @@ impl CoreState {
         if is_leader && image.subscription(topic).is_none() {
             ReportedRole::Leader
         } else if !is_leader && image.topic(topic).is_some_and(|topic| !topic.internal) {
-            let bytes = replica.log().bytes();
-            ReportedRole::Follower { bytes }
+            ReportedRole::Follower
         } else {
             ReportedRole::Other
         }

@@ -154,7 +154,7 @@ impl Placements {
         let Some(topic) = env.image.topic(publish.partition.topic) else {
             return false;
         };
-        let verdict = judge_keys(publish, topic, &env.image);
+        let verdict = judge_keys(publish, topic);
         if !matches!(verdict, Verdict::Narrow(_) | Verdict::Conflict(_)) || env.is_stopping {
             return false;
         }

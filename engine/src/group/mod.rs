@@ -545,7 +545,6 @@ impl Coordinator {
     /// The response to `action`, if it is a listing.
     fn listing(&self, tenant: TenantId, action: &GroupAction) -> Option<GroupResponse> {
         match action {
-            GroupAction::List => Some(self.list(tenant, "", usize::MAX)),
             GroupAction::ListAfter(after) => Some(self.list(tenant, after, LISTED_BYTES_MAX)),
             GroupAction::ListAll => {
                 let all = self.groups.keys().map(|id| (id.tenant, (*id.name).into()));
@@ -610,7 +609,7 @@ impl Coordinator {
             GroupAction::FetchOffsets(_) => Ok(GroupResponse::Offsets(Vec::new())),
             GroupAction::Describe => Ok(GroupResponse::Described(describe::dead_group())),
             GroupAction::DescribeProgress => Ok(GroupResponse::Progress(GroupProgress::default())),
-            GroupAction::List | GroupAction::ListAfter(_) | GroupAction::ListAll => {
+            GroupAction::ListAfter(_) | GroupAction::ListAll => {
                 unreachable!("a listing has no group")
             }
             GroupAction::Delete
@@ -688,7 +687,7 @@ impl Coordinator {
                 description.standalone_idle_ms = group.standalone_idle_ms(ctx);
                 ctx.reply(id, Ok(GroupResponse::Described(description)));
             }
-            GroupAction::List | GroupAction::ListAfter(_) | GroupAction::ListAll => {
+            GroupAction::ListAfter(_) | GroupAction::ListAll => {
                 unreachable!("a listing has no group")
             }
             GroupAction::ClaimShareGroup | GroupAction::MemberHeartbeat(_) => {

@@ -32,7 +32,7 @@ use super::start_record::StartRecord;
 use super::state::Group;
 use crate::group::request::OffsetToCommit;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
-use crate::metadata::{FeatureLevel, Image, Isolation, OffsetQuery, Topic};
+use crate::metadata::{Image, Isolation, OffsetQuery, Topic};
 use crate::mutations::{Rule, holds};
 use crate::partition::gaps::{NextRecord, search_read};
 use crate::partition::operation::{Fetch, FetchPartition, FindOffset, FoundOffset};
@@ -405,9 +405,7 @@ impl Group {
     /// Notes the topics that the members were reading under the previous coordinator. Their next lookups would otherwise
     /// look like those of a new group, which skips the records of added partitions.
     pub(super) fn inherit_topics(&mut self, image: &Image) {
-        if !core::mem::take(&mut self.progress.is_inherited)
-            || image.feature_level() < FeatureLevel::KEY_ORDER
-        {
+        if !core::mem::take(&mut self.progress.is_inherited) {
             return;
         }
         for topic in self.assigned_topics(image) {
@@ -425,10 +423,7 @@ impl Group {
         image: &Image,
         ctx: &Context<'_>,
     ) {
-        if self.phase == Phase::Empty
-            || image.feature_level() < FeatureLevel::KEY_ORDER
-            || !holds(Rule::StartAtEndNoticed)
-        {
+        if self.phase == Phase::Empty || !holds(Rule::StartAtEndNoticed) {
             return;
         }
         let since = ctx.now.monotonic;
@@ -570,10 +565,7 @@ impl Group {
                 from: unfinished.start,
                 cutover: unfinished.end,
             };
-            if !is_recent
-                && image.feature_level() >= FeatureLevel::KEY_ORDER
-                && holds(Rule::GapFinished)
-            {
+            if !is_recent && holds(Rule::GapFinished) {
                 questions.push_back((id, question));
             }
         }

@@ -15,7 +15,7 @@ use crate::ids::{
     Generation, GroupOffset, LeaderEpoch, PartitionId, Producer, TenantId, TopicId,
     TransactionSerial,
 };
-use crate::metadata::{FeatureLevel, GroupType};
+use crate::metadata::GroupType;
 use crate::producer::{Marker, TransactionRef};
 use crate::rejection::Rejection;
 
@@ -68,9 +68,6 @@ pub enum GroupAction {
     /// Describe the group's state and members.
     #[n(6)]
     Describe,
-    /// List the tenant's groups in this coordinator partition.
-    #[n(7)]
-    List,
     /// Remove an empty group and its offsets.
     #[n(8)]
     Delete,
@@ -99,7 +96,7 @@ pub enum GroupAction {
     /// Apply or discard the offsets of a transaction. Only for brokers.
     #[n(16)]
     EndTransaction(#[n(0)] Marker),
-    /// Like [`Self::List`], for a bounded number of the groups that follow this id, in order. The
+    /// Lists a bounded number of the tenant's groups that follow this id, in order. The
     /// response is empty only if none follows.
     #[n(17)]
     ListAfter(#[n(0)] String),
@@ -111,23 +108,7 @@ pub enum GroupAction {
 impl GroupAction {
     /// Whether the action applies to the coordinator instead of one group.
     pub const fn is_listing(&self) -> bool {
-        matches!(self, Self::List | Self::ListAfter(_) | Self::ListAll)
-    }
-
-    /// The feature level that every coordinator needs to replay the action's records, if there is one.
-    pub fn min_feature_level(&self) -> Option<FeatureLevel> {
-        match self {
-            Self::MemberHeartbeat(_) | Self::ClaimShareGroup | Self::JoinIncrementally(_) => {
-                Some(FeatureLevel::DELIVERY)
-            }
-            Self::ListAfter(_) => Some(FeatureLevel::HARDENING),
-            Self::DescribeProgress => Some(FeatureLevel::KEY_ORDER),
-            Self::Commit(commit) if commit.has_negative_offset() => Some(FeatureLevel::HARDENING),
-            Self::CommitInTransaction(request) if request.commit.has_negative_offset() => {
-                Some(FeatureLevel::HARDENING)
-            }
-            _ => None,
-        }
+        matches!(self, Self::ListAfter(_) | Self::ListAll)
     }
 }
 
@@ -219,7 +200,7 @@ pub struct Commit {
     /// The offsets to commit.
     #[n(1)]
     pub offsets: Vec<OffsetToCommit>,
-    /// Whether this is an offset reset, which is no sign of a running consumer. Earlier versions ignore it.
+    /// Whether this is an offset reset, which is no sign of a running consumer.
     #[cbor(n(2), skip_if = "crate::encoding::is_false")]
     pub is_reset: bool,
 }
@@ -231,11 +212,6 @@ impl Commit {
         self.fence
             .as_ref()
             .is_none_or(|fence| fence.generation == Generation::NONE)
-    }
-
-    fn has_negative_offset(&self) -> bool {
-        let mut offsets = self.offsets.iter();
-        offsets.any(|entry| entry.offset.position().is_none())
     }
 }
 
@@ -325,7 +301,7 @@ pub enum GroupResponse {
     /// Response to [`GroupAction::Describe`]. An unknown group is `Dead` and has no members.
     #[n(7)]
     Described(#[n(0)] GroupDescription),
-    /// Response to [`GroupAction::List`] or [`GroupAction::ListAfter`].
+    /// Response to [`GroupAction::ListAfter`].
     #[n(8)]
     Listed(#[n(0)] Vec<GroupListing>),
     /// Response to [`GroupAction::Delete`].
@@ -523,7 +499,7 @@ pub struct GroupListing {
     /// The group type.
     #[cbor(n(3), skip_if = "GroupType::is_classic")]
     pub group_type: GroupType,
-    /// The topics with committed offsets. `None` if they exceed [`Self::TOPICS_MAX`], or the coordinator runs an earlier version.
+    /// The topics with committed offsets. `None` if they exceed [`Self::TOPICS_MAX`].
     #[n(4)]
     pub topics: Option<Vec<TopicId>>,
 }

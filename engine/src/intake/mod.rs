@@ -270,7 +270,7 @@ impl<R> Intake<R> {
             .expect("invariant 3: a group was answered twice");
         group.results[index] = response.map(|response| match response {
             Response::Published(mut published) => {
-                published.stages.get_or_insert_default().collection_us = group.collection_us;
+                published.stages.collection_us = group.collection_us;
                 published
             }
             other => unreachable!("a publish has the response {other:?}"),

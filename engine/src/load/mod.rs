@@ -164,9 +164,6 @@ pub struct BrokerLoad {
     /// The load of all replicas on each core, in core order.
     #[n(0)]
     pub cores: Vec<u64>,
-    /// The load of the busiest replica. Only earlier builds use it.
-    #[n(1)]
-    pub replica_max: u64,
     /// The load of the partitions that the broker leads, except retry logs, which follow their sources.
     #[n(2)]
     pub led: u64,
@@ -174,11 +171,8 @@ pub struct BrokerLoad {
     #[n(3)]
     pub leaders: Vec<(PartitionId, u64)>,
     /// The busiest followers of topics that are not internal, the busiest first. Only the controller receives them.
-    #[cbor(n(4), default)]
+    #[n(4)]
     pub followers: Vec<FollowerLoad>,
-    /// The disk space that is free above the low threshold, in bytes. Only earlier builds use it.
-    #[cbor(n(5), default)]
-    pub spare_bytes: u64,
     /// The percentage of their rate that copies from and to the broker should yield, because publishes on one of its cores are slow.
     #[n(6)]
     pub copy_yield_percent: Option<u8>,
@@ -193,9 +187,6 @@ pub struct FollowerLoad {
     /// The load per second.
     #[n(1)]
     pub load: u64,
-    /// The size of the local log, in bytes. Only earlier builds use it.
-    #[n(2)]
-    pub bytes: u64,
 }
 
 /// The contribution of one replica to a [`BrokerLoad`].
@@ -215,10 +206,7 @@ pub enum ReportedRole {
     /// A leader that counts toward [`BrokerLoad::led`].
     Leader,
     /// A follower that could move to another core.
-    Follower {
-        /// The size of the local log, in bytes.
-        bytes: u64,
-    },
+    Follower,
     /// A replica that only adds to the load of its core.
     Other,
 }
@@ -234,7 +222,6 @@ impl BrokerLoad {
         } in replicas
         {
             total = total.saturating_add(load);
-            report.replica_max = report.replica_max.max(load);
             let is_worth_a_move = load >= REPORTED_LOAD_MIN;
             match role {
                 ReportedRole::Leader => {
@@ -243,14 +230,10 @@ impl BrokerLoad {
                         .leaders
                         .extend(is_worth_a_move.then_some((partition, load)));
                 }
-                ReportedRole::Follower { bytes } if is_worth_a_move => {
-                    report.followers.push(FollowerLoad {
-                        partition,
-                        load,
-                        bytes,
-                    });
+                ReportedRole::Follower if is_worth_a_move => {
+                    report.followers.push(FollowerLoad { partition, load });
                 }
-                ReportedRole::Follower { .. } | ReportedRole::Other => {}
+                ReportedRole::Follower | ReportedRole::Other => {}
             }
         }
         report.cores.push(total);
@@ -262,7 +245,6 @@ impl BrokerLoad {
     pub fn append(&mut self, core: Self) {
         self.copy_yield_percent = self.copy_yield_percent.max(core.copy_yield_percent);
         self.cores.extend(core.cores);
-        self.replica_max = self.replica_max.max(core.replica_max);
         self.led = self.led.saturating_add(core.led);
         self.leaders.extend(core.leaders);
         self.followers.extend(core.followers);

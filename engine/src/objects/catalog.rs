@@ -286,14 +286,12 @@ impl Catalog {
             size: object.size,
             sha256: object.sha256,
             state: object.state,
-            references: Some(
-                object
-                    .pins
-                    .iter()
-                    .filter_map(|pin| Some((pin.partition, pin.offsets?)))
-                    .take(LISTED_PINS_MAX)
-                    .collect(),
-            ),
+            references: object
+                .pins
+                .iter()
+                .filter_map(|pin| Some((pin.partition, pin.offsets?)))
+                .take(LISTED_PINS_MAX)
+                .collect(),
         };
         let objects = self.table.after(after).take(PATHS_MAX);
         objects.map(describe).collect()

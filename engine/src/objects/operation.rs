@@ -193,9 +193,8 @@ pub struct ObjectInfo {
     #[n(5)]
     pub state: ObjectState,
     /// The first partitions that refer to the object, each with the start and the end of a range that contains the references.
-    /// Earlier builds omit it.
     #[n(6)]
-    pub references: Option<Vec<(PartitionId, (Offset, Offset))>>,
+    pub references: Vec<(PartitionId, (Offset, Offset))>,
 }
 
 /// Identifies one attempt to append references to a partition. Later attempts compare greater.

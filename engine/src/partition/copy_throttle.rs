@@ -16,7 +16,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use crate::ids::{BrokerId, LogId, PartitionId};
-use crate::metadata::{Applied, ClusterSetting, FeatureLevel, Image, Partition, Setting, VoterSet};
+use crate::metadata::{Applied, ClusterSetting, Image, Partition, Setting, VoterSet};
 use crate::time::Monotonic;
 
 /// Copies slow down once publishes take this multiple of their usual time, plus [`LATENCY_SLACK_US`].
@@ -173,7 +173,7 @@ impl CopyThrottle {
             .filter(|replica| !replica.votes.any())?;
         let is_repair = has_lost_replica(partition, image)
             || partition.voters(VoterSet::Established).count() < settings.durability.min_replicas();
-        if is_repair || image.feature_level() < FeatureLevel::OPERATIONS {
+        if is_repair {
             return None;
         }
         // Kafka's rate applies to the replicas that the topic lists (KIP-73).

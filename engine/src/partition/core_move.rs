@@ -16,7 +16,7 @@ use crate::disk::{DiskRequest, OperationId};
 use crate::ids::{CoreIndex, PartitionId};
 use crate::log::{DiskQueue, LogPhase};
 use crate::metadata::record::CoreMoved;
-use crate::metadata::{FeatureLevel, Leadership, MetadataRecord};
+use crate::metadata::{Leadership, MetadataRecord};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -44,7 +44,6 @@ impl CoreMove {
             && store.log.promised() == store.metadata(env).leader_epoch
             && store.is_initialized()
             && store.log.phase() == LogPhase::Ready
-            && env.image.feature_level() >= FeatureLevel::CORE_MOVES
             && to != env.settings.core
             && to.0 < env.image.broker(env.settings.broker)?.cores();
         may_move.then(|| {

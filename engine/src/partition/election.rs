@@ -12,7 +12,7 @@ use super::{PartitionEvent, Replica, Role};
 use crate::context::{Context, Environment};
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::log::{DiskQueue, LogPhase};
-use crate::metadata::{FeatureLevel, Leadership, Partition};
+use crate::metadata::{Leadership, Partition};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 
@@ -189,14 +189,13 @@ impl Replica {
         } else {
             Offset::ZERO
         };
-        let reports_start = env.image.feature_level() >= FeatureLevel::RELEASE_0_1;
         // Report a newer promise too, because only an election above it can succeed.
         (promised >= epoch).then_some(Promised {
             epoch: promised,
             incarnation: env.settings.incarnation,
             history_epoch,
             durable_end,
-            log_start: reports_start.then_some(self.store.log.start()),
+            log_start: self.store.log.start(),
         })
     }
 

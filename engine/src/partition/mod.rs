@@ -81,7 +81,7 @@ use crate::log::{BatchChunks, Log, LogError, LogSettings};
 use crate::metadata::{Setting, TopicSettings};
 use crate::mutations::{Rule, holds};
 use crate::partition::operation::PartitionDescription;
-use crate::producer::{ProducerTable, SnapshotFormat};
+use crate::producer::ProducerTable;
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
@@ -393,11 +393,11 @@ impl Replica {
 }
 
 /// Encodes a producer table. An empty table yields no bytes.
-fn encode_producers(producers: &ProducerTable, form: SnapshotFormat) -> Bytes {
+fn encode_producers(producers: &ProducerTable) -> Bytes {
     if producers.is_empty() {
         Bytes::new()
     } else {
-        producers.snapshot(form)
+        producers.snapshot()
     }
 }
 

@@ -74,9 +74,9 @@ pub struct Published {
     /// Whether the batch was a duplicate of one already stored.
     #[n(5)]
     pub is_duplicate: bool,
-    /// `None` from a broker of an earlier version.
+    /// What the publish waited for.
     #[n(6)]
-    pub stages: Option<StageTimes>,
+    pub stages: StageTimes,
 }
 
 /// What a publish waited for on its leader's core, in microseconds.
@@ -134,7 +134,7 @@ pub struct Fetch {
     #[cbor(skip)]
     pub watcher: Option<Watcher>,
     /// Identifies a consumer that repeats this fetch. The partitions may then belong to any cores of the broker, and the
-    /// shard remembers which of them have no new records. Requires feature level 11.
+    /// shard remembers which of them have no new records.
     #[n(6)]
     pub session: Option<u64>,
 }
@@ -200,8 +200,7 @@ pub struct FetchPartition {
     /// The epoch of the last record that the caller fetched, for divergence detection (KIP-595).
     #[n(4)]
     pub last_fetched_epoch: Option<LeaderEpoch>,
-    /// Whether an offset below the log start stands for the log start, instead of being an error. A broker below feature
-    /// level 12 ignores it.
+    /// Whether an offset below the log start stands for the log start, instead of being an error.
     #[cbor(n(5), skip_if = "crate::encoding::is_false")]
     pub skips_deleted: bool,
 }

@@ -67,7 +67,7 @@ impl PendingPublish {
             replication_us: StageTimes::elapsed_us(durable_at, now),
         };
         Published {
-            stages: Some(stages),
+            stages,
             ..self.published
         }
     }
@@ -214,7 +214,7 @@ impl Publishes {
             leader_epoch: original.map_or(store.epoch, |original| original.leader_epoch),
             durability: self.durability,
             is_duplicate: original.is_some(),
-            stages: None,
+            stages: Default::default(),
         };
         let pending = PendingPublish {
             end,

@@ -98,16 +98,16 @@ queries! {
     /// The transactions that have no marker yet, ordered by producer id (KIP-664).
     DescribeOpenTransactions = 1 => Vec<crate::producer::OpenTransaction>, Read,
         |leader| leader.producers().transactions().open().collect();
-    /// The hot keys of the last measurement window, the hottest first. Requires feature level 6.
+    /// The hot keys of the last measurement window, the hottest first.
     DescribeHotKeys = 2 => Vec<crate::load::HotKey>, Read,
         |leader| leader.store.meter.hot_keys().to_vec();
-    /// The offsets and the mirrored source, or `None` until the leader knows its high watermark. Requires feature level 8.
+    /// The offsets and the mirrored source, or `None` until the leader knows its high watermark.
     DescribeMirror = 3 => Option<super::mirror::MirrorPosition>, Describe,
         |leader| leader.mirror_position();
-    /// The latest publish that was rejected for its partitioner. Requires feature level 10.
+    /// The latest publish that was rejected for its partitioner.
     DescribeConflict = 4 => Option<crate::metadata::placement::RecentConflict>, Describe,
         |leader| leader.recent_conflict;
-    /// Where clients have recently started to read, oldest first. Requires feature level 10.
+    /// Where clients have recently started to read, oldest first.
     DescribeReaders = 5 => super::readers::RecentStarts, Read,
         |leader, now| leader.readers.starts(leader.store.log_start(), now);
 }

@@ -13,7 +13,6 @@ use crate::context::{Context, Environment, PartitionEffect};
 use crate::ids::{LeaderEpoch, LogId};
 use crate::invariants::invariant;
 use crate::log::LogPhase;
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::time::Monotonic;
 
@@ -54,10 +53,7 @@ impl Replica {
 
     /// Whether the replica may make a new agreement.
     pub(super) fn may_quiesce(&self, env: &Environment) -> bool {
-        self.is_active()
-            && !self.is_role_stale
-            && !env.is_stopping
-            && env.image.feature_level() >= FeatureLevel::MANY_CORES
+        self.is_active() && !self.is_role_stale && !env.is_stopping
     }
 
     pub(super) fn record_agreement(&mut self, cx: &Context) {

@@ -6,7 +6,7 @@ use super::protocol::ReplicaReport;
 use super::store::Store;
 use crate::context::{Context, PartitionEffect};
 use crate::ids::LogId;
-use crate::metadata::{FeatureLevel, MetadataRecord};
+use crate::metadata::MetadataRecord;
 use crate::report::Report;
 use crate::time::Monotonic;
 
@@ -61,12 +61,11 @@ impl Reporter {
             return;
         }
         self.init_proposed_at = Some(cx.now);
-        let names_proposer = cx.env.image.feature_level() >= FeatureLevel::DRIVES;
         cx.emit(PartitionEffect::Propose(MetadataRecord::LogInitialized {
             partition: store.partition,
             log_id: store.log.log_id(),
             creator: store.log.creator(),
-            proposer: names_proposer.then_some(cx.env.settings.incarnation),
+            proposer: cx.env.settings.incarnation,
         }));
     }
 

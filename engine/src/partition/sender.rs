@@ -11,7 +11,6 @@ use super::store::Store;
 use crate::context::Context;
 use crate::ids::{LeaderEpoch, Offset};
 use crate::log::{BatchChunks, Preceding, ReadStatus};
-use crate::producer::SnapshotFormat;
 use crate::time::Monotonic;
 
 /// Sends the leader's log to one follower.
@@ -247,7 +246,7 @@ impl<'a> Sender<'a> {
             epoch: self.store.epoch,
             log_start_offset: self.store.preceding(offset),
             history: below.last().into_iter().collect(),
-            producers: super::encode_producers(&producers, SnapshotFormat::Replicated),
+            producers: super::encode_producers(&producers),
             append_time_ms: segment_ms.unwrap_or(self.store.log.last_append_ms()),
             sent_at,
         })

@@ -29,7 +29,7 @@ use crate::log::{
 };
 use crate::metadata::{Partition, RemoteLog, TimestampType};
 use crate::mutations::{Rule, holds};
-use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat, TransactionTable};
+use crate::producer::{ProducerTable, SnapshotError, TransactionTable};
 use crate::time::Monotonic;
 
 /// The highest offset below which this log was known to be committed, and the epoch in which that
@@ -474,8 +474,7 @@ impl Store {
 
     /// Starts to remove the batch that contains `to`, and all later ones.
     pub(super) fn truncate(&mut self, to: Offset, cx: &mut Context) {
-        let producers_at =
-            |offset| encode_producers(&self.producers.as_of(offset), SnapshotFormat::Replicated);
+        let producers_at = |offset| encode_producers(&self.producers.as_of(offset));
         self.log.truncate(to, producers_at, cx.disk(self.partition));
         self.truncation_target = Some(to);
         self.follow_truncation(cx.memory);
@@ -501,7 +500,7 @@ impl Store {
 
     pub(super) fn reset_log(&mut self, message: &LeaderMessage, queue: &mut dyn DiskQueue) {
         let producers = message.reset.clone().unwrap_or_default();
-        let snapshot = encode_producers(&producers, SnapshotFormat::Replicated);
+        let snapshot = encode_producers(&producers);
         self.reset_producers = Some(producers);
         let (start, time_ms) = (message.log_start_offset, message.append_time_ms);
         self.log
@@ -631,12 +630,7 @@ impl Store {
     fn producers_snapshot(&mut self) -> Bytes {
         self.producers.mark_checkpointed();
         self.prune_transactions();
-        let form = if self.is_unreplicated {
-            SnapshotFormat::Unreplicated
-        } else {
-            SnapshotFormat::Replicated
-        };
-        encode_producers(&self.producers, form)
+        encode_producers(&self.producers)
     }
 
     /// Drops the state of transactions that neither a truncation nor a read can need.

@@ -44,7 +44,7 @@ use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{CONCURRENT_RECOVERIES_MAX, DELETIONS_WAITING_MAX};
 use crate::log::{LogError, LogFloors, LogPhase, LogProgress, PreallocationBudget};
 use crate::metadata::record::{CoreMoved, ReplicaAssignment};
-use crate::metadata::{self, Applied, FeatureLevel};
+use crate::metadata::{self, Applied};
 use crate::partition_map::PartitionMap;
 use crate::quota::UsageTable;
 use crate::rejection::Rejection;
@@ -104,7 +104,7 @@ impl Partitions {
             has_logs_to_reopen: false,
             activity: Activity::default(),
             moving: None,
-            locations: drive_failure::initial_locations(env, drives),
+            locations: Locations::new(drives, env.settings.core),
             offline: BTreeMap::new(),
             drive_moves: DriveMoves::new(drives),
             preallocation: env
@@ -689,9 +689,6 @@ impl Partitions {
 
     /// The reports are repeated because the controller keeps them only in memory.
     fn report_missing_logs(&self, cx: &mut Context) {
-        if cx.env.image.feature_level() < FeatureLevel::OPERATIONS {
-            return;
-        }
         let incarnation = cx.env.settings.incarnation;
         let missing = self
             .missing

@@ -12,7 +12,6 @@ use crate::log::ClosedSegment;
 use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog, Setting};
 use crate::mutations::{Rule, holds};
 use crate::partition::operation::RemoteDescription;
-use crate::producer::SnapshotFormat;
 use crate::rejection::Rejection;
 use crate::time::{Monotonic, Now};
 
@@ -115,7 +114,7 @@ impl Store {
 
     /// The producer snapshot at a committed offset.
     pub(crate) fn producers_at(&self, offset: Offset) -> Bytes {
-        encode_producers(&self.producers().as_of(offset), SnapshotFormat::Replicated)
+        encode_producers(&self.producers().as_of(offset))
     }
 
     /// Proposes to delete the committed records below `start` from both tiers, unless it has just done so.

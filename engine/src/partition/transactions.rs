@@ -176,7 +176,7 @@ impl Replica {
                 leader_epoch: self.epoch(),
                 durability: self.publishes.durability(),
                 is_duplicate: true,
-                stages: None,
+                stages: Default::default(),
             };
             cx.acknowledge(id, Ok(Acknowledgment::Published(published)));
             return Ok(());

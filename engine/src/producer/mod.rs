@@ -46,7 +46,7 @@ pub use markers::{
     aborted_in,
 };
 pub use rejections::{BatchStart, ConnectionOrder, REJECTION_TTL_MS, RejectedBatches, Submission};
-pub use snapshot::{SNAPSHOT_BYTES_MAX, SnapshotError, SnapshotFormat};
+pub use snapshot::{SNAPSHOT_BYTES_MAX, SnapshotError};
 pub use transactions::TransactionTable;
 
 /// The metadata of an appended batch, used to detect duplicates.
@@ -592,13 +592,11 @@ mod tests {
         for sequence in 6..20 {
             append(&mut table, &batch(7, 0, sequence, 1), sequence as u64);
         }
-        for form in [SnapshotFormat::Unreplicated, SnapshotFormat::Replicated] {
-            let restored = ProducerTable::restore(&table.snapshot(form)).unwrap();
-            let below = Offset(15);
-            let old = SequenceCheck::OldDuplicate { below };
-            assert_eq!(restored.check(&batch(7, 0, 5, 1)), old);
-            assert_eq!(restored.check(&batch(7, 0, 4, 1)), SequenceCheck::Gap);
-        }
+        let restored = ProducerTable::restore(&table.snapshot()).unwrap();
+        let below = Offset(15);
+        let old = SequenceCheck::OldDuplicate { below };
+        assert_eq!(restored.check(&batch(7, 0, 5, 1)), old);
+        assert_eq!(restored.check(&batch(7, 0, 4, 1)), SequenceCheck::Gap);
     }
 
     #[test]
@@ -702,7 +700,7 @@ mod tests {
                 table.check(&batch(7, 0, 3, 1)),
                 SequenceCheck::OldDuplicate { below }
             );
-            let bytes = table.snapshot(SnapshotFormat::Replicated);
+            let bytes = table.snapshot();
             table = ProducerTable::restore(&bytes).unwrap();
         }
         append(&mut table, &batch(7, 0, 4, 1), 4);
@@ -710,7 +708,7 @@ mod tests {
         // Batch 3, which is no longer tracked, is truncated as well.
         let mut table = filled(9);
         table.truncate(Offset(3));
-        let table = ProducerTable::restore(&table.snapshot(SnapshotFormat::Unreplicated)).unwrap();
+        let table = ProducerTable::restore(&table.snapshot()).unwrap();
         // Batch 2 is still in the log, and must not be stored again.
         assert_eq!(table.check(&batch(7, 0, 2, 1)), SequenceCheck::SequenceLost);
         assert_eq!(table.check(&batch(7, 1, 0, 1)), SequenceCheck::Next);
@@ -748,14 +746,12 @@ mod tests {
         for id in 0..20 {
             append(&mut table, &batch(id, 1, 0, 3), id as u64 * 3);
         }
-        for form in [SnapshotFormat::Unreplicated, SnapshotFormat::Replicated] {
-            let bytes = table.snapshot(form);
-            let restored = ProducerTable::restore(&bytes).unwrap();
-            assert_eq!(restored.snapshot(form), bytes);
-            assert_eq!(restored.check(&batch(3, 1, 3, 1)), SequenceCheck::Next);
-            for end in 0..bytes.len() {
-                assert!(ProducerTable::restore(&bytes[..end]).is_err());
-            }
+        let bytes = table.snapshot();
+        let restored = ProducerTable::restore(&bytes).unwrap();
+        assert_eq!(restored.snapshot(), bytes);
+        assert_eq!(restored.check(&batch(3, 1, 3, 1)), SequenceCheck::Next);
+        for end in 0..bytes.len() {
+            assert!(ProducerTable::restore(&bytes[..end]).is_err());
         }
     }
 

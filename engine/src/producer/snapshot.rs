@@ -1,8 +1,4 @@
 //! Serializes the producer table as a snapshot for a given log offset.
-//!
-//! Version 2 adds the start of each producer's contiguous sequence range. Version 3 adds the
-//! summary of batches that are no longer tracked, which is needed only if the log can be truncated.
-//! Version 4 appends the transactions in CBOR, and is written only if there are any.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -12,41 +8,32 @@ use core::fmt;
 
 use bytes::Bytes;
 
-use super::{BatchMetadata, CONTIGUOUS_SEQUENCES_MAX, OlderBatches, ProducerState, ProducerTable};
+use super::{BatchMetadata, OlderBatches, ProducerState, ProducerTable};
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::{PRODUCER_BATCHES, PRODUCERS_PER_PARTITION_MAX};
 use crate::producer::TransactionTable;
 
 const MAGIC: [u8; 4] = *b"clpr";
 const HEADER_BYTES: usize = 4 + 2 + 4;
-const PRODUCER_HEADER_BYTES: usize = 8 + 2 + 8 + 1;
+const PRODUCER_HEADER_BYTES: usize = 8 + 2 + 8 + 4 + 1 + 1;
+const OLDER_BATCHES_BYTES: usize = 4 + 8;
 const BATCH_METADATA_BYTES: usize = 4 + 4 + 4 + 8;
 
-/// Upper bound of the size of a snapshot, in bytes. A producer has 17 bytes that are absent in version 1.
+/// Upper bound of the size of a snapshot, in bytes.
 pub const SNAPSHOT_BYTES_MAX: usize = HEADER_BYTES
     + PRODUCERS_PER_PARTITION_MAX
-        * (PRODUCER_HEADER_BYTES + 17 + PRODUCER_BATCHES * BATCH_METADATA_BYTES)
+        * (PRODUCER_HEADER_BYTES + OLDER_BATCHES_BYTES + PRODUCER_BATCHES * BATCH_METADATA_BYTES)
+    + 1
     + TransactionTable::ENCODED_BYTES_MAX;
 const _: () = assert!(SNAPSHOT_BYTES_MAX <= crate::log::PRODUCERS_BYTES_MAX);
 
-/// The highest supported version.
-const VERSION_MAX: u16 = 4;
-
-/// The format of a snapshot. The discriminant is the format version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u16)]
-pub enum SnapshotFormat {
-    /// Contains the tracked batches, which is sufficient for an unreplicated log.
-    Unreplicated = 2,
-    /// Also contains the summary of older batches.
-    Replicated = 3,
-}
+const VERSION: u16 = 5;
 
 /// A snapshot could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotError {
-    /// The snapshot has a newer version than this build supports.
-    NewerVersion(u16),
+    /// The snapshot has another format version than this build.
+    UnsupportedVersion(u16),
     /// The snapshot is malformed.
     Malformed {
         /// The violated rule, with the offending value.
@@ -59,10 +46,9 @@ pub enum SnapshotError {
 impl fmt::Display for SnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NewerVersion(version) => write!(
+            Self::UnsupportedVersion(version) => write!(
                 f,
-                "unsupported producer snapshot version {version}; this build supports up to \
-                 version {VERSION_MAX}"
+                "unsupported producer snapshot version {version}; this build supports version {VERSION}"
             ),
             Self::Malformed { reason, position } => write!(
                 f,
@@ -74,24 +60,10 @@ impl fmt::Display for SnapshotError {
 
 impl ProducerTable {
     /// Encodes the table. The caller adds a checksum when storing it.
-    pub fn snapshot(&self, format: SnapshotFormat) -> Bytes {
-        // Only version 3 stores the next sequence of a producer whose tracked batches were all
-        // truncated.
-        let has_transactions = !self.transactions.is_empty();
-        let mut states = self.producers.values();
-        let format = if has_transactions || states.any(|state| state.batches.is_empty()) {
-            SnapshotFormat::Replicated
-        } else {
-            format
-        };
+    pub fn snapshot(&self) -> Bytes {
         let mut out = Vec::with_capacity(HEADER_BYTES + self.producers.len() * 64);
         out.extend_from_slice(&MAGIC);
-        let version = if has_transactions {
-            VERSION_MAX
-        } else {
-            format as u16
-        };
-        out.extend_from_slice(&version.to_be_bytes());
+        out.extend_from_slice(&VERSION.to_be_bytes());
         out.extend_from_slice(&(self.producers.len() as u32).to_be_bytes());
         for (id, state) in &self.producers {
             out.extend_from_slice(&id.get().to_be_bytes());
@@ -105,14 +77,14 @@ impl ProducerTable {
                 out.extend_from_slice(&batch.leader_epoch.get().to_be_bytes());
                 out.extend_from_slice(&batch.first_offset.get().to_be_bytes());
             }
-            if format == SnapshotFormat::Replicated {
-                out.push(u8::from(state.older.is_some()));
-                if let Some(older) = state.older {
-                    out.extend_from_slice(&older.next_sequence.get().to_be_bytes());
-                    out.extend_from_slice(&older.end_offset.get().to_be_bytes());
-                }
+            out.push(u8::from(state.older.is_some()));
+            if let Some(older) = state.older {
+                out.extend_from_slice(&older.next_sequence.get().to_be_bytes());
+                out.extend_from_slice(&older.end_offset.get().to_be_bytes());
             }
         }
+        let has_transactions = !self.transactions.is_empty();
+        out.push(u8::from(has_transactions));
         if has_transactions {
             out.extend(crate::encoding::encode(&self.transactions, 0));
         }
@@ -122,7 +94,7 @@ impl ProducerTable {
     /// Decodes the output of [`ProducerTable::snapshot`].
     ///
     /// # Errors
-    /// If the snapshot has a newer version or is malformed.
+    /// If the snapshot has another version or is malformed.
     pub fn restore(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let mut input = Input {
             rest: bytes,
@@ -133,8 +105,8 @@ impl ProducerTable {
             return Err(input.malformed(format!("invalid magic {magic:02x?}")));
         }
         let version = u16::from_be_bytes(input.take()?);
-        if version > VERSION_MAX {
-            return Err(SnapshotError::NewerVersion(version));
+        if version != VERSION {
+            return Err(SnapshotError::UnsupportedVersion(version));
         }
         let count = u32::from_be_bytes(input.take()?) as usize;
         if count > PRODUCERS_PER_PARTITION_MAX || count > input.rest.len() / PRODUCER_HEADER_BYTES {
@@ -142,10 +114,10 @@ impl ProducerTable {
         }
         let mut table = Self::default();
         for _ in 0..count {
-            let (id, state) = input.producer(version)?;
+            let (id, state) = input.producer()?;
             table.producers.insert(id, state);
         }
-        if version == VERSION_MAX {
+        if input.flag()? {
             let transactions = crate::encoding::decode(core::mem::take(&mut input.rest));
             table.transactions = transactions
                 .map_err(|error| input.malformed(format!("invalid transactions: {error}")))?;
@@ -193,14 +165,11 @@ impl Input<'_> {
             .map_err(|_| self.malformed(format!("sequence {value} is negative")))
     }
 
-    fn producer(&mut self, version: u16) -> Result<(ProducerId, ProducerState), SnapshotError> {
+    fn producer(&mut self) -> Result<(ProducerId, ProducerState), SnapshotError> {
         let id = ProducerId(u64::from_be_bytes(self.take()?));
         let epoch = ProducerEpoch(u16::from_be_bytes(self.take()?));
         let appended_ms = u64::from_be_bytes(self.take()?);
-        let contiguous_from = match version {
-            1 => None,
-            _ => Some(self.sequence()?),
-        };
+        let contiguous_from = self.sequence()?;
         let [count] = self.take::<1>()?;
         let count = usize::from(count);
         if count > PRODUCER_BATCHES || count > self.rest.len() / BATCH_METADATA_BYTES {
@@ -220,31 +189,30 @@ impl Input<'_> {
             }
             batches.push_back(batch);
         }
-        let newest = batches
-            .back()
-            .map(|batch: &BatchMetadata| batch.last_sequence);
-        let earliest_trackable = newest.unwrap_or_default().minus(CONTIGUOUS_SEQUENCES_MAX);
         let state = ProducerState {
             epoch,
             appended_ms,
-            contiguous_from: contiguous_from.unwrap_or(earliest_trackable),
+            contiguous_from,
             batches,
-            older: if version >= SnapshotFormat::Replicated as u16 {
-                self.older()?
-            } else {
-                None
-            },
+            older: self.older()?,
         };
         Ok((id, state))
     }
 
     fn older(&mut self) -> Result<Option<OlderBatches>, SnapshotError> {
+        if !self.flag()? {
+            return Ok(None);
+        }
+        Ok(Some(OlderBatches {
+            next_sequence: self.sequence()?,
+            end_offset: self.offset()?,
+        }))
+    }
+
+    fn flag(&mut self) -> Result<bool, SnapshotError> {
         match self.take::<1>()? {
-            [0] => Ok(None),
-            [1] => Ok(Some(OlderBatches {
-                next_sequence: self.sequence()?,
-                end_offset: self.offset()?,
-            })),
+            [0] => Ok(false),
+            [1] => Ok(true),
             [flag] => Err(self.malformed(format!("invalid presence flag {flag}"))),
         }
     }
@@ -255,7 +223,7 @@ impl Input<'_> {
 mod tests {
     use super::*;
 
-    /// Encodes one producer with one batch of sequences 5 to 7, as a standalone broker would.
+    /// Encodes one producer with one batch of sequences 5 to 7.
     fn encoded_snapshot(version: u16) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&version.to_be_bytes());
@@ -263,14 +231,13 @@ mod tests {
         bytes.extend_from_slice(&7_u64.to_be_bytes());
         bytes.extend_from_slice(&2_u16.to_be_bytes());
         bytes.extend_from_slice(&1_000_u64.to_be_bytes());
-        if version > 1 {
-            bytes.extend_from_slice(&3_u32.to_be_bytes());
-        }
+        bytes.extend_from_slice(&3_u32.to_be_bytes());
         bytes.push(1);
         for number in [5_u32, 7, 4] {
             bytes.extend_from_slice(&number.to_be_bytes());
         }
         bytes.extend_from_slice(&90_u64.to_be_bytes());
+        bytes.extend_from_slice(&[0, 0]);
         bytes
     }
 
@@ -280,43 +247,35 @@ mod tests {
             (BATCH_METADATA_BYTES, &[0xff][..]),
             (8, &i64::MAX.to_be_bytes()),
         ] {
-            let mut bytes = encoded_snapshot(2);
-            let at = bytes.len() - from_end;
+            let mut bytes = encoded_snapshot(VERSION);
+            let at = bytes.len() - 2 - from_end;
             bytes[at..at + value.len()].copy_from_slice(value);
             assert!(ProducerTable::restore(&bytes).is_err());
         }
     }
 
     #[test]
-    fn older_snapshot_versions_are_readable() {
-        let first = ProducerTable::restore(&encoded_snapshot(1)).unwrap();
-        let second = ProducerTable::restore(&encoded_snapshot(2)).unwrap();
-        let producer_state = |table: &ProducerTable| table.producers[&ProducerId(7)].clone();
+    fn only_the_current_version_is_read() {
+        let table = ProducerTable::restore(&encoded_snapshot(VERSION)).unwrap();
+        let state = &table.producers[&ProducerId(7)];
+        assert_eq!(state.contiguous_from, Sequence(3));
+        assert_eq!((state.epoch, state.appended_ms), (ProducerEpoch(2), 1_000));
+        assert_eq!(state.older, None);
         assert_eq!(
-            producer_state(&first).contiguous_from,
-            Sequence(7).minus(CONTIGUOUS_SEQUENCES_MAX)
+            state.batches,
+            [BatchMetadata {
+                first_sequence: Sequence(5),
+                last_sequence: Sequence(7),
+                leader_epoch: LeaderEpoch(4),
+                first_offset: Offset(90)
+            }]
         );
-        assert_eq!(producer_state(&second).contiguous_from, Sequence(3));
-        for state in [producer_state(&first), producer_state(&second)] {
-            assert_eq!((state.epoch, state.appended_ms), (ProducerEpoch(2), 1_000));
-            assert_eq!(state.older, None);
+        assert_eq!(table.snapshot(), encoded_snapshot(VERSION));
+        for version in [VERSION - 1, VERSION + 1] {
             assert_eq!(
-                state.batches,
-                [BatchMetadata {
-                    first_sequence: Sequence(5),
-                    last_sequence: Sequence(7),
-                    leader_epoch: LeaderEpoch(4),
-                    first_offset: Offset(90),
-                }]
+                ProducerTable::restore(&encoded_snapshot(version)),
+                Err(SnapshotError::UnsupportedVersion(version))
             );
         }
-        assert_eq!(
-            second.snapshot(SnapshotFormat::Unreplicated),
-            encoded_snapshot(2)
-        );
-        assert_eq!(
-            ProducerTable::restore(&encoded_snapshot(5)),
-            Err(SnapshotError::NewerVersion(5))
-        );
     }
 }

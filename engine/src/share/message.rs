@@ -75,7 +75,7 @@ pub struct History {
     #[cbor(n(5), decode_with = "bounded::<FAILURES_MAX, _, _>")]
     pub failures: Vec<FailedAttempt>,
     /// Whether the content was too large to be copied into the retry log.
-    #[cbor(n(6), default)]
+    #[n(6)]
     pub is_content_omitted: bool,
     /// The attempts since the last redrive that expired while the worker may have held other messages.
     #[n(7)]

@@ -78,19 +78,12 @@ pub struct ShareFetch {
     /// When the fetch completes without messages. A read in progress may delay it briefly.
     #[n(2)]
     pub wait_until: Monotonic,
-    /// The client, if it may also hold the messages of other fetches. Requires feature level 10.
+    /// The client, if it may also hold the messages of other fetches.
     #[n(3)]
     pub worker: Option<WorkerId>,
-    /// Set for a probe that no client awaits, which must not take the place of another fetch. Earlier builds ignore it.
+    /// Set for a probe that no client awaits, which must not take the place of another fetch.
     #[n(4)]
-    pub watch: Option<bool>,
-}
-
-impl ShareFetch {
-    /// Whether [`Self::watch`] is set.
-    pub fn is_watch(&self) -> bool {
-        self.watch == Some(true)
-    }
+    pub is_watch: bool,
 }
 
 /// The limits and the holder of a lease.
@@ -109,11 +102,11 @@ pub struct LeaseRequest {
     #[n(3)]
     pub session: Option<SessionId>,
     /// Whether the worker receives messages of other retry logs in the same response.
-    #[cbor(n(4), default)]
+    #[n(4)]
     pub is_combined: bool,
     /// The number of messages by which `messages_max` may be exceeded to complete a batch. The rest of a
     /// split batch would have to be sent again.
-    #[cbor(n(5), default)]
+    #[n(5)]
     pub messages_extra: u32,
 }
 
@@ -185,7 +178,7 @@ pub enum ShareAction {
     /// Gives up the failed or delayed message that blocks this key, or the partition if it is `None`.
     #[n(4)]
     Skip(#[n(0)] Option<ByteVec>),
-    /// Like `Skip`, but only if the message has this offset. From feature level 14.
+    /// Like `Skip`, but only if the message has this offset.
     #[n(31)]
     SkipAt(#[n(0)] Option<ByteVec>, #[n(1)] Offset),
     /// Restarts delivery at an offset, which voids leases, parked messages and pauses.
@@ -204,23 +197,23 @@ pub enum ShareAction {
     /// Whether all messages below this offset are finished, including those in the partition's own sources. Only for brokers.
     #[n(9)]
     IsDrained(#[n(0)] Offset),
-    /// Finds the keys that an added partition must hold. Only for brokers, from feature level 10.
+    /// Finds the keys that an added partition must hold. Only for brokers.
     #[n(10)]
     FindUnfinished(#[n(0)] KeyQuery),
-    /// Makes an added partition wait for its sources again, because one of them was reset. From feature level 10.
+    /// Makes an added partition wait for its sources again, because one of them was reset.
     #[n(13)]
     RecheckSources,
     /// Leases nothing to a worker, because another retry log of the group has a suspect for it. `None`
-    /// cancels that log's reservation. Only for brokers, from feature level 10.
+    /// cancels that log's reservation. Only for brokers.
     #[n(16)]
     Reserve(#[n(0)] PartitionId, #[n(1)] Option<WorkerReservation>),
-    /// For each message, whether a redrive would now make it available again. From feature level 10.
+    /// For each message, whether a redrive would now make it available again.
     #[n(24)]
     FindRedrivable(#[n(0)] Vec<RedriveCandidate>),
-    /// Returns the state of each message. From feature level 14.
+    /// Returns the state of each message.
     #[n(40)]
     Inspect(#[n(0)] Vec<InspectedMessage>),
-    /// Finds the copies of messages that the source may have removed. From feature level 14.
+    /// Finds the copies of messages that the source may have removed.
     #[n(41)]
     FindCopies(#[n(0)] FindCopies),
 }
@@ -414,7 +407,7 @@ pub enum Settled {
     #[n(1)]
     Duplicate,
     /// A nack has ended the lease, but the message exists only in the source, which can still remove it. Its copy waits
-    /// for space or for a read. Repeating the nack returns the current state. Requires feature level 10.
+    /// for space or for a read. Repeating the nack returns the current state.
     #[n(2)]
     Pending,
 }
@@ -465,16 +458,16 @@ pub struct ShareStatus {
     #[n(13)]
     pub redrives: Vec<RedriveProgress>,
     /// The dead letters that all redrives of the subscription have left out.
-    #[cbor(n(14), default)]
+    #[n(14)]
     pub not_redriven: NotRedriven,
     /// Keys that wait for their earlier messages in another partition.
-    #[cbor(n(15), default)]
+    #[n(15)]
     pub held_keys: u64,
     /// With [`Stall::Draining`], the source and the cutover offset that the partition waits for.
     #[n(16)]
     pub waits_for: Option<SourcePosition>,
     /// A lower bound of the unfinished messages of `paused_keys`. Only [`ShareAction::Describe`] counts them.
-    #[cbor(n(17), default)]
+    #[n(17)]
     pub paused_messages: u64,
 }
 
@@ -556,22 +549,18 @@ pub struct ShareTotals {
     /// Dead letters that a redrive made available again.
     #[n(8)]
     pub redriven: u64,
-    /// The offset after the highest message that was skipped by key since the last reset. `None` while `skipped` is zero, or if
-    /// an earlier build has counted it.
+    /// The offset after the highest message that was skipped by key since the last reset. Zero if there is none.
     #[n(9)]
-    pub skip_end: Option<Offset>,
+    pub skip_end: Offset,
 }
 
 impl ShareTotals {
     /// Whether a message at or after `offset` may have been skipped by key.
     pub fn may_have_skipped_from(&self, offset: Offset) -> bool {
-        self.skipped > 0 && self.skip_end.is_none_or(|end| end > offset)
+        self.skip_end > offset
     }
 
     pub(super) fn count_skipped(&mut self, count: u64) {
-        if self.skipped == 0 && count > 0 {
-            self.skip_end = Some(Offset::ZERO);
-        }
         self.skipped = self.skipped.saturating_add(count);
     }
 }

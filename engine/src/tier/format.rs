@@ -21,29 +21,31 @@ use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
 use crate::ids::{LeaderEpoch, Offset, PartitionId, TopicId};
-use crate::metadata::{DecodeError, FeatureLevel, Format, Image, RemoteLog, Topic, TopicSettings};
+use crate::metadata::{DecodeError, Format, Image, RemoteLog, Topic, TopicSettings};
 
 /// Largest manifest, page, index or topic state, in bytes.
 pub const METADATA_BYTES_MAX: u64 = 16 << 20;
 // A topic state has no more than the metadata record that restores it.
 const _: () = assert!(METADATA_BYTES_MAX > crate::metadata::record::RECORD_BYTES_MAX as u64);
 
+const VERSION: u32 = 2;
+
 const FORMAT: Format = Format {
     name: "an object of the remote tier",
     magic: b"CORELOGT",
-    versions: 1..=1,
+    versions: VERSION..=VERSION,
     body_bytes_max: METADATA_BYTES_MAX as usize,
 };
 
 /// Encodes a manifest, a page, an index or a topic state with a version and a checksum.
 pub fn encode(value: &impl Encode<()>) -> Bytes {
-    FORMAT.encode(1, value).into()
+    FORMAT.encode(VERSION, value).into()
 }
 
 /// The inverse of [`encode`].
 ///
 /// # Errors
-/// If the object is truncated or corrupt, or was written by a newer build.
+/// If the object is truncated or corrupt, or has another format version.
 pub fn decode<'a, T: Decode<'a, ()>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     FORMAT.decode(bytes).map(|(_, value)| value)
 }
@@ -183,26 +185,25 @@ pub struct TopicDescription {
     /// The settings.
     #[n(4)]
     pub settings: TopicSettings,
-    /// `Some(true)` if a slot table placed the keys. Only a topic state has that table.
+    /// Whether a slot table placed the keys. Only a topic state has that table.
     #[n(5)]
-    pub has_slot_map: Option<bool>,
+    pub has_slot_map: bool,
     /// See [`Topic::revision`]. Of two descriptions of a topic, the one with the higher revision is newer.
-    /// It is `None` if the cluster was below the feature level at which it writes states.
+    /// It is `None` in the copies that a restore writes.
     #[n(6)]
     pub revision: Option<u64>,
 }
 
 impl TopicDescription {
     pub(super) fn new(image: &Image, topic: &Topic) -> Self {
-        let has_revisions = image.feature_level() >= FeatureLevel::HARDENING;
         Self {
             tenant: topic.tenant.clone(),
             tenant_id: image.share_of_topic(topic.id).tenant,
             name: topic.name.clone(),
             partitions: topic.partition_count(),
             settings: topic.settings.clone(),
-            has_slot_map: topic.slot_map.as_ref().map(|_| true),
-            revision: has_revisions.then(|| topic.revision.unwrap_or(0)),
+            has_slot_map: topic.slot_map.is_some(),
+            revision: Some(topic.revision),
         }
     }
 }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::format::{deletion_marker, topic_prefix};
 use crate::context::{Context, PartitionEffect};
 use crate::ids::{CoreIndex, PartitionId, TopicId};
-use crate::metadata::{FeatureLevel, Image, MetadataRecord};
+use crate::metadata::{Image, MetadataRecord};
 use crate::objects::catalog_for;
 use crate::store::{PATHS_MAX, StoreId, StoreRequest, StoreResponse, StoreResult};
 use crate::time::Monotonic;
@@ -55,8 +55,7 @@ struct Purge {
 impl Purge {
     /// The next partition of the catalog that may still need the deletion.
     fn pending_catalog(&self, image: &Image) -> Option<PartitionId> {
-        let is_pending = self.released_catalogs < image.objects_topic()?.partition_count()
-            && image.feature_level() >= FeatureLevel::RELEASE_0_1;
+        let is_pending = self.released_catalogs < image.objects_topic()?.partition_count();
         catalog_for(image, self.released_catalogs.into()).filter(|_| is_pending)
     }
 }

@@ -16,7 +16,7 @@ use minicbor::{Decode, Encode};
 use super::format::{Kind, ObjectName, TopicDescription};
 use crate::ids::{LeaderEpoch, PartitionId, PartitionIndex};
 use crate::metadata::slots::SlotMap;
-use crate::metadata::{FeatureLevel, Image, RemoteLog, Topic};
+use crate::metadata::{Image, RemoteLog, Topic};
 use crate::time::Monotonic;
 
 /// The minimum interval between two writes of the same revision, in milliseconds. Uploads and retention change the state of a large
@@ -70,12 +70,10 @@ impl TopicState {
 pub(super) fn state_name(topic: &Topic, epoch: LeaderEpoch, attempt: u64) -> ObjectName {
     let partitions = topic.partitions.iter();
     let logs = partitions.filter_map(|partition| partition.remote.as_deref());
-    // The name must not sort below that of an earlier build, which counted one for a log with an end offset.
-    let changes = |log: &RemoteLog| log.version.max(u64::from(log.end.0 > 0));
-    let progress = logs.map(|log| log.start.0.saturating_add(changes(log)));
+    let progress = logs.map(|log| log.start.0.saturating_add(log.version));
     ObjectName {
         kind: Kind::State,
-        base: topic.revision.unwrap_or(0),
+        base: topic.revision,
         end: progress.fold(0, u64::saturating_add),
         epoch,
         attempt,
@@ -98,7 +96,7 @@ pub(super) struct StateSchedule {
 impl StateSchedule {
     /// Compares the stored state with the metadata.
     pub fn refresh(&mut self, id: PartitionId, image: &Image, now: Monotonic) {
-        if id.partition != PartitionIndex::ZERO || image.feature_level() < FeatureLevel::HARDENING {
+        if id.partition != PartitionIndex::ZERO {
             return;
         }
         let Some(topic) = image.topic(id.topic) else {

@@ -29,8 +29,6 @@ pub use crate::producer::{
     TransactionTable, aborted_in,
 };
 
-/// The number of partitions of the coordinators' topic, if it is created below feature level 11.
-pub const COORDINATOR_PARTITIONS: u32 = 16;
 /// Maximum length of a transactional id, in bytes.
 pub const ID_BYTES_MAX: usize = 1_024;
 /// Maximum transaction timeout in milliseconds. It is the default timeout of Flink's Kafka sink, whereas Kafka's default

@@ -49,16 +49,10 @@ pub struct Cluster {
     pub cluster: String,
     #[cfg_attr(feature = "openapi", schema(required))]
     pub controller_id: Option<u32>,
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub feature_level: u32,
     /// The brokers that vote in the controller quorum. Empty if they are unknown.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub voters: Vec<u32>,
     pub brokers: Vec<Broker>,
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub recoveries: Vec<RecoveryRecord>,
     #[serde(flatten)]
     #[cfg_attr(feature = "openapi", schema(inline))]
@@ -74,19 +68,14 @@ pub struct PartitionCounts {
     /// Partitions without a leader that can commit.
     pub leaderless: u64,
     /// Partitions whose leadership is being transferred. They count as leaderless instead if that takes more than about 3 s.
-    #[serde(default)]
     pub changing_leader: u64,
     /// Partitions with fewer in-sync replicas than their replication factor.
     pub under_replicated: u64,
     /// Partitions of topics whose replication factor is being raised. They count until the topic has its final durability.
-    #[serde(default)]
     pub raising_replication: u64,
     /// Replicas on brokers outside their tenant's pool.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub misplaced_replicas: u64,
     /// Partitions that are led outside their topic's `corelog.leader.zone`.
-    #[serde(default)]
     pub misplaced_leaders: u64,
 }
 
@@ -109,8 +98,6 @@ pub struct Broker {
     pub replicas: u32,
     #[cfg_attr(feature = "openapi", schema(required))]
     pub leader_count: Option<u32>,
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub feature_level_max: u32,
     /// What must happen before the broker can be switched off. Null unless it was decommissioned, and empty once that is complete.
     #[cfg_attr(feature = "openapi", schema(required))]

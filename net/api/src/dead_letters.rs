@@ -363,8 +363,7 @@ pub struct RedrivePreview {
     /// How many of them a redrive has already delivered.
     pub already_redriven: usize,
     /// How many of them a redrive would deliver now. It ignores the others, for example after a skip or a reset.
-    #[cfg_attr(feature = "openapi", schema(required, value_type = usize))]
-    pub eligible: Option<usize>,
+    pub eligible: usize,
     /// Whether the counts are incomplete, because the scope is large or a retry log is unavailable.
     pub truncated: bool,
     /// Dead letters of the group and topic that are not included, because the dead-letter topic has not accepted them yet.

@@ -102,8 +102,8 @@ pub struct GroupList<'a> {
 pub struct GroupSummary<'a> {
     pub group: Cow<'a, str>,
     #[serde(rename = "type")]
-    #[cfg_attr(feature = "openapi", schema(value_type = GroupType, required))]
-    pub group_type: Option<Open<GroupType>>,
+    #[cfg_attr(feature = "openapi", schema(value_type = GroupType))]
+    pub group_type: Open<GroupType>,
     #[cfg_attr(feature = "openapi", schema(value_type = GroupState))]
     pub state: Open<GroupState>,
     pub protocol_type: Cow<'a, str>,
@@ -118,8 +118,8 @@ pub struct GroupSummary<'a> {
 pub struct Group<'a> {
     pub group: Cow<'a, str>,
     #[serde(rename = "type")]
-    #[cfg_attr(feature = "openapi", schema(value_type = GroupType, required))]
-    pub group_type: Option<Open<GroupType>>,
+    #[cfg_attr(feature = "openapi", schema(value_type = GroupType))]
+    pub group_type: Open<GroupType>,
     #[cfg_attr(feature = "openapi", schema(value_type = GroupState))]
     pub state: Open<GroupState>,
     pub generation: u32,

@@ -225,10 +225,6 @@ pub struct Message {
     #[cfg_attr(feature = "openapi", schema(required))]
     pub message_id: Option<String>,
     pub headers: Vec<Header>,
-    /// The number of headers after the first 65,536, which are not listed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
-    pub headers_omitted: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -7,7 +7,7 @@ use crate::cluster::BrokerState;
 use crate::dead_letters::{DeadLetterQuery, Selection};
 use crate::share::ErrorClass;
 use crate::users::{ChangeUserRequest, Role};
-use crate::{Field, Listing, Operation, cluster, dead_letters, topics, users};
+use crate::{Field, Listing, Operation, cluster, dead_letters, users};
 
 fn decode<T>(operation: &Operation<T>, body: &Value) -> T {
     operation.decode(body.to_string().as_bytes()).unwrap()
@@ -28,12 +28,14 @@ fn response_of_newer_broker_keeps_unknown_fields_and_values() {
 }
 
 #[test]
-fn response_of_older_broker_may_lack_added_fields() {
+fn response_may_lack_only_optional_fields() {
     let broker = json!({
-        "id": 1, "zone": "a", "state": "up", "cores": 2, "replicas": 3, "leader_count": 3,
+        "id": 1, "zone": "a", "state": "up", "cores": 2, "replicas": 3, "leader_count": 3, "feature_level_max": 1,
     });
     let mut body = json!({
         "cluster": "c", "brokers": [broker], "partitions": 3, "leaderless": 0, "under_replicated": 1,
+        "feature_level": 1, "voters": [1], "recoveries": [], "changing_leader": 0, "raising_replication": 0,
+        "misplaced_replicas": 0, "misplaced_leaders": 0,
     });
     let status = decode(&cluster::describe(), &body);
     assert_eq!(status.brokers[0].state, BrokerState::Up);
@@ -44,21 +46,6 @@ fn response_of_older_broker_may_lack_added_fields() {
     body.as_object_mut().unwrap().remove("under_replicated");
     let text = body.to_string();
     assert!(cluster::describe().decode(text.as_bytes()).is_err());
-}
-
-#[test]
-fn partition_of_older_broker_keeps_its_offsets() {
-    let partition = json!({
-        "partition": 0, "leader_epoch": 1, "log_start_offset": 2, "high_watermark": 7,
-        "log_end_offset": 7, "log_bytes": 100, "replicas": [],
-    });
-    let body = json!({
-        "name": "t", "id": "0", "partitions": 1, "durability": "one-disk", "settings": {},
-        "partition_states": [partition],
-    });
-    let topic = decode(&topics::describe("t"), &body);
-    let log = topic.partition_states[0].log.as_ref().unwrap();
-    assert_eq!((log.high_watermark, log.last_stable_offset), (7, None));
 }
 
 #[test]
@@ -91,17 +78,4 @@ fn names_and_parameters_are_encoded() {
         operation.target(),
         "/v1/groups/x%2Fy/dead-letters?topic=a%26b&error_class=lease_expired&page_token=1-2"
     );
-}
-
-#[test]
-fn open_transactions_of_an_earlier_broker_are_decoded() {
-    for (members, is_hanging) in [
-        (r#""transactional_id":null"#, true),
-        (r#""transactional_id":"a""#, false),
-        (r#""transactional_id":null,"hanging":false"#, false),
-    ] {
-        let text = format!(r#"{{"first_offset":1,"producer_id":2,"producer_epoch":3,{members}}}"#);
-        let open = serde_json::from_str::<crate::transactions::OpenTransaction<'_>>(&text);
-        assert_eq!(open.ok().map(|open| open.is_hanging()), Some(is_hanging));
-    }
 }

@@ -215,8 +215,7 @@ pub struct PartitionLog {
     pub log_start_offset: u64,
     pub high_watermark: u64,
     /// The first offset of the oldest open transaction, or the high watermark.
-    #[cfg_attr(feature = "openapi", schema(required, value_type = u64))]
-    pub last_stable_offset: Option<u64>,
+    pub last_stable_offset: u64,
     pub log_end_offset: u64,
     /// The size of the local log.
     pub log_bytes: u64,

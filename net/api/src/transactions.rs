@@ -172,15 +172,7 @@ pub struct OpenTransaction<'a> {
     #[cfg_attr(feature = "openapi", schema(required))]
     pub transactional_id: Option<Cow<'a, str>>,
     /// Whether no coordinator will end the transaction.
-    #[cfg_attr(feature = "openapi", schema(value_type = bool, required))]
-    pub hanging: Option<bool>,
-}
-
-impl OpenTransaction<'_> {
-    /// Whether no coordinator will end the transaction. Brokers of earlier versions show this only by a missing id.
-    pub fn is_hanging(&self) -> bool {
-        self.hanging.unwrap_or(self.transactional_id.is_none())
-    }
+    pub hanging: bool,
 }
 
 listing!(TransactionList<'static>, transactions: TransactionSummary<'static>, next_page_token);

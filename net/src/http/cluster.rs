@@ -9,7 +9,7 @@ use corelog_engine::controller::{
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::recovery::Recovery;
-use corelog_engine::metadata::{Address, Broker, FeatureLevel, Image, Topic};
+use corelog_engine::metadata::{Address, Broker, Image, Topic};
 use corelog_engine::rejection::Rejection;
 
 use super::HttpResponse;
@@ -127,8 +127,7 @@ fn decommission_waits(image: &Image, view: &ClusterView, id: BrokerId) -> Vec<St
     let is_removed = image.broker(id).is_some_and(Broker::is_decommissioned);
     if view.controller.is_none() && !is_removed {
         waits.push(String::from("a controller to be elected"));
-    } else if view.controller == Some(id) && image.feature_level() >= FeatureLevel::OPERATIONS {
-        // At earlier levels, the voters elect a successor only once the controller has stopped.
+    } else if view.controller == Some(id) {
         waits.push(String::from("another broker to become the controller"));
     }
     waits

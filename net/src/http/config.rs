@@ -17,7 +17,7 @@ pub fn config_response(
     broker: BrokerId,
     startup: &StartupConfig,
 ) -> HttpResponse {
-    let described = startup.describe_with(image, stored.view(None)).into_iter();
+    let described = startup.describe_with(stored.view(None)).into_iter();
     let mut settings = Vec::from_iter(described.map(|described| entry(image, stored, described)));
     settings.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     let broker = broker.get();

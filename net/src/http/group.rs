@@ -2,7 +2,7 @@
 //!
 //! `members:join` combines JoinGroup and SyncGroup, with protocol type `consumer`, protocols `range`
 //! and `roundrobin`, and a subscription as the metadata. The coordinator normally assigns the
-//! partitions and rebalances incrementally. During a rolling upgrade, or with Kafka members that use a
+//! partitions and rebalances incrementally. With Kafka members that use a
 //! custom assignor, the group stays a classic group, and an HTTP member that is elected leader sends
 //! the result of [`assign_as_leader`].
 //!
@@ -485,7 +485,7 @@ pub fn describe_group_response(
         .any(|lag| lag.lag_records > 0 && lag.lag_ms.is_some());
     let view = api::Group {
         group: group.into(),
-        group_type: Some(description.group_type.to_api()),
+        group_type: description.group_type.to_api(),
         state: description.state.to_api(),
         generation: description.generation.get(),
         protocol_type: description.protocol_type.as_str().into(),
@@ -528,7 +528,7 @@ pub fn list_groups_response(groups: &[GroupEntry], has_more: bool) -> HttpRespon
         .iter()
         .map(|GroupEntry { listing, topics }| api::GroupSummary {
             group: listing.group.as_str().into(),
-            group_type: Some(listing.group_type.to_api()),
+            group_type: listing.group_type.to_api(),
             state: listing.state.to_api(),
             protocol_type: listing.protocol_type.as_str().into(),
             topics: topics.as_deref().map(Into::into),

@@ -34,10 +34,6 @@ use super::filter::Filter;
 use super::limits::SCAN_BYTES_MAX;
 use super::payloads::PayloadLink;
 
-/// Maximum number of headers in the JSON of a message. Only records of earlier versions have more.
-const LISTED_HEADERS_MAX: usize = 1 << 16;
-const _: () = assert!(LISTED_HEADERS_MAX >= headers::HEADERS_MAX);
-
 /// The JSON of a header with an empty name and a null value, in bytes.
 const HEADER_JSON_BYTES: usize = r#"{"name":"","value":null},"#.len();
 
@@ -116,7 +112,7 @@ pub(super) struct Content<'a> {
 
 impl Content<'_> {
     fn fields(&self) -> impl Iterator<Item = &[u8]> {
-        let headers = self.headers.refs().take(LISTED_HEADERS_MAX);
+        let headers = self.headers.refs();
         let headers = headers.flat_map(|header| [Some(header.key), header.value]);
         [self.key, self.payload]
             .into_iter()
@@ -141,7 +137,7 @@ impl Content<'_> {
             bytes if avoids_escapes && bytes > 2 * field.len() => field.len().div_ceil(3) * 4,
             bytes => bytes,
         });
-        fields.sum::<usize>() + self.headers.len().min(LISTED_HEADERS_MAX) * HEADER_JSON_BYTES
+        fields.sum::<usize>() + self.headers.len() * HEADER_JSON_BYTES
     }
 
     /// The approximate size of a message with this content in JSON.
@@ -592,9 +588,6 @@ struct MessageView<'a> {
     message_key_base64: Option<Base64<'a>>,
     message_id: Option<&'a str>,
     headers: HeaderList<'a>,
-    /// The number of headers after the first 65,536, which are not listed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    headers_omitted: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: PlainField<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -663,10 +656,6 @@ impl Serialize for Message {
             Some(_) => (None, None),
             None => encode_bytes(content.payload, avoids_escapes),
         };
-        let mut headers_omitted = 0;
-        if self.headers.len() > LISTED_HEADERS_MAX {
-            headers_omitted = self.listed_headers().skip(LISTED_HEADERS_MAX).count() as u32;
-        }
         let view = MessageView {
             topic: &self.topic,
             partition: self.partition.get(),
@@ -679,7 +668,6 @@ impl Serialize for Message {
                 message: self,
                 avoids_escapes,
             },
-            headers_omitted: (headers_omitted > 0).then_some(headers_omitted),
             payload,
             payload_base64,
             payload_ref: self.payload_ref.as_deref(),
@@ -698,7 +686,7 @@ struct HeaderList<'a> {
 
 impl Serialize for HeaderList<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let headers = self.message.listed_headers().take(LISTED_HEADERS_MAX);
+        let headers = self.message.listed_headers();
         serializer.collect_seq(headers.map(|header| {
             let (name, name_base64) = encode_bytes(Some(header.key), self.avoids_escapes);
             let (value, value_base64) = encode_bytes(header.value, self.avoids_escapes);

@@ -16,7 +16,7 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use corelog_api::Field;
 use corelog_api::publish::PublishMessage;
-use corelog_batch::headers::{DELIVER_AT, OBJECT, PACKED_HEADERS, UPLOAD_ID, is_reserved, number};
+use corelog_batch::headers::{DELIVER_AT, OBJECT, UPLOAD_ID, is_reserved, number};
 use corelog_batch::payload::PayloadRef;
 use corelog_batch::{
     BatchBuilder, BatchOptions, BuildError, HeaderRef, RecordError, partition_for_key,
@@ -294,7 +294,7 @@ fn decode_message<'m>(
             {
                 return Err(RecordError::ForwardedReference.to_string());
             }
-        } else if !name.starts_with(RESERVED_HEADER_PREFIX) || name == PACKED_HEADERS {
+        } else if !name.starts_with(RESERVED_HEADER_PREFIX) {
             headers.push((name, value));
         } else if !is_reserved(name.as_bytes()) {
             return Err(format!(

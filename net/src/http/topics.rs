@@ -150,7 +150,7 @@ pub fn describe_topic_response(
             leader_epoch: description.leader_epoch.get(),
             log_start_offset: description.log_start_offset.get(),
             high_watermark: description.high_watermark.get(),
-            last_stable_offset: Some(description.stable_end().get()),
+            last_stable_offset: description.stable_end().get(),
             log_end_offset: description.log_end_offset.get(),
             log_bytes: description.log_bytes,
             compaction: description.compaction.map(|compaction| api::Compaction {

@@ -259,7 +259,7 @@ pub fn open_transactions_response(
                 .as_ref()
                 .and_then(TransactionOwner::id)
                 .map(Into::into),
-            hanging: Some(owner.is_none()),
+            hanging: owner.is_none(),
         });
     let transactions = transactions.collect();
     HttpResponse::json(200, &api::OpenTransactionList { transactions })

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use corelog_engine::catalog::Catalog;
 use corelog_engine::ids::{Producer, ProducerEpoch, ProducerId};
-use corelog_engine::metadata::{FeatureLevel, Isolation};
+use corelog_engine::metadata::Isolation;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::transaction::{Outcome, Protocol, TransactionDescription, TransactionState};
 use corelog_wire::{
@@ -36,8 +36,8 @@ pub fn advertise(response: &mut ApiVersionsResponse) {
         max_version_level: TRANSACTION_VERSION,
         min_version_level: TRANSACTION_VERSION,
     });
-    // The level at which the finalized features last changed.
-    response.finalized_features_epoch = FeatureLevel::TRANSACTIONS.0.into();
+    // The finalized features never change.
+    response.finalized_features_epoch = 1;
 }
 
 /// The protocol that a request version implies.

@@ -69,11 +69,11 @@ pub enum ControllerResponse {
     /// The admin command was recorded, or was rejected with the given error.
     #[n(2)]
     CommandResult(#[n(0)] Result<(), DetailedRejection>),
-    /// The health of the responding broker, and its quota usage and load unless its build predates them.
+    /// The health of the responding broker, its quota usage, and its load unless a core is stalled.
     #[n(3)]
     Health(
         #[n(0)] BrokerHealth,
-        #[n(1)] Option<QuotaReport>,
+        #[n(1)] QuotaReport,
         #[n(2)] Option<BrokerLoad>,
     ),
     /// The sizes of the responding broker's logs, or `None` if a core did not report.
@@ -142,7 +142,7 @@ pub(super) mod tests {
                 incarnation: IncarnationId([5; 16]),
                 history_epoch: Some(LeaderEpoch(3)),
                 durable_end: Offset(6),
-                log_start: None,
+                log_start: Offset(1),
             }),
             ReplicaReport::Established { epoch },
             ReplicaReport::Stuck { epoch },
@@ -211,7 +211,7 @@ pub(super) mod tests {
                         lagging: vec![LOG],
                     }],
                 },
-                None,
+                QuotaReport::default(),
                 None,
             ),
             ControllerResponse::CommandResult(Ok(())),

@@ -25,14 +25,13 @@ pub enum ForwardedRequest {
     /// Completes a waiting fetch immediately.
     #[n(1)]
     CompleteEarly(#[n(0)] RequestId),
-    /// The request of an authenticated client. Users exist only at feature level 2 and above, so a
-    /// build that cannot decode this never receives it.
+    /// The request of an authenticated client.
     #[n(2)]
     Authenticated(#[n(0)] RequestId, #[n(1)] Box<Request>, #[n(2)] Principal),
-    /// A request of a retry log, which has no client. Sent only at feature level 3 and above.
+    /// A request of a retry log, which has no client.
     #[n(3)]
     Internal(#[n(0)] RequestId, #[n(1)] Box<Request>),
-    /// The request of a mirror, whose fence the receiver checks again. Sent only at feature level 8 and above.
+    /// The request of a mirror, whose fence the receiver checks again.
     #[n(4)]
     Fenced(
         #[n(0)] RequestId,

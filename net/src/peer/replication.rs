@@ -44,7 +44,7 @@ const _: () = {
 /// A payload of up to this many bytes is copied, because a system call sends a limited number of buffers.
 const COPIED_BYTES_MAX: usize = 2 << 10;
 
-/// The payload of an acknowledgment from a follower without consumers. Earlier builds ignore it and never send it.
+/// The payload of an acknowledgment from a follower without consumers.
 const NO_CONSUMERS: &[u8] = &[1];
 
 /// A topic id and a partition number.

@@ -4,8 +4,8 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 use corelog_shard::{
-    connection_limit, counters, disk_queue, forwarding, latency, links, log_limiter, mesh,
-    password_hashing, quotas, randomness, reservation, semaphore, shard, stop_signal, tls,
+    connection_limit, counters, forwarding, latency, links, log_limiter, mesh, password_hashing,
+    quotas, randomness, reservation, semaphore, shard, stop_signal, tls,
 };
 
 mod write_pace;

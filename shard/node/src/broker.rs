@@ -10,7 +10,7 @@ use corelog_control::handshake::Secret;
 use corelog_engine::controller::{BrokerStart, ControllerSettings, StartupConfig, TopicDefaults};
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
-use corelog_engine::metadata::{Address, ClusterSetting};
+use corelog_engine::metadata::{Address, ClusterSetting, FeatureRange};
 use corelog_engine::partition::compaction::CompactionSettings;
 use corelog_engine::partition::protocol::ReplicationSettings;
 use corelog_engine::producer::ProducerLimits;
@@ -70,6 +70,8 @@ pub struct BrokerOptions {
     pub removed_drives: Vec<String>,
     /// How long one of several drives may hang before it counts as failed, in milliseconds.
     pub drive_timeout_ms: u64,
+    /// The feature levels that the broker announces. Only tests change them.
+    pub feature_levels: FeatureRange,
     /// The broker ID.
     pub broker: u32,
     /// The broker's zone.
@@ -190,6 +192,7 @@ impl BrokerOptions {
             data_dirs: Vec::new(),
             removed_drives: Vec::new(),
             drive_timeout_ms: 20_000,
+            feature_levels: FeatureRange::SUPPORTED,
             broker: 1,
             zone: String::from("a"),
             cores: 1,
@@ -1013,6 +1016,7 @@ fn support_options(
         identity: directory.identity(),
         losses: directory.losses().clone(),
         floors: directory.floors().clone(),
+        feature_levels: options.feature_levels,
         start: BrokerStart {
             broker,
             incarnation,

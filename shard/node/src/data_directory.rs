@@ -36,7 +36,7 @@ use crate::data_loss::remedy;
 use crate::randomness::random_id;
 use drives::DriveSet;
 pub use drives::faults::BrokenDrives;
-pub use drives::{Drive, FindCluster, Members, format_drive};
+pub use drives::{Drive, FindCluster, Members, check_version, format_drive};
 pub use floors::write_floors;
 pub use journal::{JournalLoss, discard_journals, has_journal_records};
 use loss::LossList;

@@ -6,8 +6,8 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 use corelog_shard::{
-    audit, connection_limit, data_loss, event_loop, handlers, mesh, password_hashing, randomness,
-    resources, settings, support_handles, tls,
+    audit, connection_limit, data_loss, disk, event_loop, handlers, mesh, password_hashing,
+    randomness, resources, settings, support_handles, tls,
 };
 
 mod io_limits;
@@ -26,7 +26,7 @@ pub use corelog_engine::controller::TopicLimits;
 pub use corelog_engine::limits::{
     METADATA_BYTES_MAX, PEER_ROUND_TRIP_MS_MAX, TOPIC_PARTITIONS_MAX,
 };
-pub use corelog_engine::metadata::ClusterSetting;
+pub use corelog_engine::metadata::{ClusterSetting, FeatureRange};
 pub use corelog_engine::partition::compaction::CompactionSettings;
 pub use corelog_engine::producer::ProducerLimits;
 pub use corelog_engine::store::StoreSettings;

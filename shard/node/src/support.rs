@@ -50,7 +50,7 @@ use corelog_engine::ids::{
 };
 use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
-use corelog_engine::metadata::{Image, MetadataRecord};
+use corelog_engine::metadata::{FeatureRange, Image, MetadataRecord};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::{Receiver, reply};
@@ -104,6 +104,8 @@ pub struct SupportOptions {
     pub floors: LogFloors,
     /// The registration of this broker incarnation.
     pub start: BrokerStart,
+    /// The feature levels that the broker announces.
+    pub feature_levels: FeatureRange,
     /// The first operator, if one is configured.
     pub initial_operator: Option<InitialOperator>,
     /// Default settings for new topics.
@@ -301,6 +303,7 @@ async fn open_control(
         crate::data_directory::create_all(&directory)?;
     }
     let mut control_options = ControlOptions::new(directory, options.start.broker);
+    control_options.feature_levels = options.feature_levels;
     control_options.mirrors = options.drives.mirrors();
     control_options.metadata_bytes_max = options.defaults.limits.metadata_bytes_max;
     control_options.round_trip_ms = options.controller.round_trip_ms;
@@ -327,10 +330,11 @@ async fn register(
 ) -> Result<Opened, ControlError> {
     let progress = tokio::spawn(startup::log_registration_wait(control.clone()));
     let (start, accepted) = (options.start.clone(), options.losses.accepted.clone());
+    let levels = options.feature_levels;
     let (registered, ()) = decide_with_retry(&control, None, move |image| {
         let loss = accepted.accepted_loss(image);
         let mut records = decisions::accept_loss(image, start.broker, &loss);
-        records.extend(decisions::start_broker(image, &start)?);
+        records.extend(decisions::start_broker_with_levels(image, &start, levels)?);
         Ok((records, ()))
     })
     .await?;
@@ -759,7 +763,7 @@ impl Support {
         partition: PartitionId,
         log_id: LogId,
         creator: IncarnationId,
-        proposer: Option<IncarnationId>,
+        proposer: IncarnationId,
     ) {
         // There is no record if the log is initialized, or was removed concurrently.
         let plan =

@@ -39,7 +39,7 @@ impl AckTimer {
             _ => return,
         };
         let acknowledged = results.iter().flatten();
-        let stages = acknowledged.map(|published| published.stages.unwrap_or_default());
+        let stages = acknowledged.map(|published| published.stages);
         let Some(slowest) = stages.max_by_key(StageTimes::sum_us) else {
             return;
         };

@@ -9,7 +9,6 @@ use corelog_client::admin::AdminClient;
 use super::{NO_CONTROLLER, status};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::units::counted;
 
 /// Interval between status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -77,13 +76,6 @@ fn status_with_retries(brokers: &AdminClient) -> Result<Cluster, Failure> {
 fn waits(status: &Cluster, broker: &Broker) -> Option<Vec<String>> {
     if status.controller_id.is_none() {
         return Some(vec![format!("the cluster to recover ({NO_CONTROLLER})")]);
-    }
-    // Earlier versions report only the replicas.
-    if status.voters.is_empty() {
-        let replicas = counted(u64::from(broker.replicas), "replica");
-        return Some(Vec::from_iter(
-            (broker.replicas > 0).then(|| format!("{replicas} to move")),
-        ));
     }
     broker.decommission_waits_for.clone()
 }

@@ -140,6 +140,8 @@ mod tests {
     fn wait_continues_until_a_raised_topic_has_its_durability() {
         let status = json!({
             "cluster": "c", "controller_id": 1, "brokers": [], "partitions": 2, "leaderless": 0, "under_replicated": 0,
+            "feature_level": 1, "voters": [1], "recoveries": [], "changing_leader": 0, "raising_replication": 0,
+            "misplaced_replicas": 0, "misplaced_leaders": 0,
         });
         let mut status: Cluster = serde_json::from_value(status).unwrap();
         assert_eq!(first_problem(&status), None);

@@ -49,7 +49,7 @@ struct GroupDetails {
 impl GroupDetails {
     fn new(group: &Group<'_>) -> Self {
         Self {
-            kind: group.group_type.clone(),
+            kind: Some(group.group_type.clone()),
             lag_bytes: group.lag_bytes,
             lag_ms: group.lag_ms,
             net_records_per_s: group.net_records_per_s,

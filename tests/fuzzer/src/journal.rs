@@ -40,7 +40,7 @@ pub(super) const TARGETS: &[Target] = &[
 
 /// Decodes the input as a file, and as the body of one.
 fn floors(bytes: &[u8]) {
-    for file in [bytes, &frame(b"corelogF", bytes)] {
+    for file in [bytes, &frame(b"corelogF", 1, bytes)] {
         let decoded = LogFloors::decode(file);
         record_result(&decoded);
         if let Ok(floors) = decoded {
@@ -49,9 +49,9 @@ fn floors(bytes: &[u8]) {
     }
 }
 
-fn frame(magic: &[u8; 8], body: &[u8]) -> Vec<u8> {
+fn frame(magic: &[u8; 8], version: u8, body: &[u8]) -> Vec<u8> {
     let mut frame = magic.to_vec();
-    frame.put_slice(&[0, 1, 0, 0]);
+    frame.put_slice(&[0, version, 0, 0]);
     frame.put_u32(body.len() as u32);
     frame.put_u32(crc32c::crc32c_append(crc32c::crc32c(&frame), body));
     frame.put_slice(body);
@@ -67,7 +67,7 @@ fn replay(bytes: &[u8]) -> Replay {
     let contents = bytes.split(|byte| *byte == FILE_SEPARATOR);
     Replay::new(names.into_iter().zip(contents).map(|(file, content)| {
         let bytes = match file {
-            LogFile::JournalMarker => frame(b"corelogK", content),
+            LogFile::JournalMarker => frame(b"corelogK", 1, content),
             _ => journal_file(content),
         };
         let partition = PARTITION;
@@ -79,7 +79,7 @@ fn replay(bytes: &[u8]) -> Replay {
 fn journal_file(content: &[u8]) -> Vec<u8> {
     let mut parts = content.split(|byte| *byte == GROUP_SEPARATOR);
     let header = parts.next().unwrap_or_default();
-    let mut file = frame(b"corelogJ", header);
+    let mut file = frame(b"corelogJ", 2, header);
     let ([generation, salt, ..], _) = header.as_chunks::<8>() else {
         return file;
     };
@@ -125,6 +125,6 @@ mod tests {
             replay.loss.is_none() && replay.writes.len() == 1,
             "{replay:?}"
         );
-        assert!(LogFloors::decode(&frame(b"corelogF", &[1; 48])).is_ok());
+        assert!(LogFloors::decode(&frame(b"corelogF", 1, &[1; 48])).is_ok());
     }
 }

@@ -6,7 +6,7 @@ use corelog_batch::{BatchHeader, Codec};
 use corelog_engine::ids::{BrokerId, ClusterId, DriveId, LeaderEpoch, Offset};
 use corelog_engine::metadata::identity_file::{DataDirectoryIdentity, DriveList, DriveMember};
 use corelog_engine::metadata::{FeatureRange, Image, MetadataRecord};
-use corelog_engine::producer::{ProducerTable, SnapshotFormat};
+use corelog_engine::producer::ProducerTable;
 
 use super::{MemoryLimits, Target, golden_samples, record_coverage, record_result};
 
@@ -69,7 +69,7 @@ fn records(bytes: &[u8]) {
         record_coverage(std::mem::discriminant(&record));
         record_result(&applied);
         // The control plane stops here.
-        if image.feature_level() > FeatureRange::SUPPORTED.max {
+        if image.feature_level() > FeatureRange::WITH_TEST_LEVEL.max {
             return;
         }
         rest = remainder;
@@ -110,7 +110,7 @@ fn producers(bytes: &[u8]) {
     record_result(&restored);
     let Ok(mut table) = restored else { return };
     record_coverage(table.len());
-    let round_tripped = ProducerTable::restore(&table.snapshot(SnapshotFormat::Replicated));
+    let round_tripped = ProducerTable::restore(&table.snapshot());
     assert!(round_tripped.is_ok_and(|round_tripped| round_tripped.len() == table.len()));
     for (producer, sequence) in [(7, 0), (7, 3), (8, i32::MAX)] {
         let batch = super::batches::batch(Codec::None, 3, Some((producer, sequence)));
@@ -181,12 +181,8 @@ fn record_samples() -> Vec<Vec<u8>> {
 
 fn producer_samples() -> Vec<Vec<u8>> {
     vec![
-        ProducerTable::default()
-            .snapshot(SnapshotFormat::Replicated)
-            .to_vec(),
-        producer_table()
-            .snapshot(SnapshotFormat::Replicated)
-            .to_vec(),
+        ProducerTable::default().snapshot().to_vec(),
+        producer_table().snapshot().to_vec(),
     ]
 }
 
@@ -209,5 +205,5 @@ fn producer_table() -> ProducerTable {
 
 /// The producer snapshot used by the log scenarios.
 pub(super) fn producers_snapshot() -> Bytes {
-    producer_table().snapshot(SnapshotFormat::Replicated)
+    producer_table().snapshot()
 }

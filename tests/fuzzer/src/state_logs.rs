@@ -69,10 +69,10 @@ fn retry_samples() -> Vec<Vec<u8>> {
         ..Message::default()
     };
     let mut samples = vec![
-        encode(&(0, [(9, 2, 1, ShareTotals::default())]), 1),
+        encode(&(0, [(9, 2, 1, ShareTotals::default(), false)]), 1),
         encode(&(1, (5, (2, 0, 100, 1_000, false, (1, [lease])))), 1),
         encode(&(3, (7, 1, 2_000, message)), 1),
-        encode(&(7, (7, (3, 8, 2, 200, 1_000))), 1),
+        encode(&(7, (7, (3, 8, 2, 200, 1_000, false))), 1),
         encode(&(16, (OutboxState::default(), RedrivesState::default())), 1),
     ];
     for sample in &mut samples {

@@ -93,11 +93,6 @@ impl Broker {
         })
     }
 
-    /// Sets the executable for the next start.
-    pub fn upgrade_to(&mut self, program: PathBuf) {
-        self.options.program = Some(program);
-    }
-
     /// Adds a flag for the next start, or replaces its value.
     pub fn set_argument(&mut self, flag: &str, value: &str) {
         let arguments = &mut self.options.arguments;

@@ -13,7 +13,7 @@ use clap::ValueEnum;
 use corelog_engine::disk::{DiskReply, DiskRequest, DiskResult, FileId, LogFile};
 use corelog_engine::ids::PartitionId;
 use corelog_engine::limits::BLOCK_BYTES;
-use corelog_engine::producer::{ProducerTable, SnapshotFormat};
+use corelog_engine::producer::ProducerTable;
 
 use super::disk::Disk;
 use super::rng::Rng;
@@ -108,7 +108,7 @@ impl DiskMutator {
             (Mutant::EmptyProducerSnapshot, &Replace { file, .. })
                 if matches!(file.file, LogFile::Producers(_)) =>
             {
-                let content = ProducerTable::default().snapshot(SnapshotFormat::Unreplicated);
+                let content = ProducerTable::default().snapshot();
                 disk.perform(&Replace { file, content })?;
             }
             (Mutant::MisdirectedWrite, Write { parts, .. }) if rng.one_in(8) => {

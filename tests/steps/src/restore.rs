@@ -29,7 +29,7 @@ pub fn write_manifest(
         },
         topic: TopicDescription {
             partitions: 1,
-            has_slot_map: Some(true),
+            has_slot_map: true,
             settings: TopicSettings::default().with_configs(&configs).unwrap().0,
             ..TopicDescription::default()
         },

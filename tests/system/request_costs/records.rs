@@ -14,7 +14,7 @@ use corelog_steps::security::OPERATOR;
 use corelog_wire::*;
 use serde_json::{Value, json};
 
-use super::{ADMIN, BUDGET_BYTES, Fixture, GROUP, TENANT, TOPIC};
+use super::{ADMIN, BUDGET_BYTES, Fixture, TENANT, TOPIC};
 use crate::security::{Secured, Setup};
 use crate::{is_long, payloads};
 
@@ -478,9 +478,9 @@ fn plant(secured: &mut Secured, user: &str, topic: &str, batch: &Bytes) {
     plant_in(&mut secured.cluster.brokers[0], kafka, topic, batch);
 }
 
-/// Stores a batch that only earlier versions accept, by overwriting a valid one of the same size in an empty topic.
+/// Stores a batch that a broker would reject, by overwriting a valid one of the same size in an empty topic.
 /// Leaves the broker stopped.
-pub fn plant_in(broker: &mut Broker, mut kafka: kafka::Connection, topic: &str, batch: &Bytes) {
+fn plant_in(broker: &mut Broker, mut kafka: kafka::Connection, topic: &str, batch: &Bytes) {
     let timestamp_ms = BatchHeader::parse(batch).unwrap().max_timestamp_ms;
     let mut candidates = (0..=batch.len())
         .rev()
@@ -506,40 +506,6 @@ pub fn plant_in(broker: &mut Broker, mut kafka: kafka::Connection, topic: &str, 
     file.write_all_at(&batch[kept_bytes..], kept_bytes as u64)
         .unwrap();
     file.sync_all().unwrap();
-}
-
-#[test]
-fn record_of_an_earlier_version_with_too_many_headers_is_read_within_the_budget() {
-    let headers: usize = if is_long() { 2_000_000 } else { 300_000 };
-    let mut fixture = Fixture::start();
-    let legacy = batch(Codec::Gzip, 1, 1, &vec![EMPTY_HEADER; headers]);
-    plant(&mut fixture.secured, ADMIN, TOPIC, &legacy);
-    fixture.restart();
-    fixture.secured.leader(ADMIN, TOPIC, 0);
-    let secured = &fixture.secured;
-    let dead_letter =
-        json!({ "topic": TOPIC, "partition": 0, "offset": 0, "error": "too many headers" });
-    let message = format!("/v1/topics/{TOPIC}/partitions/0/messages/0");
-    let (omitted, cost) = fixture.measure(|| {
-        call(
-            secured,
-            ADMIN,
-            "POST",
-            &format!("/v1/groups/{GROUP}/messages:dead-letter"),
-            dead_letter,
-        );
-        let listed = wait::for_value("the dead letter is stored", || {
-            let page = secured.get(
-                ADMIN,
-                &format!("/v1/groups/{GROUP}/dead-letters?topic={TOPIC}"),
-            );
-            page["dead_letters"].get(0).cloned()
-        });
-        [listed, secured.get(ADMIN, &message)].map(|message| message["headers_omitted"].clone())
-    });
-    assert_eq!(omitted, [headers - 65_536; 2].map(Value::from));
-    assert!(cost.peak_bytes < BUDGET_BYTES / 4, "{cost:?}");
-    fixture.read_back();
 }
 
 #[test]

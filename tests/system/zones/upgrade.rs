@@ -1,18 +1,18 @@
 //! A rolling upgrade under load, and its rollback.
 //!
-//! `CORELOG_PREVIOUS_BIN` is the build to upgrade from, and defaults to the current one. `./test --long` builds it from
-//! the Git history.
+//! With `--test-feature-level true`, a broker acts as a later version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use corelog_harness::broker::binary;
+use corelog_engine::metadata::TEST_LEVEL_TOPIC;
+use corelog_harness::broker::{Broker, binary};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
 use corelog_harness::zones::load::Load;
@@ -23,8 +23,11 @@ use super::{PARTITIONS, TOPIC, print_longest_gap};
 
 const KEYS: usize = 50;
 
-/// The feature level that `cluster unpin` requires.
-const UNPIN_LEVEL: u64 = 14;
+/// Restarts a broker as the later version or as the current one.
+fn install(broker: &mut Broker, is_later: bool) -> io::Result<()> {
+    broker.set_argument("--test-feature-level", &is_later.to_string());
+    broker.restart().map(drop)
+}
 
 /// A consumer process that writes the numbers of its records to a file. It is killed on drop.
 struct Consumer {
@@ -80,7 +83,7 @@ fn assert_key_order(numbers: &[usize], count: usize) {
 }
 
 /// Reads all partitions as a member of a new group, and describes that group, through each broker. Brokers forward the offset
-/// lookups, the fetches and the queries for the lag to leaders of the other build.
+/// lookups, the fetches and the queries for the lag to leaders of the other version.
 fn read_through_each_broker(zones: &TestCluster, step: usize) {
     zones.spread_leaders("static", 3).unwrap();
     for (index, broker) in zones.brokers.iter().enumerate() {
@@ -115,12 +118,10 @@ fn read_through_each_broker(zones: &TestCluster, step: usize) {
     }
 }
 
-/// Follows "Upgrade" in docs/operations.md. The clients are those of the previous build, and never restart.
+/// Follows "Upgrade" in docs/operations.md. The clients never restart.
 #[test]
 fn rolling_upgrade_is_transparent_to_clients() {
-    let previous = std::env::var_os("CORELOG_PREVIOUS_BIN").map(PathBuf::from);
-    let mut zones = TestCluster::start_with_program(previous.clone()).unwrap();
-    let previous = previous.unwrap_or_else(|| binary().unwrap());
+    let mut zones = TestCluster::start().unwrap();
     zones.create_topic(TOPIC, PARTITIONS).unwrap();
     zones.create_topic("offsets", 3).unwrap();
     zones.create_topic("static", 3).unwrap();
@@ -131,8 +132,8 @@ fn rolling_upgrade_is_transparent_to_clients() {
     let published = http.post("/v1/topics/static/messages:publish", &body);
     assert_eq!(published.unwrap()["failed"], 0);
     let bootstrap = zones.addresses().join(",");
-    let corelog = |program: &Path, arguments: &str| {
-        let mut command = Command::new(program);
+    let corelog = |arguments: &str| {
+        let mut command = Command::new(binary().unwrap());
         command.args(arguments.split(' '));
         command.env("CORELOG_BOOTSTRAP", &bootstrap);
         command
@@ -140,7 +141,7 @@ fn rolling_upgrade_is_transparent_to_clients() {
 
     // This load checks the offset of every acknowledged record.
     let load = Load::start(&zones.addresses(), "offsets", 3);
-    let mut publisher = corelog(&previous, "publish orders --key-field 1");
+    let mut publisher = corelog("publish orders --key-field 1");
     let mut publisher = publisher.stdin(Stdio::piped()).spawn().unwrap();
     let mut input = publisher.stdin.take().unwrap();
     let should_stop = Arc::new(AtomicBool::new(false));
@@ -157,7 +158,7 @@ fn rolling_upgrade_is_transparent_to_clients() {
     let scratch = Scratch::new("upgrade").unwrap();
     let mut consumers = ["billing", "workers --share --lease 5s"].map(|group| {
         let arguments = format!("consume orders --from earliest --group {group}");
-        Consumer::start(corelog(&previous, &arguments), &scratch.path().join(group))
+        Consumer::start(corelog(&arguments), &scratch.path().join(group))
     });
     let mut wait_for_progress = || {
         load.wait_for_progress();
@@ -176,41 +177,41 @@ fn rolling_upgrade_is_transparent_to_clients() {
         })
     };
     let initial_level = level(&zones);
+    let new_topic = json!({ "name": TEST_LEVEL_TOPIC, "partitions": 1 });
+    let use_new_feature = |broker: &Broker| broker.http()?.post("/v1/topics", &new_topic);
+    let expect_gated = |broker: &Broker| {
+        wait::for_state(
+            || format!("{:?}", use_new_feature(broker)),
+            |result| result.contains("requires feature level"),
+        );
+    };
     for index in 0..zones.brokers.len() {
         assert_eq!(level(&zones), initial_level, "an old broker is running");
         assert!(zones.brokers[index].stop().unwrap().success());
         wait_for_progress();
-        zones.brokers[index].upgrade_to(binary().unwrap());
-        zones.brokers[index].restart().unwrap();
+        install(&mut zones.brokers[index], true).unwrap();
         zones.wait_converged(TOPIC).unwrap();
         wait_for_progress();
         if index + 1 < zones.brokers.len() {
             zones.wait_converged("static").unwrap();
             read_through_each_broker(&zones, index);
-            if initial_level < UNPIN_LEVEL {
-                // The remedy is named even if the controller does not know the command.
-                let unpin = json!({ "change": "unpin", "topic": "static", "partition": 0 });
-                let mut http = zones.brokers[index].http().unwrap();
-                let error = http.post("/v1/cluster/changes", &unpin).unwrap_err();
-                assert!(format!("{error:?}").contains("feature level"), "{error:?}");
-            }
+            let early = corelog("cluster finalize-upgrade").output().unwrap();
+            assert!(!early.status.success(), "{early:?}");
         }
+        expect_gated(&zones.brokers[index]);
     }
-    if previous != binary().unwrap() {
-        // Roll back the whole cluster, so that the previous build also leads and controls, and upgrade it again.
-        for program in [previous.clone(), binary().unwrap()] {
-            for index in 0..zones.brokers.len() {
-                assert!(zones.brokers[index].stop().unwrap().success());
-                zones.brokers[index].upgrade_to(program.clone());
-                zones.brokers[index].restart().unwrap();
-                zones.wait_converged(TOPIC).unwrap();
-                wait_for_progress();
-            }
+    // Roll back the whole cluster, and upgrade it again.
+    for is_later in [false, true] {
+        for index in 0..zones.brokers.len() {
+            assert!(zones.brokers[index].stop().unwrap().success());
+            install(&mut zones.brokers[index], is_later).unwrap();
+            zones.wait_converged(TOPIC).unwrap();
+            wait_for_progress();
         }
     }
     assert_eq!(level(&zones), initial_level, "the upgrade is not finalized");
     wait::until("the upgrade is finalized", || {
-        let mut finalize = corelog(&binary().unwrap(), "cluster finalize-upgrade");
+        let mut finalize = corelog("cluster finalize-upgrade");
         finalize.status().unwrap().success()
     });
     zones
@@ -219,10 +220,17 @@ fn rolling_upgrade_is_transparent_to_clients() {
             brokers.all(|broker| broker["feature_level_max"] == status["feature_level"])
         })
         .unwrap();
-    println!("feature level {initial_level} became {}", level(&zones));
-    let mut http = zones.brokers[0].http().unwrap();
-    http.post("/v1/tenants", &json!({ "name": "shop" }))
-        .unwrap();
+    assert_eq!(level(&zones), initial_level + 1);
+    use_new_feature(&zones.brokers[0]).unwrap();
+
+    // A rollback is now too late, and does no harm.
+    assert!(zones.brokers[2].stop().unwrap().success());
+    let error = install(&mut zones.brokers[2], false)
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("the cluster requires level"), "{error}");
+    install(&mut zones.brokers[2], true).unwrap();
+    zones.wait_converged(TOPIC).unwrap();
     wait_for_progress();
 
     should_stop.store(true, Ordering::Relaxed);
@@ -230,7 +238,7 @@ fn rolling_upgrade_is_transparent_to_clients() {
     assert!(publisher.wait().unwrap().success());
     print_longest_gap(&load.check());
     let arguments = "consume orders --from earliest --exit-at-end";
-    let output = corelog(&binary().unwrap(), arguments).output().unwrap();
+    let output = corelog(arguments).output().unwrap();
     let stored = parse_numbers(&String::from_utf8(output.stdout).unwrap());
     assert_key_order(&stored, count);
     for (consumer, group) in consumers.iter_mut().zip(["billing", "workers"]) {

@@ -3,7 +3,7 @@
 //!
 //! - [`BrokerConfig`] and [`Member`] build the command line of a broker, [`PortAllocator`] finds its
 //!   ports, and [`BrokerProcess`] starts, awaits, signals and stops it. The system tests use these
-//!   parts directly, because they also run brokers in namespaces and from older builds.
+//!   parts directly, because they also run brokers in namespaces.
 //! - [`LocalCluster`] combines them into one broker per zone in a [`ClusterDirectory`].
 //! - [`TemporaryCluster`] is a local cluster whose data is removed afterward.
 //! - [`setup`] writes the files of a cluster on other machines.

@@ -6,13 +6,13 @@
 //! 3. A record without a message id gets the one that the source derives from its topic id, partition and offset,
 //!    unless its batch has a record that an id could take above a limit of the target.
 //! 4. A record with a large payload refers to the copy in the target.
-//! 5. Every record passes [`headers::check`], even if an earlier version of the source accepted other headers.
+//! 5. Every record passes [`headers::check`].
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_batch::compaction::{empty_batch, placeholder, without_producer};
-use corelog_batch::headers::{self, MESSAGE_ID, OBJECT, Packed, derived_message_id};
+use corelog_batch::headers::{self, MESSAGE_ID, OBJECT, derived_message_id};
 use corelog_batch::payload::{ObjectId, PayloadRef};
 use corelog_batch::transaction::Visibility;
 use corelog_batch::{
@@ -212,8 +212,7 @@ impl Converter {
             let record = record.map_err(invalid)?;
             is_portable = is_portable
                 && !needs_id(&record)
-                && PayloadRef::from_headers(record.headers.clone()).is_none()
-                && headers::check(record.headers).is_ok();
+                && PayloadRef::from_headers(record.headers.clone()).is_none();
         }
         if is_portable {
             self.skip_to(header.base_offset);
@@ -264,12 +263,6 @@ impl Converter {
                 .map(|(reference, _)| reference.as_bytes())
                 .or(record.value);
             let headers = headers::without_repeats(headers.chain(id));
-            let packed = if is_near_limit {
-                Packed::compact(headers.clone())
-            } else {
-                Packed::new(headers.clone())
-            };
-            let headers = packed.replace(headers);
             let (_, builder) = open.get_or_insert_with(|| {
                 base_timestamp_ms = timestamp_ms;
                 (offset, BatchBuilder::new(options))
@@ -408,61 +401,6 @@ mod tests {
         let pushed = converter.push(&BatchHeader::parse(&batch).unwrap(), &batch, &Copies::new());
         assert!(pushed.unwrap());
         assert_eq!(decode(&converter, 1).len(), 2);
-    }
-
-    #[test]
-    fn records_of_earlier_versions_are_normalized() {
-        let header = |name: &'static str, value: &'static str| HeaderRef {
-            key: name.as_bytes(),
-            value: Some(value.as_bytes()),
-        };
-        let repeated = [header(MESSAGE_ID, "first"), header(MESSAGE_ID, "last")];
-        let excessive = vec![header("", ""); headers::APPLICATION_HEADERS_MAX + 1];
-        let mut builder = BatchBuilder::new(BatchOptions::default());
-        builder.append(9, None, None, &repeated).unwrap();
-        builder.append(9, None, None, &excessive).unwrap();
-        let batch = builder.build().unwrap().freeze();
-        let mut converter = Converter::new([1; 16], 0, 0);
-        let pushed = converter.push(&BatchHeader::parse(&batch).unwrap(), &batch, &Copies::new());
-        assert!(pushed.unwrap());
-        let derived = derived_message_id(&[1; 16], 0, 1);
-        assert_eq!(
-            decode(&converter, 0),
-            [(0, "last".into(), None), (1, derived, None)]
-        );
-        assert!(!converter.batches[0].windows(5).any(|text| text == b"first"));
-    }
-
-    #[test]
-    fn large_record_with_too_many_incompressible_headers_does_not_grow() {
-        let mut state = 1_u64;
-        let mut random = || {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            (state >> 48) as usize
-        };
-        let noise = Vec::from_iter((0..1 << 16).map(|_| random() as u8));
-        let excessive = (0..=headers::APPLICATION_HEADERS_MAX).map(|_| HeaderRef {
-            key: &noise[..random() % 4_096],
-            value: Some(&noise[noise.len() - random() % 4_096..]),
-        });
-        let excessive = Vec::from_iter(excessive);
-        let mut builder = BatchBuilder::new(BatchOptions {
-            batch_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
-            ..BatchOptions::default()
-        });
-        let value = vec![0; EXTENDED_BYTES_MAX];
-        builder.append(9, None, Some(&value), &excessive).unwrap();
-        let batch = builder.build().unwrap().freeze();
-        let header = BatchHeader::parse(&batch).unwrap();
-        let mut converter = Converter::new([1; 16], 4, 0);
-        assert!(converter.push(&header, &batch, &Copies::new()).unwrap());
-        let copy = &converter.batches[0];
-        assert!(converter.end == 1 && copy.len() <= batch.len());
-        for record in record_refs(&BatchHeader::parse(copy).unwrap(), &copy[HEADER_BYTES..]) {
-            assert_eq!(headers::check(record.unwrap().headers), Ok(()));
-        }
     }
 
     #[test]

@@ -544,7 +544,7 @@ fn expected_source(sources: &Sources<'_>, topic: &str) -> String {
 
 /// Writes changed settings, unless `topic` has changed its role.
 ///
-/// Resets only the settings that the target has set, because a target of an earlier version does not know all names.
+/// Resets only the settings that the target has set.
 async fn write_settings(
     target: &Cluster,
     name: &str,
@@ -651,10 +651,7 @@ async fn write_offsets(
         };
         let response = target.call_coordinator(name, &request).await?;
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            // A target below feature level 9 rejects a negative offset, and keeps the previous one.
-            if partition.error_code != ErrorCode::OFFSET_OUT_OF_RANGE {
-                check(operation, partition.error_code, &None)?;
-            }
+            check(operation, partition.error_code, &None)?;
         }
     }
     if !resets.is_empty() {

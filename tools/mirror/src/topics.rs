@@ -102,16 +102,7 @@ async fn sync_partitions(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(),
     };
     let response = mirror.target.client().await.call(&request).await?;
     let operation = || "adding partitions".into();
-    check(operation, response.error_code, &response.error_message)?;
-    // An older broker ignores the partitioner without an error.
-    let lacks_partitioner =
-        |pair: &Pair| pair.source.key_placement != 0 && pair.target.key_placement == 0;
-    if lacks_partitioner(pair) && mirror.plan().pairs.get(name).is_some_and(lacks_partitioner) {
-        return Err(MirrorError::new(
-            "the mirror lacks the partitioner of its source, so no records are copied; upgrade the target to feature level 10",
-        ));
-    }
-    Ok(())
+    check(operation, response.error_code, &response.error_message)
 }
 
 /// Whether the next key of the source can exclude a candidate partitioner. A single partition may have just been split.

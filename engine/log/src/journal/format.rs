@@ -13,7 +13,6 @@ use corelog_base::limits::BLOCK_BYTES;
 
 use crate::frame::{self, Format, FrameError};
 
-/// Version 2 has a [`Marker`]. A build that does not know about it must not remove the files.
 const FORMAT: Format = Format {
     magic: *b"corelogJ",
     version: 2,
@@ -170,7 +169,7 @@ pub struct Replay {
     pub files: Vec<FileId>,
     /// The first proof that records may be lost, if there is one. `writes` then has those that remain.
     pub loss: Option<Corruption>,
-    /// A file that a newer build wrote. No step may be performed.
+    /// A file of another format version. No step may be performed.
     pub unsupported: Option<Corruption>,
 }
 

@@ -52,9 +52,9 @@ fn state_round_trips_and_newer_slot_wins() {
 }
 
 #[test]
-fn state_before_version_3_is_unsupported_and_not_corrupt() {
+fn state_of_an_earlier_version_is_unsupported_and_not_corrupt() {
     let mut old = sample_state().encode(7);
-    old[9] = 2;
+    old[9] = 4;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&old[..16]), &old[20..]);
     old[16..20].copy_from_slice(&crc.to_be_bytes());
     assert!(matches!(

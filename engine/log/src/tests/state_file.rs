@@ -242,7 +242,7 @@ fn newer_state_version_is_reported_as_unsupported() {
     harness.append(&[batch(100, 1)]);
     harness.run();
     let slot = &mut harness.disk.file_mut(LogFile::State).bytes;
-    slot[9] = 5;
+    slot[9] = 6;
     let length = u32::from_be_bytes(slot[12..16].try_into().unwrap()) as usize;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&slot[..16]), &slot[20..20 + length]);
     slot[16..20].copy_from_slice(&crc.to_be_bytes());
@@ -252,7 +252,7 @@ fn newer_state_version_is_reported_as_unsupported() {
         panic!("expected an unsupported format error");
     };
     assert!(
-        unsupported.reason.contains("version 5"),
+        unsupported.reason.contains("version 6"),
         "{}",
         unsupported.reason
     );

@@ -21,11 +21,7 @@ impl Image {
     /// # Errors
     /// The error that applying it would return.
     pub fn is_config_changed_by(&self, change: &ClusterConfigChange) -> Result<bool, ApplyError> {
-        let is_changed = self.changed_config(change)? != self.config;
-        if is_changed {
-            self.require_feature_level(change.min_feature_level())?;
-        }
-        Ok(is_changed)
+        Ok(self.changed_config(change)? != self.config)
     }
 
     pub(super) fn change_config(

@@ -50,19 +50,7 @@ impl Image {
         }
         self.feature_ranges()
             .try_for_each(|(broker, range)| range.check(broker, level))?;
-        if current < FeatureLevel::OPERATIONS && level >= FeatureLevel::OPERATIONS {
-            for topic in self.topics.values_mut().filter(|topic| !topic.internal) {
-                topic.former_default_retention_ms = Some(crate::settings::RETENTION_MS_DEFAULT);
-            }
-        }
         self.feature_level = level;
-        // Earlier levels did not record whether a topic predates the other zones.
-        if current < FeatureLevel::OPERATIONS
-            && level >= FeatureLevel::OPERATIONS
-            && self.zone_count() > 1
-        {
-            self.mark_early_topics();
-        }
         Ok(Applied::FeatureLevel(level))
     }
 

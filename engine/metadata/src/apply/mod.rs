@@ -131,10 +131,7 @@ impl Image {
             MetadataRecord::TopicCreated(created) => self.create_topic(created),
             MetadataRecord::TopicRestored(restored) => self.restore_topic(restored),
             MetadataRecord::RestoreAborted(topic) => self.abort_restore(*topic),
-            MetadataRecord::TopicDeleted { topic, expected } => {
-                self.delete_with_retry_topics(*topic, *expected, &[])
-            }
-            MetadataRecord::SubscribedTopicDeleted {
+            MetadataRecord::TopicDeleted {
                 topic,
                 expected,
                 retry_topics,
@@ -197,10 +194,7 @@ impl Image {
                 first,
                 count,
             } => self.grant_producer_ids(*broker, *first, *count),
-            MetadataRecord::ProducerEpochBumped(bumped) => {
-                self.bump_producer_epoch(TenantId::ZERO, *bumped)
-            }
-            MetadataRecord::TenantProducerEpochBumped(tenant, bumped) => {
+            MetadataRecord::ProducerEpochBumped(tenant, bumped) => {
                 self.bump_producer_epoch(*tenant, *bumped)
             }
             MetadataRecord::ElectionsStarted(elections) => Ok(self.start_elections(elections)),
@@ -223,7 +217,7 @@ impl Image {
                 partition,
                 log_id,
                 keeps_last_voter,
-            } => self.mark_log_lost(*partition, *log_id, *keeps_last_voter == Some(true)),
+            } => self.mark_log_lost(*partition, *log_id, *keeps_last_voter),
             MetadataRecord::LossAccepted(loss) => self.accept_loss(loss),
             MetadataRecord::BrokerCordoned {
                 broker,
@@ -483,7 +477,6 @@ impl Image {
                 .map_err(ApplyError::Tenant)?;
         }
         let topic = Topic {
-            former_default_retention_ms: None,
             id,
             tenant: created.tenant.clone(),
             name: created.name.clone(),
@@ -494,13 +487,9 @@ impl Image {
             partitions: self.new_partitions(&created.partitions),
             subscription: None,
             slot_map: crate::slot_map::SlotMap::initial(created),
-            revision: None,
-            key_history: crate::KeyHistory::new(
-                self.feature_level,
-                &created.settings,
-                created.partitions.len() as u32,
-            )
-            .filter(|_| !created.internal),
+            revision: 0,
+            key_history: crate::KeyHistory::new(&created.settings, created.partitions.len() as u32)
+                .filter(|_| !created.internal),
         };
         Ok(self.insert_topic(topic, &created.partitions))
     }
@@ -611,7 +600,7 @@ impl Image {
             let count = topic.partition_count() + added.len() as u32;
             topic.key_history = history.after_change(settings, count, topic.slot_map.is_some());
         }
-        topic.revise(self.feature_level, 1);
+        topic.revise(1);
         if added.is_empty() {
             return Applied::TopicSettings(id);
         }
@@ -637,13 +626,13 @@ impl Image {
         id: PartitionId,
         log_id: LogId,
         creator: IncarnationId,
-        proposer: Option<IncarnationId>,
+        proposer: IncarnationId,
     ) -> Result<Applied, ApplyError> {
         let partition = self.partition(id).ok_or(ApplyError::UnknownPartition(id))?;
         let incarnation = partition
             .replica_of(log_id)
             .and_then(|replica| self.broker(replica.broker)?.incarnation);
-        let is_late = proposer.is_some() && proposer != incarnation;
+        let is_late = incarnation != Some(proposer);
         match self.replica_mut(id, |replica| replica.log_id == log_id) {
             None => Err(ApplyError::UnknownLog(id, log_id)),
             Some(replica) if replica.initialized || is_late => Ok(Applied::Nothing),

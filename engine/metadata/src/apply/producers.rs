@@ -17,10 +17,7 @@ impl Image {
         if bumped.id >= self.next_producer_id || self.registry.tenant(tenant).is_none() {
             return Err(ApplyError::UnknownProducer(bumped.id));
         }
-        let ProducerEpochs(epochs) = match tenant {
-            TenantId::ZERO => &mut self.producer_epochs,
-            _ => self.tenant_producer_epochs.entry(tenant).or_default(),
-        };
+        let ProducerEpochs(epochs) = self.producer_epochs.entry(tenant).or_default();
         if let Some(&current) = epochs.get(&bumped.id)
             && current >= bumped.epoch
         {

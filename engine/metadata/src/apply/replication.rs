@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use corelog_base::ids::{PartitionId, TopicId};
 
 use super::Applied;
+use crate::REPLICAS_MAX;
 use crate::image::{Image, RebalanceState};
-use crate::{FeatureLevel, REPLICAS_MAX};
 
 /// The fewest replicas that tolerate the loss of one. With two, a publish needs both.
 const FAULT_TOLERANT_REPLICAS: usize = 3;
@@ -55,7 +55,7 @@ impl Image {
         Applied::Nothing
     }
 
-    pub(crate) fn mark_early_topics(&mut self) {
+    fn mark_early_topics(&mut self) {
         let early = self
             .topics()
             .filter(|topic| !topic.internal && topic.min_replication_factor() == 1);
@@ -66,7 +66,7 @@ impl Image {
     /// A second zone adds none, because that would make the topics less available.
     pub(super) fn follow_new_zone(&mut self, previous: usize) {
         let zones = self.zone_count();
-        if self.feature_level < FeatureLevel::OPERATIONS || zones <= previous {
+        if zones <= previous {
             return;
         }
         if previous == 1 {

@@ -48,7 +48,7 @@ impl Image {
         let applied = self.change_topic(id, expected, &settings, &mirrored.added)?;
         if let Some(topic) = self.topics.get_mut(&id) {
             topic.slot_map = Some(Box::new(mirrored.map.clone()));
-            topic.revise(self.feature_level, 1);
+            topic.revise(1);
         }
         Ok(if mirrored.added.is_empty() {
             Applied::TopicSettings(id)
@@ -65,7 +65,7 @@ impl Image {
         if let Some(map) = topic.slot_map.as_deref_mut()
             && map.record_offset(epoch, source.partition.get(), offset)
         {
-            topic.revise(self.feature_level, 1);
+            topic.revise(1);
         }
     }
 }

@@ -38,7 +38,6 @@ impl Image {
         }
         self.check_assignments(id, &created.partitions, 0)?;
         let topic = Topic {
-            former_default_retention_ms: None,
             id,
             tenant: source.tenant.clone(),
             name,
@@ -49,7 +48,7 @@ impl Image {
             partitions: self.new_partitions(&created.partitions),
             subscription: Some(Box::new(subscription.clone())),
             slot_map: None,
-            revision: None,
+            revision: 0,
             key_history: None,
         };
         Ok(self.insert_topic(topic, &created.partitions))

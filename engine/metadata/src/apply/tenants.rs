@@ -1,7 +1,6 @@
 //! Applies registry changes, and checks the rules that involve both tenants and topics.
 
 use alloc::format;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use corelog_base::ids::TenantId;
@@ -9,7 +8,7 @@ use corelog_base::rejection::{DetailedRejection, Rejection};
 
 use crate::qualified_name;
 use crate::tenant::{Author, Quota, RegistryChange};
-use crate::{Applied, ApplyError, FeatureLevel, Image, MetadataRecord};
+use crate::{Applied, ApplyError, Image, MetadataRecord};
 
 /// Maximum topics named in the error for deleting a tenant that has topics.
 const LISTED_TOPICS_MAX: usize = 20;
@@ -28,17 +27,12 @@ impl Image {
     /// Checks every precondition of a [`MetadataRecord::RegistryChanged`].
     ///
     /// # Errors
-    /// The first precondition that fails. [`Rejection::UnsupportedVersion`] until all brokers
-    /// support [`FeatureLevel::TENANTS`].
+    /// The first precondition that fails.
     pub fn check_registry_change(
         &self,
         author: Option<&Author>,
         change: &RegistryChange,
     ) -> Result<(), DetailedRejection> {
-        self.require_feature_level(FeatureLevel::TENANTS)
-            .map_err(|error| {
-                DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
-            })?;
         self.registry.check(author, change)?;
         if let Some(pool) = change.tenant_patch().and_then(|patch| patch.pool.as_ref())
             && !pool.is_empty()
@@ -119,7 +113,7 @@ impl Image {
         self.check_registry_change(author, change)
             .map_err(ApplyError::Tenant)?;
         if let RegistryChange::DeleteTenant { tenant } = change {
-            self.tenant_producer_epochs.remove(tenant);
+            self.producer_epochs.remove(tenant);
             self.group_configs.remove(tenant);
         }
         Ok(self

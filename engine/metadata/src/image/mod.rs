@@ -50,9 +50,8 @@ pub struct Image {
     pub(crate) feature_level: FeatureLevel,
     #[n(0)]
     pub(crate) next_producer_id: ProducerId,
-    /// The epochs of the tenant `default`.
     #[n(1)]
-    pub(crate) producer_epochs: ProducerEpochs,
+    pub(crate) producer_epochs: BTreeMap<TenantId, ProducerEpochs>,
     #[cbor(n(2), decode_with = "bounded_map::<BROKERS_MAX, _, _, _>")]
     pub(crate) brokers: BTreeMap<BrokerId, Broker>,
     #[cbor(n(3), decode_with = "bounded_map::<{ usize::MAX }, _, _, _>")]
@@ -64,8 +63,6 @@ pub struct Image {
     pub(crate) recoveries: Vec<Recovery>,
     #[cbor(n(5), skip_if = "Registry::is_initial")]
     pub(crate) registry: Registry,
-    #[cbor(n(6), skip_if = "BTreeMap::is_empty")]
-    pub(crate) tenant_producer_epochs: BTreeMap<TenantId, ProducerEpochs>,
     #[cbor(n(7), skip_if = "BTreeMap::is_empty")]
     pub(crate) group_configs: BTreeMap<TenantId, BTreeMap<String, GroupConfig>>,
     #[cbor(n(8), skip_if = "BTreeSet::is_empty")]
@@ -206,15 +203,12 @@ pub struct Topic {
     /// The slot table and the cutovers, if the topic has the `routed` partitioner or has had a cutover.
     #[n(9)]
     pub slot_map: Option<Box<SlotMap>>,
-    /// Increases with every change of the settings, the partition count or the slot map, from
-    /// [`FeatureLevel::HARDENING`](crate::FeatureLevel::HARDENING). It orders the topic's descriptions in the object store.
+    /// Increases with every change of the settings, the partition count or the slot map.
+    /// It orders the topic's descriptions in the object store.
     #[n(10)]
-    pub revision: Option<u64>,
-    /// For a topic from before [`FeatureLevel::OPERATIONS`](crate::FeatureLevel::OPERATIONS), the default of `retention.ms` at that time.
-    #[n(11)]
-    pub former_default_retention_ms: Option<u64>,
+    pub revision: u64,
     /// How the keys of all its records were placed, if that is known.
-    #[n(12)]
+    #[n(11)]
     pub key_history: Option<crate::KeyHistory>,
 }
 
@@ -387,11 +381,9 @@ impl Topic {
         self.partitions.len() as u32
     }
 
-    /// Advances the revision, unless a broker at `level` may not know the field.
-    pub(crate) fn revise(&mut self, level: crate::FeatureLevel, steps: u64) {
-        if level >= crate::FeatureLevel::HARDENING {
-            self.revision = Some(self.revision.unwrap_or(0).saturating_add(steps));
-        }
+    /// Advances the revision.
+    pub(crate) fn revise(&mut self, steps: u64) {
+        self.revision = self.revision.saturating_add(steps);
     }
 
     /// The tag of the topic's current state.
@@ -781,11 +773,10 @@ pub fn qualified_name(topic: &Topic) -> Cow<'_, str> {
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct ImageFields<'a> {
-    pub feature_level: &'a mut FeatureLevel,
     pub topics: &'a mut BTreeMap<TopicId, Topic>,
     pub registry: &'a mut Registry,
     pub next_producer_id: &'a mut ProducerId,
-    pub tenant_producer_epochs: &'a mut BTreeMap<TenantId, ProducerEpochs>,
+    pub producer_epochs: &'a mut BTreeMap<TenantId, ProducerEpochs>,
 }
 
 impl Image {
@@ -793,11 +784,10 @@ impl Image {
     #[doc(hidden)]
     pub fn fields_for_tests(&mut self) -> ImageFields<'_> {
         ImageFields {
-            feature_level: &mut self.feature_level,
             topics: &mut self.topics,
             registry: &mut self.registry,
             next_producer_id: &mut self.next_producer_id,
-            tenant_producer_epochs: &mut self.tenant_producer_epochs,
+            producer_epochs: &mut self.producer_epochs,
         }
     }
 }

@@ -41,8 +41,7 @@ impl Image {
         BTreeSet::from_iter(brokers.map(|broker| &broker.zone)).len()
     }
 
-    /// The topics that have one replica because they predate the other zones. If those joined before feature level 13, this
-    /// includes every topic that had one replica at the upgrade.
+    /// The topics that have one replica because they predate the other zones.
     pub fn unreplicated_topics(&self) -> impl Iterator<Item = &Topic> {
         let has_other_zones = self.zone_count() > 1;
         let early = self.early_topics.iter().filter_map(|id| self.topic(*id));

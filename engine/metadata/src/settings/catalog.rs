@@ -5,7 +5,7 @@
 //! Invariants:
 //! 1. The settings up to [`Setting::SegmentMs`] keep their order: it numbers the bits of the stored form.
 //! 2. Normalizing a normalized value does not change it.
-//! 3. New settings are appended, and `FEATURE_LEVELS` lists their level.
+//! 3. New settings are appended.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -24,10 +24,10 @@ use self::Domain::{
 };
 use super::group::start_position;
 use super::{
-    NEW_TOPIC_RETENTION_MS, RETENTION_MS_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SettingKind,
+    NEW_TOPIC_RETENTION_MS, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENT_MS_DEFAULT, SettingKind,
 };
+use crate::STRING_BYTES_MAX;
 use crate::topic_name::check_topic_name;
-use crate::{FeatureLevel, STRING_BYTES_MAX};
 
 pub(super) const INT_MAX: i64 = i32::MAX as i64;
 const LOG_LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -143,7 +143,7 @@ settings! {
         "Age in milliseconds, by append time, at which segments are deleted; -1 for no limit.";
     SegmentBytes, "segment.bytes", int(SEGMENT_BYTES_MIN as i64, SEGMENT_BYTES_MAX as i64, SEGMENT_BYTES_DEFAULT as i64),
         "Size in bytes at which a segment rolls. A larger batch gets its own segment.";
-    SegmentMs, "segment.ms", long(1, RETENTION_MS_DEFAULT as i64),
+    SegmentMs, "segment.ms", long(1, SEGMENT_MS_DEFAULT as i64),
         "Age in milliseconds at which a segment rolls.";
     GzipLevel, "compression.gzip.level", int(1, 9, -1),
         "Level at which the broker compresses with gzip: 1 to 9, or -1 for level 6.";
@@ -225,23 +225,6 @@ settings! {
         "The id of the topic in another cluster that this topic mirrors. If set, the topic rejects publishes. Managed by corelog mirror.";
     LeaderZone, "corelog.leader.zone", Zone,
         "The zone that leads the partitions whenever it has a replica that can. If empty, leaders are spread over all zones.";
-}
-
-/// The last setting that each feature level added.
-const FEATURE_LEVELS: &[(Setting, FeatureLevel)] = &[
-    (Setting::UncleanElection, FeatureLevel::INITIAL),
-    (Setting::DeadLettersPerMinuteMax, FeatureLevel::DELIVERY),
-    (Setting::InlineMaxBytes, FeatureLevel::OBJECTS),
-    (Setting::MirrorSource, FeatureLevel::MIRRORS),
-    (Setting::LeaderZone, FeatureLevel::OPERATIONS),
-];
-
-impl Setting {
-    /// The feature level that added the setting. A setting without one can never be stored.
-    pub(super) fn min_feature_level(self) -> FeatureLevel {
-        let added = FEATURE_LEVELS.iter().find(|(last, _)| self <= *last);
-        added.map_or(FeatureLevel(u32::MAX), |(_, level)| *level)
-    }
 }
 
 impl Domain {

@@ -20,7 +20,7 @@ use minicbor::{Decode, Decoder, Encode, decode};
 
 use super::spelling::closest;
 use super::{ClusterSetting, Domain, TopicSettings, flag_of, invalid};
-use crate::{BROKERS_MAX, FeatureLevel};
+use crate::BROKERS_MAX;
 
 /// A change to the settings of the cluster or of one broker. It applies completely or not at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -37,17 +37,6 @@ pub struct ClusterConfigChange {
 }
 
 impl ClusterConfigChange {
-    /// The lowest feature level at which every broker knows the settings that the change names.
-    pub fn min_feature_level(&self) -> FeatureLevel {
-        let settings = self
-            .values
-            .iter()
-            .filter_map(|(name, _)| ClusterSetting::find(name).ok());
-        settings
-            .map(ClusterSetting::min_feature_level)
-            .fold(FeatureLevel::OPERATIONS, Ord::max)
-    }
-
     /// The same change with keys and normalized values, which bounds its size.
     ///
     /// # Errors

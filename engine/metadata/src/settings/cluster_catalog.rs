@@ -10,7 +10,7 @@ use corelog_base::limits::{
 
 use super::catalog::{INT_MAX, int, long, settings};
 use super::{Domain, GroupSetting, Setting};
-use crate::{FeatureLevel, REPLICAS_MAX};
+use crate::REPLICAS_MAX;
 
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
@@ -102,14 +102,6 @@ settings! {
 }
 
 impl ClusterSetting {
-    /// The lowest feature level at which every broker knows the setting.
-    pub const fn min_feature_level(self) -> FeatureLevel {
-        match self {
-            Self::CoordinatorZone => FeatureLevel::DRIVES,
-            _ => FeatureLevel::OPERATIONS,
-        }
-    }
-
     /// Whether a broker can have its own value. All other settings are equal on all brokers.
     pub const fn is_per_broker(self) -> bool {
         matches!(

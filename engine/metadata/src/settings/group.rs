@@ -14,7 +14,7 @@ use minicbor::{Decode, Decoder, Encode, decode};
 
 use super::catalog::{INT_MAX, int, long, settings};
 use super::{Domain, Setting, SettingDescription, invalid};
-use crate::{FeatureLevel, GroupType, OffsetQuery};
+use crate::{GroupType, OffsetQuery};
 
 const SESSION_TIMEOUT: Domain = int(
     *SESSION_TIMEOUT_MS.start() as i64,
@@ -97,15 +97,6 @@ settings! {
 }
 
 impl GroupSetting {
-    /// The feature level that added the setting. New settings are appended to the list.
-    pub(crate) fn min_feature_level(self) -> FeatureLevel {
-        if self <= Self::ShareSessionTimeoutMs {
-            FeatureLevel::DELIVERY
-        } else {
-            FeatureLevel::DRIVES
-        }
-    }
-
     /// Whether the value is the topic to which the broker copies the group's dead letters.
     pub fn names_dead_letter_topic(self) -> bool {
         matches!(self, Self::DeadLetterTopic | Self::KafkaDeadLetterTopic)

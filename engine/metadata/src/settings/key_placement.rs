@@ -11,7 +11,7 @@ use super::Contract;
 use crate::{Setting, TopicSettings};
 
 /// How the keys of a topic are placed. A topic has none if it is `routed`, or if it has neither chosen a partitioner nor been
-/// given a contract since [`FeatureLevel::KEY_ORDER`](crate::FeatureLevel::KEY_ORDER). In the latter case, it checks murmur2 from its first cutover.
+/// given a contract. In the latter case, it checks murmur2 from its first cutover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum KeyPlacement {
     /// By any of these candidates.
@@ -85,13 +85,6 @@ impl TopicSettings {
     /// Whether the contract relies on all messages of a key being in one partition.
     pub fn has_key_contract(&self) -> bool {
         self.contract() != Contract::DeadLetter
-    }
-
-    /// Whether a key may move only in a cutover. A cutover starts to check keys, so a versioned topic from before
-    /// [`FeatureLevel::KEY_ORDER`](crate::FeatureLevel::KEY_ORDER) has none until it chooses a partitioner.
-    pub fn needs_cutover(&self) -> bool {
-        let contract = self.contract();
-        contract.is_ordered() || (contract.needs_cutover() && self.placement.is_some())
     }
 
     /// Starts to check keys, for a topic that is created with a contract or is given one. A mirror follows its source instead.

@@ -33,16 +33,14 @@ use corelog_base::limits::{
 };
 use corelog_base::rejection::{DetailedRejection, Rejection};
 
-use super::FeatureLevel;
-
 /// The minimum of `segment.bytes`.
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// The maximum of `segment.bytes`. Positions in a Kafka index are 32 bits wide.
 pub const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
-/// The `retention.ms` of a new topic from [`FeatureLevel::OPERATIONS`]: 24 hours.
+/// The `retention.ms` of a new topic: 24 hours.
 pub const NEW_TOPIC_RETENTION_MS: u64 = 24 * 60 * 60 * 1_000;
-/// The default of `segment.ms`, and of `retention.ms` below that level: seven days, as in Kafka.
-pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
+/// The default of `segment.ms`: seven days, as in Kafka.
+pub const SEGMENT_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// Segments of retry logs are small, because truncation frees only whole segments.
 const RETRY_SEGMENT_BYTES: u64 = 8 << 20;
 
@@ -236,10 +234,10 @@ fn decode_values<C>(
 impl Default for TopicSettings {
     fn default() -> Self {
         Self {
-            retention_ms: Some(RETENTION_MS_DEFAULT),
+            retention_ms: Some(NEW_TOPIC_RETENTION_MS),
             retention_bytes: None,
             segment_bytes: SEGMENT_BYTES_DEFAULT,
-            segment_ms: RETENTION_MS_DEFAULT,
+            segment_ms: SEGMENT_MS_DEFAULT,
             max_message_bytes: BATCH_BYTES_DEFAULT as u32,
             timestamp_type: TimestampType::CreateTime,
             durability: Durability::OneDisk,
@@ -595,7 +593,7 @@ impl TopicSettings {
     pub fn roll_and_jitter_ms(&self) -> (u64, u64) {
         const AGE_MS_MIN: u64 = 60 * 60 * 1_000;
         let is_default =
-            self.segment_ms == RETENTION_MS_DEFAULT && !self.explicit.contains(Setting::SegmentMs);
+            self.segment_ms == SEGMENT_MS_DEFAULT && !self.explicit.contains(Setting::SegmentMs);
         let retention_ms = self
             .retention()
             .ms
@@ -657,20 +655,6 @@ impl TopicSettings {
         let items = list_items(&current).chain(list_items(added));
         let items: Vec<&str> = items.filter(|item| excluded.insert(item)).collect();
         Ok(items.join(","))
-    }
-
-    /// The lowest feature level at which every broker understands these settings and their values.
-    pub fn min_feature_level(&self) -> FeatureLevel {
-        let levels = self
-            .explicit
-            .values
-            .keys()
-            .map(|setting| setting.min_feature_level());
-        let tiered = self.is_tiered().then_some(FeatureLevel::OBJECTS);
-        let compacted = self.is_compacted().then_some(FeatureLevel::TRANSACTIONS);
-        let placed = self.placement.map(|_| FeatureLevel::KEY_ORDER);
-        let levels = levels.chain(tiered).chain(compacted).chain(placed);
-        levels.max().unwrap_or(FeatureLevel::INITIAL)
     }
 }
 

@@ -17,7 +17,6 @@ mod run;
 mod targets;
 
 use alloc::collections::BTreeSet;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
@@ -32,10 +31,10 @@ use super::admin::not_controller;
 use super::decisions::Decisions;
 use super::view::View;
 use super::{AdminCommand, Controller};
-use crate::ids::{BrokerId, PartitionId};
+use crate::ids::BrokerId;
 use crate::invariants::Checker;
 use crate::load::{ClusterSizes, WINDOW_MS};
-use crate::metadata::{FeatureLevel, Image, MetadataRecord, RebalanceState};
+use crate::metadata::{Image, MetadataRecord, RebalanceState};
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::time::Monotonic;
 
@@ -57,19 +56,13 @@ const PROGRESS_INTERVAL_MS: u64 = 1_000;
 const PARTITIONS_PER_INTERVAL_MS: u64 = 5;
 
 /// The records with which an operator changes the state to `to`.
-pub(super) fn change_state(
-    image: &Image,
-    to: RebalanceState,
-) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    let supported = image.require_feature_level(FeatureLevel::OPERATIONS);
-    supported
-        .map_err(|error| DetailedRejection::new(Rejection::InvalidRequest, error.to_string()))?;
+pub(super) fn change_state(image: &Image, to: RebalanceState) -> Vec<MetadataRecord> {
     let unpin = (to == RebalanceState::Running).then_some(MetadataRecord::PartitionsUnpinned);
     let from = image.rebalance();
-    Ok(unpin
+    unpin
         .into_iter()
         .chain([MetadataRecord::RebalanceChanged { from, to }])
-        .collect())
+        .collect()
 }
 
 /// The record that pins the partition whose replicas `command` places, unless it is pinned already.
@@ -80,20 +73,8 @@ pub(super) fn missing_pin(image: &Image, command: &AdminCommand) -> Option<Metad
     else {
         return None;
     };
-    let is_missing =
-        image.feature_level() >= FeatureLevel::OPERATIONS && !image.partition(*partition)?.pinned;
+    let is_missing = !image.partition(*partition)?.pinned;
     is_missing.then_some(MetadataRecord::PartitionPinned(*partition))
-}
-
-/// The record that removes the pin of one partition.
-pub(super) fn unpin(
-    image: &Image,
-    id: PartitionId,
-) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    let supported = image.require_feature_level(FeatureLevel::DRIVES);
-    supported
-        .map_err(|error| DetailedRejection::new(Rejection::InvalidRequest, error.to_string()))?;
-    Ok(vec![MetadataRecord::PartitionUnpinned(id)])
 }
 
 /// A live broker without a report.
@@ -164,7 +145,7 @@ impl Rebalancer {
         self.waits_for = missing.or_else(|| ids().find(|id| view.exclusion(*id).is_some()));
         self.uneven_since.take_if(|_| restarting.is_some());
         self.next_pass.get_or_insert(view.now);
-        if silent.is_some() || view.image.feature_level() < FeatureLevel::OPERATIONS {
+        if silent.is_some() {
             return;
         }
         let brokers = participants(view);
@@ -308,8 +289,7 @@ impl Controller {
                 .filter(|broker| !broker.draining)
         };
         // Replacements need a model even if no rebalance may start.
-        let has_choice = image.feature_level() >= FeatureLevel::OPERATIONS
-            && brokers().count() > image.zone_count();
+        let has_choice = brokers().count() > image.zone_count();
         let has_new_broker = image.brokers().any(|(id, broker)| {
             !broker.fenced && !broker.cordoned && !term.rebalancer.brokers.contains(&id)
         });

@@ -40,7 +40,7 @@ fn promise_as(
         incarnation,
         history_epoch: Some(LeaderEpoch(last_epoch)),
         durable_end: Offset(end),
-        log_start: None,
+        log_start: Offset::ZERO,
     };
     world.report(id, log, ReplicaReport::Promised(promised));
 }
@@ -446,7 +446,7 @@ fn elected_log_start(
             incarnation: world.running[&BrokerId(broker)],
             history_epoch: Some(LeaderEpoch(last_epoch)),
             durable_end: Offset(offsets.end),
-            log_start: Some(Offset(offsets.start)),
+            log_start: Offset(offsets.start),
         };
         world.report(
             id,

@@ -5,21 +5,19 @@ use alloc::string::ToString;
 use super::three_brokers;
 use super::world::World;
 use crate::controller::{
-    AdminCommand, TopicDefaults, TopicRequest, create_topic, ensure_transactions_topic,
-    finalize_upgrade,
+    AdminCommand, TopicDefaults, TopicRequest, create_topic, finalize_upgrade,
 };
 use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
-use crate::metadata::{ApplyError, FeatureLevel, FeatureRange, MetadataRecord};
+use crate::metadata::{
+    ApplyError, FeatureLevel, FeatureRange, Image, MetadataRecord, TEST_LEVEL_TOPIC,
+};
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::DEFAULT_TENANT;
 use crate::tests::metadata::sequential_ids;
 
 const OLD: FeatureRange = FeatureRange::SUPPORTED;
-const NEW: FeatureRange = FeatureRange {
-    max: FeatureLevel(OLD.max.0 + 1),
-    ..OLD
-};
+const NEW: FeatureRange = FeatureRange::WITH_TEST_LEVEL;
 
 /// Restarts a broker with another build and returns the level that the cluster settles on.
 fn install(
@@ -87,44 +85,40 @@ fn level_rises_only_when_a_complete_upgrade_is_finalized() {
 }
 
 #[test]
-fn transactions_and_compaction_are_rejected_until_all_brokers_support_them() {
-    let mut world = World::new(&[]);
-    let before = FeatureRange {
-        max: FeatureLevel::OBJECTS,
-        ..OLD
-    };
-    for broker in 1..=3 {
-        assert_eq!(install(&mut world, broker, before), Ok(before.max));
-    }
-    let compacted = TopicRequest {
+fn record_of_a_new_level_is_rejected_until_the_upgrade_is_finalized() {
+    let mut world = World::new(&["a", "b", "c"]);
+    let request = TopicRequest {
         tenant: DEFAULT_TENANT.into(),
-        name: "totals".into(),
+        name: TEST_LEVEL_TOPIC.into(),
         partitions: 1,
         replication_factor: 3,
-        configs: [("cleanup.policy".into(), Some("compact".into()))].into(),
         ..TopicRequest::default()
     };
-    let (defaults, mut ids) = (TopicDefaults::default(), sequential_ids());
+    let defaults = TopicDefaults::default();
+    let mut ids = sequential_ids();
     // The world uses the low ids.
     let ids = &mut || ids().map(|byte| !byte);
     for broker in 1..=3 {
+        install(&mut world, broker, NEW).unwrap();
         let mut image = world.image.clone();
-        let rejected = ensure_transactions_topic(&image, &defaults, ids).unwrap_err();
-        assert_eq!(rejected.rejection, Rejection::UnsupportedVersion);
-        let plan = create_topic(&image, &compacted, &defaults, DiskLevel::Normal, ids).unwrap();
+        let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, ids).unwrap();
         let applied = image.apply(&plan.records[0]);
         assert!(matches!(
             applied,
             Err(ApplyError::FeatureLevelTooLow { .. })
         ));
-        install(&mut world, broker, OLD).unwrap();
     }
     finalize(&mut world).unwrap();
-    let plan = create_topic(&world.image, &compacted, &defaults, DiskLevel::Normal, ids).unwrap();
+    let plan = create_topic(&world.image, &request, &defaults, DiskLevel::Normal, ids).unwrap();
+    let record = &plan.records[0];
+    assert_eq!(
+        MetadataRecord::decode(&record.encode()).as_ref(),
+        Ok(record)
+    );
     world.append(plan.records);
-    world.append(ensure_transactions_topic(&world.image, &defaults, ids).unwrap());
     assert!(world.image.topic(plan.topic).is_some());
-    assert!(world.image.transactions_topic().is_some());
+    let restored = Image::decode_snapshot(&world.image.encode_snapshot()).unwrap();
+    assert_eq!(restored.feature_level(), NEW.max);
 }
 
 #[test]

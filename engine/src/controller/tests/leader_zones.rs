@@ -11,13 +11,11 @@ use crate::controller::{
 };
 use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
-use crate::metadata::{ClusterConfigChange, FeatureLevel, MetadataRecord};
+use crate::metadata::{ClusterConfigChange, MetadataRecord};
 use crate::rejection::DetailedRejection;
 use crate::tenant::DEFAULT_TENANT;
 
 fn create(world: &mut World, zone: &str, replication_factor: i16) -> Result<(), DetailedRejection> {
-    let level = FeatureLevel::OPERATIONS;
-    world.append(vec![MetadataRecord::FeatureLevel { level }]);
     let request = TopicRequest {
         tenant: DEFAULT_TENANT.into(),
         name: "orders".into(),
@@ -129,9 +127,6 @@ fn coordinators_move_to_their_zone() {
         values: vec![("coordinator_zone".into(), Some(zone.into()))],
         ..ClusterConfigChange::default()
     };
-    let mut earlier = world.image.clone();
-    *earlier.fields_for_tests().feature_level = FeatureLevel::OPERATIONS;
-    assert!(change_config(&earlier, &change("b")).is_err());
     assert!(change_config(&world.image, &change("d")).is_err());
     world.append(change_config(&world.image, &change("b")).unwrap());
     assert_eq!(world.image.topics().count(), 2);

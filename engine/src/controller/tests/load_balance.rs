@@ -227,7 +227,6 @@ fn report_replicas(world: &mut World, ids: &[PartitionId], seconds: u64) {
                 let follower = FollowerLoad {
                     partition,
                     load: 10 * MB,
-                    bytes: MB,
                 };
                 report
                     .followers

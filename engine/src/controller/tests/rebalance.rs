@@ -9,10 +9,7 @@ use super::world::World;
 use crate::controller::{AdminCommand, ControllerEvent, RebalancePlan, Usage};
 use crate::ids::{BrokerId, PartitionId, TopicId};
 use crate::load::{BrokerLoad, ClusterSizes, DiskSpace, LogSize, LogSizes};
-use crate::metadata::{
-    Applied, ClusterConfigChange, Durability, FeatureLevel, FeatureRange, MetadataRecord,
-    RebalanceState,
-};
+use crate::metadata::{Applied, ClusterConfigChange, Durability, MetadataRecord, RebalanceState};
 use crate::partition::CopyThrottle;
 use crate::partition::protocol::copy_pacer::CopyPacer;
 use crate::time::Monotonic;
@@ -562,36 +559,6 @@ fn pacer_sustains_its_rate_with_coarse_timers() {
             "{sent} bytes at {rate}"
         );
     }
-}
-
-#[test]
-fn upgrade_reports_topics_with_one_replica_and_copies_nothing() {
-    let world = &mut World::new(&[]);
-    let level = FeatureLevel::OPERATIONS;
-    let earlier = FeatureRange {
-        max: FeatureLevel(level.0 - 1),
-        ..FeatureRange::SUPPORTED
-    };
-    world.start_build(BrokerId(1), "a", earlier).unwrap();
-    let [topic, scratch] =
-        ["early", "scratch"].map(|name| world.create_topic(name, &[&[1]])[0].topic);
-    world.start_build(BrokerId(2), "b", earlier).unwrap();
-    world.start_build(BrokerId(3), "c", earlier).unwrap();
-    (1..=3).for_each(|id| world.start(id));
-    world.append(vec![MetadataRecord::FeatureLevel { level }]);
-    world.create_topic("single", &[&[1]]);
-    world.run(5_000);
-    assert_eq!(
-        (copies(world), unreplicated(world)),
-        (0, vec![topic, scratch])
-    );
-
-    set_topic_config(world, scratch, "corelog.durability", "one-disk");
-    assert!(command(
-        world,
-        AdminCommand::RaiseReplication { topic, factor: 3 }
-    ));
-    world.run_until(30_000, |world| unreplicated(world).is_empty());
 }
 
 #[test]

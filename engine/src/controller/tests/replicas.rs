@@ -62,7 +62,12 @@ impl World {
                         partition: id,
                         log_id: replica.log_id,
                         creator: IncarnationId::ZERO,
-                        proposer: None,
+                        proposer: self
+                            .image
+                            .broker(replica.broker)
+                            .unwrap()
+                            .incarnation
+                            .unwrap(),
                     });
                 }
             }
@@ -111,7 +116,7 @@ impl World {
                     incarnation,
                     history_epoch: log.history_epoch,
                     durable_end: Offset(log.batches.len() as u64),
-                    log_start: None,
+                    log_start: Offset::ZERO,
                 };
                 self.send(Message::Report(
                     id,

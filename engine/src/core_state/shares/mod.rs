@@ -314,7 +314,7 @@ impl Shares {
             _ => {}
         }
         let mut pass = self.logs.collect(id, &fetch, partitions, cx.env);
-        pass.is_final |= fetch.is_watch() && !self.fetches.has_room_for_watch(&fetch, cx);
+        pass.is_final |= fetch.is_watch && !self.fetches.has_room_for_watch(&fetch, cx);
         // The logs that the pass reached have seen demand, and may start reads.
         self.logs.changed.extend(&fetch.logs[..pass.reached]);
         if !pass.is_final {
@@ -462,7 +462,7 @@ impl Shares {
             if !self
                 .fetches
                 .request(oldest)
-                .is_some_and(ShareFetch::is_watch)
+                .is_some_and(|fetch| fetch.is_watch)
             {
                 fetches_left -= 1;
             }

@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::context::Environment;
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::RequestId;
@@ -79,8 +78,7 @@ impl Nacks {
                 || !partition.may_copy()
                 || !failed.any(|offsets| partition.lacks_copy(offsets))
         };
-        let reports_pending =
-            env.image.feature_level() >= FeatureLevel::KEY_ORDER && holds(Rule::NackCopied);
+        let reports_pending = holds(Rule::NackCopied);
         let mut responses = Vec::from_iter(self.waiting.extract_if(.., is_final));
         for response in &mut responses {
             for (result, offsets) in response.results.iter_mut().zip(&response.failed) {

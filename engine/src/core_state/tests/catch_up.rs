@@ -291,7 +291,7 @@ fn damaged_replica_reports_the_loss_when_it_becomes_the_last_voter() {
         cluster.commit(MetadataRecord::LogMarkedLost {
             partition: orders(),
             log_id: log_of(ORDERS, broker),
-            keeps_last_voter: None,
+            keeps_last_voter: false,
         });
     }
     cluster.run();
@@ -339,7 +339,7 @@ fn replacement_log_does_not_reuse_stale_directory() {
     cluster.commit(MetadataRecord::LogMarkedLost {
         partition: orders(),
         log_id: third,
-        keeps_last_voter: None,
+        keeps_last_voter: false,
     });
     cluster.add_replica(orders(), 3, LogId([99; 16]));
     cluster.start(3);

@@ -399,7 +399,7 @@ impl Cluster {
                 self.commit(MetadataRecord::LogMarkedLost {
                     partition: id,
                     log_id: *lost,
-                    keeps_last_voter: None,
+                    keeps_last_voter: false,
                 });
                 if self.auto_replace_lost {
                     self.add_replacement(id, *lost);

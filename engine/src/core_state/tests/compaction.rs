@@ -16,7 +16,7 @@ use crate::core_state::CoreSettings;
 use crate::disk::LogFile;
 use crate::effect::{Event, Report};
 use crate::ids::{Offset, PartitionId};
-use crate::metadata::{FeatureRange, MetadataRecord};
+use crate::metadata::MetadataRecord;
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request};
 use crate::tests::rng::Rng;
@@ -27,9 +27,6 @@ const SETTLE_MS: u64 = 12_000;
 
 fn cluster(configure: impl Fn(&mut CoreSettings)) -> Cluster {
     let mut cluster = Cluster::with(3, &[(ORDERS, "orders")], configure);
-    cluster.commit(MetadataRecord::FeatureLevel {
-        level: FeatureRange::SUPPORTED.max,
-    });
     let eager = [
         ("segment.ms", "1000"),
         ("min.cleanable.dirty.ratio", "0"),

@@ -1,53 +1,33 @@
 //! Cores with several drives.
 
 use std::collections::BTreeMap;
-use std::string::String;
 use std::vec::Vec;
 
 use super::cluster::{Cluster, log_of, orders};
 use super::harness::ORDERS;
-use crate::controller::{BrokerStart, start_broker};
 use crate::core_state::{CoreSettings, CoreState};
 use crate::disk::{DiskError, DiskRequest};
 use crate::drive::{DriveIndex, DriveState, DriveStatus, TransferOutcome, TransferStep};
 use crate::effect::{Effects, Event};
 use crate::ids::{CoreIndex, IncarnationId, LeaderEpoch};
 use crate::limits::CONCURRENT_RECOVERIES_MAX;
-use crate::metadata::{FeatureLevel, Image, MetadataRecord};
+use crate::metadata::MetadataRecord;
 use crate::partition::protocol::ReplicaReport;
 use crate::tests::metadata::{BROKER, create, image_with_broker, request, sequential_ids};
 use crate::time::Now;
 
 #[test]
-fn only_replica_is_created_again_only_if_late_proposals_are_fenced() {
-    let start = BrokerStart {
-        broker: BROKER,
-        incarnation: IncarnationId([1; 16]),
-        zone: String::from("a"),
-        cores: 1,
-        addresses: Vec::new(),
-    };
+fn only_replica_is_created_again_on_a_working_drive() {
     let (failed, working) = (DriveIndex(0), DriveIndex(1));
-    for (level, expected) in [
-        (FeatureLevel::OPERATIONS, failed),
-        (FeatureLevel::DRIVES, working),
-    ] {
-        let mut image = Image::new();
-        for mut record in start_broker(&image, &start).unwrap() {
-            if matches!(record, MetadataRecord::FeatureLevel { .. }) {
-                record = MetadataRecord::FeatureLevel { level };
-            }
-            image.apply(&record).unwrap();
-        }
-        create(&mut image, &request("orders", 1), &mut sequential_ids());
-        let (id, _) = image.partitions().next().unwrap();
-        let mut settings = CoreSettings::new(BROKER, CoreIndex(0));
-        settings.incarnation = start.incarnation;
-        settings.drives.statuses = std::vec![DriveStatus::default(); 2];
-        settings.drives.statuses[failed.get()].state = DriveState::Failed;
-        let core = CoreState::new(settings, image, Now::default(), &mut Effects::new());
-        assert_eq!(Vec::from_iter(core.replica_drives()), [(id, expected)]);
-    }
+    let mut image = image_with_broker(1);
+    create(&mut image, &request("orders", 1), &mut sequential_ids());
+    let (id, _) = image.partitions().next().unwrap();
+    let mut settings = CoreSettings::new(BROKER, CoreIndex(0));
+    settings.incarnation = IncarnationId([1; 16]);
+    settings.drives.statuses = std::vec![DriveStatus::default(); 2];
+    settings.drives.statuses[failed.get()].state = DriveState::Failed;
+    let core = CoreState::new(settings, image, Now::default(), &mut Effects::new());
+    assert_eq!(Vec::from_iter(core.replica_drives()), [(id, working)]);
 }
 
 #[test]
@@ -92,7 +72,7 @@ fn log_that_is_lost_while_it_is_closed_for_a_move_is_set_aside() {
     cluster.commit(MetadataRecord::LogMarkedLost {
         partition: orders(),
         log_id: log_of(ORDERS, 1),
-        keeps_last_voter: None,
+        keeps_last_voter: false,
     });
     let deletes_files = |request: &DiskRequest| match request {
         DiskRequest::RemoveDirectory { keeps_files, .. } => !keeps_files,

@@ -336,14 +336,8 @@ impl Broker {
         Ok(StoreResponse::Done)
     }
 
-    fn raise_feature_level(&mut self) {
-        let level = crate::metadata::FeatureRange::SUPPORTED.max;
-        self.commit(MetadataRecord::FeatureLevel { level });
-    }
-
     /// Changes settings of a topic.
     pub fn configure(&mut self, topic: TopicId, values: &[(&str, &str)]) {
-        self.raise_feature_level();
         let values = Vec::from_iter(
             values
                 .iter()
@@ -361,7 +355,6 @@ impl Broker {
     /// Creates a second tenant with a topic, and returns its first partition.
     pub fn create_tenant(&mut self) -> PartitionId {
         use crate::tests::metadata::tenants::{SHOP, create_tenant};
-        self.raise_feature_level();
         self.commit(MetadataRecord::RegistryChanged {
             author: None,
             change: create_tenant("shop"),
@@ -378,7 +371,6 @@ impl Broker {
 
     /// Creates the catalog of large payloads.
     pub fn create_catalog(&mut self) {
-        self.raise_feature_level();
         let ids = &mut crate::tests::metadata::sequential_ids();
         let records =
             crate::controller::ensure_objects_topic(&self.image, &Default::default(), ids);
@@ -391,7 +383,6 @@ impl Broker {
 
     /// Creates the topic of the transaction coordinators.
     pub fn create_coordinators(&mut self) {
-        self.raise_feature_level();
         let ids = &mut crate::tests::metadata::sequential_ids();
         // The catalog takes the first ids.
         let records = crate::controller::ensure_transactions_topic(
@@ -443,6 +434,7 @@ impl Broker {
         self.commit(MetadataRecord::TopicDeleted {
             topic,
             expected: None,
+            retry_topics: Vec::new(),
         });
     }
 
@@ -451,6 +443,7 @@ impl Broker {
         let record = MetadataRecord::TopicDeleted {
             topic,
             expected: None,
+            retry_topics: Vec::new(),
         };
         self.image.apply(&record).unwrap();
     }

@@ -164,7 +164,7 @@ fn latency_includes_commit_wait_but_not_fetch_wait() {
     else {
         panic!("the publish was not acknowledged");
     };
-    let stages = published.stages.unwrap();
+    let stages = published.stages;
     assert!(stages.sum_us() >= 400_000, "{stages:?}");
     assert!(stages.disk_us < 100_000, "{stages:?}");
     assert!(cluster.take_response(3, waiting).is_some());

@@ -10,7 +10,6 @@ use super::harness::ORDERS;
 use crate::effect::Report;
 use crate::ids::{LeaderEpoch, Offset};
 use crate::limits::HISTORY_ENTRIES_MAX;
-use crate::metadata::{FeatureRange, MetadataRecord};
 use crate::request::{Request, Response};
 use crate::time::Monotonic;
 
@@ -92,9 +91,6 @@ fn consumer_resumes_while_a_new_log_start_is_not_durable() {
 #[test]
 fn replicas_copy_records_of_evicted_epochs() {
     let mut cluster = Cluster::empty(8, |settings| settings.tail_cache_bytes = 0);
-    cluster.commit(MetadataRecord::FeatureLevel {
-        level: FeatureRange::SUPPORTED.max,
-    });
     cluster.create_topic(ORDERS, "orders", &[1, 2, 3]);
     cluster.run();
     cluster.auto_assign_leaders = false;

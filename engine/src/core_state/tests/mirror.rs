@@ -9,20 +9,12 @@ use super::cluster::{self, Cluster, orders};
 use super::compaction::set;
 use crate::batch_validation::{BatchValidator, Progress, PublishRules};
 use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TopicId, TransactionSerial};
-use crate::metadata::{FeatureLevel, MetadataRecord};
 use crate::partition::mirror::MirrorFence;
 use crate::rejection::Rejection;
 use crate::request::Request;
 use crate::transaction::{Marker, Outcome};
 
 const SOURCE: TopicId = TopicId([0xab; 16]);
-
-fn cluster() -> Cluster {
-    let mut cluster = Cluster::new();
-    let level = FeatureLevel::MIRRORS;
-    cluster.commit(MetadataRecord::FeatureLevel { level });
-    cluster
-}
 
 fn make_mirror(cluster: &mut Cluster) {
     set(cluster, &[("corelog.mirror.source", &"ab".repeat(16))]);
@@ -58,7 +50,7 @@ fn append(cluster: &mut Cluster, source: TopicId, batches: &[Vec<u8>]) -> Result
 
 #[test]
 fn mirrored_batches_are_stored_once_at_their_own_offsets() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     let conflict = Err(Rejection::MirrorConflict);
     assert_eq!(append(&mut cluster, SOURCE, &[record(0)]), conflict);
     make_mirror(&mut cluster);
@@ -89,7 +81,7 @@ fn mirrored_batches_are_stored_once_at_their_own_offsets() {
 
 #[test]
 fn mirrored_batches_have_no_gap_and_no_producer() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     make_mirror(&mut cluster);
     let idempotent = BatchOptions {
         producer_id: 7,
@@ -113,7 +105,7 @@ fn mirrored_batches_have_no_gap_and_no_producer() {
 
 #[test]
 fn read_only_log_recognizes_duplicates_but_does_not_grow() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();
     let end = cluster.latest_offset(1).unwrap();
     make_mirror(&mut cluster);
@@ -139,7 +131,7 @@ fn read_only_log_recognizes_duplicates_but_does_not_grow() {
 
 #[test]
 fn former_leader_does_not_claim_that_a_stored_batch_was_rejected() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     make_mirror(&mut cluster);
     cluster.isolate(1, true);
     cluster.pause_metadata(1, true);
@@ -157,7 +149,7 @@ fn former_leader_does_not_claim_that_a_stored_batch_was_rejected() {
 
 #[test]
 fn fence_holds_only_while_the_topic_mirrors_its_source() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     let fence = MirrorFence(std::vec![(orders().topic, SOURCE)]);
     make_mirror(&mut cluster);
     assert_eq!(fence.check(&cluster.image), Ok(()));

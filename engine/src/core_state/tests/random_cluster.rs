@@ -11,7 +11,7 @@ use super::harness::ORDERS;
 use crate::batch_validation::VerifiedBatches;
 use crate::ids::{BrokerId, CoreIndex, LogId, Offset};
 use crate::metadata::slots::{KeyCheck, SlotsMoved};
-use crate::metadata::{FeatureRange, MetadataRecord, PartitionAssignment, ReplicaAssignment};
+use crate::metadata::{MetadataRecord, PartitionAssignment, ReplicaAssignment};
 use crate::partition::Role;
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestId, Response};
@@ -394,8 +394,6 @@ fn moved_keys_stay_below_the_cutover_offset_despite_random_faults() {
         (0..1_000).for_each(|_| simulation.random_step());
         let lagging = simulation.random_broker();
         let cluster = &mut simulation.cluster;
-        let level = FeatureRange::SUPPORTED.max;
-        cluster.commit(MetadataRecord::FeatureLevel { level });
         cluster.pause_metadata(lagging, true);
         let topic = cluster.image.topic(ORDERS).unwrap();
         let replica = |broker| ReplicaAssignment {

@@ -203,7 +203,7 @@ fn failed_log_that_is_lost_while_it_is_queued_is_removed() {
     cluster.commit(MetadataRecord::LogMarkedLost {
         partition: orders(),
         log_id: log_of(ORDERS, 3),
-        keeps_last_voter: None,
+        keeps_last_voter: false,
     });
     cluster.stall(3, false);
     cluster.advance_ms(1_000);
@@ -228,7 +228,7 @@ fn logs_that_are_lost_while_their_broker_starts_are_removed() {
         cluster.commit(MetadataRecord::LogMarkedLost {
             partition: *id,
             log_id: log_of(id.topic, 3),
-            keeps_last_voter: None,
+            keeps_last_voter: false,
         });
     }
     cluster.stall(3, false);

@@ -13,7 +13,7 @@ use crate::effect::Event;
 use crate::ids::{
     Offset, PartitionId, Producer, ProducerEpoch, ProducerId, TenantId, TransactionSerial,
 };
-use crate::metadata::{FeatureLevel, Isolation, MetadataRecord, OffsetQuery, RemoteChange};
+use crate::metadata::{Isolation, MetadataRecord, OffsetQuery, RemoteChange};
 use crate::operation::PartitionOperation;
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, FindOffset, Publish, Request, Response};
@@ -213,8 +213,6 @@ const PRODUCER: Producer = Producer {
 #[test]
 fn follower_serves_only_transactions_with_a_committed_marker() {
     let mut cluster = Cluster::new();
-    let level = FeatureLevel::TRANSACTIONS;
-    cluster.commit(MetadataRecord::FeatureLevel { level });
     let mut ids = crate::tests::metadata::sequential_ids();
     let ids = &mut || ids().map(|byte| !byte);
     let records = ensure_transactions_topic(&cluster.image, &Default::default(), ids);
@@ -258,7 +256,6 @@ fn follower_serves_only_transactions_with_a_committed_marker() {
     }
 }
 
-/// A cluster below [`FeatureLevel::TRANSACTIONS`] cannot have coordinators.
 #[test]
 fn transactional_write_is_rejected_without_coordinators() {
     let mut broker = Broker::new();

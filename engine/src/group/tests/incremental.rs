@@ -286,6 +286,7 @@ fn pattern_follows_topics_and_permissions() {
     let deletion = crate::metadata::MetadataRecord::TopicDeleted {
         topic,
         expected: None,
+        retry_topics: alloc::vec::Vec::new(),
     };
     for (record, expected) in [
         (create_acls(SHOP, vec![acl("bob", "t2")]).into(), 3),

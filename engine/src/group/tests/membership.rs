@@ -411,7 +411,7 @@ fn groups_are_listed_in_order() {
     let mut harness = Harness::new();
     harness.commit("b", None, 1).unwrap();
     harness.stable_group("a", &["m"]);
-    let listed = match harness.call("", GroupAction::List) {
+    let listed = match harness.call("", GroupAction::ListAfter("".into())) {
         Ok(GroupResponse::Listed(listed)) => listed,
         other => panic!("{other:?}"),
     };

@@ -17,7 +17,7 @@ fn equal_names_in_different_tenants_survive_restarts_and_snapshots() {
         for (tenant, offset) in tenants {
             harness.tenant = tenant;
             assert_eq!(harness.offset("g"), Some(offset));
-            let listed = harness.call("", GroupAction::List);
+            let listed = harness.call("", GroupAction::ListAfter("".into()));
             assert!(matches!(listed, Ok(GroupResponse::Listed(groups)) if groups.len() == 1));
         }
         let mut out = Vec::new();

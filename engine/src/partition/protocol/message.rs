@@ -83,11 +83,11 @@ pub enum PeerBody {
         /// Complete, consecutive batches, without aborted records and transactional flags.
         batches: bytes::Bytes,
     },
-    /// From the leader, instead of a heartbeat: a request to rely on the link's heartbeats. Requires feature level 11.
+    /// From the leader, instead of a heartbeat: a request to rely on the link's heartbeats.
     Quiesce(Quiesce),
     /// From a follower that agrees: the request, with the generation of the follower's core.
     Quiesced(Quiesce),
-    /// Between two cores: a heartbeat for all their quiesced partitions, or its response. Requires feature level 11.
+    /// Between two cores: a heartbeat for all their quiesced partitions, or its response.
     Link(LinkMessage),
 }
 
@@ -280,7 +280,7 @@ pub enum ReplicaReport {
         #[n(1)]
         to: LogId,
     },
-    /// The leader is about to close for a move to another drive. Requires feature level 14.
+    /// The leader is about to close for a move to another drive.
     #[n(46)]
     HandoverWanted {
         /// The leader's epoch.
@@ -304,9 +304,9 @@ pub struct Promised {
     /// The log end offset. The whole log is durable, and no write is in flight.
     #[n(3)]
     pub durable_end: Offset,
-    /// The durable log start offset. From feature level 15.
+    /// The durable log start offset.
     #[n(4)]
-    pub log_start: Option<Offset>,
+    pub log_start: Offset,
 }
 
 /// A request from the controller to a replica that is not recorded in the metadata.
@@ -322,7 +322,7 @@ pub enum ControlRequest {
         #[n(1)]
         to: LogId,
     },
-    /// Move a follower to this core of its broker. Requires feature level 7.
+    /// Move a follower to this core of its broker.
     #[n(1)]
     MoveToCore(#[n(0)] CoreIndex),
 }

@@ -8,32 +8,12 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::{Locations, Partitions, assigned_log};
+use super::{Partitions, assigned_log};
 use crate::context::{Context, Environment};
-use crate::drive::{DriveIndex, DriveSettings, DriveState};
+use crate::drive::DriveIndex;
 use crate::health::DegradedPartition;
 use crate::ids::{LogId, PartitionId};
-use crate::metadata::FeatureLevel;
 use crate::rejection::Rejection;
-
-/// The locations with which a core starts. Below [`FeatureLevel::DRIVES`], a proposal of an earlier incarnation can still mark
-/// a log on a failed drive as initialized. An only replica that may be there therefore stays offline instead of being created again.
-pub(super) fn initial_locations(env: &Environment, drives: &DriveSettings) -> Locations {
-    let (broker, core) = (env.settings.broker, env.settings.core);
-    let mut locations = Locations::new(drives, core);
-    let has_failed_drive = drives
-        .statuses
-        .iter()
-        .any(|drive| drive.state == DriveState::Failed);
-    if has_failed_drive && env.image.feature_level() < FeatureLevel::DRIVES {
-        for hosted in env.image.replicas_on_core(broker, core) {
-            if !hosted.partition.has_voter_besides(broker) {
-                locations.assign(hosted.id, true, &drives.statuses);
-            }
-        }
-    }
-    locations
-}
 
 impl Partitions {
     /// Drops the drive's replicas without waiting for their I/O.

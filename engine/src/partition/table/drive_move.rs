@@ -19,7 +19,7 @@ use crate::drive::{
 };
 use crate::ids::{LeaderEpoch, LogId, PartitionId};
 use crate::log::{DiskQueue, LogPhase};
-use crate::metadata::{ClusterSetting, FeatureLevel};
+use crate::metadata::ClusterSetting;
 use crate::partition::Replica;
 use crate::partition::protocol::ReplicaReport;
 use crate::rejection::Rejection;
@@ -357,7 +357,6 @@ impl Partitions {
             current.phase = Phase::Sealing { until };
         } else if let Some(leader) = replica.role.leader()
             && leader.has_other_voters()
-            && env.image.feature_level() >= FeatureLevel::DRIVES
         {
             let epoch = replica.epoch();
             let report = ReplicaReport::HandoverWanted { epoch };

@@ -305,7 +305,7 @@ impl Outbox {
             return self.state.clone();
         }
         if previous.is_some_and(|previous| previous.topic == target.topic)
-            && cx.image.places_dead_letters()
+            && holds(Rule::DeadLetterPlaced)
             && let Some(epoch) = self.state.epoch.unwrap_or(0).checked_add(1)
         {
             return OutboxState {

@@ -108,7 +108,7 @@ pub struct RedrivesState {
     #[n(1)]
     redriven: SequenceSet,
     /// The sums of the cursors that were removed.
-    #[cbor(n(2), default)]
+    #[n(2)]
     evicted: NotRedriven,
 }
 
@@ -563,7 +563,7 @@ fn sharing_partitions(redrive: &Redrive, log: PartitionId, cx: &ShareContext) ->
 fn is_placed_by_key(redrive: &Redrive, cx: &ShareContext) -> bool {
     let topic = redrive.dead_letter_topic;
     let is_deleted = cx.image.topic(topic).is_none();
-    cx.image.dead_letter_routing(topic).is_some() || (is_deleted && cx.image.places_dead_letters())
+    cx.image.dead_letter_routing(topic).is_some() || (is_deleted && holds(Rule::DeadLetterPlaced))
 }
 
 fn is_scope_deleted(redrive: &Redrive, cx: &ShareContext) -> bool {

@@ -18,7 +18,7 @@ use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 use crate::metadata::Image;
 use crate::partition::operation::{FetchRejection, Fetched, FetchedPartition, Publish};
-use crate::producer::{ProducerTable, SequenceCheck, SnapshotFormat};
+use crate::producer::{ProducerTable, SequenceCheck};
 use crate::rejection::Rejection;
 use crate::share::message::messages;
 use crate::share::{
@@ -537,10 +537,7 @@ fn oversized_messages_do_not_block_the_outbox() {
 fn producer_state_of_an_outbox_outlives_its_last_batch() {
     let (world, topic, _) = World::with_dead_letters(&failed(0..2));
     let live = world.topics[&topic].producers.clone();
-    for mut table in [
-        ProducerTable::restore(&live.snapshot(SnapshotFormat::Replicated)).unwrap(),
-        live,
-    ] {
+    for mut table in [ProducerTable::restore(&live.snapshot()).unwrap(), live] {
         assert!(!table.evict_idle(u64::MAX));
         assert_eq!(
             table.expire(u64::MAX) + table.expire_outboxes(u64::MAX, Offset(1)),

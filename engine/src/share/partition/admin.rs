@@ -162,7 +162,7 @@ pub(super) fn skip(
     }
     let totals = &mut state.progress.totals;
     totals.count_skipped(1);
-    totals.skip_end = totals.skip_end.map(|end| end.max(Offset(offset + 1)));
+    totals.skip_end = totals.skip_end.max(Offset(offset + 1));
     delays::unpark(offset, hash, state, cx);
     Ok(Offset(offset))
 }
@@ -175,7 +175,7 @@ pub(super) fn reset(Offset(offset): Offset, state: &mut State) {
     totals.count_skipped(state.window.messages_below(offset));
     totals.count_skipped(state.parked.messages_below(offset));
     totals.count_skipped(offset.saturating_sub(state.progress.frontier));
-    totals.skip_end = (totals.skipped > 0).then_some(Offset::ZERO);
+    totals.skip_end = Offset::ZERO;
     state.progress.frontier = offset;
     state.write(Entry::Progress(state.progress.clone()));
     state.write(Entry::Reset);

@@ -20,7 +20,6 @@ use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::limits::COPY_BYTES_MAX;
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::share::{Contract, ShareContext, secret_hash};
 
@@ -78,12 +77,7 @@ pub(super) fn key_has_capacity(
 }
 
 /// Returns the backlog with one more message.
-pub(super) fn extend_backlog(
-    backlog: Option<Backlog>,
-    offset: u64,
-    run: &Run,
-    cx: &ShareContext,
-) -> Backlog {
+pub(super) fn extend_backlog(backlog: Option<Backlog>, offset: u64, run: &Run) -> Backlog {
     let timestamp_ms = run.timestamp_ms;
     let old = backlog.unwrap_or(Backlog {
         cursor: offset,
@@ -91,7 +85,7 @@ pub(super) fn extend_backlog(
         count: 0,
         bytes: 0,
         timestamp_ms,
-        is_truncated: None,
+        is_truncated: false,
         first: None,
     });
     Backlog {
@@ -106,16 +100,11 @@ pub(super) fn extend_backlog(
         },
         is_truncated: old.is_truncated,
         first: if offset <= old.cursor {
-            first_of_backlog(offset, cx)
+            Some(offset)
         } else {
             old.first
         },
     }
-}
-
-/// The value of [`Backlog::first`] for a message at `offset`.
-pub(super) fn first_of_backlog(offset: u64, cx: &ShareContext) -> Option<u64> {
-    (cx.image.feature_level() >= FeatureLevel::KEY_ORDER).then_some(offset)
 }
 
 /// Performs one transition, and returns whether the frontier moved.
@@ -244,7 +233,7 @@ impl Step<'_> {
             return false;
         } else if backlog.is_some() || !self.park_tombstone(batch, offset, key, cx) {
             self.backlogs
-                .insert(key, extend_backlog(backlog, offset, &run, cx));
+                .insert(key, extend_backlog(backlog, offset, &run));
         }
         true
     }
@@ -276,8 +265,7 @@ impl Step<'_> {
             && message.bytes() <= COPY_BYTES_MAX
         {
             self.budget.spend(message.bytes());
-            let is_marked = cx.image.feature_level() >= FeatureLevel::KEY_ORDER
-                && holds(Rule::CopiedTombstoneKept);
+            let is_marked = holds(Rule::CopiedTombstoneKept);
             let due_ms = if is_marked { TOMBSTONE_DUE_MS } else { 0 };
             self.state
                 .write(Entry::Parked(key, Reason::Delayed, due_ms, message));

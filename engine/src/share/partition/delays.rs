@@ -13,7 +13,6 @@ use super::source_batch::SourceBatch;
 use super::state::State;
 use crate::ids::Offset;
 use crate::limits::DELAY_MS_MAX;
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::share::message::Message;
 use crate::share::{ErrorClass, PausedKey, ShareContext};
@@ -53,8 +52,7 @@ pub(super) fn is_short_of_room(state: &State, cx: &ShareContext) -> bool {
     let is_short = cx.is_over_quota
         || state.parked.len() > cx.settings.parked_max / 4
         || state.message_memory_bytes() > cx.memory_bytes_max / 4;
-    // The rescan of an earlier version would deliver such a message early.
-    is_short && cx.image.feature_level() >= FeatureLevel::KEY_ORDER && holds(Rule::DelaysBacklogged)
+    is_short && holds(Rule::DelaysBacklogged)
 }
 
 /// Whether the message at `offset` is delayed, and its key waits for nothing else.
@@ -99,9 +97,6 @@ pub(super) fn unpark(offset: u64, hash: KeyHash, state: &mut State, cx: &ShareCo
 }
 
 fn list(offset: u64, hash: KeyHash, key: Option<ByteVec>, state: &mut State, cx: &ShareContext) {
-    if cx.image.feature_level() < FeatureLevel::KEY_ORDER {
-        return;
-    }
     state.write(Entry::LastFailure(PausedKey {
         // Under `pause-partition`, `key` belongs to another message.
         key: key.filter(|_| hash != KeyHash::PARTITION),

@@ -5,9 +5,8 @@
 //! Otherwise it answers only for the keys in the query, which are the next keys at the frontier and a page of the held keys.
 //! A message of an unfinished key makes it a *held key* ([`super::held_keys`]), until a later round finds it finished.
 //!
-//! The whole partition waits for its sources instead under `pause-partition` and below [`FeatureLevel::KEY_ORDER`]. The keys that
-//! it has admitted below that level, or before a reset of a source, are *unchecked*. Rounds ask for them page by page, and hold
-//! those that are unfinished.
+//! The whole partition waits for its sources instead under `pause-partition`. The keys that it has admitted before
+//! a reset of a source are *unchecked*. Rounds ask for them page by page, and hold those that are unfinished.
 //!
 //! Invariants:
 //! 1. With `Progress::checks_keys`, an ordered message passes the frontier only if its key is held, or a round has found the
@@ -28,7 +27,6 @@ use super::failures::listed_key;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::share::{
     CallResponse, CallResult, CallToken, Contract, ErrorClass, KeyQuery, PausedKey, ShareAction,
@@ -127,13 +125,12 @@ impl Draining {
         let checked_through = self.checked_through.take().unwrap_or(KeyHash::UNORDERED);
         if !self.allows_leases(state)
             && cx.policy.contract == Contract::PauseKey
-            && cx.image.feature_level() >= FeatureLevel::KEY_ORDER
             && holds(Rule::DrainedByKey)
         {
             if state.next_key(checked_through).is_some() {
                 self.checked_through = Some(checked_through);
             } else {
-                state.progress.checks_keys = Some(true);
+                state.progress.checks_keys = true;
             }
         }
     }
@@ -159,7 +156,7 @@ impl Draining {
     }
 
     pub fn allows_leases(&self, state: &State) -> bool {
-        self.is_drained() || checks_keys(state)
+        self.is_drained() || state.progress.checks_keys
     }
 
     /// Returns whether the message at `offset` may pass the frontier, and holds its key if a source has not finished it.
@@ -174,7 +171,7 @@ impl Draining {
         if self.is_drained() || !hash.is_ordered() || state.held_keys.get(hash).is_some() {
             return true;
         }
-        if !checks_keys(state) {
+        if !state.progress.checks_keys {
             return !self.has_unchecked_keys();
         }
         let findings = self.findings.as_ref();
@@ -206,7 +203,7 @@ impl Draining {
         let unchecked = successors(first, |key| state.next_key(*key));
         let unchecked = Vec::from_iter(unchecked.take(cx.settings.handover_keys_max));
         let mut asked = BTreeSet::from_iter(page.iter().chain(&unchecked).copied());
-        if checks_keys(state)
+        if state.progress.checks_keys
             && !self
                 .findings
                 .as_ref()
@@ -258,7 +255,7 @@ impl Draining {
         let Some(source) = self.sources.iter().flatten().nth(round.source) else {
             return self.end_round(round, state, cx);
         };
-        let action = if checks_keys(state) || !round.unchecked.is_empty() {
+        let action = if state.progress.checks_keys || !round.unchecked.is_empty() {
             let listed = round.findings.unfinished.len();
             ShareAction::FindUnfinished(KeyQuery {
                 below: source.offset,
@@ -321,7 +318,7 @@ impl Draining {
     /// Makes all keys unchecked, because a source was reset.
     pub fn recheck(&mut self, state: &mut State) {
         self.reset();
-        state.progress.checks_keys = None;
+        state.progress.checks_keys = false;
         // A deposed leader cannot commit this entry, so it never reports success.
         state.write(Entry::Progress(state.progress.clone()));
     }
@@ -384,10 +381,6 @@ impl Draining {
         let findings = self.findings.iter().chain(running);
         findings.map(Findings::memory_bytes).sum()
     }
-}
-
-fn checks_keys(state: &State) -> bool {
-    state.progress.checks_keys == Some(true)
 }
 
 fn held_key(

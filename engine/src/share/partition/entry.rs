@@ -117,7 +117,7 @@ pub(super) struct Progress {
     pub totals: ShareTotals,
     /// Set in an added partition whose messages were all checked against the unfinished keys of its sources.
     #[n(4)]
-    pub checks_keys: Option<bool>,
+    pub checks_keys: bool,
 }
 
 /// Consecutive messages in the same state. An ordered or parked message is a run of its own.
@@ -246,7 +246,7 @@ pub(super) struct Backlog {
     pub timestamp_ms: u64,
     /// Set if the source has deleted a part of the range. Missing messages then count as lost, also in a compacted source.
     #[n(5)]
-    pub is_truncated: Option<bool>,
+    pub is_truncated: bool,
     /// The offset of a message that was the oldest of the backlog. It is obsolete once the cursor has passed it.
     #[n(6)]
     pub first: Option<u64>,

@@ -18,7 +18,6 @@ use super::state::State;
 use super::window::{FailedRun, Origin};
 use crate::ids::Offset;
 use crate::limits::COPY_BYTES_MAX;
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::message::{History, Message};
@@ -66,7 +65,7 @@ pub(super) fn park_failed(
             };
             budget.spend_row(message.bytes() + delivery.failure.error.len());
             park(message, key, &delivery, state, cx);
-            rescan.evict(key, state, cx);
+            rescan.evict(key, state);
             state.write(Entry::RunRemoved(offset, 1));
             state.end_transition(cx);
             has_progress = true;
@@ -120,7 +119,7 @@ fn park(
     history.response_limit = lease
         .response_limit
         .filter(|_| failure.class == ErrorClass::LeaseExpired);
-    if delivery.is_shared_expiry() && cx.image.feature_level() >= FeatureLevel::KEY_ORDER {
+    if delivery.is_shared_expiry() {
         let earlier = history.shared_expiries.map_or(0, NonZeroU8::get);
         history.shared_expiries = NonZeroU8::new(earlier.saturating_add(1));
     }
@@ -176,9 +175,7 @@ fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -
         attempts < cx.policy.attempts_max
             && cx.policy.deadline_ms.is_none_or(|limit| age_ms <= limit)
     };
-    let restores_content = cx.image.feature_level() >= FeatureLevel::KEY_ORDER;
     let is_retried = match failure.class {
-        _ if message.bytes() > COPY_BYTES_MAX && !restores_content => false,
         ErrorClass::Permanent => false,
         // Another message may have crashed the worker. The next attempt has fewer companions.
         ErrorClass::LeaseExpired if delivery.lease.is_shared => true,

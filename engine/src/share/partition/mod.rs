@@ -67,7 +67,6 @@ use super::{
 };
 use crate::ids::{Offset, PartitionId};
 use crate::invariants::Checker;
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::CallResult;
@@ -230,7 +229,7 @@ impl SharePartition {
             return self.await_sources(cx);
         }
         let has_more_work = self.fill_window(cx);
-        let offer = self.offer(known_worker(worker, cx), cx);
+        let offer = self.offer(known_worker(worker), cx);
         if let Ok(offer) = offer
             && let Some(next) = Selection::new(Limits::NEXT, offer, &self.state, &self.buffers, cx)
         {
@@ -274,7 +273,7 @@ impl SharePartition {
             return None;
         }
         self.fill_window(cx);
-        recipient.worker = known_worker(recipient.worker, cx);
+        recipient.worker = known_worker(recipient.worker);
         let offer = self.offer(recipient.worker, cx).ok()?;
         let limits = Limits {
             messages_max: request.messages_max,
@@ -764,11 +763,9 @@ impl SharePartition {
     }
 }
 
-/// The worker, if the cluster can reserve it.
-fn known_worker(worker: Option<WorkerId>, cx: &ShareContext) -> Option<WorkerId> {
-    worker.filter(|_| {
-        cx.image.feature_level() >= FeatureLevel::KEY_ORDER && holds(Rule::WorkerReserved)
-    })
+/// The worker to reserve.
+fn known_worker(worker: Option<WorkerId>) -> Option<WorkerId> {
+    worker.filter(|_| holds(Rule::WorkerReserved))
 }
 
 /// Whether the next due message has yet to be read from the retry log.

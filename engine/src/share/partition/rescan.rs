@@ -11,9 +11,7 @@ use alloc::vec::Vec;
 use corelog_batch::RecordRef;
 
 use super::Budget;
-use super::admission::{
-    extend_backlog, first_of_backlog, key_has_capacity, key_hash, pending_run, window_capacity,
-};
+use super::admission::{extend_backlog, key_has_capacity, key_hash, pending_run, window_capacity};
 use super::delays::{self, Delayed};
 use super::entry::{Backlog, Entry, KeyHash};
 use super::source_batch::SourceBatch;
@@ -51,7 +49,7 @@ impl Rescan {
     }
 
     /// Moves the pending messages of a blocked key from the window to its backlog.
-    pub fn evict(&mut self, key: KeyHash, state: &mut State, cx: &ShareContext) {
+    pub fn evict(&mut self, key: KeyHash, state: &mut State) {
         let offsets = Vec::from_iter(state.window.queue(key));
         if key == KeyHash::PARTITION || offsets.is_empty() {
             return;
@@ -59,7 +57,7 @@ impl Rescan {
         let mut backlog = state.backlogs.get(key);
         for offset in offsets {
             if let Some((_, run)) = state.window.find(offset) {
-                backlog = Some(extend_backlog(backlog, offset, run, cx));
+                backlog = Some(extend_backlog(backlog, offset, run));
             }
             state.write(Entry::RunRemoved(offset, 1));
         }
@@ -222,7 +220,7 @@ impl Pass {
                 return;
             }
             backlog.cursor = offset;
-            backlog.first = first_of_backlog(offset, cx);
+            backlog.first = Some(offset);
         }
         self.changed.insert(key, backlog);
     }
@@ -240,7 +238,7 @@ impl Pass {
         }
         while let Some((key, backlog)) = self.changed.pop_first() {
             let missing = write_backlog(state, key, backlog);
-            if backlog.is_truncated == Some(true) {
+            if backlog.is_truncated {
                 state.count_expired(missing);
             } else {
                 state.count_missing(missing, cx);

@@ -7,7 +7,6 @@ use super::rescan::{Rescan, write_backlog};
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use super::window::Origin;
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::share::{ShareContext, SubscriptionKind};
 
@@ -49,14 +48,13 @@ pub(super) fn expire(
         {
             rescan.exclude(key);
             // Compaction may be enabled before the backlog ends.
-            let is_marked = cx.image.feature_level() >= FeatureLevel::KEY_ORDER;
             let lost = deleted_at_least(&backlog, source.log_start);
             let message_bytes = backlog.bytes / backlog.count.max(1);
             let backlog = Backlog {
                 cursor: source.log_start,
                 count: backlog.count - lost,
                 bytes: backlog.bytes - lost * message_bytes,
-                is_truncated: is_marked.then_some(true),
+                is_truncated: true,
                 ..backlog
             };
             let missing = write_backlog(state, key, backlog);

@@ -24,7 +24,6 @@ use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::ids::{Offset, PartitionId};
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::share::message::{DeliveryEncoder, Message};
 use crate::share::{
@@ -195,13 +194,8 @@ impl<'a> Selection<'a> {
     }
 
     /// The response limit of the `count` selected messages if their lease expires.
-    fn next_response_limit(
-        &self,
-        count: u32,
-        recipient: &Recipient,
-        cx: &ShareContext,
-    ) -> Option<NonZeroU16> {
-        if cx.image.feature_level() < FeatureLevel::KEY_ORDER || !holds(Rule::SuspectsSplit) {
+    fn next_response_limit(&self, count: u32, recipient: &Recipient) -> Option<NonZeroU16> {
+        if !holds(Rule::SuspectsSplit) {
             return None;
         }
         // The later logs of the fetch have not been served yet, so their part is an estimate.
@@ -346,7 +340,7 @@ impl<'a> Selection<'a> {
         let id = LeaseId(state.progress.last_lease);
         let duration_ms = cx.policy.lease_total_ms_max.min(request.lease_ms.into());
         let total: u32 = self.parts.iter().map(|part| part.run.count).sum();
-        let response_limit = self.next_response_limit(total, recipient, cx);
+        let response_limit = self.next_response_limit(total, recipient);
         let is_isolated = self.is_isolated();
         // Whether a known worker held nothing else is confirmed only after the expiry.
         let is_shared =

@@ -164,7 +164,7 @@ fn log_initialization_is_idempotent_and_checks_log_id() {
         partition,
         log_id,
         creator: IncarnationId::ZERO,
-        proposer: None,
+        proposer: IncarnationId([1; 16]),
     };
     let foreign = LogId([0xee; 16]);
     assert_eq!(
@@ -264,7 +264,7 @@ fn records_for_unknown_entities_are_rejected() {
         partition,
         log_id,
         creator: IncarnationId::ZERO,
-        proposer: None,
+        proposer: IncarnationId([1; 16]),
     };
     assert_eq!(
         image.apply(&initialized),
@@ -273,6 +273,7 @@ fn records_for_unknown_entities_are_rejected() {
     let deleted = MetadataRecord::TopicDeleted {
         topic,
         expected: None,
+        retry_topics: Vec::new(),
     };
     assert_eq!(image.apply(&deleted), Err(ApplyError::UnknownTopic(topic)));
     let started = MetadataRecord::BrokerStarted {

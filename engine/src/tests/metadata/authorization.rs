@@ -256,9 +256,9 @@ fn tenant_can_neither_bump_nor_evict_the_epochs_of_another() {
     assert!(
         image
             .fields_for_tests()
-            .tenant_producer_epochs
+            .producer_epochs
             .keys()
-            .eq([&SHOP])
+            .eq([&TenantId::ZERO, &SHOP])
     );
     assert_eq!(Image::decode_snapshot(&image.encode_snapshot()), Ok(image));
 }

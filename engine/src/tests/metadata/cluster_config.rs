@@ -6,15 +6,14 @@ use alloc::vec::Vec;
 use super::{BROKER, apply_all, config, image_with_broker, request, sequential_ids};
 use crate::controller::{
     StartupConfig, TopicChange, TopicDefaults, change_config, change_topic, create_topic,
-    finalize_upgrade,
 };
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, RandomId, TopicId};
 use crate::metadata::{
-    ClusterConfigChange, ClusterSetting, ConfigSource, FeatureLevel, Image, MetadataRecord,
-    Setting, TopicSettings,
+    ClusterConfigChange, ClusterSetting, ConfigSource, Image, MetadataRecord, Setting,
+    TopicSettings,
 };
-use crate::rejection::{DetailedRejection, Rejection};
+use crate::rejection::DetailedRejection;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -150,46 +149,12 @@ fn all_defaults_can_be_stored_in_one_record() {
 }
 
 #[test]
-fn topic_from_before_the_upgrade_keeps_its_retention() {
-    let (mut image, ids) = (image_with_broker(1), &mut sequential_ids());
-    *image.fields_for_tests().feature_level = FeatureLevel::GROUPED_FORWARDING;
-    let old = create(&mut image, "old", ids);
-    let early = set(&mut image, None, "topics_max=5").unwrap_err();
-    assert_eq!(early.rejection, Rejection::UnsupportedVersion);
-    // kafka-reassign-partitions resets the throttles even if it has set none.
-    set(
-        &mut image,
-        Some(BROKER),
-        "leader.replication.throttled.rate",
-    )
-    .unwrap();
-
-    let records = finalize_upgrade(&image).unwrap();
-    apply_all(&mut image, &records);
-    let new = create(&mut image, "new", ids);
+fn new_topic_keeps_its_records_for_a_day() {
+    let mut image = image_with_broker(1);
+    let topic = create(&mut image, "orders", &mut sequential_ids());
     assert_eq!(
-        image.topic(new).unwrap().settings.retention_ms,
+        image.topic(topic).unwrap().settings.retention_ms,
         Some(DAY_MS)
-    );
-    for (replaces, text, retention_ms) in [
-        (true, "segment.ms=60000", 7 * DAY_MS),
-        (false, "retention.ms", 7 * DAY_MS),
-        (false, "retention.ms=5", 5),
-        (false, "retention.ms", 7 * DAY_MS),
-        (false, "retention.ms=2592000000", 30 * DAY_MS),
-        (true, "segment.ms=60000", 7 * DAY_MS),
-    ] {
-        assert_eq!(
-            alter(&mut image, old, replaces, text).retention_ms,
-            Some(retention_ms),
-            "{text}"
-        );
-    }
-    set(&mut image, None, "default_retention_ms=9").unwrap();
-    alter(&mut image, old, false, "retention.ms=5");
-    assert_eq!(
-        alter(&mut image, old, false, "retention.ms").retention_ms,
-        Some(9)
     );
 }
 

@@ -13,7 +13,9 @@ use crate::controller::{
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, ProducerId, RandomId, TopicId};
 use crate::limits::{OFFSETS_TOPIC_PARTITIONS, TOPIC_PARTITIONS_MAX};
-use crate::metadata::settings::{RETENTION_MS_DEFAULT, Setting, TimestampType};
+use crate::metadata::settings::{
+    NEW_TOPIC_RETENTION_MS, SEGMENT_MS_DEFAULT, Setting, TimestampType,
+};
 use crate::metadata::{Durability, Image, MetadataRecord, OFFSETS_TOPIC, Partition, Partitioner};
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::DEFAULT_TENANT;
@@ -295,7 +297,7 @@ fn valid_settings_apply_and_errors_name_the_key() {
 fn descriptions_distinguish_explicit_and_default_values() {
     let image = image_with_broker(1);
     let mut requested = request("orders", 1);
-    requested.configs = alloc::vec![config("retention.ms", &RETENTION_MS_DEFAULT.to_string())];
+    requested.configs = alloc::vec![config("retention.ms", &NEW_TOPIC_RETENTION_MS.to_string())];
     let planned = plan(&image, &requested, &mut sequential_ids()).unwrap();
     let described = planned.settings.describe(planned.partitioner);
     let named = |name| {
@@ -305,7 +307,7 @@ fn descriptions_distinguish_explicit_and_default_values() {
             .unwrap()
     };
     assert!(!named("retention.ms").is_default);
-    assert_eq!(named("retention.ms").value, "604800000");
+    assert_eq!(named("retention.ms").value, "86400000");
     assert!(named("retention.bytes").is_default);
     assert_eq!(named("retention.bytes").value, "-1");
     assert_eq!(named("corelog.partitioner").value, "murmur2");
@@ -438,7 +440,7 @@ fn null_value_and_full_replacement_restore_defaults() {
     let records = change_topic_settings(&image, id, &reset).unwrap();
     apply_all(&mut image, &records);
     let settings = |image: &Image| image.topic(id).unwrap().settings.clone();
-    assert_eq!(settings(&image).retention_ms, Some(RETENTION_MS_DEFAULT));
+    assert_eq!(settings(&image).retention_ms, Some(NEW_TOPIC_RETENTION_MS));
     assert_eq!(settings(&image).segment_ms, 6);
     let replacement = TopicChange {
         topic: id,
@@ -448,7 +450,7 @@ fn null_value_and_full_replacement_restore_defaults() {
     };
     let records = plan_change(&image, &replacement).unwrap();
     apply_all(&mut image, &records);
-    assert_eq!(settings(&image).segment_ms, RETENTION_MS_DEFAULT);
+    assert_eq!(settings(&image).segment_ms, SEGMENT_MS_DEFAULT);
     assert_eq!(settings(&image).max_message_bytes, 7_000);
     let unknown = [("no.such".to_string(), None)];
     let error = change_topic_settings(&image, id, &unknown).unwrap_err();
@@ -578,14 +580,20 @@ fn log_initialization_is_recorded_once() {
     create(&mut image, &request("orders", 1), &mut ids);
     let (partition, state) = image.partitions().next().unwrap();
     let log_id = state.replicas[0].log_id;
-    let records = initialize_log(&image, partition, log_id, CREATOR, None).unwrap();
+    let records = initialize_log(&image, partition, log_id, CREATOR, CREATOR).unwrap();
     apply_all(&mut image, &records);
     assert!(
-        initialize_log(&image, partition, log_id, CREATOR, None)
+        initialize_log(&image, partition, log_id, CREATOR, CREATOR)
             .unwrap()
             .is_empty()
     );
-    let foreign = initialize_log(&image, partition, crate::ids::LogId([9; 16]), CREATOR, None);
+    let foreign = initialize_log(
+        &image,
+        partition,
+        crate::ids::LogId([9; 16]),
+        CREATOR,
+        CREATOR,
+    );
     assert_eq!(
         foreign.unwrap_err().rejection,
         Rejection::UnknownTopicOrPartition
@@ -615,7 +623,10 @@ fn evicted_producer_epoch_is_not_granted_twice() {
         bump_producer_epoch(image, TenantId::ZERO, Producer { id, epoch }).unwrap()
     };
     for id in 0..=PRODUCER_EPOCHS_MAX as u64 {
-        let record = MetadataRecord::ProducerEpochBumped(bump(&image, id).unwrap());
+        let record = MetadataRecord::ProducerEpochBumped(
+            crate::ids::TenantId::ZERO,
+            bump(&image, id).unwrap(),
+        );
         apply_all(&mut image, &[record]);
     }
     assert_eq!(bump(&image, 0), None);

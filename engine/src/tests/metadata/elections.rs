@@ -68,11 +68,12 @@ pub(super) fn image(voters: u32) -> Image {
 }
 
 fn initialize_log(image: &mut Image, number: u8) {
+    let broker = partition(image).replica_of(log(number)).unwrap().broker;
     let record = MetadataRecord::LogInitialized {
         partition: PARTITION,
         log_id: log(number),
         creator: IncarnationId([number; 16]),
-        proposer: None,
+        proposer: image.broker(broker).unwrap().incarnation.unwrap(),
     };
     apply_all(image, &[record]);
 }
@@ -138,7 +139,7 @@ fn mark_lost(image: &mut Image, number: u8) -> Applied {
     let record = MetadataRecord::LogMarkedLost {
         partition: PARTITION,
         log_id: log(number),
-        keeps_last_voter: None,
+        keeps_last_voter: false,
     };
     image.apply(&record).unwrap()
 }

@@ -7,10 +7,14 @@ use proptest::prelude::*;
 use super::generators::{history, record};
 use super::{create, image_with_broker, request, sequential_ids};
 use crate::encoding::encode;
-use crate::ids::{BrokerId, ClusterId, CoreIndex, LeaderEpoch, ProducerId, TopicId};
+use crate::ids::{
+    BrokerId, ClusterId, CoreIndex, LeaderEpoch, LogId, PartitionId, PartitionIndex, ProducerId,
+    TopicId,
+};
 use crate::metadata::identity_file::DataDirectoryIdentity;
 use crate::metadata::{
-    ApplyError, DecodeError, FeatureLevel, FeatureRange, Image, MetadataRecord, Topic,
+    ApplyError, DecodeError, FeatureLevel, FeatureRange, Image, MetadataRecord, ReplicaAssignment,
+    Topic,
 };
 
 fn image_of(records: &[MetadataRecord]) -> Image {
@@ -118,22 +122,37 @@ fn decode_fields(
 
 #[test]
 fn older_and_newer_builds_may_write_fewer_or_more_fields() {
-    let topic = TopicId([5; 16]);
-    let deleted = Ok(MetadataRecord::TopicDeleted {
-        topic,
-        expected: None,
+    let (partition, log_id) = (
+        PartitionId {
+            topic: TopicId([5; 16]),
+            partition: PartitionIndex(0),
+        },
+        LogId([6; 16]),
+    );
+    let replica = ReplicaAssignment {
+        broker: BrokerId(1),
+        log_id,
+        core: CoreIndex(0),
+    };
+    let added = Ok(MetadataRecord::ReplicaAdded {
+        partition,
+        replica,
+        replaces: None,
     });
-    assert_eq!(decode_fields(6, (topic,)), deleted);
-    assert_eq!(decode_fields(6, (topic, None::<u32>, ["added"])), deleted);
+    assert_eq!(decode_fields(14, (partition, replica)), added);
+    assert_eq!(
+        decode_fields(14, (partition, replica, None::<u32>, ["added"])),
+        added
+    );
     assert!(matches!(
-        decode_fields(6, ()),
+        decode_fields(14, ()),
         Err(DecodeError::Invalid(..))
     ));
 }
 
 #[test]
 fn record_of_a_newer_level_is_rejected_without_decoding_its_body() {
-    let required = FeatureLevel(FeatureRange::SUPPORTED.max.0 + 1);
+    let required = FeatureLevel(FeatureRange::WITH_TEST_LEVEL.max.0 + 1);
     let record = MetadataRecord::decode(&frame(required.0, b"unknown")).unwrap();
     let current = FeatureLevel::INITIAL;
     assert_eq!(
@@ -249,14 +268,14 @@ fn truncated_or_corrupt_identity_file_is_rejected() {
 
 #[test]
 fn other_data_directory_version_is_reported_regardless_of_contents() {
-    for version in [1, 4] {
+    for version in [1, 2, 3, 5] {
         let mut bytes = identity().encode();
         bytes[8] = version;
         bytes.extend_from_slice(&[1; 100]);
         let error = DecodeError::UnsupportedVersion {
             context: "the data directory",
             version: version.into(),
-            supported: 2..=3,
+            supported: 4..=4,
         };
         assert_eq!(DataDirectoryIdentity::decode(&bytes), Err(error));
     }

@@ -171,7 +171,7 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
             }
         ),
         2 => log().prop_map(|(partition, log_id)| MetadataRecord::ReplicaRemoved { partition, log_id }),
-        1 => log().prop_map(|(partition, log_id)| MetadataRecord::LogMarkedLost { partition, log_id, keeps_last_voter: None }),
+        1 => log().prop_map(|(partition, log_id)| MetadataRecord::LogMarkedLost { partition, log_id, keeps_last_voter: false }),
         2 => (log(), broker()).prop_map(|((partition, log_id), first)| {
             MetadataRecord::ReplicasReassigned { partition, order: [first].into(), retiring: [log_id].into() }
         }),
@@ -201,10 +201,7 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
         1 => (broker(), id(), any::<bool>()).prop_map(|(broker, incarnation, fenced)| {
             MetadataRecord::BrokerFenced { broker, incarnation: IncarnationId(incarnation), fenced }
         }),
-        1 => (0_u32..3, bumped).prop_map(|(tenant, bumped)| match tenant {
-            0 => MetadataRecord::ProducerEpochBumped(bumped),
-            _ => MetadataRecord::TenantProducerEpochBumped(TenantId(tenant), bumped),
-        }),
+        1 => (0_u32..3, bumped).prop_map(|(tenant, bumped)| MetadataRecord::ProducerEpochBumped(TenantId(tenant), bumped)),
     ]
 }
 
@@ -240,7 +237,7 @@ fn delivery_record() -> impl Strategy<Value = MetadataRecord> {
     let topic = || id().prop_map(TopicId);
     (0..8, topic(), topic(), "[xy]", assignment()).prop_map(
         |(kind, topic, retry_topic, group, assignment)| match kind {
-            0 => MetadataRecord::SubscribedTopicDeleted {
+            0 => MetadataRecord::TopicDeleted {
                 topic,
                 expected: None,
                 retry_topics: vec![retry_topic],
@@ -293,12 +290,12 @@ fn broker_or_topic_record() -> impl Strategy<Value = MetadataRecord> {
             MetadataRecord::CoresChanged { broker, cores, placements }
         }),
         6 => topic_created().prop_map(MetadataRecord::TopicCreated),
-        2 => id().prop_map(|topic| MetadataRecord::TopicDeleted { topic: TopicId(topic), expected: None }),
+        2 => id().prop_map(|topic| MetadataRecord::TopicDeleted { topic: TopicId(topic), expected: None, retry_topics: Vec::new() }),
         3 => (id(), settings(), vec(assignment(), 0..3)).prop_map(|(topic, settings, added)| {
             MetadataRecord::TopicChanged { topic: TopicId(topic), expected: TopicTag(0), settings, added }
         }),
         3 => (partition_id(), id(), id()).prop_map(|(partition, log, creator)| {
-            MetadataRecord::LogInitialized { partition, log_id: LogId(log), creator: IncarnationId(creator), proposer: None }
+            MetadataRecord::LogInitialized { partition, log_id: LogId(log), creator: IncarnationId(creator), proposer: IncarnationId(creator) }
         }),
         1 => (broker(), 0_u64..3, 1_u64..3).prop_map(|(broker, first, count)| {
             MetadataRecord::ProducerIdBlockGranted { broker, first: ProducerId(first), count }
@@ -318,13 +315,7 @@ pub(super) fn history() -> impl Strategy<Value = Vec<MetadataRecord>> {
         })
     };
     vec(record(), 0..80).prop_map(move |mut records| {
-        let level = FeatureRange::SUPPORTED.max;
-        records.splice(
-            0..0,
-            (0..3)
-                .map(broker)
-                .chain([MetadataRecord::FeatureLevel { level }]),
-        );
+        records.splice(0..0, (0..3).map(broker));
         // A random tag would never match.
         let mut image = Image::new();
         for record in &mut records {

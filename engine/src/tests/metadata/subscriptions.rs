@@ -454,32 +454,6 @@ fn redrives_have_bounded_history_and_rate() {
 }
 
 #[test]
-fn delivery_metadata_requires_its_feature_level() {
-    let (mut shop, orders) = Shop::new();
-    let plans = [
-        shop.plan_subscription("workers", orders),
-        shop.plan_change(orders, "corelog.retry.backoff.ms=1", None),
-    ];
-    *shop.image.fields_for_tests().feature_level = FeatureLevel::TENANTS;
-    for plan in plans {
-        assert!(matches!(
-            shop.image.apply(&plan.unwrap()[0]),
-            Err(ApplyError::FeatureLevelTooLow { .. })
-        ));
-    }
-    assert_eq!(
-        shop.subscribe("workers", orders),
-        Err(Rejection::UnsupportedVersion)
-    );
-    assert_eq!(
-        shop.configure("workers", ""),
-        Err(Rejection::UnsupportedVersion)
-    );
-    shop.change(orders, "corelog.key_order=strict corelog.on_failure", None)
-        .unwrap();
-}
-
-#[test]
 fn dead_letter_topic_obeys_a_lowered_partition_limit() {
     let (mut shop, _) = Shop::new();
     let source = shop.topic("wide", 6);
@@ -515,29 +489,12 @@ fn dead_letter_topic_cannot_be_compacted() {
 }
 
 #[test]
-fn keys_are_checked_from_the_contract_unless_an_earlier_version_set_it() {
+fn keys_are_checked_from_the_contract() {
     use crate::metadata::placement::KeyPlacement;
     use crate::partitioner::KeyHashes;
 
     let (mut shop, orders) = Shop::new();
     let placement = |shop: &Shop, id| shop.image.topic(id).unwrap().settings.placement;
-    let old = shop.topic("old", 2);
-    *shop.image.fields_for_tests().feature_level = crate::metadata::FeatureLevel::HARDENING;
-    shop.change(old, "corelog.key_order=strict", None).unwrap();
-    let early = shop.change(old, "corelog.partitioner=auto", None);
-    assert_eq!(early, Err(Rejection::InvalidConfig));
-    *shop.image.fields_for_tests().feature_level = crate::metadata::FeatureLevel::KEY_ORDER;
-    shop.change(
-        old,
-        "corelog.partitioner=murmur2 retention.ms=5000",
-        Some(4),
-    )
-    .unwrap();
-    assert_eq!(placement(&shop, old), None);
-    // Since its cutover, the topic has accepted only murmur2.
-    shop.change(old, "corelog.partitioner=auto", None).unwrap();
-    let murmur2 = KeyHashes::only(corelog_batch::KeyHash::Murmur2);
-    assert_eq!(placement(&shop, old), Some(KeyPlacement::Auto(murmur2)));
 
     shop.change(orders, "corelog.on_failure=converge-by-version", None)
         .unwrap();
@@ -575,14 +532,6 @@ fn kafka_name_of_the_dead_letter_topic_follows_the_same_rules() {
             Err(Rejection::InvalidConfig)
         );
     }
-
-    *shop.image.fields_for_tests().feature_level = FeatureLevel::OPERATIONS;
-    assert_eq!(
-        shop.configure("new", setting),
-        Err(Rejection::UnsupportedVersion)
-    );
-    shop.configure("new", "share.session.timeout.ms=60000")
-        .unwrap();
 }
 
 #[test]

@@ -162,12 +162,6 @@ fn shop_topic(name: &str, partitions: i32) -> TopicRequest {
 }
 
 #[test]
-fn changes_require_the_feature_level() {
-    let result = Image::new().apply(&create_tenant("shop").into());
-    assert!(matches!(result, Err(ApplyError::FeatureLevelTooLow { .. })));
-}
-
-#[test]
 fn users_cannot_escalate_or_reach_other_tenants() {
     let mut image = fixture();
     apply(&mut image, create_user(DEFAULT, "root", Role::Operator)).unwrap();

@@ -56,10 +56,6 @@ fn compaction_settings_are_combined_as_in_kafka() {
         assert!(settings.is_compacted());
         assert_eq!(settings.retention().ms.is_some(), deletes);
         assert_eq!(settings.allows_record_deletion(), deletes);
-        assert_eq!(
-            settings.min_feature_level(),
-            crate::metadata::FeatureLevel::TRANSACTIONS
-        );
         let tiered = parse(&[
             config("cleanup.policy", policy),
             config("remote.storage.enable", "true"),

@@ -198,14 +198,6 @@ fn large_payload_of_control_characters_is_returned_as_base64() {
 }
 
 #[test]
-fn headers_beyond_the_listed_ones_are_counted() {
-    let (messages, _) = read(0, 1, &[batch_of(1, b"v", &vec![EMPTY_HEADER; 70_000])]);
-    let json = to_json(&messages[0]);
-    assert_eq!(json["headers"].as_array().unwrap().len(), 65_536);
-    assert_eq!(json["headers_omitted"], 70_000 - 65_536);
-}
-
-#[test]
 fn only_the_last_object_header_is_a_reference() {
     let foreign = PayloadRef::default().upload_id();
     let headers = [foreign.as_bytes(), b"-"].map(|value| HeaderRef {

@@ -49,7 +49,7 @@ fn published(first_offset: u64, is_duplicate: bool) -> Published {
         leader_epoch: LeaderEpoch(1),
         durability: Durability::OneDisk,
         is_duplicate,
-        stages: None,
+        stages: Default::default(),
     }
 }
 

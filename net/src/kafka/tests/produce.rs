@@ -132,7 +132,7 @@ fn publish_result() -> Published {
         leader_epoch: LeaderEpoch(1),
         durability: Durability::OneDisk,
         is_duplicate: false,
-        stages: None,
+        stages: Default::default(),
     }
 }
 

@@ -1,5 +1,5 @@
 //! Golden test for the inter-broker wire format. Old and new builds must interoperate during a
-//! rolling upgrade.
+//! rolling upgrade. `CORELOG_UPDATE=1` writes `layouts.txt` again.
 
 use bytes::Bytes;
 use corelog_engine::ids::{
@@ -118,7 +118,7 @@ fn responses() -> Vec<Response> {
             leader_epoch: LeaderEpoch(3),
             durability: Durability::TwoZones,
             is_duplicate: true,
-            stages: None,
+            stages: Default::default(),
         }),
         Response::Fetched(vec![FetchedPartition {
             partition: PARTITION,
@@ -150,7 +150,7 @@ fn responses() -> Vec<Response> {
 }
 
 #[test]
-fn wire_format_matches_previous_build() {
+fn wire_format_is_stable() {
     let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
     let mut lines = Vec::new();
     for message in replication::tests::messages() {
@@ -184,13 +184,15 @@ fn wire_format_matches_previous_build() {
             hex(&encode_response(&forwarded).unwrap())
         ));
     }
+    if std::env::var("CORELOG_UPDATE").is_ok_and(|value| value == "1") {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/peer/tests/layouts.txt");
+        return std::fs::write(path, lines.join("\n") + "\n").unwrap();
+    }
     let expected: Vec<&str> = include_str!("layouts.txt").lines().collect();
     assert!(
         lines == expected,
-        "the wire format is incompatible with the previous build. Give new fields and \
-         variants unused numbers. If that is not possible, raise the maximum of \
-         `handshake::VERSIONS` and keep sending the old format to older peers. Current \
-         encoding:\n{}",
+        "the wire format has changed. If the change is incompatible, raise `handshake::VERSIONS`. \
+         `CORELOG_UPDATE=1` records the current encoding:\n{}",
         lines.join("\n")
     );
 }

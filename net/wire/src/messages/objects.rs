@@ -20,7 +20,7 @@ structures! {
     /// An upload session.
     OpenUploadResponse {
         throttle_time_ms: i32 [0..];
-        /// UNSUPPORTED_VERSION if the cluster has no object store or its feature level is too low, in
+        /// UNSUPPORTED_VERSION if the cluster has no object store, in
         /// which case a producer writes the payload inline. A temporary failure has a retriable code.
         error_code: ErrorCode [0..];
         error_message: Option<WireString> [0..] null [0..];

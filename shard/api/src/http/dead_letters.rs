@@ -90,7 +90,7 @@ fn preview_response(counts: RedriveCounts) -> HttpResponse {
         scope: redrive_scope(Some(counts.dead_letter_topic), &counts.ranges),
         matched: counts.matched,
         already_redriven: counts.already_redriven,
-        eligible: Some(counts.eligible),
+        eligible: counts.eligible,
         truncated: counts.truncated,
         dead_letters_pending: counts.pending,
     };

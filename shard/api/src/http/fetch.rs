@@ -682,15 +682,13 @@ async fn resolve_starts(
     planned: &[PlannedFetch],
     request: &FetchRequest,
 ) -> Vec<Result<(PartitionId, Offset), Rejection>> {
-    // A group may never commit an offset in an idle partition, and a lookup would visit its core in every fetch.
-    let may_skip_deleted = context.service.fetcher().can_skip_deleted();
     let (mut starts, mut queries) = (Vec::with_capacity(planned.len()), Vec::new());
     for (index, part) in planned.iter().enumerate() {
         consume_budget().await;
         let (offset, query) = match part.start {
             FetchStart::At(offset) => (offset, None),
-            FetchStart::Earliest if may_skip_deleted => (Offset::ZERO, None),
-            FetchStart::Earliest => (Offset::ZERO, Some(OffsetQuery::Earliest)),
+            // A group may never commit an offset in an idle partition, and a lookup would visit its core in every fetch.
+            FetchStart::Earliest => (Offset::ZERO, None),
             FetchStart::Latest => (Offset::ZERO, Some(OffsetQuery::Latest)),
         };
         let partition = context

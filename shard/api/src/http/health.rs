@@ -126,7 +126,7 @@ mod tests {
             tenant_cpu: Vec::new(),
             tenant_disk: Vec::new(),
             drives: Vec::new(),
-            disk_operations: crate::disk_queue::QueueDepths {
+            disk_operations: corelog_shard::disk_queue::QueueDepths {
                 in_flight: 0,
                 waiting: 0,
             },

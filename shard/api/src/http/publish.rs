@@ -122,14 +122,8 @@ pub(super) async fn publish(
     let mut outcomes = Vec::with_capacity(plan.batches.len());
     let mut backoff = CUTOVER_BACKOFF_MIN;
     let mut repeated = BTreeSet::new();
-    let header = plan
-        .batches
-        .first()
-        .map(|batch| BatchHeader::parse(&batch.bytes));
-    let has_no_producer = matches!(header, Some(Ok(header)) if header.producer_id < 0);
     let may_resume = || {
-        (has_no_producer || service.publisher().forwards_follows_rejected())
-            && !service.is_standalone()
+        !service.is_standalone()
             && !context.shard.is_stopping()
             && context.shard.now().monotonic.ms_since(now.monotonic) < HANDOVER_WAIT_MS
     };

@@ -255,9 +255,7 @@ pub(super) async fn list_paused(
         partition.0 += u32::from(next.is_none());
         offset = next.unwrap_or(Offset::ZERO);
     }
-    if service.share_groups().can_inspect() {
-        add_delivery_times(context, topic, &mut entries).await?;
-    }
+    add_delivery_times(context, topic, &mut entries).await?;
     Ok(paused_response(&entries, size))
 }
 
@@ -319,9 +317,6 @@ pub(super) async fn skip(
         key,
         offset,
     } = body.target(partitions)?;
-    if offset.is_some() {
-        service.share_groups().require_skip_offsets()?;
-    }
     let by_key = key.as_deref().filter(|_| !body.has_partition());
     let candidates = service.topics().read(body.topic(), |topic| {
         let owner = topic.key_routing()?.table.partition_of(by_key?);

@@ -22,7 +22,6 @@ use corelog_wire::{
 
 use super::call::Call;
 use super::failover;
-use crate::shard::Shard;
 
 /// First version of FindCoordinator with a list of keys (KIP-699).
 const KEY_LIST_FROM: i16 = 4;
@@ -31,11 +30,9 @@ const KEY_LIST_FROM: i16 = 4;
 const PARTITION_BYTES: usize = 256;
 
 /// ApiVersions: returns the supported versions and the cluster's features.
-pub(super) fn api_versions(shard: &Shard, request: &ApiVersionsRequest) -> ApiVersionsResponse {
+pub(super) fn api_versions(request: &ApiVersionsRequest) -> ApiVersionsResponse {
     let mut response = ApiVersionsResponse::answering(request);
-    if shard.supports_transactions() {
-        transactions::advertise(&mut response);
-    }
+    transactions::advertise(&mut response);
     response
 }
 

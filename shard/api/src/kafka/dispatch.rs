@@ -106,7 +106,7 @@ pub(super) async fn handle_request(
         ApiKey::ApiVersions => {
             let request: ApiVersionsRequest = decode(body, version)?;
             connection.library.identify(&request.client_software_name);
-            call.ready(&cluster::api_versions(&call.shard, &request))
+            call.ready(&cluster::api_versions(&request))
         }
         ApiKey::CreateTopics => deferred(call, body, topics::create)?,
         ApiKey::DeleteTopics => deferred(call, body, topics::delete)?,

@@ -73,7 +73,6 @@ fn find(
     is_placement_only: bool,
 ) -> Result<(DescribedMirrorTopic, Option<TopicId>), DetailedRejection> {
     service.topics().read(name, |_| ())?;
-    service.cluster().require_mirrors()?;
     service
         .topics()
         .read_for(TopicAccess::DescribeConfigs, name, |topic| {

@@ -184,8 +184,7 @@ impl<'a> Exchange<'a> {
         match self.read_request::<ApiVersionsRequest>(length).await {
             Ok(request) => {
                 library.identify(&request.client_software_name);
-                self.respond(&super::cluster::api_versions(self.shard, &request))
-                    .await
+                self.respond(&super::cluster::api_versions(&request)).await
             }
             Err(Disconnect::Header(HeaderError::UnsupportedVersion { correlation_id, .. })) => {
                 self.write(encode_unsupported_api_versions(correlation_id))

@@ -7,7 +7,7 @@ use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::{AdminCommand, RebalancePlan, RebalanceProgress};
 use corelog_engine::failover::WINDOW_MS;
 use corelog_engine::ids::{BrokerId, CoreIndex, LeaderEpoch, PartitionId};
-use corelog_engine::metadata::{FeatureLevel, Image};
+use corelog_engine::metadata::Image;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::Action;
 use corelog_engine::time::Monotonic;
@@ -81,18 +81,6 @@ impl<'a> Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// Checks that all brokers support mirrors.
-    pub fn require_mirrors(self) -> Result<(), DetailedRejection> {
-        let level = FeatureLevel::MIRRORS;
-        let supported = self
-            .service
-            .shard
-            .image(|image| image.require_feature_level(level));
-        supported.map_err(|error| {
-            DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
-        })
-    }
-
     /// Reads the metadata of all tenants, which only operators and monitors may do.
     pub fn describe<T>(self, read: impl FnOnce(&Image) -> T) -> Result<T, Rejection> {
         self.service.authorize(Action::DescribeCluster)?;
@@ -132,14 +120,10 @@ impl Cluster<'_> {
         self,
         message: fn(Reply<Result<T, DetailedRejection>>) -> ToSupport,
     ) -> Result<T, DetailedRejection> {
-        let level = FeatureLevel::OPERATIONS;
-        let supported = self.describe(|image| image.require_feature_level(level))?;
+        self.service.authorize(Action::DescribeCluster)?;
         if self.service.is_standalone() {
             return Ok(T::default());
         }
-        supported.map_err(|error| {
-            DetailedRejection::new(Rejection::InvalidRequest, error.to_string())
-        })?;
         self.service.shard.call_support(message).await
     }
 
@@ -180,17 +164,15 @@ impl Cluster<'_> {
         );
         let started = self.service.authorize(Action::AlterCluster).map(|()| {
             let (operation, resource) = self.describe_command(&command);
-            let supported = self.require_supported(&command);
             let message = |reply| ToSupport::AdminCommand(command, reply);
-            let sent = (!self.service.is_standalone())
-                .then(|| supported.map(|()| self.service.shard.call_support(message)));
+            let sent =
+                (!self.service.is_standalone()).then(|| self.service.shard.call_support(message));
             (self.service.begin_audit(operation, resource), sent)
         });
         async move {
             let (entry, sent) = started?;
             let result = match sent {
-                Some(Ok(sent)) => sent.await,
-                Some(Err(unsupported)) => Err(unsupported),
+                Some(sent) => sent.await,
                 // One broker is always even, and has no pins.
                 None if is_rebalance => Ok(()),
                 None => Err(DetailedRejection::new(
@@ -201,20 +183,6 @@ impl Cluster<'_> {
             entry.finish(result.as_ref().err().map(|error| error.rejection));
             result
         }
-    }
-
-    /// The controller of an earlier build cannot decode a newer command, and would not respond.
-    fn require_supported(self, command: &AdminCommand) -> Result<(), DetailedRejection> {
-        let level = match command {
-            AdminCommand::Unpin(_) => FeatureLevel::DRIVES,
-            _ => return Ok(()),
-        };
-        let supported = self
-            .service
-            .shard
-            .image(|image| image.require_feature_level(level));
-        supported
-            .map_err(|error| DetailedRejection::new(Rejection::InvalidRequest, error.to_string()))
     }
 
     /// The operation and the resource of a command, for the audit log.

@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_batch::batches;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{
@@ -191,9 +190,7 @@ impl DeadLetters<'_> {
                     has_key: message.key.is_some(),
                 });
             }
-            // During an upgrade, the retry logs cannot be asked, and the count is an upper bound.
-            let level = self.service.shard.image(|image| image.feature_level());
-            if is_shadow_run || level < FeatureLevel::KEY_ORDER {
+            if is_shadow_run {
                 preview.eligible += candidates.values().map(Vec::len).sum::<usize>();
             } else {
                 let lookups = candidates

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use corelog_batch::batches;
 use corelog_engine::fetch_interest::{FetchInterest, PartitionResult};
 use corelog_engine::ids::{BrokerId, CoreIndex};
-use corelog_engine::metadata::{FeatureLevel, Isolation};
+use corelog_engine::metadata::Isolation;
 use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Fetch, FetchPartition, FetchRejection, Fetched, Request};
@@ -118,12 +118,6 @@ pub struct Fetcher<'a> {
 }
 
 impl Fetcher<'_> {
-    /// Whether all brokers honor [`FetchPartition::skips_deleted`].
-    pub fn can_skip_deleted(self) -> bool {
-        let level = self.service.shard.image(|image| image.feature_level());
-        level >= FeatureLevel::GROUPED_FORWARDING
-    }
-
     /// Reads from partitions, waiting for data if there is none. An entry that is already an error
     /// keeps its position, and any error ends the wait. If the egress quota does not admit the fetch,
     /// every partition fails with [`Rejection::Throttled`].
@@ -320,8 +314,6 @@ impl Fetcher<'_> {
         interrupted: impl Future<Output = ()>,
     ) -> Vec<PartitionResult> {
         let shard = &self.service.shard;
-        let has_sessions = shard.image(|image| image.feature_level() >= FeatureLevel::MANY_CORES);
-        let session = session.filter(|_| has_sessions);
         let merged = session
             .map(|_| self.merge_cores(&mut owners))
             .unwrap_or_default();

@@ -8,9 +8,9 @@ use std::ops::ControlFlow;
 use corelog_engine::controller;
 use corelog_engine::group::GroupProgress;
 use corelog_engine::ids::{PartitionId, TenantId};
-use corelog_engine::metadata::{FeatureLevel, GroupType, Image};
+use corelog_engine::metadata::{GroupType, Image};
 use corelog_engine::operation::{
-    DeleteGroup, DescribeGroup, DescribeProgress, GroupOperation, JoinIncrementally, JoinOutcome,
+    DeleteGroup, DescribeGroup, DescribeProgress, GroupOperation, JoinIncrementally,
 };
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
@@ -115,8 +115,8 @@ impl Groups<'_> {
         description
     }
 
-    /// Joins a group as an HTTP member. The coordinator assigns the partitions, except during a rolling
-    /// upgrade and in a classic group that cannot be converted.
+    /// Joins a group as an HTTP member. The coordinator assigns the partitions, except in a
+    /// classic group that cannot be converted.
     pub async fn join_incrementally(self, group: &str, join: &Join) -> Result<Joined, Rejection> {
         self.service.require_group(GroupAccess::Read, group)?;
         for topic in subscribed_topics(join)? {
@@ -124,13 +124,7 @@ impl Groups<'_> {
             self.service
                 .authorize(Action::Topic(TopicAccess::Describe, &topic))?;
         }
-        match self.call(group, JoinIncrementally(join.clone())).await {
-            Err(Rejection::UnsupportedVersion) => match self.call(group, join.clone()).await? {
-                JoinOutcome::Joined(joined) => Ok(joined),
-                JoinOutcome::MemberIdRequired(_) => Err(Rejection::MemberIdRequired),
-            },
-            result => result,
-        }
+        self.call(group, JoinIncrementally(join.clone())).await
     }
 
     pub(super) fn send(
@@ -235,15 +229,7 @@ impl Groups<'_> {
         mut visit: impl AsyncFnMut(GroupListing) -> ControlFlow<()>,
     ) -> Result<(), Rejection> {
         // The groups of all coordinators can exceed the memory of one core, so they are read in parts.
-        let has_parts = self
-            .service
-            .shard
-            .image(|image| image.feature_level() >= FeatureLevel::HARDENING);
-        let first = if has_parts {
-            GroupAction::ListAfter(after.to_owned())
-        } else {
-            GroupAction::List
-        };
+        let first = GroupAction::ListAfter(after.to_owned());
         let mut requests = self.for_each_coordinator(&first);
         let sees_all = self.service.permits(Action::ListGroups);
         let mut subscribed = self.subscribed_consumer_groups();
@@ -257,8 +243,7 @@ impl Groups<'_> {
                     result = response.and(Err(Rejection::CoordinatorUnavailable));
                     continue;
                 };
-                let last = groups.last().filter(|_| has_parts);
-                let last = last.map(|listing| listing.group.clone());
+                let last = groups.last().map(|listing| listing.group.clone());
                 if let Some(subscribed) = subscribed.get_mut(&coordinator) {
                     add_expired(&mut groups, subscribed, last.as_deref());
                 }
@@ -358,12 +343,9 @@ impl Groups<'_> {
         .await
     }
 
-    /// Describes the added partitions that are withheld from a group. During an upgrade, none are listed.
+    /// Describes the added partitions that are withheld from a group.
     pub async fn progress(self, group: &str) -> Result<GroupProgress, Rejection> {
-        match self.call(group, DescribeProgress).await {
-            Err(Rejection::UnsupportedVersion) => Ok(GroupProgress::default()),
-            result => result,
-        }
+        self.call(group, DescribeProgress).await
     }
 
     /// Deletes a group without members or leases, with its offsets, subscriptions and settings.
@@ -448,21 +430,12 @@ impl Groups<'_> {
         action: GroupAction,
     ) -> Result<impl Future<Output = Result<GroupResponse, Rejection>> + use<>, Rejection> {
         let is_offset_fetch = matches!(action, GroupAction::FetchOffsets(_));
-        let is_unsupported = action.min_feature_level().is_some_and(|level| {
-            self.service
-                .shard
-                .image(|image| image.feature_level() < level)
-        });
         let request = Request::Group(GroupRequest {
             coordinator,
             group: group.to_owned(),
             action,
             tenant: (tenant != TenantId::ZERO).then_some(tenant),
         });
-        if is_unsupported {
-            self.service.authorize_operation(&request)?;
-            return Err(Rejection::UnsupportedVersion);
-        }
         let sent = self.service.authorize_and_send(coordinator, request)?;
         let meter = self.service.meter.clone();
         Ok(async move {

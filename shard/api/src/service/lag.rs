@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::lag::LagSeries;
-use corelog_engine::metadata::{FeatureLevel, Isolation};
-use corelog_engine::partition::gaps::{NextRecord, SEARCH_BYTES_MAX, Scanner, search_read};
+use corelog_engine::metadata::Isolation;
+use corelog_engine::partition::gaps::{NextRecord, SEARCH_BYTES_MAX, search_read};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Fetch, FetchPartition, Request, Response};
 use corelog_engine::share::{DescribeShare, ShareStatus, SubscriptionKind};
@@ -19,7 +19,6 @@ use super::Service;
 use super::subscriptions::RetryLog;
 use crate::forwarding::Origin;
 use crate::mesh::{Owner, ToCore};
-use crate::reservation::Pool;
 
 /// Rates are unknown if the core that keeps the history does not respond within this time.
 const RATE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -154,8 +153,7 @@ impl Lag<'_> {
         let mut results = NextRecords::new();
         let search_all = async {
             // Leaders that keep results first answer from memory, unless all partitions would be read anyway.
-            let level = self.service.shard.image(|image| image.feature_level());
-            let unknown = if level >= FeatureLevel::KEY_ORDER && positions.len() > found_max {
+            let unknown = if positions.len() > found_max {
                 self.search(positions, 0, &mut results).await
             } else {
                 positions.to_vec()
@@ -200,30 +198,24 @@ impl Lag<'_> {
         let Some(first) = positions.first() else {
             return Vec::new();
         };
-        let (tenant, level) = self.service.shard.image(|image| {
-            let share = image.share_of_topic(first.partition.topic);
-            (share.tenant, image.feature_level())
-        });
+        let tenant = self
+            .service
+            .shard
+            .image(|image| image.share_of_topic(first.partition.topic).tenant);
         let mut reads = self.plan_reads(positions, bytes_max).await.into_iter();
-        if level >= FeatureLevel::KEY_ORDER {
-            while !reads.as_slice().is_empty() {
-                let send = |(owner, fetch)| {
-                    let request = Request::FindRecords(fetch);
-                    self.service
-                        .shard
-                        .send_from(Origin::Broker(tenant), owner, request)
-                };
-                let in_flight = Vec::from_iter(reads.by_ref().take(REQUESTS_MAX).map(send));
-                for pending in in_flight {
-                    consume_budget().await;
-                    if let Ok(Response::RecordsFound(found)) = pending.await {
-                        results.extend(found.into_iter().map(|next| (next.partition, next)));
-                    }
+        while !reads.as_slice().is_empty() {
+            let send = |(owner, fetch)| {
+                let request = Request::FindRecords(fetch);
+                self.service
+                    .shard
+                    .send_from(Origin::Broker(tenant), owner, request)
+            };
+            let in_flight = Vec::from_iter(reads.by_ref().take(REQUESTS_MAX).map(send));
+            for pending in in_flight {
+                consume_budget().await;
+                if let Ok(Response::RecordsFound(found)) = pending.await {
+                    results.extend(found.into_iter().map(|next| (next.partition, next)));
                 }
-            }
-        } else if level >= FeatureLevel::DELIVERY {
-            for (owner, fetch) in reads {
-                self.search_by_fetching(tenant, owner, fetch, results).await;
             }
         }
         let unfinished = positions.iter().filter_map(|position| {
@@ -264,36 +256,5 @@ impl Lag<'_> {
             }
         }
         reads
-    }
-
-    /// Scans the batches on this core, because a leader may not support searches below feature level 10.
-    async fn search_by_fetching(
-        self,
-        tenant: TenantId,
-        owner: Owner,
-        fetch: Fetch,
-        results: &mut NextRecords,
-    ) {
-        let _reservation = self
-            .service
-            .shard
-            .pools
-            .reserve(Pool::Responses, SEARCH_BYTES_MAX)
-            .await;
-        let request = Request::Fetch(fetch.clone());
-        let pending = self
-            .service
-            .shard
-            .send_from(Origin::Broker(tenant), owner, request);
-        let Ok(Response::Fetched(parts)) = pending.await else {
-            return;
-        };
-        let mut scanner = Scanner::new(fetch.isolation);
-        for (requested, part) in fetch.partitions.iter().zip(parts) {
-            if let Ok(fetched) = part.result {
-                let next = scanner.next_record(requested, &fetched);
-                results.insert(next.partition, next);
-            }
-        }
     }
 }

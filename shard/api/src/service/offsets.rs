@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
-use corelog_engine::metadata::{FeatureLevel, Topic};
+use corelog_engine::metadata::Topic;
 use corelog_engine::operation::{GroupOperation, PartitionResults};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Commit, CommittedOffset, OffsetFetch};
@@ -29,28 +29,14 @@ impl Offsets<'_> {
     pub fn commit(
         self,
         group: &str,
-        mut commit: Commit,
+        commit: Commit,
     ) -> impl Future<Output = Result<PartitionResults, Rejection>> + use<> {
-        // During an upgrade, a negative offset fails only its own partition.
-        let mut rejected: PartitionResults = Vec::new();
-        if self
-            .service
-            .shard
-            .image(|image| image.feature_level() < FeatureLevel::HARDENING)
-        {
-            let negative = commit
-                .offsets
-                .extract_if(.., |entry| entry.offset.position().is_none());
-            rejected.extend(
-                negative.map(|entry| (entry.partition, Err(Rejection::OffsetOutOfRange(None)))),
-            );
-        }
         let offsets = offsets_by_partition(&commit);
         let sent = (!commit.offsets.is_empty()).then(|| self.service.groups().call(group, commit));
         let service = self.service.with_routing(Routing::Broker);
         async move {
             let Some(sent) = sent else {
-                return Ok(rejected);
+                return Ok(Vec::new());
             };
             // The check runs concurrently with the commit, so that the metric adds no latency.
             let (results, errors) = zip(sent, service.offsets().check_log_ends(&offsets)).await;
@@ -61,9 +47,7 @@ impl Offsets<'_> {
                     service.offsets().count_past_end(PastEndOutcome::Stored);
                 }
             }
-            let mut results = results?;
-            results.append(&mut rejected);
-            Ok(results)
+            results
         }
     }
 

@@ -29,7 +29,7 @@ use corelog_engine::intake::{LARGE_PUBLISH_BYTES, is_group_full};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::log::VerifiedBatch;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
-use corelog_engine::metadata::{FeatureLevel, Image, Setting};
+use corelog_engine::metadata::{Image, Setting};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
 use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
@@ -357,10 +357,7 @@ impl Produce {
         group.publishes.push(publish);
         group.bytes += bytes;
         let shard = &self.service.shard;
-        let is_full = |image: &Image| {
-            let may_group = owner.broker == shard.settings().broker || forwards_groups(image);
-            !may_group || is_group_full(image, group.publishes.len(), group.bytes)
-        };
+        let is_full = |image: &Image| is_group_full(image, group.publishes.len(), group.bytes);
         if bytes >= LARGE_PUBLISH_BYTES || shard.image(is_full) {
             let group = self.unsent.swap_remove(position);
             self.send(group).await;
@@ -386,12 +383,7 @@ impl Produce {
         let pending = if owner.broker == shard.settings().broker {
             shard.send_publishes(owner.core, group.publishes).await
         } else {
-            let mut publishes = group.publishes;
-            let request = if publishes.len() > 1 || shard.image(forwards_groups) {
-                Request::Publishes(owner.core, publishes)
-            } else {
-                Request::Publish(publishes.remove(0))
-            };
+            let request = Request::Publishes(owner.core, group.publishes);
             shard.send_from(self.service.origin(), owner, request)
         };
         self.unreachable
@@ -514,11 +506,6 @@ impl Produce {
     }
 }
 
-/// Whether all brokers understand [`Request::Publishes`].
-fn forwards_groups(image: &Image) -> bool {
-    image.feature_level() >= FeatureLevel::GROUPED_FORWARDING
-}
-
 /// Publishing.
 #[derive(Clone, Copy)]
 pub struct Publisher<'a> {
@@ -595,11 +582,6 @@ impl Publisher<'_> {
                     .unwrap_or(usize::MAX),
             )
         })
-    }
-
-    /// Whether leaders on other brokers receive [`Publish::follows_rejected`]. Earlier builds ignore it.
-    pub fn forwards_follows_rejected(self) -> bool {
-        self.service.shard.image(Image::feature_level) >= FeatureLevel::DRIVES
     }
 
     /// Allocates a producer id, or bumps the epoch of `previous`.

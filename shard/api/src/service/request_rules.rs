@@ -201,9 +201,7 @@ impl Service {
             GroupAction::FetchOffsets(_) if !is_own => self.authorize(Action::DescribeCluster),
             _ if !is_own => Err(Rejection::GroupAuthorizationFailed),
             // The response is filtered instead.
-            GroupAction::List | GroupAction::ListAfter(_) => {
-                self.authorize(Action::DescribeBrokers)
-            }
+            GroupAction::ListAfter(_) => self.authorize(Action::DescribeBrokers),
             GroupAction::Describe
             | GroupAction::DescribeProgress
             | GroupAction::FetchOffsets(_) => group(GroupAccess::Describe),

@@ -329,7 +329,6 @@ fn is_read_only(request: &Request) -> bool {
             group.action,
             GroupAction::Describe
                 | GroupAction::DescribeProgress
-                | GroupAction::List
                 | GroupAction::ListAfter(_)
                 | GroupAction::ListAll
                 | GroupAction::FetchOffsets(_)

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{FeatureLevel, Image};
-use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::metadata::Image;
+use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
     DescribeShare, Holder, Outcome, RECEIPT_BYTES, Receipt, RecheckSources, ResetShare, Settle,
@@ -79,22 +79,6 @@ impl ShareGroups<'_> {
             }
             O::response(response?).ok_or(Rejection::NotLeader)
         }
-    }
-
-    /// Whether all brokers support [`ShareAction::Inspect`] and [`ShareAction::FindCopies`].
-    pub fn can_inspect(self) -> bool {
-        let shard = &self.service.shard;
-        shard.image(|image| image.feature_level() >= FeatureLevel::DRIVES)
-    }
-
-    /// Checks that all brokers support [`ShareAction::SkipAt`].
-    pub fn require_skip_offsets(self) -> Result<(), DetailedRejection> {
-        let shard = &self.service.shard;
-        let supported = shard.image(|image| image.require_feature_level(FeatureLevel::DRIVES));
-        supported.map_err(|error| {
-            let detail = format!("{error}; `corelog group skip` works without an offset");
-            DetailedRejection::new(Rejection::UnsupportedVersion, detail)
-        })
     }
 
     /// Performs operations concurrently and returns their results in order.
@@ -326,7 +310,7 @@ fn dependent_logs(
 ) -> Vec<PartitionId> {
     let policy = image.retry_policy(topic);
     let is_ordered = policy.is_some_and(|policy| policy.contract.is_ordered());
-    if !is_ordered || image.feature_level() < FeatureLevel::KEY_ORDER {
+    if !is_ordered {
         return Vec::new();
     }
     let subscription = image.subscription(topic);

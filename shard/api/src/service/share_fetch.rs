@@ -23,7 +23,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_engine::fetch_interest::WATCH_MS;
 use corelog_engine::ids::{Offset, PartitionId};
-use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
@@ -325,8 +324,6 @@ impl ShareFetcher<'_> {
     ) -> Leases {
         let now = || self.service.shard.now().monotonic;
         let started = now();
-        let level = self.service.shard.image(|image| image.feature_level());
-        let worker = worker.filter(|_| level >= FeatureLevel::KEY_ORDER);
         // The logs that failed, which are left out until `retry_at`.
         let (mut errors, mut retry_at) = (BTreeMap::new(), started);
         loop {
@@ -523,7 +520,7 @@ impl ShareFetcher<'_> {
                     lease,
                     wait_until,
                     worker,
-                    watch: None,
+                    is_watch: false,
                 },
                 watch: watch.flatten(),
                 is_skipped: false,
@@ -603,7 +600,7 @@ impl ShareFetcher<'_> {
                 wait_until: shard.now().monotonic.plus_ms(WATCH_MS),
                 // Without a worker, it reports the messages that any worker could lease.
                 worker: None,
-                watch: Some(true),
+                is_watch: true,
             };
             self.send(owner, watch)
         });

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use corelog_engine::ids::TenantId;
-use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::quota::TenantUsage;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::limits::{ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX};
@@ -103,17 +102,11 @@ impl Tenants<'_> {
     pub async fn alter(
         self,
         name: &str,
-        mut patch: TenantPatch,
+        patch: TenantPatch,
         validate_only: bool,
     ) -> Result<(), DetailedRejection> {
         self.service.authorize(Action::AlterTenants)?;
         let (resource, name) = (describe_patch(name, &patch), name.to_owned());
-        if self.service.shard.image(|image| image.feature_level()) < FeatureLevel::OBJECTS {
-            // These quotas cannot be set yet, and older brokers cannot decode their removal.
-            patch
-                .quotas
-                .retain(|quota, limit| limit.is_some() || !quota.limits_objects());
-        }
         let committed = self
             .service
             .change_registry(validate_only, move |registry| {

@@ -97,11 +97,9 @@ impl Topics<'_> {
         })
     }
 
-    /// Whether the principal may see the topic's keys, and every broker can decode the query for them.
+    /// Whether the principal may see the topic's keys.
     pub fn permits_hot_keys(self, topic: TopicId) -> bool {
-        let level = self.service.shard.image(|image| image.feature_level());
-        level >= corelog_engine::metadata::FeatureLevel::SCALE
-            && self.service.permits_topic(TopicAccess::Read, topic)
+        self.service.permits_topic(TopicAccess::Read, topic)
     }
 
     /// Passes `visit` the topics after the name `after` that the principal may describe, in name

@@ -95,7 +95,7 @@ impl Transactions<'_> {
     /// Authorizes `access` to a transactional id and returns its coordinator. The first use creates the transactions topic.
     ///
     /// # Errors
-    /// [`Rejection::InvalidRequest`] for an empty or oversize id, or [`Rejection::UnsupportedVersion`] until all brokers are upgraded.
+    /// [`Rejection::InvalidRequest`] for an empty or oversize id.
     pub async fn require_coordinator(
         self,
         access: TransactionAccess,
@@ -111,13 +111,10 @@ impl Transactions<'_> {
         let created = self.service.propose(|image, defaults, _| {
             controller::ensure_transactions_topic(image, defaults, &mut random_id)
         });
-        match Box::pin(created).await {
-            Err(error) if error.rejection == Rejection::UnsupportedVersion => Err(error.rejection),
-            // The creation also fails if another request has just created the topic.
-            _ => self
-                .coordinator(id)
-                .ok_or(Rejection::CoordinatorUnavailable),
-        }
+        // The creation also fails if another request has just created the topic.
+        let _ = Box::pin(created).await;
+        self.coordinator(id)
+            .ok_or(Rejection::CoordinatorUnavailable)
     }
 
     /// Issues the next epoch of a transactional id, which fences its earlier producers and aborts their transaction.
@@ -394,9 +391,6 @@ impl Transactions<'_> {
             outcome: Outcome::Abort,
         };
         self.service.authorize_marker(partition, &marker)?;
-        if !self.service.shard.supports_transactions() {
-            return Err(Rejection::UnsupportedVersion);
-        }
         let (topic, index) = (
             self.service.audit_name(partition.topic),
             partition.partition,

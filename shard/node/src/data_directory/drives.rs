@@ -7,7 +7,7 @@
 //! 1. A broker starts without a member only if it has recorded that drive's failure, finds it broken, or an operator has removed it.
 //! 2. An empty directory becomes a member only while no member is absent, because it may be the mount point of that one.
 //! 3. A list names a drive only after that drive has its own list.
-//! 4. An adopted directory has the identity file of a drive, which older builds reject, before a second drive is added.
+//! 4. An adopted directory has the identity file of a drive before a second drive is added.
 //! 5. An empty directory becomes a member only after [`format_drive`], because it may be the mount point of a missing drive.
 //! 6. The metadata store is trusted only if every absent member is released. Any other may have continued the store alone.
 //! 7. A start gives up the store by itself only once the other brokers have a quorum. Until then, a repaired drive loses nothing.
@@ -25,6 +25,7 @@ use corelog_control::store_generation;
 use corelog_engine::disk::CONTROL_NAME;
 use corelog_engine::drive::DRIVES_MAX;
 use corelog_engine::ids::{BrokerId, ClusterId, DriveId};
+use corelog_engine::metadata::DecodeError;
 use corelog_engine::metadata::identity_file::{DataDirectoryIdentity, DriveList, DriveMember};
 use corelog_runtime::clock::Stopwatch;
 
@@ -210,12 +211,25 @@ struct Label {
 impl Label {
     fn read(path: &Path) -> io::Result<Self> {
         fs::read_dir(path)?;
-        let list = match fs::read(path.join(LIST_NAME)) {
+        let name = path.join(LIST_NAME);
+        let list = match fs::read(&name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            read => DriveList::decode(&read?).ok(),
+            read => Some(DriveList::decode(&read?)),
         };
         let identity = match read_identity(path) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData && list.is_some() => None,
+            Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
+            read => read,
+        };
+        // Without an intact identity file, only the list shows the version of the directory.
+        if let Some(Err(error @ DecodeError::UnsupportedVersion { .. })) = &list
+            && !matches!(identity, Ok(Some(_)))
+        {
+            let message = format!("{}: {error}", name.display());
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+        }
+        let list = list.and_then(Result::ok);
+        let identity = match identity {
+            Err(_) if list.is_some() => None,
             read => read?,
         };
         if identity.is_none() && list.is_none() {
@@ -235,6 +249,17 @@ impl Label {
 
     fn is_empty(&self) -> bool {
         self.identity.is_none() && self.list.is_none()
+    }
+}
+
+/// Checks, without writing, that `path` is not a data directory of another format version.
+///
+/// # Errors
+/// [`io::ErrorKind::Unsupported`], with both versions and the remedy. Other faults are left to whoever opens the directory.
+pub fn check_version(path: &Path) -> io::Result<()> {
+    match Label::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Err(error),
+        _ => Ok(()),
     }
 }
 
@@ -393,6 +418,7 @@ impl DriveSet {
         if let [only] = paths
             && !Label::read(only).is_ok_and(|label| label.id().is_some())
         {
+            check_version(only)?;
             if !any_exists(paths) {
                 reject_unmounted(only)?;
             }

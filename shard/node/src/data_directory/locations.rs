@@ -101,7 +101,7 @@ pub(crate) fn locate_logs(
     }
     for (id, (replica, mut ranked)) in fits {
         ranked.sort();
-        // Below feature level 14, the metadata can name the wrong creator for an only replica, so only an exact fit can decide.
+        // A wrong choice would lose the records of an only replica, so only an exact fit can decide.
         let is_only_voter = image
             .partition(id)
             .is_some_and(|partition| !partition.has_voter_besides(broker));

@@ -60,8 +60,7 @@ const OPEN_FILES_MAX: usize = 16;
 pub struct LossList {
     /// Each is `TOPIC_ID/PARTITION`.
     partitions: BTreeSet<String>,
-    /// The leader epoch of each of the `partitions` when its loss was accepted. Earlier builds did not write it.
-    #[serde(default)]
+    /// The leader epoch of each of the `partitions` when its loss was accepted.
     leader_epochs: BTreeMap<String, u32>,
     /// The logs that may lack the records of a journal, and are copied from other replicas.
     stale_replicas: BTreeSet<String>,
@@ -210,7 +209,7 @@ impl PartitionLoss {
 /// drops their corrupt batches. With `is_dry_run`, only the report is made.
 ///
 /// # Errors
-/// If the broker is running, other brokers can restore the metadata, a newer build wrote a file, or a drive has failed.
+/// If the broker is running, other brokers can restore the metadata, a file has another format version, or a drive has failed.
 pub fn accept(root: &Path, named: &[String], is_dry_run: bool) -> io::Result<LossReport> {
     let names = [IDENTITY_NAME, CONTROL_NAME, TOPICS_NAME];
     if !names.iter().any(|name| root.join(name).exists()) {
@@ -223,7 +222,7 @@ pub fn accept(root: &Path, named: &[String], is_dry_run: bool) -> io::Result<Los
         result => result,
     };
     // A directory of an unsupported version must stay untouched.
-    read_intact(root)?;
+    super::check_version(root)?;
     let drives = DriveSet::open_offline(root)?;
     if let Some(failed) = drives.members.drives.iter().find(|drive| drive.is_failed) {
         return Err(io::Error::other(format!(

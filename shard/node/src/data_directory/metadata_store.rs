@@ -38,7 +38,7 @@ pub(super) fn path(root: &Path) -> PathBuf {
 /// Reads the store.
 ///
 /// # Errors
-/// If the device fails, or a newer build wrote the store.
+/// If the device fails, or the store has another format version.
 pub(super) fn read(root: &Path) -> io::Result<StoreFile> {
     let path = path(root);
     match fs::metadata(&path) {

@@ -12,7 +12,7 @@ use corelog_engine::health::{
 };
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::load::{BrokerLoad, ClusterLoad, LEADERS_REPORTED_MAX};
-use corelog_engine::metadata::{BROKERS_MAX, FeatureLevel};
+use corelog_engine::metadata::BROKERS_MAX;
 use corelog_engine::time::Monotonic;
 use corelog_engine::vitals::LossyLinks;
 use corelog_net::http::cluster_health::quorum_problem;
@@ -97,7 +97,7 @@ impl HealthMonitor {
         let mut health = self.local.borrow().since(known);
         // A core that does not respond delays the local poll.
         health.vitals = health.vitals.and(self.vitals.of_broker(self.broker));
-        ControllerResponse::Health(health, Some(report), load)
+        ControllerResponse::Health(health, report, load)
     }
 
     /// The load of the brokers that have reported recently.
@@ -167,20 +167,14 @@ impl HealthMonitor {
             }
             self.space.record_use(&drive_uses, &self.quotas);
             self.quotas.tick(&control, broker, &cores);
-            load.spare_bytes = self.space.total().spare_bytes;
             health.drives = self.space.describe();
             self.record_load(broker, (!health.has_stalled_core).then_some(load));
             control.read(|image| {
-                if image.feature_level() >= FeatureLevel::OPERATIONS {
-                    health.assign_version(
-                        &collected.borrow(),
-                        u128::from_le_bytes(random_id()) as u64,
-                    );
-                    let demoted: BTreeMap<_, _> = image.demotions().collect();
-                    health.demoted = (!demoted.is_empty()).then_some(demoted);
-                    health.vitals = self.vitals.of_broker(broker);
-                    health.uniform_settings.clone_from(&uniform_settings);
-                }
+                health.assign_version(&collected.borrow(), u128::from_le_bytes(random_id()) as u64);
+                let demoted: BTreeMap<_, _> = image.demotions().collect();
+                health.demoted = (!demoted.is_empty()).then_some(demoted);
+                health.vitals = self.vitals.of_broker(broker);
+                health.uniform_settings.clone_from(&uniform_settings);
             });
             health.hazards = self
                 .findings
@@ -207,7 +201,7 @@ impl HealthMonitor {
             }
             self.quotas
                 .state()
-                .on_report(peer, report.unwrap_or_default(), clock::monotonic());
+                .on_report(peer, report, clock::monotonic());
             self.observe(peer, Observation::Health(health)).await;
         }
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use corelog_control::{Control, ControlError};
 use corelog_engine::controller::{ensure_initial_operator, reset_initial_operator};
 use corelog_engine::metadata::Image;
-use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{INITIAL_OPERATOR, ScramCredential};
 
 use super::decide_with_retry;
@@ -26,12 +25,12 @@ pub struct InitialOperator {
 }
 
 impl InitialOperator {
-    /// Commits the change. During a rolling upgrade, it is deferred until all brokers support users.
+    /// Commits the change. If the control plane fails, it is repeated in the background.
     pub(super) async fn install(self, control: Control) {
         if self.try_install(&control).await {
             return;
         }
-        tracing::info!("the first operator will be created once every broker supports tenants");
+        tracing::info!("the first operator will be created once the controller accepts the change");
         tokio::spawn(async move {
             while !self.try_install(&control).await {
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -69,9 +68,7 @@ impl InitialOperator {
                 audit.broker_action("create_initial_operator", &user);
                 tracing::info!(user, "created the first operator");
             }
-            Err(ControlError::Rejected(error))
-                if error.rejection != Rejection::UnsupportedVersion =>
-            {
+            Err(ControlError::Rejected(error)) => {
                 tracing::error!(
                     user,
                     error = error.detail,

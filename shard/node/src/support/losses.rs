@@ -263,7 +263,7 @@ mod tests {
         apply(records.unwrap(), &mut image);
         let records = image.replicas_on(BROKER).flat_map(|hosted| {
             let log_id = hosted.replica.log_id;
-            controller::initialize_log(&image, hosted.id, log_id, INCARNATION, None).unwrap()
+            controller::initialize_log(&image, hosted.id, log_id, INCARNATION, INCARNATION).unwrap()
         });
         apply(records.collect(), &mut image);
         image

@@ -169,7 +169,6 @@ pub(super) async fn confirm_periodically(control: Control, confirm: mpsc::Sender
 mod tests {
     use corelog_control::ControlOptions;
     use corelog_engine::ids::BrokerId;
-    use corelog_engine::metadata::FeatureLevel;
     use futures_lite::future::poll_once;
 
     use super::*;
@@ -184,12 +183,7 @@ mod tests {
         let operator = MetadataRecord::from(RegistryChange::CreateInitialOperator {
             credentials: Vec::new(),
         });
-        let level = MetadataRecord::FeatureLevel {
-            level: FeatureLevel::TENANTS,
-        };
-        for record in [level, operator.clone()] {
-            control.propose(vec![record]).await.unwrap();
-        }
+        control.propose(vec![operator.clone()]).await.unwrap();
 
         // A subscriber that does not read stalls the state machine.
         let (subscription, proposer) = (control.subscribe(), control.clone());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corelog_engine::controller::evacuation_targets;
 use corelog_engine::ids::{BrokerId, PartitionId};
-use corelog_engine::metadata::{Broker, FeatureLevel, Image, MetadataRecord};
+use corelog_engine::metadata::{Broker, Image, MetadataRecord};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::channel::reply;
 use corelog_runtime::clock::{self, Stopwatch};
@@ -32,8 +32,7 @@ const CLIENTS_TIMEOUT: Duration = Duration::from_secs(5);
 impl Support {
     /// Performs the controlled shutdown, for at most `limit`.
     pub(super) async fn hand_over(&self, limit: Duration) {
-        let level = self.control.read(Image::feature_level);
-        if limit.is_zero() || level < FeatureLevel::OPERATIONS || !self.has_running_peer() {
+        if limit.is_zero() || !self.has_running_peer() {
             return;
         }
         let started_at = Stopwatch::start();

@@ -34,8 +34,6 @@ pub struct BrokerSpec {
     pub host: Option<Host>,
     /// Data directory. Defaults to a scratch directory.
     pub data_directory: Option<PathBuf>,
-    /// The executable. Defaults to the binary under test.
-    pub program: Option<PathBuf>,
     /// Number of cores, at most [`CORES_MAX`]. 0 selects the default of 1.
     pub cores: usize,
     /// Extra arguments for `corelog serve`.
@@ -76,19 +74,7 @@ impl TestCluster {
     /// # Errors
     /// See [`Broker::start`].
     pub fn start() -> io::Result<Self> {
-        Self::start_with_program(None)
-    }
-
-    /// Like [`TestCluster::start`], optionally with a different executable.
-    ///
-    /// # Errors
-    /// See [`Broker::start`].
-    pub fn start_with_program(program: Option<PathBuf>) -> io::Result<Self> {
-        let spec = |zone| BrokerSpec {
-            program: program.clone(),
-            ..BrokerSpec::in_zone(zone)
-        };
-        Self::start_brokers(["a", "b", "c"].map(spec).to_vec())
+        Self::start_brokers(["a", "b", "c"].map(BrokerSpec::in_zone).to_vec())
     }
 
     /// Starts one broker per element of `specs` and waits until all are ready.
@@ -116,8 +102,7 @@ impl TestCluster {
                     address,
                     secret_file: secret.clone(),
                 }),
-                // Older builds cannot share a machine.
-                brokers_on_machine: spec.program.is_none().then_some(count),
+                brokers_on_machine: Some(count),
             };
             let settings = [
                 ["--seed-brokers", &seed_address],
@@ -132,7 +117,7 @@ impl TestCluster {
                 cores: spec.cores.max(1),
                 is_cluster_member: true,
                 setup: None,
-                program: spec.program,
+                program: None,
                 arguments,
                 data_directory: spec.data_directory,
                 host: spec.host,
@@ -356,12 +341,10 @@ impl TestCluster {
 /// Whether a response to `GET /v1/cluster` reports no partition as leaderless or under-replicated.
 pub fn is_fully_replicated(status: &Value) -> bool {
     let is_zero = |key: &str| status[key].as_u64() == Some(0);
-    // Earlier builds count these as leaderless.
-    let changing_leader = status["changing_leader"].as_u64().unwrap_or(0);
-    changing_leader == 0 && is_zero("leaderless") && is_zero("under_replicated")
+    is_zero("changing_leader") && is_zero("leaderless") && is_zero("under_replicated")
 }
 
-/// Compares two responses. During an upgrade, those of the newer brokers may have more fields.
+/// Compares the fields that both responses have.
 fn shared_fields_are_equal(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Object(left), Value::Object(right)) => left.iter().all(|(key, value)| {

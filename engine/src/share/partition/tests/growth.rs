@@ -232,7 +232,7 @@ fn keys_that_were_admitted_without_a_check_are_held_only_if_unfinished() {
         let mut topic = Topic::with_paused_keys("ad");
         topic.partitions[0].settings.handover_keys_max = handover_keys_max;
         topic.grow();
-        // The retry log of an earlier version, which read ahead while it waited.
+        // A retry log that has admitted its keys without a check, as after a reset of its source.
         let mut earlier = World::new(Contract::PauseKey);
         earlier.publish("abca");
         earlier.publish_delayed([("d".into(), 100)]);

@@ -110,7 +110,7 @@ fn snapshot() -> Snapshot {
         tenant_cpu: Vec::new(),
         tenant_disk: Vec::new(),
         drives: Vec::new(),
-        disk_operations: crate::disk_queue::QueueDepths {
+        disk_operations: corelog_shard::disk_queue::QueueDepths {
             in_flight: 128,
             waiting: 6,
         },

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{FeatureLevel, Image, RemoteLog, Topic};
+use corelog_engine::metadata::{Image, RemoteLog, Topic};
 use corelog_engine::objects::{
     CATALOG_PARTITIONS, ListObjects, ObjectId, ObjectInfo, ObjectState, catalog_for, payload_path,
     payload_prefix,
@@ -260,10 +260,7 @@ impl Check<'_> {
 
     /// Checks the newest state of a topic. Its leader may replace it during the first read.
     async fn topic_state(&mut self, topic: TopicId) -> Result<()> {
-        let level = self.service.shard.image(|image| image.feature_level());
-        if level < FeatureLevel::HARDENING
-            || matches!(self.objects.newest_state(topic).await, Ok(Ok(_)))
-        {
+        if matches!(self.objects.newest_state(topic).await, Ok(Ok(_))) {
             return Ok(());
         }
         let newest = self.objects.newest_state(topic).await?;
@@ -379,7 +376,7 @@ impl Check<'_> {
         let is_needed = current
             .first()
             .is_some_and(|current| current.id == entry.id && current.state == ObjectState::Pinned);
-        for (id, (first, end)) in entry.references.iter().flatten() {
+        for (id, (first, end)) in &entry.references {
             let (topic, last) = (self.service.audit_name(id.topic), end.0.saturating_sub(1));
             let offsets = if last > first.0 {
                 format!("within offsets {first} to {last}")

@@ -61,8 +61,8 @@ pub(super) struct Manifests {
 }
 
 impl Manifests {
-    /// Keeps only one description, because the settings of each may have 64 KiB. The time decides only below the feature
-    /// level that has revisions.
+    /// Keeps only one description, because the settings of each may have 64 KiB. The time decides between the copies
+    /// of a restore, which have no revisions.
     fn add(&mut self, partition: u32, manifest: Manifest, time_ms: i64) {
         let age = |topic: &TopicDescription, time_ms| (topic.revision, topic.partitions, time_ms);
         if age(&manifest.topic, time_ms) > age(&self.description, self.described_at_ms) {

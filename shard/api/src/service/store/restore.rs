@@ -22,7 +22,7 @@ use corelog_engine::controller::{
 };
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TenantId, TopicId};
 use corelog_engine::limits::{BATCH_DECOMPRESSED_BYTES_MAX, TOPIC_PARTITIONS_MAX};
-use corelog_engine::metadata::{FeatureLevel, Image, Setting};
+use corelog_engine::metadata::{Image, Setting};
 use corelog_engine::objects::{AdoptObject, catalog_of, payload_path};
 use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
@@ -64,10 +64,8 @@ struct Cursor {
     /// The number of references in the part at `offset` whose payloads are copied.
     references: usize,
     has_findings: bool,
-    #[serde(default)]
     leader_waits: u32,
     /// The number of manifests that were copied. A partition whose copy has disappeared must not be restored as empty.
-    #[serde(default)]
     manifests: usize,
 }
 
@@ -263,7 +261,7 @@ impl Restore<'_> {
             logs: original.logs,
             now_ms: self.service.shard.now().wall.0,
         };
-        let outcome = self.service.shard.image(|image| request.outcome(image))?;
+        let outcome = request.outcome()?;
         let restored = describe_outcome(&outcome, request.now_ms);
         let plan = move |image: &Image, defaults: &_, disk| {
             restore_topic(image, &request, defaults, disk, &mut random_id)
@@ -398,8 +396,7 @@ impl Restore<'_> {
 
     /// Waits until the leader of partition 0 has written the state of the new topic. A check would report it as missing.
     async fn wait_for_state(&self, topic: TopicId) -> Result<()> {
-        let level = self.service.shard.image(|image| image.feature_level());
-        while level >= FeatureLevel::HARDENING && self.target.newest_state(topic).await?.is_err() {
+        while self.target.newest_state(topic).await?.is_err() {
             sleep(STATE_POLL_INTERVAL).await;
         }
         Ok(())

@@ -169,7 +169,7 @@ impl Tracer<'_> {
         let partitions = || subjects.chunk_by(|a, b| a.position.partition == b.position.partition);
         let subscriptions = groups.iter().filter_map(|group| group.logs.as_ref());
         let mut requests = Vec::new();
-        for logs in subscriptions.filter(|_| self.can_inspect()) {
+        for logs in subscriptions {
             consume_budget().await;
             requests.extend(partitions().map(|subjects| inspection_request(logs, subjects)));
         }
@@ -182,9 +182,7 @@ impl Tracer<'_> {
             let mut results = Vec::new();
             for subjects in partitions() {
                 let end = results.len() + subjects.len();
-                let response = responses
-                    .next()
-                    .unwrap_or(Err(Rejection::UnsupportedVersion));
+                let response = responses.next().unwrap_or(Err(Rejection::NotLeader));
                 let error = response.as_ref().err().copied();
                 results.extend(response.into_iter().flatten().map(Ok));
                 results.resize(end, Err(error.unwrap_or(Rejection::NotLeader)));
@@ -347,11 +345,6 @@ impl Tracer<'_> {
         }
     }
 
-    /// Whether all brokers understand the requests of a trace to a retry log.
-    fn can_inspect(&self) -> bool {
-        self.service.share_groups().can_inspect()
-    }
-
     fn start_phase(&mut self) {
         self.deadline = self.service.shard.now().monotonic.plus_ms(PHASE_MS);
         self.copy_reads_left = COPY_READS_MAX;
@@ -398,12 +391,7 @@ fn position_of(dead_letter: &DeadLetter) -> SourcePosition {
 }
 
 fn unavailable(rejection: Rejection) -> Verdict {
-    let detail = match rejection {
-        Rejection::UnsupportedVersion => {
-            "The group can be traced once the upgrade of the cluster is finalized.".to_owned()
-        }
-        _ => format!("The state of the group is unavailable: {rejection}."),
-    };
+    let detail = format!("The state of the group is unavailable: {rejection}.");
     Verdict::new(State::Unknown, detail)
 }
 

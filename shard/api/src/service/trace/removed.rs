@@ -161,11 +161,7 @@ impl Tracer<'_> {
         ends: &BTreeMap<PartitionIndex, Offset>,
         candidates: &mut Candidates<'_>,
     ) -> bool {
-        let Some(logs) = group
-            .logs
-            .as_ref()
-            .filter(|_| self.can_inspect() && self.has_time())
-        else {
+        let Some(logs) = group.logs.as_ref().filter(|_| self.has_time()) else {
             return false;
         };
         let key = self

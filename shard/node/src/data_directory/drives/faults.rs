@@ -180,8 +180,10 @@ impl StartWatch {
     }
 }
 
-/// Like [`write_probe`], but leaves alone a directory that may be the mount point of a missing drive.
+/// Like [`write_probe`], but leaves alone a directory that may be the mount point of a missing drive, or has
+/// another format version.
 fn probe_if_mounted(path: &Path) -> io::Result<()> {
+    super::check_version(path)?;
     fs::metadata(path.join(IDENTITY_NAME)).or_else(|_| fs::metadata(path.join(FORMATTED_NAME)))?;
     write_probe(path)
 }

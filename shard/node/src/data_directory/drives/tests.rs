@@ -134,24 +134,73 @@ impl Drop for Mounts {
 }
 
 #[test]
-fn single_directory_keeps_its_format_until_it_is_adopted() {
+fn single_directory_has_no_drive_id_until_it_is_adopted() {
     let mounts = Mounts::new();
     let old = mounts.0.join("b");
     let cluster = read_or_create_identity(&old, BrokerId(1), None, Wall(1))
         .unwrap()
         .cluster;
-    let version = |path: &Path| fs::read(path.join(IDENTITY_NAME)).unwrap()[8];
+    let id = |path: &Path| read_identity(path).unwrap().unwrap().drive;
     assert_eq!(mounts.open("b").drives[0].id, DriveId::ZERO);
-    assert_eq!(version(&old), 2);
+    assert_eq!(id(&old), None);
 
     let members = mounts.open("abc");
     assert_eq!((members.home(), members.drives.len()), (old.as_path(), 3));
     for drive in &members.drives {
-        assert_eq!(version(&drive.path), 3);
+        assert_eq!(id(&drive.path), Some(drive.id));
         assert_eq!(
             read_identity(&drive.path).unwrap().unwrap().cluster,
             cluster
         );
+    }
+}
+
+/// Every path below `directory`, with its contents if it is a file.
+fn contents(directory: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(contents(&path));
+        }
+        found.push((path.clone(), fs::read(path).ok()));
+    }
+    found.sort();
+    found
+}
+
+#[test]
+fn drive_of_an_earlier_format_is_refused_before_any_drive_changes() {
+    for (names, file, version) in [
+        ("b", IDENTITY_NAME, 2),
+        ("ab", IDENTITY_NAME, 3),
+        ("ab", LIST_NAME, 1),
+    ] {
+        let mounts = Mounts::new();
+        let earlier = mounts.0.join("b");
+        mounts.open(names);
+        read_or_create_identity(&earlier, BrokerId(1), None, Wall(1)).unwrap();
+        let mut bytes = fs::read(earlier.join(file)).unwrap();
+        bytes[8] = version;
+        for name in [IDENTITY_NAME, "lock"] {
+            fs::remove_file(earlier.join(name)).unwrap();
+        }
+        fs::write(earlier.join(file), bytes).unwrap();
+
+        let before = contents(&mounts.0);
+        let expected = format!("has format version {version}, but this build requires at least");
+        for names in ["b", "ab", "abc"] {
+            mounts.expect_error(names, &expected);
+        }
+        let offline = [
+            format_drive(&earlier).map(drop),
+            crate::data_directory::loss::accept(&earlier, &[], false).map(drop),
+        ];
+        for result in offline {
+            let error = result.unwrap_err().to_string();
+            assert!(error.contains(&expected), "{error}");
+        }
+        assert!(contents(&mounts.0) == before, "{names}: {file}");
     }
 }
 

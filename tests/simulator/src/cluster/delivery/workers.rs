@@ -205,7 +205,7 @@ impl World {
             worker: lease.session.map(|_| WorkerId(client as u32)),
             // The broker's clock is added on arrival.
             wait_until: Monotonic(self.rng.pick(&[0, 200_000, 1_000_000])),
-            watch: None,
+            is_watch: false,
         });
         let id = self.send_share_request(client, (log, route), request, Purpose::Fetch(lease));
         self.worker(client).pending = Some(id);

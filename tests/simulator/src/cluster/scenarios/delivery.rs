@@ -256,7 +256,7 @@ impl Queue {
             }),
             worker,
             wait_until: Monotonic(500_000),
-            watch: None,
+            is_watch: false,
         });
         let Some(Response::ShareFetched(parts)) = world.ask(self.log, fetch)? else {
             return world

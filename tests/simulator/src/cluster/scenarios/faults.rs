@@ -312,6 +312,7 @@ fn topic_recreated_during_publish(world: &mut World, variant: u64) -> CheckResul
     world.commit(MetadataRecord::TopicDeleted {
         topic,
         expected: None,
+        retry_topics: Vec::new(),
     });
     if variant == 0 {
         world.run_for_ms(200)?;
