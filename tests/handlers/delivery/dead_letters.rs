@@ -3,6 +3,7 @@
 use corelog_harness::wait;
 use corelog_steps::delivery::dead_letters::{Group, numbers};
 use corelog_steps::delivery::payloads;
+use corelog_wire::{DeleteGroupsRequest, ErrorCode};
 use serde_json::{Value, json};
 
 use super::Fixture;
@@ -260,4 +261,28 @@ fn shadow_run_needs_its_own_group_and_ends_with_its_origin() {
             .0
             < 300
     });
+}
+
+/// The deletion would discard the group's retries and pending dead letters.
+#[test]
+fn kafka_client_cannot_delete_a_group_with_a_lease_on_any_broker() {
+    let fixture = Fixture::zones();
+    fixture.create_topic("t", 3, json!({}));
+    fixture.cluster.spread_leaders("t", 3);
+    let request = DeleteGroupsRequest {
+        groups_names: vec!["g".into()],
+    };
+    for partition in 0..3 {
+        fixture.publish_json("t", json!([{ "partition": partition, "payload": "x" }]));
+        let leased = fixture.lease("g", "t", 1);
+        fixture.cluster.wait_fully_replicated();
+        let code = wait::for_value("the coordinator responds", || {
+            fixture.cluster.brokers.iter().find_map(|broker| {
+                let response = broker.kafka().unwrap().request(&request, 2).unwrap();
+                Some(response.results[0].error_code).filter(|code| !code.is_retriable())
+            })
+        });
+        assert_eq!(code, ErrorCode::NON_EMPTY_GROUP, "partition {partition}");
+        fixture.ack("g", &leased);
+    }
 }

@@ -8,6 +8,9 @@ use corelog_steps::delivery::growth::{
     publish_to_all_keys,
 };
 use corelog_steps::delivery::payloads;
+use corelog_wire::{
+    AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
+};
 use serde_json::{Value, json};
 
 use super::Fixture;
@@ -126,4 +129,31 @@ fn shadow_group_in_an_added_partition_does_not_wait_for_its_source() {
     );
     let redriven = fixture.lease("shadow", "t", 1);
     assert_eq!(redriven[0]["partition"], 1);
+}
+
+#[test]
+fn added_partition_is_not_reset_if_its_source_cannot_be() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    grow(&fixture, "t", 2);
+    publish_to_all_keys(&fixture, "t", "old");
+    finish(&fixture, KEYS, "old");
+    let reset = |partition_index, start_offset| AlterShareOffsetsPartition {
+        partition_index,
+        start_offset,
+    };
+    let request = AlterShareGroupOffsetsRequest {
+        group_id: "g".into(),
+        topics: vec![AlterShareOffsetsTopic {
+            topic_name: "t".into(),
+            partitions: vec![reset(0, 1_000_000), reset(1, 0)],
+            ..AlterShareOffsetsTopic::default()
+        }],
+    };
+    let mut kafka = fixture.broker().kafka().unwrap();
+    let response = kafka.request(&request, 0).unwrap();
+    let added = &response.responses[0].partitions[1];
+    assert!(!added.error_code.is_none(), "{response:?}");
+    publish_to_all_keys(&fixture, "t", "new");
+    finish(&fixture, KEYS, "new");
 }

@@ -8,6 +8,7 @@ mod http;
 mod kafka;
 mod many_cores;
 mod native_client;
+mod removal;
 mod resets;
 mod subscriptions;
 mod suspects;

@@ -2,9 +2,7 @@
 
 use corelog_harness::wait;
 use corelog_steps::delivery::dead_letters::{Group, numbers};
-use corelog_wire::{
-    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest, DeleteGroupsRequest, ErrorCode,
-};
+use corelog_wire::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest, ErrorCode};
 use serde_json::{Value, json};
 
 use super::Fixture;
@@ -265,28 +263,4 @@ fn pending_dead_letters_are_unknown_while_a_retry_log_is_unavailable() {
     wait::for_state(preview, |counts| {
         counts["dead_letters_pending"] == 1 && counts["truncated"] == true
     });
-}
-
-/// The deletion would discard the group's retries and pending dead letters.
-#[test]
-fn kafka_client_cannot_delete_a_group_with_a_lease_on_any_broker() {
-    let fixture = Fixture::zones();
-    fixture.create_topic("t", 3, json!({}));
-    fixture.cluster.spread_leaders("t", 3).unwrap();
-    let request = DeleteGroupsRequest {
-        groups_names: vec!["g".into()],
-    };
-    for partition in 0..3 {
-        fixture.publish_json("t", json!([{ "partition": partition, "payload": "x" }]));
-        let leased = fixture.lease("g", "t", 1);
-        fixture.cluster.wait_fully_replicated().unwrap();
-        let code = wait::for_value("the coordinator responds", || {
-            fixture.cluster.brokers.iter().find_map(|broker| {
-                let response = broker.kafka().unwrap().request(&request, 2).unwrap();
-                Some(response.results[0].error_code).filter(|code| !code.is_retriable())
-            })
-        });
-        assert_eq!(code, ErrorCode::NON_EMPTY_GROUP, "partition {partition}");
-        fixture.ack("g", &leased);
-    }
 }

@@ -3,29 +3,14 @@
 use corelog_harness::wait;
 use corelog_harness::zones::leader;
 use corelog_steps::delivery::payloads;
+use corelog_steps::delivery::removal::{compacted, has_record};
 use serde_json::{Value, json};
 
 use super::Fixture;
 
-fn compacted(contract: &str) -> Value {
-    json!({
-        "corelog.on_failure": contract,
-        "corelog.retry.backoff.ms": "10",
-        "cleanup.policy": "compact",
-        "segment.ms": "300",
-        "max.compaction.lag.ms": "500",
-        "delete.retention.ms": "0",
-    })
-}
-
 fn delete_before(fixture: &Fixture, offset: u64) {
     let offsets = json!({ "offsets": [{ "partition": 0, "offset": offset }] });
     fixture.post("/v1/topics/t/messages:delete", offsets);
-}
-
-fn has_record(fixture: &Fixture, offset: u64) -> bool {
-    let positions = json!({ "positions": [{ "partition": 0, "offset": offset }] });
-    fixture.post("/v1/topics/t/messages:read", positions)["messages"][0]["offset"] == offset
 }
 
 fn expired_records(fixture: &Fixture) -> Value {
@@ -163,28 +148,4 @@ fn loss_to_a_lowered_retention_is_reported_without_a_fetch() {
 #[test]
 fn loss_to_size_retention_is_reported_without_a_fetch() {
     loss_is_reported_without_a_fetch(json!({ "retention.bytes": "0" }));
-}
-
-#[test]
-fn tombstone_behind_a_pause_is_delivered_after_the_redrive() {
-    let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, compacted("pause-partition"));
-    fixture.publish("t", &[("alice", "paris")]);
-    fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "");
-    fixture.publish_json("t", json!([{ "message_key": "alice", "payload": null }]));
-    // Each of these is removed by a later pass than the one before.
-    for offset in 2..5 {
-        fixture.publish("t", &[("bob", "rome")]);
-        let previous = if offset == 2 { 0 } else { offset - 1 };
-        wait::until("a pass completes", || !has_record(&fixture, previous));
-    }
-    assert!(has_record(&fixture, 1));
-
-    fixture.post("/v1/groups/g/redrives", json!({ "topic": "t" }));
-    for expected in [json!("paris"), Value::Null, json!("rome")] {
-        let leased = fixture.lease("g", "t", 1);
-        assert_eq!(leased[0]["payload"], expected);
-        fixture.ack("g", &leased);
-    }
-    wait::until("the tombstone is removed", || !has_record(&fixture, 1));
 }

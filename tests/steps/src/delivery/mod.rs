@@ -5,6 +5,7 @@ pub mod growth;
 pub mod http;
 pub mod kafka;
 pub mod native_client;
+pub mod removal;
 pub mod subscriptions;
 pub mod transactions;
 
