@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use corelog_fixture::Broker;
 use corelog_harness::kafka::Connection;
 use corelog_harness::{http, message_api};
-use corelog_steps::kafka::TOPIC;
+use corelog_steps::kafka::{TOPIC, admin_requests};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterableConfig, CreatePartitionsAssignment,
     CreatePartitionsRequest, CreatePartitionsTopic, DescribeConfigsRequest,
@@ -177,4 +178,10 @@ fn new_partition_can_be_assigned_to_any_advertised_node() {
             "{response:?}"
         );
     }
+}
+
+#[test]
+fn admin_requests_behave_as_in_kafka() {
+    let broker = Broker::start();
+    admin_requests::check(&broker.kafka_address());
 }

@@ -3,6 +3,7 @@
 mod access_matrix;
 mod authentication;
 mod authorization;
+mod kafka_conformance;
 mod latency;
 mod native_client;
 mod quotas;

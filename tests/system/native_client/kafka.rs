@@ -15,6 +15,7 @@ use corelog_client::transport::{
     Client, ClientError, ClientSettings, Consumer, NewTopic, Producer, Runtime, Tls, TlsSettings,
 };
 use corelog_harness::scratch::Scratch;
+use corelog_steps::kafka::admin_requests;
 use corelog_steps::native_client::incremental::check_rebalances;
 use corelog_steps::native_client::{PARTITIONS, publish_to, results, sorted};
 use corelog_wire::MetadataRequest;
@@ -113,7 +114,7 @@ fn sasl_settings(mechanism: Mechanism, password: &str) -> ClientSettings {
 #[ignore = "requires Apache Kafka"]
 fn client_works_with_apache_kafka_on_both_runtimes() {
     let Some(kafka) = Kafka::start() else { return };
-    crate::native_client::admin_requests::check(kafka.info("plaintext"));
+    admin_requests::check(kafka.info("plaintext"));
     on_tokio(check_all_listeners::<Tokio>(&kafka, "tokio"));
     on_monoio(check_all_listeners::<Monoio>(&kafka, "monoio"));
     on_tokio(check_wrong_password_is_rejected::<Tokio>(&kafka));

@@ -1,5 +1,6 @@
 //! Requests for share groups over HTTP.
 
+pub mod conformance;
 pub mod dead_letters;
 pub mod growth;
 pub mod http;

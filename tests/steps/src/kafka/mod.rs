@@ -1,5 +1,6 @@
 //! A broker with a Kafka connection and a topic.
 
+pub mod admin_requests;
 pub mod tools;
 pub mod transactions;
 

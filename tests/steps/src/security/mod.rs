@@ -2,6 +2,7 @@
 
 pub mod authentication;
 pub mod authorization;
+pub mod kafka_conformance;
 pub mod shop;
 
 use std::fs;

@@ -5,13 +5,13 @@ use std::fmt::Debug;
 
 use corelog_harness::kafka::Connection;
 use corelog_harness::wait;
-use corelog_steps::security::batch;
 use corelog_wire::*;
 
 use super::administration::{
     alter_credentials, alter_quotas, create_acls, delete_acls, describe_acls, set_acls,
 };
 use super::{Scenario, USER, errors, log_in};
+use crate::security::batch;
 
 const TOPIC: WireString = WireString::from_static("orders");
 const DELETED_TOPIC: WireString = WireString::from_static("deleted");

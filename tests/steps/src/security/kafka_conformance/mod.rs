@@ -13,35 +13,36 @@ use std::{fs, io};
 
 use corelog_harness::access::Access;
 use corelog_harness::kafka::Connection;
-use corelog_steps::security::{OPERATOR, password};
+
 use corelog_wire::{MetadataRequest, Request, SaslAuthenticateRequest, SaslHandshakeRequest};
 
-use super::Setup;
-use crate::native_client::kafka::Kafka;
+pub use self::administration::QUOTA_ENTITY;
+use crate::security::{OPERATOR, password};
 
-const TRANSCRIPT_FILE: &str = concat!(
+pub const TRANSCRIPT_FILE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/tests/system/security/kafka_conformance/transcript.txt"
+    "/src/security/kafka_conformance/transcript.txt"
 );
 
 /// A user without any rights of its own.
-const USER: &str = "bob";
+pub const USER: &str = "bob";
 
 /// The lines in which corelog differs on purpose.
-const DIFFERENCES_FILE: &str = concat!(
+pub const DIFFERENCES_FILE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/tests/system/security/kafka_conformance/differences.txt"
+    "/src/security/kafka_conformance/differences.txt"
 );
 
 /// A run of the scenario on one broker.
-struct Scenario {
+pub struct Scenario {
     address: String,
     operator: Connection,
     transcript: String,
 }
 
 impl Scenario {
-    fn run(address: &str) -> String {
+    /// Returns the transcript.
+    pub fn run(address: &str) -> String {
         let mut scenario = Self {
             address: address.to_owned(),
             operator: log_in(address, OPERATOR),
@@ -152,7 +153,7 @@ fn sasl_states(scenario: &mut Scenario) {
 }
 
 /// Compares a transcript with the files. A later file overrides the cases of an earlier one.
-fn assert_matches(transcript: &str, files: &[&str]) {
+pub fn assert_matches(transcript: &str, files: &[&str]) {
     fn cases(text: &str) -> BTreeMap<&str, &str> {
         text.lines()
             .filter_map(|line| line.split_once(" => "))
@@ -172,35 +173,4 @@ fn assert_matches(transcript: &str, files: &[&str]) {
     }
     assert!(mismatches.is_empty(), "{mismatches}");
     assert_eq!(actual.len(), expected.len());
-}
-
-#[test]
-fn corelog_matches_the_transcript() {
-    let secured = Setup::standalone().cores(1).start();
-    secured.create_user("default", USER, "user");
-    secured.create_tenant(administration::QUOTA_ENTITY);
-    assert_matches(
-        &Scenario::run(&secured.bootstrap()),
-        &[TRANSCRIPT_FILE, DIFFERENCES_FILE],
-    );
-}
-
-#[test]
-#[ignore = "requires Apache Kafka"]
-fn apache_kafka_matches_the_transcript() {
-    let arguments = format!(
-        "--user {OPERATOR}:{} --user {USER}:{} --super-user {OPERATOR} \
-         --set connections.max.reauth.ms=3600000 --set offsets.topic.num.partitions=1 \
-         --set transaction.state.log.num.partitions=1",
-        password(OPERATOR),
-        password(USER)
-    );
-    let Some(kafka) = Kafka::start_with(&arguments) else {
-        return;
-    };
-    let transcript = Scenario::run(kafka.info("sasl_plaintext"));
-    if std::env::var_os("CORELOG_UPDATE").is_some() {
-        fs::write(TRANSCRIPT_FILE, &transcript).unwrap();
-    }
-    assert_matches(&transcript, &[TRANSCRIPT_FILE]);
 }
