@@ -4,7 +4,9 @@ use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_harness::wait;
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::transactions::transact;
-use corelog_steps::group_growth::{Member, ordered_topic, start_after_history};
+use corelog_steps::group_growth::{
+    Member, ordered_topic, start_after_history, withheld, withhold_behind_transactions,
+};
 use corelog_steps::native_client::block_on;
 use corelog_steps::partitions::{classic_member, classic_member_with, commit, grow, key_of};
 use serde_json::{Value, json};
@@ -173,5 +175,32 @@ fn kafka_consumer_starts_an_added_partition_at_its_log_start() {
         let batch = consumer.next(wait::TIMEOUT.as_millis() as u64).await;
         let value = batch.unwrap().unwrap().records[0].value.clone();
         assert_eq!(value.as_deref(), Some(&b"kept"[..]));
+    });
+}
+
+#[test]
+fn markers_and_aborted_records_do_not_withhold_a_partition() {
+    let fixture = Fixture::standalone();
+    let mut member = withhold_behind_transactions(&fixture);
+    commit(&fixture, "g", member.fence(), 0, 1);
+    member.wait_for_both_partitions();
+    assert_eq!(withheld(&fixture, "g"), json!([]));
+
+    commit(&fixture, "reader", json!({}), 0, 1);
+    let fetch = json!({ "topic": "t", "isolation": "read_committed", "max_wait_ms": 200 });
+    wait::until("a reader without membership gets the partition", || {
+        payloads(&fixture.fetch("reader", fetch.clone())) == ["2"]
+    });
+
+    let bootstrap = fixture.cluster.addresses().join(",");
+    commit(&fixture, "classic", json!({}), 0, 1);
+    block_on(async {
+        let mut consumer = classic_member(&bootstrap, "classic", StartAt::Latest).await;
+        loop {
+            let batch = consumer.next(wait::TIMEOUT.as_millis() as u64).await;
+            if batch.unwrap().unwrap().partition == 1 {
+                break;
+            }
+        }
     });
 }

@@ -14,6 +14,7 @@ mod group_growth;
 mod http;
 mod kafka;
 mod native_client;
+mod partitions;
 mod payloads;
 mod search;
 mod security;

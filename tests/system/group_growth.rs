@@ -1,62 +1,25 @@
 //! When a consumer group gets an added partition, and where it starts to read it (`docs/partitions.md`).
 
-use corelog_client::core::StartAt;
 use corelog_harness::wait;
 use corelog_harness::zones::leader;
 use corelog_steps::delivery::payloads;
-use corelog_steps::delivery::transactions::transact;
-use corelog_steps::group_growth::{Member, ordered_topic, start_after_history};
-use corelog_steps::native_client::block_on;
-use corelog_steps::partitions::{classic_member, commit, grow, key_of};
+use corelog_steps::group_growth::{
+    Member, start_after_history, withheld, withhold_behind_transactions,
+};
+use corelog_steps::partitions::{commit, grow, key_of};
 use corelog_wire::{ErrorCode, OffsetFetchRequest, OffsetFetchRequestTopic};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::delivery::Fixture;
 
-fn withheld(fixture: &Fixture, group: &str) -> Value {
-    fixture.get(&format!("/v1/groups/{group}"))["withheld"].clone()
-}
-
 #[test]
-fn markers_and_aborted_records_do_not_withhold_a_partition() {
+fn group_description_explains_a_withheld_partition() {
     let fixture = Fixture::standalone();
-    ordered_topic(&fixture);
-    let key = key_of(1, 2);
-    transact(&fixture, "t", &[(&key, "1")], true);
-    transact(&fixture, "t", &[(&key, "aborted")], false);
-    grow(&fixture, 2);
-    fixture.publish("t", &[(&key, "2")]);
-
-    let mut member = Member::join(&fixture);
-    let expected =
-        json!([{ "topic": "t", "partition": 1, "source": 0, "cutover_offset": 4, "position": 0 }]);
-    wait::until("the partition is withheld", || {
-        withheld(&fixture, "g") == expected
-    });
+    withhold_behind_transactions(&fixture);
     let bootstrap = fixture.cluster.addresses().join(",");
     let described = crate::readme::run("corelog group describe g", &bootstrap);
     let note = "t/1 is withheld until the group commits offset 4 of partition 0; it is at 0.";
     assert!(described.contains(note), "{described}");
-    commit(&fixture, "g", member.fence(), 0, 1);
-    member.wait_for_both_partitions();
-    assert_eq!(withheld(&fixture, "g"), json!([]));
-
-    commit(&fixture, "reader", json!({}), 0, 1);
-    let fetch = json!({ "topic": "t", "isolation": "read_committed", "max_wait_ms": 200 });
-    wait::until("a reader without membership gets the partition", || {
-        payloads(&fixture.fetch("reader", fetch.clone())) == ["2"]
-    });
-
-    commit(&fixture, "classic", json!({}), 0, 1);
-    block_on(async {
-        let mut consumer = classic_member(&bootstrap, "classic", StartAt::Latest).await;
-        loop {
-            let batch = consumer.next(wait::TIMEOUT.as_millis() as u64).await;
-            if batch.unwrap().unwrap().partition == 1 {
-                break;
-            }
-        }
-    });
 }
 
 #[test]

@@ -4,6 +4,7 @@ use corelog_harness::wait;
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
+use crate::delivery::transactions::transact;
 use crate::deployment::Deployment;
 use crate::partitions::{grow, key_of};
 
@@ -52,5 +53,27 @@ pub fn start_after_history<D: Deployment>(fixture: &Fixture<D>) -> Member<'_, D>
     let mut member = Member::join(fixture);
     assert!(member.fetch("latest").is_empty());
     member.wait_for_both_partitions();
+    member
+}
+
+pub fn withheld(fixture: &Fixture<impl Deployment>, group: &str) -> Value {
+    fixture.get(&format!("/v1/groups/{group}"))["withheld"].clone()
+}
+
+/// Creates a topic whose added partition waits for a committed and an aborted transaction, and a member that has read neither.
+pub fn withhold_behind_transactions<D: Deployment>(fixture: &Fixture<D>) -> Member<'_, D> {
+    ordered_topic(fixture);
+    let key = key_of(1, 2);
+    transact(fixture, "t", &[(&key, "1")], true);
+    transact(fixture, "t", &[(&key, "aborted")], false);
+    grow(fixture, 2);
+    fixture.publish("t", &[(&key, "2")]);
+
+    let member = Member::join(fixture);
+    let expected =
+        json!([{ "topic": "t", "partition": 1, "source": 0, "cutover_offset": 4, "position": 0 }]);
+    wait::until("the partition is withheld", || {
+        withheld(fixture, "g") == expected
+    });
     member
 }

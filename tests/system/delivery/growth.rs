@@ -87,6 +87,8 @@ fn moved_key_keeps_its_order_through_a_redrive_and_a_reset() {
     );
     assert!(repeated.contains("already has partition 1"), "{repeated}");
     fixture.publish("t", &[("hot", "3")]);
+    let described = run(&fixture, "corelog topic describe t");
+    assert!(described.contains("CUTOVER OFFSET"), "{described}");
     await_held_keys(&fixture, 1);
     await_dead_letters(&fixture, 1);
     fixture.post("/v1/groups/g/redrives", json!({ "topic": "t" }));
