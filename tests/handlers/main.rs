@@ -16,6 +16,7 @@ mod kafka;
 mod native_client;
 mod partitions;
 mod payloads;
+mod placement;
 mod search;
 mod security;
 mod service;

@@ -11,29 +11,13 @@ use corelog_harness::clients::{self, Load};
 use corelog_harness::wait;
 use corelog_steps::native_client::block_on;
 use corelog_steps::partitions::{connect, grow};
+use corelog_steps::placement::{
+    PUBLISH, TOPIC, create_ordered, disputed_keys, grow_completely, high_watermarks, partition,
+};
 use corelog_wire::{ApiVersionsRequest, ErrorCode};
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
-
-const TOPIC: &str = "/v1/topics/t";
-const PUBLISH: &str = "/v1/topics/t/messages:publish";
-
-fn create_ordered(fixture: &Fixture, partitions: usize) {
-    fixture.create_topic("t", partitions, json!({ "corelog.key_order": "strict" }));
-}
-
-fn partition(hash: KeyHash, key: &str, count: u32) -> u32 {
-    hash.of(key.as_bytes()) % count
-}
-
-/// Keys that the three hashes put in three different partitions of `count`.
-fn disputed_keys(count: u32) -> impl Iterator<Item = String> {
-    (0..).map(|number| format!("k{number}")).filter(move |key| {
-        let [java, librdkafka, sarama] = KeyHash::ALL.map(|hash| partition(hash, key, count));
-        java != librdkafka && librdkafka != sarama && sarama != java
-    })
-}
 
 /// Runs a `corelog` command, and returns its output and exit status.
 fn corelog(fixture: &Fixture, arguments: &str) -> String {
@@ -58,22 +42,6 @@ fn wait_for_partitioners(fixture: &Fixture, expected: &[&str]) {
         || fixture.request("GET", TOPIC, &Value::Null).1["placement"].take(),
         |placement| placement["partitioners"] == json!(expected),
     );
-}
-
-fn high_watermarks(fixture: &Fixture) -> Vec<u64> {
-    let topic = fixture.get(TOPIC);
-    let states = topic["partition_states"].as_array().unwrap().iter();
-    Vec::from_iter(states.map(|state| state["high_watermark"].as_u64().unwrap()))
-}
-
-/// Adds partitions, and waits until they accept records.
-fn grow_completely(fixture: &Fixture, total: u32) {
-    grow(fixture, total.into());
-    let messages = (0..total).map(|index| json!({ "partition": index, "payload": "unkeyed" }));
-    let body = json!({ "messages": Vec::from_iter(messages) });
-    wait::until("every partition accepts records", || {
-        fixture.request("POST", PUBLISH, &body).1["failed"] == 0
-    });
 }
 
 fn all_clients_follow_the_first(mut fixture: Fixture, hash: KeyHash) {
@@ -159,25 +127,6 @@ fn all_clients_follow_librdkafka_on_one_broker() {
 #[test]
 fn all_clients_follow_sarama_in_three_zones() {
     all_clients_follow_the_first(Fixture::zones(), KeyHash::Fnv1a);
-}
-
-#[test]
-fn one_of_several_racing_partitioners_wins_in_three_zones() {
-    let fixture = Fixture::zones();
-    create_ordered(&fixture, 6);
-    fixture.cluster.spread_leaders("t", 6).unwrap();
-    let (key, fixture) = (&disputed_keys(6).next().unwrap(), &fixture);
-    let outputs = std::thread::scope(|scope| {
-        let publish = |hash| scope.spawn(move || publish_to(fixture, key, partition(hash, key, 6)));
-        KeyHash::ALL
-            .map(publish)
-            .map(|thread| thread.join().unwrap())
-    });
-    let stored = outputs
-        .iter()
-        .filter(|output| output.ends_with("status 0\n"));
-    assert_eq!(stored.count(), 1, "{outputs:?}");
-    assert_eq!(high_watermarks(fixture).iter().sum::<u64>(), 1);
 }
 
 #[test]
@@ -268,57 +217,6 @@ fn checks_start_with_the_contract() {
         let skip = json!({ "topic": "t", "message_key": other });
         fixture.request("POST", "/v1/groups/g/keys:skip", &skip).0 == 200
     });
-}
-
-/// Fails one message of each key in the topic `jobs`, and returns the dead letters so far.
-fn dead_letter(fixture: &Fixture, keys: &[String]) -> Vec<Value> {
-    let messages = Vec::from_iter(keys.iter().map(|key| (key.as_str(), "job")));
-    fixture.publish("jobs", &messages);
-    let leased = fixture.lease("g", "jobs", keys.len());
-    fixture.nack("g", &leased, "permanent", "broken");
-    let list = || {
-        let page = fixture.get("/v1/groups/g/dead-letters?topic=jobs");
-        page["dead_letters"].as_array().unwrap().clone()
-    };
-    wait::until("the dead letters are stored", || {
-        let listed = list();
-        let is_listed = |key: &String| listed.iter().any(|entry| entry["message_key"] == *key);
-        keys.iter().all(is_listed)
-    });
-    list()
-}
-
-#[test]
-fn dead_letters_follow_the_partitioner_of_their_topic_in_three_zones() {
-    let fixture = Fixture::zones();
-    fixture.create_topic("jobs", 2, json!({}));
-    create_ordered(&fixture, 3);
-    fixture.cluster.spread_leaders("t", 3).unwrap();
-    let first = disputed_keys(3).next().unwrap();
-    publish_to(&fixture, &first, partition(KeyHash::Crc32, &first, 3));
-    let settings = json!({
-        "corelog.dead_letter.topic": "t",
-        "share.auto.offset.reset": "earliest",
-    });
-    let change = json!({ "settings": settings });
-    fixture.call("PATCH", "/v1/groups/g/settings", &change);
-
-    let keys = Vec::from_iter((0..24).map(|number| format!("job-{number}")));
-    let (early, late) = keys.split_at(12);
-    dead_letter(&fixture, early);
-    grow_completely(&fixture, 6);
-    let listed = dead_letter(&fixture, late);
-    assert_eq!(listed.len(), keys.len());
-    for entry in &listed {
-        let key = entry["message_key"].as_str().unwrap();
-        let is_early = early.iter().any(|other| other == key);
-        let owner = partition(KeyHash::Crc32, key, if is_early { 3 } else { 6 });
-        assert_eq!(entry["dead_letter_partition"], owner, "{key}");
-    }
-
-    let redrive = json!({ "topic": "jobs", "rate_per_s": 1_000 });
-    fixture.post("/v1/groups/g/redrives", redrive);
-    fixture.lease("g", "jobs", keys.len());
 }
 
 #[test]

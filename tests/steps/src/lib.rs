@@ -14,6 +14,7 @@ mod message;
 pub mod native_client;
 pub mod partitions;
 pub mod payloads;
+pub mod placement;
 mod process;
 pub mod restore;
 pub mod schemas;
