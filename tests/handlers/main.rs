@@ -10,6 +10,7 @@ mod runtimes;
 mod clock;
 mod cluster_config;
 mod delivery;
+mod error_values;
 mod group_growth;
 mod http;
 mod kafka;
