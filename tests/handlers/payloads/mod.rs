@@ -1,5 +1,6 @@
 //! Large payloads, as specified in `docs/large-payloads.md`.
 
+mod client;
 mod http;
 mod kafka;
 mod lifecycle;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corelog_harness::wait;
+use corelog_steps::native_client::payloads::first_value;
 use corelog_steps::payloads::{LARGE_BYTES, sample};
 use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
@@ -91,7 +92,7 @@ fn file_of_100_mb_survives_zone_loss_retry_dead_letter_source_expiry_and_redrive
     assert!(run_in_little_memory(&fixture, "dlq show g -t videos --payload-file", "-") == body);
     run(&fixture, "corelog dlq redrive g -t videos --wait");
     assert!(run_in_little_memory(&fixture, &format!("{worker} -n 1 -f"), "%v") == body);
-    assert!(super::client::first_value(&fixture, "videos.g.dlq") == body);
+    assert!(first_value(&fixture, "videos.g.dlq") == body);
 }
 
 #[test]

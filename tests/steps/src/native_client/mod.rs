@@ -1,6 +1,7 @@
 //! Publishing and consuming numbers with the native client.
 
 pub mod incremental;
+pub mod payloads;
 pub mod producer;
 pub mod transactions;
 
