@@ -21,3 +21,4 @@ mod placement;
 mod search;
 mod security;
 mod service;
+mod tiering;

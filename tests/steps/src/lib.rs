@@ -19,3 +19,4 @@ mod process;
 pub mod restore;
 pub mod schemas;
 pub mod security;
+pub mod tiering;

@@ -5,61 +5,10 @@ use std::fs;
 use corelog_harness::broker::free_ports;
 use corelog_harness::object_store::{Fault, S3Server, directory_arguments};
 use corelog_harness::scratch::Scratch;
-use corelog_harness::zones::BrokerSpec;
-use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 
 use super::*;
 
 const PRESIGNS: &str = "corelog_store_presigned_urls";
-
-#[test]
-fn cluster_without_a_store_rejects_tiering_and_names_the_setting() {
-    let cluster = TestCluster::start_brokers(vec![BrokerSpec::in_zone("a")]).unwrap();
-    let fixture = Fixture { cluster };
-    fixture.create_topic(TOPIC, 1, json!({ "remote.storage.enable": "false" }));
-    let settings = json!({ "remote.storage.enable": "true" });
-    for (method, path, body) in [
-        (
-            "POST",
-            "/v1/topics",
-            json!({ "name": "new", "settings": settings }),
-        ),
-        (
-            "PATCH",
-            "/v1/topics/events",
-            json!({ "settings": settings }),
-        ),
-    ] {
-        let (status, problem) = fixture.request(method, path, &body);
-        assert!(
-            status >= 400 && problem.to_string().contains("object_store_url"),
-            "{problem}"
-        );
-    }
-    let request = CreateTopicsRequest {
-        topics: vec![CreatableTopic {
-            name: "new".into(),
-            num_partitions: 1,
-            replication_factor: 1,
-            configs: vec![CreatableTopicConfig {
-                name: "remote.storage.enable".into(),
-                value: Some("true".into()),
-            }],
-            ..CreatableTopic::default()
-        }],
-        validate_only: true,
-        ..CreateTopicsRequest::default()
-    };
-    let mut response = fixture
-        .broker()
-        .kafka()
-        .unwrap()
-        .request(&request, 5)
-        .unwrap();
-    let result = response.topics.remove(0);
-    assert_eq!(result.error_code, ErrorCode::INVALID_CONFIG);
-    assert!(result.error_message.unwrap().contains("object_store_url"));
-}
 
 #[test]
 fn standalone_broker_becomes_a_cluster_once_its_objects_are_moved() {

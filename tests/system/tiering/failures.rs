@@ -20,16 +20,6 @@ fn start_with_minio() -> (S3Server, Fixture) {
     (s3, fixture)
 }
 
-fn default_store(fixture: &Fixture) -> PathBuf {
-    fixture.broker().data_directory().join("objects")
-}
-
-/// The first offset in an object's name.
-fn base_offset(path: &Path) -> i64 {
-    let name = path.file_name().unwrap().to_str().unwrap();
-    name[..20].parse().unwrap()
-}
-
 #[test]
 #[ignore = "requires MinIO"]
 fn crash_before_the_manifest_update_leaves_no_orphans_on_an_idle_partition() {
@@ -55,32 +45,6 @@ fn crash_before_the_manifest_update_leaves_no_orphans_on_an_idle_partition() {
     });
     wait_for_counter(fixture.broker(), "corelog_orphaned_objects_deleted_total");
     partition.read(&fixture, 0..300);
-}
-
-#[test]
-fn delete_records_within_a_segment_does_not_stop_uploads() {
-    let fixture = start(Vec::new(), None);
-    let mut partition = Partition::create(&fixture, "a");
-    let delete_before = |offset: i64| {
-        let body = json!({ "offsets": [{ "partition": 0, "offset": offset }] });
-        fixture.post(&format!("/v1/topics/{TOPIC}/messages:delete"), body);
-        assert_eq!(list_offset(&fixture, EARLIEST), offset);
-        assert_eq!(list_offset(&fixture, START_MS), offset);
-        let response = connect_to_leader(&fixture).fetch(TOPIC, 0, offset - 1);
-        assert_eq!(response.unwrap().error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
-    };
-    // The offsets are within a batch: of the active segment, of a remote one, and of the active one again.
-    partition.append(&fixture, 30);
-    for offset in [15, 155, 625] {
-        delete_before(offset);
-        partition.append(&fixture, 300);
-        partition.wait_until_tiered(&fixture);
-        partition.read(&fixture, offset..partition.end);
-    }
-    wait::for_state(
-        || objects(&default_store(&fixture), "log"),
-        |parts| base_offset(&parts[0]) > 500,
-    );
 }
 
 #[test]
@@ -110,80 +74,6 @@ fn outage_that_fills_the_disk_rejects_publishes_and_deletes_nothing() {
     partition.append(&fixture, 300);
     partition.wait_until_tiered(&fixture);
     partition.read(&fixture, 0..partition.end);
-}
-
-#[test]
-fn retention_during_a_replay_is_reported_as_offset_out_of_range() {
-    let fixture = start(Vec::new(), None);
-    let mut partition = Partition::create(&fixture, "a");
-    partition.append(&fixture, 2_000);
-    partition.wait_until_tiered(&fixture);
-    let mut kafka = connect_to_leader(&fixture);
-    partition.read(&fixture, 0..1);
-    alter(&fixture, json!({ "retention.bytes": "500000" }));
-    // The reader cycles through the oldest segments until they are gone.
-    let mut next = 0;
-    wait::until("retention overtakes the reader", || {
-        match partition.try_read(&mut kafka, next) {
-            Ok(reached) => next = if reached < 1_500 { reached } else { 0 },
-            Err(code) => assert_eq!(code, ErrorCode::OFFSET_OUT_OF_RANGE),
-        }
-        list_offset(&fixture, EARLIEST) > 1_500
-    });
-    assert_eq!(
-        partition.try_read(&mut kafka, next),
-        Err(ErrorCode::OFFSET_OUT_OF_RANGE)
-    );
-    wait::for_state(
-        || objects(&default_store(&fixture), "log"),
-        |parts| parts.len() <= 5,
-    );
-    partition.read(&fixture, list_offset(&fixture, EARLIEST)..2_000);
-    assert_eq!(
-        fixture
-            .broker()
-            .counter("corelog_remote_read_failures_total")
-            .unwrap(),
-        0
-    );
-}
-
-#[test]
-fn recreated_topic_shares_no_objects_with_its_predecessor() {
-    let fixture = start(Vec::new(), None);
-    let mut old = Partition::create(&fixture, "old");
-    old.append(&fixture, 500);
-    old.wait_until_tiered(&fixture);
-    old.read(&fixture, 0..500);
-    let old_objects = files(&default_store(&fixture));
-    delete_topic(&fixture);
-
-    let mut new = Partition::create(&fixture, "new");
-    new.append(&fixture, 300);
-    new.wait_until_tiered(&fixture);
-    wait::until("the old objects are deleted", || {
-        !old_objects.iter().any(|path| path.exists())
-    });
-    new.read(&fixture, 0..300);
-}
-
-#[test]
-fn clusters_that_share_a_bucket_keep_their_objects_apart() {
-    let store = Scratch::new("store").unwrap();
-    let [(first, _), (second, partition)] = ["first", "second"].map(|tag| {
-        let fixture = start(directory_arguments(store.path()), None);
-        let mut partition = Partition::create(&fixture, tag);
-        partition.append(&fixture, 300);
-        partition.wait_until_tiered(&fixture);
-        (fixture, partition)
-    });
-    let parts = objects(store.path(), "log").len();
-    delete_topic(&first);
-    wait::for_state(
-        || objects(store.path(), "log").len(),
-        |count| *count <= parts / 2,
-    );
-    partition.read(&second, 0..300);
 }
 
 #[test]

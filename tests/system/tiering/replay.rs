@@ -103,29 +103,6 @@ fn descriptions_and_metrics_report_each_tier() {
 }
 
 #[test]
-fn share_group_reads_remote_records() {
-    let fixture = start(Vec::new(), None);
-    let mut partition = Partition::create(&fixture, "a");
-    partition.append(&fixture, 300);
-    partition.wait_until_tiered(&fixture);
-    let mut offsets = Vec::new();
-    wait::until("every record is delivered", || {
-        let messages = fixture.poll("workers", TOPIC, 100);
-        for message in &messages {
-            let offset = message["offset"].as_i64().unwrap();
-            assert_eq!(message["payload"], partition.value(offset));
-            offsets.push(offset);
-        }
-        if !messages.is_empty() {
-            fixture.ack("workers", &messages);
-        }
-        offsets.len() >= 300
-    });
-    offsets.sort_unstable();
-    assert_eq!(offsets, Vec::from_iter(0..300));
-}
-
-#[test]
 #[ignore = "requires root, kcat, the Python clients"]
 fn kafka_clients_replay_a_topic_ten_times_the_size_of_its_volume() {
     if !crate::is_long() {

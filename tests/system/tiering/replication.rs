@@ -1,4 +1,4 @@
-//! Tiered storage and the scrubber in three zones.
+//! Tiered storage in three zones.
 
 use std::fs;
 use std::process::Command;
@@ -17,15 +17,6 @@ fn start_zones(arguments: Vec<String>) -> Fixture {
     };
     let cluster = TestCluster::start_brokers(["a", "b", "c"].map(spec).to_vec()).unwrap();
     Fixture { cluster }
-}
-
-/// The local segments of the partition on one broker, oldest first.
-fn segments(fixture: &Fixture, index: usize) -> Vec<PathBuf> {
-    let topic = fixture.get(&format!("/v1/topics/{TOPIC}"));
-    let topics = fixture.cluster.brokers[index]
-        .data_directory()
-        .join("topics");
-    objects(&topics.join(topic["id"].as_str().unwrap()), "log")
 }
 
 #[test]
@@ -63,33 +54,6 @@ fn leader_is_killed_and_its_replacement_copies_only_the_local_tier() {
     partition.read(&fixture, 0..partition.end);
     delete_topic(&fixture);
     wait::for_state(|| files(store.path()), Vec::is_empty);
-}
-
-#[test]
-fn scrubber_repairs_a_follower_segment_that_no_client_reads() {
-    let fixture = start_zones(vec![String::from("--scrub-interval-ms=500")]);
-    fixture.create_topic(
-        TOPIC,
-        1,
-        json!({ "segment.bytes": SEGMENT_BYTES.to_string() }),
-    );
-    let mut partition = Partition { tag: "a", end: 0 };
-    fixture.move_leader(TOPIC, 0);
-    partition.append(&fixture, 300);
-    fixture.cluster.wait_converged(TOPIC).unwrap();
-    let segment = segments(&fixture, 1).remove(0);
-    wait::until("the segment is sealed", || {
-        segment.with_extension("seal").exists()
-    });
-    let position = 30_000;
-    let byte = || fs::read(&segment).unwrap()[position];
-    let original = byte();
-    overwrite(&segment, position as u64, !original);
-
-    let follower = &fixture.cluster.brokers[1];
-    wait_for_counter(follower, "corelog_scrub_errors_total");
-    wait_for_counter(follower, "corelog_batches_repaired_total");
-    wait::until("the segment is restored", || byte() == original);
 }
 
 #[test]
