@@ -18,6 +18,7 @@ mod native_client;
 mod partitions;
 mod payloads;
 mod placement;
+mod restore;
 mod search;
 mod security;
 mod service;

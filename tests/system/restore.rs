@@ -18,7 +18,7 @@ use corelog_steps::delivery::transactions::transact;
 use corelog_steps::payloads::{
     LARGE_BYTES, assert_refers_to, object_header, put, sample, sha256, success,
 };
-use corelog_steps::restore::{write_expired_topic, write_manifest};
+use corelog_steps::restore::write_expired_topic;
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
@@ -534,29 +534,6 @@ fn step_that_outlasts_the_abort_of_its_restore_fails_and_leaves_no_objects() {
 }
 
 #[test]
-fn restore_rejects_settings_that_would_delete_its_records() {
-    let directory = Scratch::new("corelog-restore").unwrap();
-    let mut body = write_expired_topic(directory.path());
-    let target = start(directory_arguments(directory.path()), &[]);
-    target.post("/v1/store:restore", body.clone());
-    for (settings, name) in [
-        (json!({}), "retention.ms"),
-        (json!({ "corelog.key_order": "strict" }), "slot table"),
-        (
-            json!({ "remote.storage.enable": "false" }),
-            "remote.storage",
-        ),
-    ] {
-        body["settings"] = settings;
-        let (status, problem) = target.request("POST", "/v1/store:restore", &body);
-        assert!(
-            status == 400 && problem["detail"].as_str().unwrap().contains(name),
-            "{problem}"
-        );
-    }
-}
-
-#[test]
 fn restore_refuses_objects_of_an_earlier_format_and_leaves_them_unchanged() {
     let directory = Scratch::new("corelog-restore").unwrap();
     let body = write_expired_topic(directory.path());
@@ -576,28 +553,6 @@ fn restore_refuses_objects_of_an_earlier_format_and_leaves_them_unchanged() {
     assert_eq!(fs::read(&manifest).unwrap(), bytes);
     assert_eq!(files_named(directory.path(), ".manifest"), [manifest]);
     assert!(files_named(directory.path(), "restoring").is_empty());
-}
-
-#[test]
-fn restore_checks_the_metadata_limit_before_it_copies() {
-    let directory = Scratch::new("corelog-restore").unwrap();
-    let mut body = write_expired_topic(directory.path());
-    let mut arguments = directory_arguments(directory.path());
-    arguments.push("--metadata-bytes-max=64KiB".into());
-    let target = start(arguments, &[]);
-    let list = "0:1,".repeat(7_000) + "0:2";
-    let [leaders, followers] =
-        ["leader", "follower"].map(|role| format!("{role}.replication.throttled.replicas"));
-    target.create_topic(
-        "ballast",
-        1,
-        json!({ leaders.clone(): list, followers: list }),
-    );
-    target.post("/v1/store:restore", body.clone());
-
-    body["settings"][leaders] = json!(list);
-    let (_, problem) = target.request("POST", "/v1/store:restore", &body);
-    assert_eq!(problem["type"], "policy_violation", "{problem}");
 }
 
 /// Waits until the newest state of the only topic in the store satisfies `condition`.
@@ -718,28 +673,6 @@ fn restore_has_the_last_state_of_an_idle_topic() {
         .unwrap();
     assert_eq!(third.get(TOPIC)["settings"]["retention.ms"], "700000");
     assert!(summary["restored"]["first_expiry_ms"].is_u64(), "{summary}");
-}
-
-#[test]
-fn restore_uses_the_manifest_with_the_highest_revision_and_reports_its_retention() {
-    let directory = Scratch::new("corelog-restore").unwrap();
-    let write = |partition, revision, retention_ms| {
-        write_manifest(directory.path(), partition, |topic| {
-            (topic.partitions, topic.revision) = (2, Some(revision));
-            topic.settings.retention_ms = retention_ms;
-        })
-    };
-    write(0, 2, None);
-    // The write of a leader that had not applied the change arrives last.
-    let mut body = write(1, 1, Some(1));
-    let target = start(directory_arguments(directory.path()), &[]);
-    body["settings"] = json!({});
-    let restored = target.post("/v1/store:restore", body.clone())["restored"].take();
-    assert_eq!(restored["settings"]["retention.ms"], "-1");
-    assert_eq!(restored["trimmed_partitions"], json!([]));
-    body["settings"] = json!({ "retention.ms": "1000" });
-    let restored = target.post("/v1/store:restore", body)["restored"].take();
-    assert_eq!(restored["trimmed_partitions"], json!([0, 1]));
 }
 
 #[test]
