@@ -8,6 +8,7 @@ mod latency;
 mod native_client;
 mod quotas;
 mod schemas;
+mod tls;
 mod tokens;
 
 use corelog_fixture::Cluster;

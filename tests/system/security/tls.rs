@@ -11,19 +11,11 @@ use corelog_harness::broker::{Broker, Options, free_ports};
 use corelog_harness::certificates::{Authority, Identity};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::{http, kafka, wait};
-use corelog_steps::security::{OPERATOR, batch};
-use corelog_wire::{ErrorCode, MetadataRequest};
+use corelog_steps::security::tls::failures;
+use corelog_wire::MetadataRequest;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
-
-use super::Setup;
-
-pub(super) fn failures(broker: &Broker, listener: &str, reason: &str) -> u64 {
-    let series =
-        format!(r#"corelog_handshake_failures_total{{listener="{listener}",reason="{reason}"}}"#);
-    broker.counter(&series).unwrap()
-}
 
 pub(super) fn set_identity(broker: &mut Broker, identity: &Identity) {
     broker.set_argument(
@@ -86,50 +78,6 @@ fn tls_1_2(authority: &Authority) -> Access {
 }
 
 #[test]
-fn large_requests_and_responses_are_intact_on_both_backends() {
-    for backend in ["auto", "epoll"] {
-        let secured = Setup::standalone()
-            .tls()
-            .flag("--io-backend", backend)
-            .start();
-        secured.create_topic(OPERATOR, "orders", 1);
-        let mut kafka = secured.broker(0).kafka().unwrap();
-        for (offset, bytes) in (0..).zip([1, 16_384, 900_000]) {
-            let sent = batch(1, bytes);
-            assert_eq!(
-                kafka.produce("orders", 0, sent.clone()).unwrap().error_code,
-                ErrorCode::NONE
-            );
-            let fetched = kafka.fetch("orders", 0, offset).unwrap().records.to_bytes();
-            // The broker sets the base offset and the leader epoch.
-            assert!(fetched[16..] == sent[16..]);
-        }
-        let mut http = secured.broker(0).http().unwrap();
-        let payload: Vec<u8> = (0..=250).cycle().take(250_000).collect();
-        let header = "content-type: application/octet-stream\r\n";
-        let published = http.request_with(
-            "POST",
-            "/v1/topics/orders/messages:publish",
-            header,
-            &payload,
-        );
-        assert_eq!(published.unwrap().status, 200);
-        let header = "accept: application/octet-stream\r\n";
-        let read = http.request_with(
-            "GET",
-            "/v1/topics/orders/partitions/0/messages/3",
-            header,
-            b"",
-        );
-        assert!(read.unwrap().body == payload);
-        let last = kafka
-            .half_close_after_request()
-            .produce("orders", 0, batch(1, 1));
-        assert_eq!(last.unwrap().base_offset, 4);
-    }
-}
-
-#[test]
 fn every_listener_follows_the_mode() {
     let authority = Authority::new().unwrap();
     let mut broker = new_broker(&authority, &authority.issue("broker").unwrap());
@@ -179,51 +127,6 @@ fn every_listener_follows_the_mode() {
     wait::until("the banner shows https", || {
         broker.log_tail().contains("https://127.0.0.1")
     });
-}
-
-#[test]
-fn client_certificates_are_verified_and_can_be_required() {
-    let mut secured = Setup::standalone().tls().start();
-    let foreign = Authority::new().unwrap();
-    let expired = secured.authority.issue_with(OPERATOR, |params| {
-        params.not_after = rcgen::date_time_ymd(2001, 1, 1)
-    });
-    let identities = [
-        Some(secured.authority.issue(OPERATOR)),
-        None,
-        Some(expired),
-        Some(foreign.issue(OPERATOR)),
-    ];
-    let clients = identities.map(|identity| {
-        secured
-            .authority
-            .access(identity.transpose().unwrap().as_ref())
-            .unwrap()
-    });
-    let broker = &mut secured.cluster.brokers[0];
-    let address = broker.http_address();
-    let is_served = |client| {
-        let connection = http::Connection::open_as(&address, client);
-        connection
-            .and_then(|mut connection| connection.request("GET", "/health/live", b""))
-            .is_ok()
-    };
-    assert_eq!(
-        clients.each_ref().map(is_served),
-        [true, true, false, false]
-    );
-    broker.kill9().unwrap();
-    broker.set_argument("--tls-client-auth", "required");
-    broker.access = clients[0].clone();
-    broker.restart().unwrap();
-    assert_eq!(
-        clients.each_ref().map(is_served),
-        [true, false, false, false]
-    );
-    wait::for_state(
-        || failures(broker, "client", "certificate"),
-        |count| *count == 3,
-    );
 }
 
 #[test]

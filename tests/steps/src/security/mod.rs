@@ -4,6 +4,7 @@ pub mod authentication;
 pub mod authorization;
 pub mod kafka_conformance;
 pub mod shop;
+pub mod tls;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
