@@ -4,16 +4,19 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, SystemTime};
 
-use corelog_fixture::Broker;
+use corelog_fixture::{Broker, all_logs};
 use corelog_harness::access::Stream;
 use corelog_harness::wait;
 use corelog_node::AuthenticationMode;
 use corelog_steps::security::authentication::{
-    count, failed_login, is_served, read_until_closed, wait_for_closed_sessions, whoami,
+    count, is_served, read_until_closed, wait_for_closed_sessions, whoami,
 };
 use corelog_steps::security::{OPERATOR, password};
 use corelog_wire::frame::encode_request;
-use corelog_wire::{FetchPartition, FetchRequest, FetchTopic, Request, SaslHandshakeRequest};
+use corelog_wire::{
+    ErrorCode, FetchPartition, FetchRequest, FetchTopic, Request, SaslAuthenticateRequest,
+    SaslHandshakeRequest,
+};
 use serde_json::{Value, json};
 
 use super::{Secured, Setup};
@@ -61,6 +64,39 @@ fn raw_login(broker: &Broker, user: &str) -> TcpStream {
         .unwrap();
     assert!(receive(&socket).is_empty());
     socket
+}
+
+/// Sends a first message and, if it is challenged, a wrong SCRAM proof. Returns the salt with the
+/// iteration count, and the error message.
+fn failed_login(secured: &Secured, mechanism: &str, message: String) -> (String, String) {
+    let mut kafka = secured.kafka(0, &secured.anonymous());
+    kafka
+        .request(
+            &SaslHandshakeRequest {
+                mechanism: mechanism.into(),
+            },
+            1,
+        )
+        .unwrap();
+    let mut step = |text: String| {
+        kafka
+            .request(
+                &SaslAuthenticateRequest {
+                    auth_bytes: text.into(),
+                },
+                1,
+            )
+            .unwrap()
+    };
+    let mut response = step(message);
+    let challenge = String::from_utf8(response.auth_bytes.to_vec()).unwrap();
+    let (nonce, salt) = challenge.split_once(',').unwrap_or_default();
+    if !nonce.is_empty() {
+        response = step(format!("c=biws,{nonce},p={}=", "A".repeat(43)));
+    }
+    assert_eq!(response.error_code, ErrorCode::SASL_AUTHENTICATION_FAILED);
+    assert!(!is_served(&mut kafka));
+    (salt.into(), response.error_message.unwrap().as_str().into())
 }
 
 #[test]
@@ -286,4 +322,52 @@ fn password_guess_is_recorded_even_if_its_connection_is_evicted() {
         }
         count(&secured, "corelog_authentication_failures", "unavailable") > 0
     });
+}
+
+#[test]
+fn wrong_passwords_and_unknown_users_fail_alike_and_are_never_logged() {
+    let secured = Setup::standalone().cores(1).start();
+    let failures = || {
+        count(
+            &secured,
+            "corelog_authentication_failures",
+            "invalid_password",
+        )
+    };
+    // The fixture may have tried to log in before the operator existed.
+    let before = failures();
+    let (users, secret) = ([OPERATOR, "unknown", "unknown"], password(OPERATOR));
+    let plain = users.map(|user| failed_login(&secured, "PLAIN", format!("\0{user}\0{secret}x")));
+    assert_eq!(plain[0], plain[1]);
+    let [known, unknown, again] =
+        users.map(|user| failed_login(&secured, "SCRAM-SHA-256", format!("n,,n={user},r=1")));
+    assert_eq!(unknown, again);
+    assert_eq!((known.0.len(), known.1), (unknown.0.len(), unknown.1));
+    let http = users.map(|user| {
+        let access = secured
+            .anonymous()
+            .with_password(user, &format!("{secret}x"));
+        secured.request(0, &access, "GET", "/v1/topics", &Value::Null)
+    });
+    assert_eq!((http[0].status, &http[0].body), (401, &http[1].body));
+    assert!(
+        http[0]
+            .header("www-authenticate")
+            .unwrap()
+            .starts_with("Basic")
+    );
+    assert_eq!(failures() - before, 9);
+
+    // Each scrape authenticates, but the password is not hashed again.
+    let verifications = || secured.counter("corelog_credential_verifications_total");
+    assert_eq!(verifications(), verifications());
+
+    failed_login(&secured, "PLAIN", format!("other\0{OPERATOR}\0{secret}"));
+    let path = secured.broker(0).data_directory().join("audit/denied.log");
+    let audit = wait::for_value("the failures are audited", || {
+        std::fs::read_to_string(&path)
+            .ok()
+            .filter(|text| text.contains("Basic"))
+    });
+    assert!(!(audit + &all_logs()).contains(&secret));
 }

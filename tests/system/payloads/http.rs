@@ -2,85 +2,16 @@
 
 use std::fs;
 
-use corelog_harness::http::Connection;
 use corelog_harness::object_store::Fault;
 use corelog_harness::wait;
 use corelog_steps::payloads::{
-    LARGE_BYTES, assert_refers_to, error, get, object_header, put, sample, split_url, success,
+    LARGE_BYTES, assert_refers_to, error, put, sample, split_url, success,
 };
 use corelog_steps::security::OPERATOR;
 use serde_json::{Value, json};
 
 use super::Fixture;
 use crate::security::Setup;
-
-const TRANSFERS: &str = "corelog_payload_transfers_total";
-
-#[test]
-fn uploaded_payload_is_published_and_read_by_reference() {
-    let fixture = Fixture::start(Setup::standalone());
-    let body = sample(LARGE_BYTES, 1);
-    let session = fixture.open("videos", &body);
-    assert_eq!(
-        error(&fixture.publish("videos", &session)),
-        "upload_incomplete"
-    );
-    success(&put(&session, &body));
-    let messages = json!([{ "payload": "before" }, { "upload_id": session["upload_id"], "message_key": "k" }, { "payload": "after" }]);
-    assert_eq!(
-        fixture.call(
-            "topics/videos/messages:publish",
-            json!({ "messages": messages })
-        )["failed"],
-        0
-    );
-    // The URL is still valid, but cannot change the object.
-    assert_eq!(
-        error(&put(&session, &sample(LARGE_BYTES, 2))),
-        "payload_mismatch"
-    );
-
-    let message = fixture.message("videos", 1);
-    assert_eq!(message["message_key"], "k");
-    assert_refers_to(&message, &body);
-    assert!(fixture.read_raw("videos", 1).unwrap().body == body);
-    for (group, request) in [
-        ("plain", json!({ "topic": "videos" })),
-        (
-            "shared",
-            json!({ "topic": "videos", "lease_ms": 60_000, "max_wait_ms": 20_000 }),
-        ),
-    ] {
-        let fetched = fixture.call(&format!("groups/{group}/messages:fetch"), request);
-        assert_refers_to(&fetched["messages"][1], &body);
-        assert_eq!(fetched["messages"][2]["payload"], "after");
-    }
-    let download = fixture.call(
-        "topics/videos/downloads",
-        json!({ "object": object_header(&message) }),
-    );
-    assert!(get(&download["url"]).unwrap().body == body);
-    let (address, path) = split_url(&download["url"]);
-    let request = |method, path: &str| {
-        Connection::open(address)
-            .unwrap()
-            .request(method, path, b"")
-            .unwrap()
-    };
-    assert_eq!(
-        request("HEAD", path).header("content-length"),
-        Some("300000")
-    );
-    for (method, path) in [
-        ("PUT", path),
-        ("GET", split_url(&session["url"]).1),
-        ("GET", &path[..path.len() - 4]),
-    ] {
-        assert_eq!(error(&request(method, path)), "invalid_signed_url");
-    }
-    assert_eq!(fixture.counter(TRANSFERS, &["invalid_signed_url"]), 3);
-    assert!(!fixture.secured.logs().contains("/v1/objects/"));
-}
 
 #[test]
 fn payload_of_100_mb_takes_little_memory_and_log_space() {

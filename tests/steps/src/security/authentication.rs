@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use corelog_harness::access::Access;
 use corelog_harness::{kafka, wait};
-use corelog_wire::{ErrorCode, MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest};
+use corelog_wire::MetadataRequest;
 use serde_json::Value;
 
 use crate::deployment::Deployment;
@@ -48,41 +48,4 @@ pub fn read_until_closed(mut socket: &TcpStream) -> String {
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     }
     String::from_utf8_lossy(&received).into()
-}
-
-/// Sends a first message and, if it is challenged, a wrong SCRAM proof. Returns the salt with the
-/// iteration count, and the error message.
-pub fn failed_login(
-    secured: &Secured<impl Deployment>,
-    mechanism: &str,
-    message: String,
-) -> (String, String) {
-    let mut kafka = secured.kafka(0, &secured.anonymous());
-    kafka
-        .request(
-            &SaslHandshakeRequest {
-                mechanism: mechanism.into(),
-            },
-            1,
-        )
-        .unwrap();
-    let mut step = |text: String| {
-        kafka
-            .request(
-                &SaslAuthenticateRequest {
-                    auth_bytes: text.into(),
-                },
-                1,
-            )
-            .unwrap()
-    };
-    let mut response = step(message);
-    let challenge = String::from_utf8(response.auth_bytes.to_vec()).unwrap();
-    let (nonce, salt) = challenge.split_once(',').unwrap_or_default();
-    if !nonce.is_empty() {
-        response = step(format!("c=biws,{nonce},p={}=", "A".repeat(43)));
-    }
-    assert_eq!(response.error_code, ErrorCode::SASL_AUTHENTICATION_FAILED);
-    assert!(!is_served(&mut kafka));
-    (salt.into(), response.error_message.unwrap().as_str().into())
 }
