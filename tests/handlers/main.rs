@@ -23,3 +23,4 @@ mod search;
 mod security;
 mod service;
 mod tiering;
+mod zones;

@@ -7,8 +7,10 @@ use corelog_client::tokio::Tokio;
 use corelog_client::transport::{
     Client, GroupOffsets, NewTopic, Runtime, TransactionError, TransactionSettings,
 };
-use corelog_client::wire::ErrorCode;
-use corelog_fixture::Broker;
+use corelog_client::wire::{ErrorCode, ListTransactionsRequest};
+use corelog_fixture::{Broker, Cluster};
+use corelog_harness::wait;
+use corelog_steps::deployment::Deployment;
 use corelog_steps::native_client::transactions::{begin, connect, consumer, init, read_all, send};
 use corelog_steps::native_client::{TOPIC, results, sorted};
 
@@ -225,4 +227,35 @@ fn offsets_follow_the_outcome_of_their_transaction() {
             [(TOPIC.into(), 0, 4)]
         );
     });
+}
+
+#[test]
+fn listing_covers_the_coordinators_of_all_brokers() {
+    let cluster = Cluster::start_zones();
+    let address = &cluster.addresses().join(",");
+    let ids = ["a", "b", "c", "d"];
+    on_tokio(async {
+        for id in ids {
+            init::<Tokio>(address, TransactionSettings::new(id)).await;
+        }
+        let listed = connect::<Tokio>(address)
+            .await
+            .transactions()
+            .await
+            .unwrap();
+        assert_eq!(
+            Vec::from_iter(listed.into_iter().map(|listing| listing.id)),
+            ids
+        );
+    });
+    let request = ListTransactionsRequest {
+        is_cluster_wide: true,
+        ..ListTransactionsRequest::default()
+    };
+    for broker in &cluster.brokers {
+        wait::for_state(
+            || broker.kafka().unwrap().request(&request, 0).unwrap(),
+            |response| response.transaction_states.len() == ids.len(),
+        );
+    }
 }

@@ -2,10 +2,9 @@
 //! checks run against it.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
-use std::sync::Barrier;
-use std::{fs, thread};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, decompress, verify_stored_batch};
@@ -19,7 +18,7 @@ use corelog_harness::zones::{TestCluster, get_json, leader};
 use corelog_harness::{http, message_api, wait};
 use corelog_steps::native_client::TOPIC;
 use corelog_wire::{DescribeConfigsRequest, DescribeConfigsResource, ErrorCode};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::kafka::Kafka;
 use super::start_broker;
@@ -443,46 +442,4 @@ fn largest_batches_survive_catch_up_recovery_and_repair() {
             .pop()
     });
     assert!(message.payload == line.as_bytes());
-}
-
-/// Sends one change through each broker at the same time, and returns the sorted statuses.
-fn patch_concurrently(zones: &TestCluster, headers: &str, settings: [Value; 3]) -> [u16; 3] {
-    let barrier = &Barrier::new(3);
-    let mut statuses = thread::scope(|scope| {
-        let requests = [0, 1, 2].map(|index| {
-            let mut http = connect_http(&zones.brokers[index]);
-            let body = json!({ "settings": settings[index] }).to_string();
-            scope.spawn(move || {
-                barrier.wait();
-                http.request_with("PATCH", "/v1/topics/orders", headers, body.as_bytes())
-            })
-        });
-        requests.map(|request| request.join().unwrap().unwrap().status)
-    });
-    statuses.sort_unstable();
-    statuses
-}
-
-#[test]
-fn concurrent_changes_are_not_lost_and_only_one_if_match_succeeds() {
-    let zones = zones_with("flush.ms", "0");
-    let keys = ["retention.ms", "segment.ms", "flush.ms"];
-    for round in 1..=5 {
-        let value = format!("{round}000000");
-        assert_eq!(
-            patch_concurrently(&zones, "", keys.map(|key| json!({ key: value }))),
-            [200; 3]
-        );
-        keys.iter()
-            .for_each(|key| wait_for_setting(&zones, key, &value));
-
-        let topic = connect_http(&zones.brokers[0])
-            .request("GET", "/v1/topics/orders", b"")
-            .unwrap();
-        let if_match = format!("if-match: {}\r\n", topic.header("etag").unwrap());
-        assert_eq!(
-            patch_concurrently(&zones, &if_match, keys.map(|key| json!({ key: "999999" }))),
-            [200, 412, 412]
-        );
-    }
 }

@@ -8,7 +8,7 @@ use corelog_client::tokio::Tokio;
 use corelog_client::transport::{
     Client, ClientError, ClientSettings, NewTopic, Producer, TransactionError, TransactionSettings,
 };
-use corelog_client::wire::{FindCoordinatorRequest, ListTransactionsRequest};
+use corelog_client::wire::FindCoordinatorRequest;
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::wait;
 use corelog_harness::zones::TestCluster;
@@ -103,37 +103,6 @@ fn interrupted_commit_is_recovered_unless_the_producer_is_fenced() {
             [0]
         );
     });
-}
-
-#[test]
-fn listing_covers_the_coordinators_of_all_brokers() {
-    let cluster = TestCluster::start().unwrap();
-    let address = &cluster.addresses().join(",");
-    let ids = ["a", "b", "c", "d"];
-    on_tokio(async {
-        for id in ids {
-            init::<Tokio>(address, TransactionSettings::new(id)).await;
-        }
-        let listed = connect::<Tokio>(address)
-            .await
-            .transactions()
-            .await
-            .unwrap();
-        assert_eq!(
-            Vec::from_iter(listed.into_iter().map(|listing| listing.id)),
-            ids
-        );
-    });
-    let request = ListTransactionsRequest {
-        is_cluster_wide: true,
-        ..ListTransactionsRequest::default()
-    };
-    for broker in &cluster.brokers {
-        wait::for_state(
-            || broker.kafka().unwrap().request(&request, 0).unwrap(),
-            |response| response.transaction_states.len() == ids.len(),
-        );
-    }
 }
 
 #[test]

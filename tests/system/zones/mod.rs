@@ -13,23 +13,20 @@ mod restarts;
 mod upgrade;
 mod voters;
 
-use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::broker::{Broker, binary};
 use corelog_harness::http;
 use corelog_harness::kafka::Connection;
 use corelog_harness::message_api;
 use corelog_harness::wait;
-use corelog_harness::zones::load::{Load, ProducerHistory, batch};
-use corelog_harness::zones::{TestCluster, leader, leader_in, partition_states};
+use corelog_harness::zones::load::{Load, ProducerHistory};
+use corelog_harness::zones::{TestCluster, leader, partition_states};
 use corelog_wire::{
-    AlterConfigsRequest, AlterConfigsResource, AlterPartitionReassignmentsRequest, AlterableConfig,
-    ElectLeadersRequest, ElectLeadersTopic, ErrorCode, ListOffsetsPartition, ListOffsetsRequest,
-    ListOffsetsTopic, ListPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+    AlterPartitionReassignmentsRequest, ElectLeadersRequest, ElectLeadersTopic, ErrorCode,
+    ListPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use serde_json::{Value, json};
 
@@ -44,19 +41,6 @@ fn start_cluster() -> TestCluster {
 
 fn sleep_secs(seconds: f64) {
     std::thread::sleep(Duration::from_secs_f64(seconds));
-}
-
-/// Retries on retriable errors, as a client would. A new leader returns them until it has
-/// established the high watermark.
-fn with_retries<T>(send: impl Fn() -> T, error_code: impl Fn(&T) -> ErrorCode) -> T {
-    let started_at = Instant::now();
-    loop {
-        let response = send();
-        if !error_code(&response).is_retriable() || started_at.elapsed() > wait::TIMEOUT {
-            return response;
-        }
-        sleep_secs(0.05);
-    }
 }
 
 fn print_longest_gap(published: &[ProducerHistory]) {
@@ -204,113 +188,6 @@ fn topic_is_described_with_majority_down() {
     consumer.kill().unwrap();
     consumer.wait().unwrap();
     assert!(line.contains("; retrying"), "{line}");
-}
-
-/// Clients publish right after creating a topic, so its newly assigned leaders must not reject
-/// them.
-#[test]
-fn topic_accepts_publishes_immediately_after_creation() {
-    let zones = TestCluster::start().unwrap();
-    let addresses = zones.addresses();
-    let open = |address: &String| (address.clone(), Connection::open(address).unwrap());
-    let mut connections: BTreeMap<String, Connection> = addresses.iter().map(open).collect();
-    let connection = connections.values_mut().next().unwrap();
-    let producer = connection.init_producer().unwrap();
-    for round in 0..10 {
-        let topic = format!("{TOPIC}-{round}");
-        zones.request_topic_creation(&topic, PARTITIONS, 3).unwrap();
-        for partition in 0..PARTITIONS {
-            let metadata = zones.brokers[0].kafka().unwrap().metadata().unwrap();
-            let leader = leader_in(&metadata, &topic, partition).unwrap();
-            let connection = connections.get_mut(&leader).unwrap();
-            let response = connection.produce(&topic, partition, batch(producer, 0));
-            assert_eq!(response.unwrap().error_code, ErrorCode::NONE, "{topic}");
-        }
-    }
-}
-
-#[test]
-fn any_broker_serves_any_partition_over_http() {
-    let zones = TestCluster::start().unwrap();
-    // No wait is needed after creating the topic, because the first request waits for leaders.
-    let post = |broker: &Broker, path: &str, body: Value| -> Value {
-        let mut connection = http::Connection::open(&broker.http_address()).unwrap();
-        let body = serde_json::to_vec(&body).unwrap();
-        let response = connection.request("POST", path, &body).unwrap();
-        let parsed = serde_json::from_slice(&response.body).unwrap_or_default();
-        assert!((200..300).contains(&response.status), "{path}: {parsed}");
-        parsed
-    };
-    let [first, second, third] = &zones.brokers[..] else {
-        panic!("expected three brokers")
-    };
-    post(
-        first,
-        "/v1/topics",
-        json!({"name": TOPIC, "partitions": PARTITIONS}),
-    );
-    for broker in &zones.brokers {
-        let messages: Vec<Value> = (0..20)
-            .map(|key| json!({"message_key": format!("key {key}"), "payload": "text"}))
-            .collect();
-        let path = format!("/v1/topics/{TOPIC}/messages:publish");
-        let response = post(broker, &path, json!({ "messages": messages }));
-        assert_eq!(response["failed"], json!(0), "{response}");
-        assert_eq!(response["durability"], json!("two-zones"));
-    }
-    let fetch = json!({"topic": TOPIC, "max_messages": 100, "max_wait_ms": 1000});
-    let mut offsets = Value::Null;
-    for broker in &zones.brokers {
-        let response = post(broker, "/v1/groups/billing/messages:fetch", fetch.clone());
-        assert_eq!(response["messages"].as_array().unwrap().len(), 60);
-        offsets = response["next_offsets"].clone();
-    }
-    post(
-        second,
-        "/v1/groups/billing/offsets:commit",
-        json!({ "offsets": offsets }),
-    );
-    let response = post(third, "/v1/groups/billing/messages:fetch", fetch);
-    assert_eq!(response["messages"], json!([]));
-    let mut connection = http::Connection::open(&third.http_address()).unwrap();
-    let described = connection.request("GET", &format!("/v1/topics/{TOPIC}"), b"");
-    let described: Value = serde_json::from_slice(&described.unwrap().body).unwrap();
-    for state in described["partition_states"].as_array().unwrap() {
-        let replicas = state["replicas"].as_array().unwrap();
-        let mut zones: Vec<&str> = replicas
-            .iter()
-            .filter_map(|entry| entry["zone"].as_str())
-            .collect();
-        zones.sort_unstable();
-        assert_eq!(zones, ["a", "b", "c"], "{state}");
-        let is_leader = |entry: &&Value| {
-            entry["role"] == "leader" && entry["match_offset"] == state["log_end_offset"]
-        };
-        assert_eq!(replicas.iter().filter(is_leader).count(), 1, "{state}");
-    }
-}
-
-#[test]
-fn guessed_producer_id_does_not_collide_with_next_allocation() {
-    let zones = start_cluster();
-    let mut http = http::Connection::open(&zones.brokers[0].http_address()).unwrap();
-    let mut allocate_id = || {
-        let producer = http.post("/v1/producers", &json!({})).unwrap();
-        producer["producer_id"].as_u64().unwrap()
-    };
-    let (first, second) = (allocate_id(), allocate_id());
-    assert!(second > first + 1, "{first}, then {second}");
-    let path = format!("/v1/topics/{TOPIC}/messages:publish");
-    for (id, payload) in [(second + 1, "guessed"), (allocate_id(), "allocated")] {
-        let message = json!({"partition": 0, "sequence": 0, "payload": payload});
-        let publish = json!({"producer_id": id, "producer_epoch": 0, "messages": [message]});
-        let mut http = http::Connection::open(&zones.brokers[0].http_address()).unwrap();
-        let response = http.post(&path, &publish).unwrap();
-        assert_eq!(
-            response["messages"][0]["status"], "stored",
-            "{payload}: {response}"
-        );
-    }
 }
 
 /// An acknowledged deletion must hold on any later leader.
@@ -472,70 +349,6 @@ fn kafka_api_elects_leaders_and_reassigns_replicas() {
         partition(TOPIC).replica_nodes == [3, 2]
     });
     load.check();
-}
-
-#[test]
-fn every_replica_finds_offsets_by_log_append_time() {
-    let zones = start_cluster();
-    let connect = || {
-        let leader = crate::wait_for_leader(&zones.addresses(), TOPIC, 0);
-        Connection::open(&leader).unwrap()
-    };
-    let append_time = AlterConfigsRequest {
-        resources: vec![AlterConfigsResource {
-            resource_type: 2,
-            resource_name: TOPIC.into(),
-            configs: vec![AlterableConfig {
-                name: "message.timestamp.type".into(),
-                value: Some("LogAppendTime".into()),
-            }],
-        }],
-        validate_only: false,
-    };
-    let altered = connect().request(&append_time, 2).unwrap();
-    assert_eq!(altered.responses[0].error_code, ErrorCode::NONE);
-    let mut appended = Vec::new();
-    for _ in 0..3 {
-        let mut builder = BatchBuilder::new(BatchOptions::default());
-        builder.append(7, None, Some(b"v"), &[]).unwrap();
-        let batch = builder.build().unwrap().freeze();
-        let publish = || connect().produce(TOPIC, 0, batch.clone()).unwrap();
-        let response = with_retries(publish, |response| response.error_code);
-        assert!(response.log_append_time_ms > 7, "{response:?}");
-        appended.push((response.base_offset, response.log_append_time_ms));
-        sleep_secs(0.01);
-    }
-    for (index, broker) in zones.brokers.iter().enumerate() {
-        let change = json!({
-            "change": "move_leader", "topic": TOPIC, "partition": 0, "to": index + 1,
-        });
-        let started_at = Instant::now();
-        // Retry, because a replica cannot become leader until it has caught up.
-        while leader(&zones.addresses(), TOPIC, 0) != Some(broker.kafka_address()) {
-            assert!(started_at.elapsed() < wait::TIMEOUT, "{index}");
-            zones.request_change(&change).unwrap();
-            sleep_secs(0.05);
-        }
-        for (offset, timestamp) in &appended {
-            let by_time = ListOffsetsRequest {
-                topics: vec![ListOffsetsTopic {
-                    name: TOPIC.into(),
-                    partitions: vec![ListOffsetsPartition {
-                        current_leader_epoch: -1,
-                        timestamp: *timestamp,
-                        ..ListOffsetsPartition::default()
-                    }],
-                }],
-                ..ListOffsetsRequest::default()
-            };
-            let find = || {
-                let mut response = connect().request(&by_time, 7).unwrap();
-                response.topics.remove(0).partitions.remove(0)
-            };
-            let found = with_retries(find, |found| found.error_code);
-            assert_eq!((found.offset, found.timestamp), (*offset, *timestamp));
-        }
-    }
 }
 
 #[test]
