@@ -11,6 +11,7 @@ mod clock;
 mod cluster_config;
 mod delivery;
 mod error_values;
+mod faults;
 mod group_growth;
 mod http;
 mod kafka;

@@ -5,17 +5,16 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::wait;
 use corelog_harness::{http, kafka, message_api};
+use corelog_steps::faults::{batch, bump, fetch_request, payload_for, publish};
+use corelog_steps::kafka::TOPIC;
 use corelog_wire::frame::{decode_response, encode_request};
 use corelog_wire::{
-    DecodeLimits, ErrorCode, FetchPartition, FetchRequest, FetchTopic, PartitionProduceData,
-    ProduceRequest, Records, Request, TopicProduceData,
+    DecodeLimits, ErrorCode, FetchPartition, FetchRequest, PartitionProduceData, ProduceRequest,
+    Records, Request, TopicProduceData,
 };
-
-const TOPIC: &str = "orders";
 
 fn start(partitions: u32) -> Broker {
     let broker = Broker::start(Options::default()).unwrap();
@@ -29,28 +28,6 @@ fn connect_http(broker: &Broker) -> http::Connection {
 
 fn connect_kafka(broker: &Broker) -> kafka::Connection {
     kafka::Connection::open(&broker.kafka_address()).unwrap()
-}
-
-/// A batch of one record.
-fn batch(producer: Option<(i64, i16)>, sequence: i32, value: &[u8]) -> Bytes {
-    let (producer_id, producer_epoch) = producer.unwrap_or((-1, -1));
-    let mut builder = BatchBuilder::new(BatchOptions {
-        producer_id,
-        producer_epoch,
-        base_sequence: sequence,
-        ..BatchOptions::default()
-    });
-    builder
-        .append(1_700_000_000_000, None, Some(value), &[])
-        .unwrap();
-    builder.build().unwrap().freeze()
-}
-
-/// Publishes one batch and returns its base offset.
-fn publish(kafka: &mut kafka::Connection, partition: i32, batch: Bytes) -> i64 {
-    let response = kafka.produce(TOPIC, partition, batch).unwrap();
-    assert_eq!(response.error_code, ErrorCode::NONE);
-    response.base_offset
 }
 
 /// The high watermark of partition 0.
@@ -71,20 +48,6 @@ fn read_response<R: Request>(stream: &mut TcpStream, version: i16) -> R::Respons
     stream.read_exact(&mut frame).unwrap();
     let response = decode_response::<R>(Bytes::from(frame), version, DecodeLimits::RESPONSE);
     response.unwrap().1
-}
-
-fn fetch_request(bytes_max: i32, partitions: Vec<FetchPartition>) -> FetchRequest {
-    FetchRequest {
-        max_wait_ms: 100,
-        min_bytes: 1,
-        max_bytes: bytes_max,
-        topics: vec![FetchTopic {
-            topic: TOPIC.into(),
-            partitions,
-            ..FetchTopic::default()
-        }],
-        ..FetchRequest::default()
-    }
 }
 
 #[test]
@@ -180,17 +143,6 @@ fn five_in_flight_batches_are_deduplicated_after_kill() {
     );
 }
 
-/// Requests the next producer id and epoch, as a fenced producer does.
-fn bump(broker: &Broker, (id, epoch): (i64, i16)) -> (i64, i16) {
-    let body = serde_json::json!({ "producer_id": id, "producer_epoch": epoch });
-    let granted = connect_http(broker).post("/v1/producers", &body).unwrap();
-    let number = |name: &str| granted[name].as_i64().unwrap();
-    (
-        number("producer_id"),
-        number("producer_epoch").try_into().unwrap(),
-    )
-}
-
 #[test]
 fn producer_epoch_is_not_reissued_after_kill() {
     let mut broker = start(1);
@@ -201,41 +153,6 @@ fn producer_epoch_is_not_reissued_after_kill() {
         broker.kill9().unwrap();
         broker.restart().unwrap();
     }
-}
-
-#[test]
-fn producer_gets_new_id_on_epoch_exhaustion() {
-    let broker = start(1);
-    let mut kafka = connect_kafka(&broker);
-    let (id, first_epoch) = kafka.init_producer().unwrap();
-    assert_eq!(first_epoch, 0);
-    let bump = |epoch: i16| bump(&broker, (id, epoch));
-    assert_eq!(bump(0), (id, 1));
-    assert_eq!(bump(i16::MAX - 2), (id, i16::MAX - 1));
-    // Bump twice from the second-highest epoch and once from the highest.
-    let mut ids = vec![id];
-    for epoch in [i16::MAX - 1, i16::MAX - 1, i16::MAX] {
-        let (new_id, epoch) = bump(epoch);
-        assert_eq!(epoch, 0);
-        assert!(
-            !ids.contains(&new_id),
-            "producer id {new_id} was already issued: {ids:?}"
-        );
-        ids.push(new_id);
-    }
-}
-
-/// Generates a deterministic pseudorandom payload of 100 kB.
-fn payload_for(seed: i64) -> Vec<u8> {
-    let mut state = seed.unsigned_abs().wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut bytes = Vec::with_capacity(100_000);
-    while bytes.len() < 100_000 {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        bytes.extend_from_slice(&state.to_be_bytes());
-    }
-    bytes
 }
 
 /// A consumer that is slow to read a response must receive the requested bytes, regardless of the
@@ -325,60 +242,6 @@ fn assert_content(partition: i32, from: i64, records: &Records) -> i64 {
         next += 1;
     }
     next
-}
-
-#[test]
-fn large_partition_does_not_starve_others_in_a_fetch() {
-    const PARTITIONS: i32 = 100;
-    let broker = start(PARTITIONS.unsigned_abs());
-    let mut kafka = connect_kafka(&broker);
-    for number in 0..100 {
-        publish(&mut kafka, 0, batch(None, -1, &payload_for(number)));
-    }
-    for partition in 1..PARTITIONS {
-        publish(&mut kafka, partition, batch(None, -1, b"small"));
-    }
-    for in_session in [false, true] {
-        let mut kafka = connect_kafka(&broker);
-        let mut positions = vec![0; PARTITIONS as usize];
-        let (mut session_id, mut session_epoch) = (0, if in_session { 0 } else { -1 });
-        let mut rounds = 0;
-        while positions.contains(&0) {
-            rounds += 1;
-            assert!(rounds <= 20, "a partition is starved: {positions:?}");
-            // The large partition is always listed first, and one of its batches fills the
-            // response.
-            let partitions = (0..)
-                .zip(&positions)
-                .map(|(partition, position)| FetchPartition {
-                    partition,
-                    fetch_offset: *position,
-                    partition_max_bytes: 1 << 20,
-                    ..FetchPartition::default()
-                });
-            let request = FetchRequest {
-                session_id,
-                session_epoch,
-                ..fetch_request(50_000, partitions.collect())
-            };
-            let response = kafka.request(&request, 11).unwrap();
-            assert_eq!(response.error_code, ErrorCode::NONE);
-            if in_session {
-                session_id = response.session_id;
-                session_epoch += 1;
-            }
-            for partition_data in response
-                .responses
-                .into_iter()
-                .flat_map(|topic| topic.partitions)
-            {
-                let records = partition_data.records.to_bytes();
-                let batches = corelog_batch::batches(records).filter(Result::is_ok);
-                positions[partition_data.partition_index as usize] += batches.count() as i64;
-            }
-        }
-        assert!(rounds > 1, "the large partition did not fill a response");
-    }
 }
 
 /// Opens a connection and sends up to 63 MiB of a 64 MiB frame. Stops early if the broker stops

@@ -7,6 +7,7 @@
 
 pub mod delivery;
 pub mod deployment;
+pub mod faults;
 pub mod group_growth;
 pub mod http;
 pub mod kafka;

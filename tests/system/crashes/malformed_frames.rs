@@ -5,13 +5,12 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchOptions, Codec};
+use corelog_batch::Codec;
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::{http, kafka, message_api};
+use corelog_steps::faults::batch_with_codec;
+use corelog_steps::kafka::TOPIC;
 use corelog_wire::{API_VERSIONS, ErrorCode};
-
-const TOPIC: &str = "orders";
 
 /// A request frame: API key, version, correlation id, an empty client id, then `body`.
 fn frame(api: i16, version: i16, body: &[u8]) -> Vec<u8> {
@@ -102,17 +101,6 @@ fn malformed_http_packets() -> Vec<Vec<u8>> {
     ]
 }
 
-fn batch(codec: Codec) -> Bytes {
-    let mut builder = BatchBuilder::new(BatchOptions {
-        codec,
-        ..BatchOptions::default()
-    });
-    builder
-        .append(1_700_000_000_000, Some(b"key"), Some(&[7; 500]), &[])
-        .unwrap();
-    builder.build().unwrap().freeze()
-}
-
 /// Sends `packet`, waits briefly for a response, and drops the connection.
 fn send_and_disconnect(address: &str, packet: &[u8], half_close: bool) {
     let mut stream = TcpStream::connect(address).unwrap();
@@ -137,7 +125,10 @@ struct HealthyClients {
 
 impl HealthyClients {
     fn assert_served(&mut self) {
-        let response = self.kafka.produce(TOPIC, 0, batch(Codec::None)).unwrap();
+        let response = self
+            .kafka
+            .produce(TOPIC, 0, batch_with_codec(Codec::None))
+            .unwrap();
         assert_eq!(
             (response.error_code, response.base_offset),
             (ErrorCode::NONE, self.published)
@@ -178,29 +169,4 @@ fn malformed_packets_do_not_stop_a_core() {
         clients.assert_served();
     }
     assert_eq!(broker.process_id(), pid);
-}
-
-#[test]
-fn corrupt_batches_are_rejected_without_closing_the_connection() {
-    let broker = Broker::start(Options::default()).unwrap();
-    let mut http = http::Connection::open(&broker.http_address()).unwrap();
-    message_api::create_topic(&mut http, TOPIC, 1).unwrap();
-    let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
-    for codec in Codec::ALL {
-        let valid = batch(codec);
-        for position in [8, 16, 17, 22, 23, 57, valid.len() - 1] {
-            let mut corrupt = valid.to_vec();
-            corrupt[position] ^= 0x55;
-            let response = kafka.produce(TOPIC, 0, Bytes::from(corrupt)).unwrap();
-            assert_ne!(
-                response.error_code,
-                ErrorCode::NONE,
-                "{codec}, byte {position}"
-            );
-        }
-        let response = kafka.produce(TOPIC, 0, valid).unwrap();
-        assert_eq!(response.error_code, ErrorCode::NONE, "{codec}");
-    }
-    let fetched = kafka.fetch(TOPIC, 0, 0).unwrap();
-    assert_eq!(fetched.high_watermark, Codec::ALL.len() as i64);
 }
