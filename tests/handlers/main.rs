@@ -19,6 +19,7 @@ mod native_client;
 mod partitions;
 mod payloads;
 mod placement;
+mod resource_limits;
 mod restore;
 mod search;
 mod security;

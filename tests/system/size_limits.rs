@@ -16,6 +16,7 @@ use corelog_harness::object_store::{all_files, directory_arguments};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
 use corelog_harness::zones::{TestCluster, leader};
+use corelog_steps::partitions::wait_for_cutover;
 use corelog_steps::payloads::{LARGE_BYTES, assert_refers_to, put, sample, sha256, success};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
@@ -219,14 +220,6 @@ fn wait_for_partitions(
     }
 }
 
-fn wait_for_cutover(fixture: &Fixture, topic: &str) {
-    wait::until("the cutover is complete", || {
-        let topic = fixture.get(&format!("/v1/topics/{topic}"));
-        let mut cutovers = topic["slots"]["cutovers"].as_array().unwrap().iter();
-        cutovers.all(|cutover| cutover["offset"].is_u64())
-    });
-}
-
 /// Moves the only record of each of `partitions` to the remote tier. Then calls `verify` for a restored copy of the topic and
 /// for a mirror, each in a cluster of its own.
 fn restore_and_mirror(
@@ -379,41 +372,4 @@ fn rest_of_a_batch_that_fits_only_in_its_original_compression_is_mirrored() {
         .fetch("large", 0, 1)
         .unwrap();
     assert!(values(fetched.records.to_bytes()).pop() == Some(value.into()));
-}
-
-#[test]
-fn metadata_stops_growing_at_its_limit() {
-    let fixture = restore::start(vec!["--metadata-bytes-max=64KiB".into()], &["a", "b", "c"]);
-    let assert_rejected = |(_, problem): (u16, Value)| {
-        assert_eq!(problem["type"], "policy_violation", "{problem}");
-        assert!(problem.to_string().contains("metadata_bytes_max (65536)"));
-    };
-    // These settings take 56 KB of the limit.
-    let list = "0:1,".repeat(7_000) + "0:2";
-    let [leaders, followers] = THROTTLED_REPLICAS;
-    fixture.create_topic("ballast", 1, json!({ leaders: list, followers: list }));
-    fixture.create_topic("keys", 1, json!({ "corelog.partitioner": "routed" }));
-    let alter = |change: Value| fixture.request("PATCH", "/v1/topics/keys", &change);
-    let move_slots = |round: u32| {
-        wait_for_cutover(&fixture, "keys");
-        let slots = (0..32).map(|index| 10_000 + 64 * round + 2 * index);
-        alter(json!({ "move_slots": Vec::from_iter(slots) }))
-    };
-    let accepted = (0..30)
-        .take_while(|round| move_slots(*round).0 == 200)
-        .count() as u32;
-    assert!(accepted > 0);
-
-    assert_rejected(move_slots(accepted));
-    assert_rejected(alter(json!({ "partitions": 100 })));
-    let wide = json!({ "name": "wide", "partitions": 100 });
-    assert_rejected(fixture.request("POST", "/v1/topics", &wide));
-    assert_eq!(fixture.get("/v1/topics/keys")["partitions"], 1 + accepted);
-
-    assert_eq!(
-        alter(json!({ "settings": { "retention.ms": "1000" } })).0,
-        200
-    );
-    fixture.call("DELETE", "/v1/topics/ballast", &Value::Null);
-    assert_eq!(move_slots(accepted).0, 200);
 }

@@ -17,6 +17,7 @@ pub mod partitions;
 pub mod payloads;
 pub mod placement;
 mod process;
+pub mod resource_limits;
 pub mod restore;
 pub mod schemas;
 pub mod security;

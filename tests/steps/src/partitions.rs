@@ -70,3 +70,11 @@ pub fn commit(
     body["offsets"] = json!([{ "partition": partition, "offset": offset }]);
     fixture.post(&format!("/v1/groups/{group}/offsets:commit"), body);
 }
+
+pub fn wait_for_cutover(fixture: &Fixture<impl Deployment>, topic: &str) {
+    wait::until("the cutover is complete", || {
+        let topic = fixture.get(&format!("/v1/topics/{topic}"));
+        let mut cutovers = topic["slots"]["cutovers"].as_array().unwrap().iter();
+        cutovers.all(|cutover| cutover["offset"].is_u64())
+    });
+}

@@ -1,21 +1,15 @@
 //! A broker stays within its process limits, and serves health and admin requests when a resource
 //! runs out.
 
-use std::io::Write;
 use std::net::TcpStream;
 use std::{fs, thread};
 
-use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::message_api::{self, create_topic};
 use corelog_harness::wait;
 use corelog_harness::{http, kafka};
-use corelog_wire::frame::encode_request;
-use corelog_wire::{
-    ErrorCode, FetchPartition, FetchRequest, FetchTopic, MetadataRequest, PartitionProduceData,
-    ProduceRequest, TopicProduceData,
-};
+use corelog_steps::resource_limits::{assert_admin_works, produce};
+use corelog_wire::ErrorCode;
 
 const SMALL_VOLUME: &str = "mkdir -p $0; mount -t tmpfs -o size=256m none $0";
 const SMALL_BUDGET: &str = "export CORELOG_MEMORY_BYTES_PER_CORE=16777216";
@@ -40,62 +34,6 @@ fn http(broker: &Broker) -> http::Connection {
 
 fn kafka(broker: &Broker) -> kafka::Connection {
     kafka::Connection::open(&broker.kafka_address()).unwrap()
-}
-
-/// Publishes `records` of 100 kB each to `orders`.
-fn produce(client: &mut kafka::Connection, partition: i32, records: usize) -> ErrorCode {
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    for _ in 0..records {
-        builder
-            .append(1, None, Some(&[b'x'; 100_000]), &[])
-            .unwrap();
-    }
-    let batch = builder.build().unwrap().freeze();
-    client
-        .produce("orders", partition, batch)
-        .unwrap()
-        .error_code
-}
-
-/// Opens Kafka connections that send `bytes` and then stall, until one of them has to wait for memory.
-fn exhaust_memory(broker: &Broker, bytes: &[u8]) -> Vec<TcpStream> {
-    let mut streams = Vec::new();
-    wait::until("a full memory pool", || {
-        let mut stream = TcpStream::connect(broker.kafka_address()).unwrap();
-        stream.write_all(bytes).unwrap();
-        streams.push(stream);
-        broker.counter("corelog_memory_budget_waits_total").unwrap() > 0
-    });
-    streams
-}
-
-/// Sends health and admin requests, each on a new connection.
-fn assert_admin_works(broker: &Broker, ready_status: u16) {
-    for (method, path, body, status) in [
-        ("GET", "/health/live", "", 200),
-        ("GET", "/health/ready", "", ready_status),
-        ("GET", "/metrics", "", 200),
-        ("GET", "/v1/cluster", "", 200),
-        (
-            "PATCH",
-            "/v1/topics/spare",
-            r#"{"settings":{"retention.ms":"60000"}}"#,
-            200,
-        ),
-        ("DELETE", "/v1/topics/spare", "", 204),
-    ] {
-        let response = http(broker).request(method, path, body.as_bytes()).unwrap();
-        assert_eq!(
-            response.status,
-            status,
-            "{method} {path}: {:?}",
-            response.json()
-        );
-    }
-    let metadata = kafka(broker)
-        .request(&MetadataRequest::default(), 9)
-        .unwrap();
-    assert_eq!(metadata.brokers.len(), 1);
 }
 
 #[test]
@@ -163,49 +101,6 @@ fn connection_flood_leaves_descriptors_for_logs_and_admin_requests() {
 }
 
 #[test]
-fn stalled_producers_do_not_block_admin_requests() {
-    let broker = start(SMALL_BUDGET, 1);
-    let partial_produce = [&(2_u32 << 20).to_be_bytes()[..], &[0; 20_000]].concat();
-    let stalled = exhaust_memory(&broker, &partial_produce);
-    assert_admin_works(&broker, 200);
-    assert_eq!(
-        broker.counter("corelog_connection_errors_total").unwrap(),
-        0
-    );
-    drop(stalled);
-    assert_eq!(produce(&mut kafka(&broker), 0, 1), ErrorCode::NONE);
-}
-
-#[test]
-fn stalled_consumers_do_not_block_publishes_or_admin_requests() {
-    let broker = start(SMALL_BUDGET, 1);
-    assert_eq!(produce(&mut kafka(&broker), 0, 9), ErrorCode::NONE);
-    let partitions = vec![FetchPartition {
-        partition_max_bytes: 1 << 20,
-        ..FetchPartition::default()
-    }];
-    let topics = vec![FetchTopic {
-        topic: "orders".into(),
-        partitions,
-        ..FetchTopic::default()
-    }];
-    let fetch = FetchRequest {
-        max_bytes: 1 << 20,
-        topics,
-        ..FetchRequest::default()
-    };
-    let frame = encode_request(1, None, 11, &fetch).unwrap().into_bytes();
-    let stalled = exhaust_memory(&broker, &frame.repeat(50));
-    assert_admin_works(&broker, 200);
-    assert_eq!(produce(&mut kafka(&broker), 0, 9), ErrorCode::NONE);
-    drop(stalled);
-    assert_eq!(
-        kafka(&broker).fetch("orders", 0, 0).unwrap().high_watermark,
-        18
-    );
-}
-
-#[test]
 fn concurrent_load_far_above_the_memory_budget_completes() {
     let broker = start(SMALL_BUDGET, 1);
     thread::scope(|scope| {
@@ -219,35 +114,6 @@ fn concurrent_load_far_above_the_memory_budget_completes() {
             });
         }
     });
-}
-
-#[test]
-fn request_larger_than_the_memory_budget_gets_an_error() {
-    let broker = start(SMALL_BUDGET, 2);
-    let records = Bytes::from(vec![0; 9 << 20]);
-    let partition = |index| PartitionProduceData {
-        index,
-        records: records.clone().into(),
-    };
-    let topic_data = vec![TopicProduceData {
-        partition_data: vec![partition(0), partition(1)],
-        ..TopicProduceData::default()
-    }];
-    let request = ProduceRequest {
-        acks: -1,
-        topic_data,
-        ..ProduceRequest::default()
-    };
-    let mut client = kafka(&broker);
-    for version in [3, 9, 13] {
-        let response = client.request(&request, version).unwrap();
-        let partitions = response.responses[0].partition_responses.iter();
-        let codes: Vec<_> = partitions.map(|partition| partition.error_code).collect();
-        assert_eq!(codes, [ErrorCode::RECORD_LIST_TOO_LARGE; 2]);
-    }
-    assert_eq!(produce(&mut client, 0, 1), ErrorCode::NONE);
-    let response = http(&broker).request("POST", "/v1/topics/orders/messages:publish", &records);
-    assert_eq!(response.unwrap().status, 413);
 }
 
 #[test]
@@ -294,19 +160,4 @@ fn configured_capacity_caps_are_enforced() {
     client.commit("first", "orders", 0, 0).unwrap();
     assert!(client.commit("first", "spare", 0, 0).is_err());
     assert!(client.commit("second", "orders", 0, 0).is_err());
-}
-
-#[test]
-fn batch_that_decompresses_beyond_the_memory_budget_is_rejected() {
-    let broker = start(SMALL_BUDGET, 1);
-    let mut builder = BatchBuilder::new(BatchOptions {
-        codec: corelog_batch::Codec::Zstd,
-        batch_bytes_max: 32 << 20,
-        ..BatchOptions::default()
-    });
-    builder
-        .append(1, None, Some(&vec![0; 17 << 20]), &[])
-        .unwrap();
-    let response = kafka(&broker).produce("orders", 0, builder.build().unwrap().freeze());
-    assert_eq!(response.unwrap().error_code, ErrorCode::MESSAGE_TOO_LARGE);
 }

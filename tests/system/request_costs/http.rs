@@ -570,25 +570,6 @@ fn oversized_requests_name_the_limit_and_change_nothing() {
     target.resources.fixture.read_back();
 }
 
-#[test]
-fn entries_that_exceed_the_memory_budget_are_rejected() {
-    let secured = Setup::standalone()
-        .flag("--memory-bytes-per-core", 16 << 20)
-        .start();
-    secured.create_topic(OPERATOR, "orders", 1);
-    let headers = Value::from_iter((0..100).map(|index| (index.to_string(), "")));
-    let publish = |count| {
-        let body = json!({ "messages": vec![json!({ "payload": "", "headers": headers }); count] });
-        let path = "/v1/topics/orders/messages:publish";
-        secured.request(0, &secured.user(OPERATOR), "POST", path, &body)
-    };
-    let rejected = publish(2_000);
-    assert_eq!(rejected.status, 413);
-    let detail = rejected.json().unwrap()["detail"].to_string();
-    assert!(detail.contains("memory_bytes_per_core"), "{detail}");
-    assert_eq!(publish(1_000).json().unwrap()["messages"][0]["offset"], 0);
-}
-
 /// Makes a Kafka client the only member of `group`, with `assignment`. Returns the body of its fetch.
 fn store_assignment(fixture: &Fixture, group: &str, assignment: &Assignment) -> String {
     let subscription = encode_subscription([TOPIC].into_iter()).unwrap();
@@ -645,33 +626,6 @@ fn requests_for_many_partitions_stay_within_the_documented_reservation() {
             &path[path.len() - 10..]
         );
     }
-}
-
-#[test]
-fn long_polls_that_fill_their_pool_block_neither_listings_nor_publishes() {
-    let setup = Setup::standalone().cores(1);
-    let secured = setup.flag("--memory-bytes-per-core", 16 << 20).start();
-    secured.create_topic(OPERATOR, "wide", 300);
-    let (sender, statuses) = std::sync::mpsc::channel();
-    // The pool has 4 MiB, and each poll holds 300 KiB.
-    for _ in 0..20 {
-        let mut http = secured.http(0, &secured.user(OPERATOR));
-        let sender = sender.clone();
-        std::thread::spawn(move || {
-            let body = br#"{"topic": "wide", "max_wait_ms": 50000}"#;
-            let response = http.request("POST", "/v1/groups/idle/messages:fetch", body);
-            let _ = sender.send(response.map(|response| response.status).ok());
-        });
-    }
-    assert_eq!(statuses.recv().unwrap(), Some(429));
-    secured.get(OPERATOR, "/v1/topics");
-    let messages = json!({ "messages": vec![json!({ "payload": "x" }); 200] });
-    secured.call(
-        OPERATOR,
-        "POST",
-        "/v1/topics/wide/messages:publish",
-        &messages,
-    );
 }
 
 /// Follows the pages of a listing, and returns the names in each.
