@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::Fixture;
 use crate::runtimes::on_tokio;
+use crate::security::Setup;
 
 #[test]
 fn request_with_many_batches_for_one_partition_commits() {
@@ -206,4 +207,20 @@ fn commit_that_is_fenced_after_its_writes_has_an_unknown_outcome() {
         Isolation::ReadCommitted,
     ));
     assert_eq!(visible.len(), committed);
+}
+
+#[test]
+fn listing_of_transactions_continues_after_its_page() {
+    let secured = Setup::standalone().start();
+    secured.create_tenant("shop");
+    secured.create_user("shop", "alice", "admin");
+    for id in ["e", "a", "d", "b", "c"] {
+        let path = format!("/v1/transactions/{id}");
+        secured.call("alice", "POST", &path, &Value::Null);
+    }
+    let expected = [&["a", "b"][..], &["c", "d"], &["e"]];
+    assert_eq!(
+        secured.pages("alice", "transactions", "transactional_id", 2),
+        expected
+    );
 }

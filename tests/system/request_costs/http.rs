@@ -628,22 +628,6 @@ fn requests_for_many_partitions_stay_within_the_documented_reservation() {
     }
 }
 
-/// Follows the pages of a listing, and returns the names in each.
-fn pages(fixture: &Fixture, list: &str, field: &str, page_size: usize) -> Vec<Vec<String>> {
-    let (mut pages, mut token) = (Vec::new(), String::new());
-    loop {
-        let path = format!("/v1/{list}?page_size={page_size}{token}");
-        let page = fixture.secured.get(ADMIN, &path);
-        let entries = page[list].as_array().unwrap().iter();
-        let names = entries.map(|entry| entry[field].as_str().unwrap().to_owned());
-        pages.push(names.collect());
-        match page["next_page_token"].as_str() {
-            Some(next) => token = format!("&page_token={next}"),
-            None => return pages,
-        }
-    }
-}
-
 #[test]
 fn listing_of_groups_holds_only_its_page() {
     let groups = if is_long() { 12_000 } else { 2_000 };
@@ -668,11 +652,17 @@ fn listing_of_groups_holds_only_its_page() {
         let all_bytes = (groups * NAME_BYTES_MAX) as u64;
         assert!(cost.peak_bytes < all_bytes * 3 / 4, "{user}: {cost:?}");
     }
-    let largest = pages(&fixture, "groups", "group", 10_000);
+    let largest = fixture.secured.pages(ADMIN, "groups", "group", 10_000);
     let entry_bytes = NAME_BYTES_MAX + size_of::<String>() + TOPIC.len();
     assert_eq!(largest[0].len(), PAGE_BYTES_MAX / entry_bytes);
     assert!(largest.concat() == names);
-    assert!(pages(&fixture, "groups", "group", 300).concat() == names);
+    assert!(
+        fixture
+            .secured
+            .pages(ADMIN, "groups", "group", 300)
+            .concat()
+            == names
+    );
 
     // Kafka's listing has no pages, so concurrent ones must wait for their memory.
     let connections = [(); 8].map(|()| fixture.secured.kafka(0, &fixture.admin()));
@@ -688,20 +678,6 @@ fn listing_of_groups_holds_only_its_page() {
         });
     });
     assert!(cost.peak_bytes < super::BUDGET_BYTES / 2, "{cost:?}");
-}
-
-#[test]
-fn listing_of_transactions_continues_after_its_page() {
-    let fixture = Fixture::start();
-    for id in ["e", "a", "d", "b", "c"] {
-        let path = format!("/v1/transactions/{id}");
-        fixture.secured.call(ADMIN, "POST", &path, &Value::Null);
-    }
-    let expected = [&["a", "b"][..], &["c", "d"], &["e"]];
-    assert_eq!(
-        pages(&fixture, "transactions", "transactional_id", 2),
-        expected
-    );
 }
 
 #[test]

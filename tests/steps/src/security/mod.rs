@@ -318,6 +318,22 @@ impl<D: Deployment> Secured<D> {
         id as usize - 1
     }
 
+    /// Follows the pages of a listing, and returns the names in each.
+    pub fn pages(&self, user: &str, list: &str, field: &str, page_size: usize) -> Vec<Vec<String>> {
+        let (mut pages, mut token) = (Vec::new(), String::new());
+        loop {
+            let path = format!("/v1/{list}?page_size={page_size}{token}");
+            let page = self.get(user, &path);
+            let entries = page[list].as_array().unwrap().iter();
+            let names = entries.map(|entry| entry[field].as_str().unwrap().to_owned());
+            pages.push(names.collect());
+            match page["next_page_token"].as_str() {
+                Some(next) => token = format!("&page_token={next}"),
+                None => return pages,
+            }
+        }
+    }
+
     /// The body of `GET /metrics`.
     pub fn metrics(&self, broker: usize) -> String {
         let response = self.request(
