@@ -15,6 +15,7 @@ mod faults;
 mod group_growth;
 mod http;
 mod kafka;
+mod metrics;
 mod native_client;
 mod partitions;
 mod payloads;

@@ -1,12 +1,9 @@
-//! The series of partitions and groups, and their selection.
+//! The series of partitions, and their selection.
 
-use std::process::Command;
-
-use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::broker::{Broker, Options};
 use corelog_harness::message_api;
 use corelog_harness::wait;
 use corelog_harness::zones::TestCluster;
-use corelog_wire::{ConsumerGroupHeartbeatRequest, ShareGroupHeartbeatRequest};
 use serde_json::json;
 
 use super::{TOPIC, get, wait_for_metric};
@@ -61,55 +58,6 @@ fn leader_reports_ingress_and_follower_lag_of_a_partition() {
     wait::until("the follower catches up", || {
         total(&zones.brokers, &lag) == 0
     });
-}
-
-#[test]
-fn groups_of_every_protocol_report_rebalances_and_offsets() {
-    let broker = Broker::start(Options::default()).unwrap();
-    message_api::create_topic(&mut broker.http().unwrap(), TOPIC, 1).unwrap();
-    publish(&broker, TOPIC, 0);
-    let assert_rebalance = |join: &dyn Fn()| {
-        let count = |phase: &str| {
-            let name = format!("corelog_group_rebalances_{phase}_total");
-            broker.counter(&name).unwrap()
-        };
-        let before = count("started");
-        join();
-        wait::for_state(
-            || (count("started"), count("completed")),
-            |(started, completed)| *started > before && started == completed,
-        );
-    };
-    assert_rebalance(&|| {
-        let command = "consume orders --group classic --from earliest --exit-at-end";
-        let mut consumer = Command::new(binary().unwrap());
-        consumer.args(command.split(' '));
-        consumer.env("CORELOG_BOOTSTRAP", broker.kafka_address());
-        assert!(consumer.output().unwrap().status.success());
-    });
-    assert_rebalance(&|| {
-        let join = ConsumerGroupHeartbeatRequest {
-            group_id: "consumer".into(),
-            member_id: "member".into(),
-            rebalance_timeout_ms: 60_000,
-            subscribed_topic_names: Some(vec![TOPIC.into()]),
-            topic_partitions: Some(Vec::new()),
-            ..Default::default()
-        };
-        broker.kafka().unwrap().request(&join, 1).unwrap();
-    });
-    assert_rebalance(&|| {
-        let join = ShareGroupHeartbeatRequest {
-            group_id: "share".into(),
-            member_id: "member".into(),
-            subscribed_topic_names: Some(vec![TOPIC.into()]),
-            ..Default::default()
-        };
-        broker.kafka().unwrap().request(&join, 1).unwrap();
-    });
-    let labels = "tenant=\"default\",group=\"classic\",topic=\"orders\",partition=\"0\"";
-    let offset = format!("corelog_group_committed_offset{{{labels}}}");
-    wait_for_metric(&broker, &offset, 1);
 }
 
 #[test]
