@@ -251,6 +251,12 @@ fn sweep(workloads: &[Workload], seeds: u64) -> BTreeSet<&'static str> {
     coverage.situations
 }
 
+/// All of `seeds` with `CORELOG_LONG=1`, and otherwise a tenth.
+fn scaled(seeds: u64) -> u64 {
+    let is_long = std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1");
+    if is_long { seeds } else { seeds / 10 }
+}
+
 /// The part of the sweeps that `./test quick` runs.
 #[test]
 fn first_seeds_of_every_workload_pass() {
@@ -260,20 +266,29 @@ fn first_seeds_of_every_workload_pass() {
 
 #[test]
 fn one_broker_survives_random_faults() {
-    sweep(&[STANDALONE], 1_000);
+    sweep(&[STANDALONE], scaled(1_000));
 }
 
+/// Further seeds run while a rare situation is missing.
 #[test]
 fn three_brokers_survive_random_faults() {
-    let coverage = sweep(&[Workload::Replicated(3)], 900);
+    const SEEDS_MAX: u64 = 900;
+    const SEEDS_PER_ROUND: u64 = 30;
+    let mut coverage = Coverage::default();
     let mut missing = vec!["move between cores", "step with several events"];
-    missing.retain(|situation| !coverage.contains(situation));
+    let mut seeds = 0;
+    while seeds < scaled(SEEDS_MAX) || (seeds < SEEDS_MAX && !missing.is_empty()) {
+        let round = seeds + 1..=seeds + SEEDS_PER_ROUND;
+        coverage.add(&[Workload::Replicated(3)], round);
+        missing.retain(|situation| !coverage.situations.contains(situation));
+        seeds += SEEDS_PER_ROUND;
+    }
     assert!(missing.is_empty(), "no run reached {missing:?}");
 }
 
 #[test]
 fn four_brokers_survive_random_faults() {
-    sweep(&[Workload::Replicated(4)], 300);
+    sweep(&[Workload::Replicated(4)], scaled(300));
 }
 
 /// After the seeds with random features, further ones force those of the pairs and situations that are missing.
