@@ -25,6 +25,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/setup
       - run: ./test
+      - run: ./test examples docs tools
       - if: failure()
         uses: actions/upload-artifact@v6
         with:

@@ -87,7 +87,7 @@ fn counts_match_the_budget() {
 #[test]
 fn target_load_meets_the_requirements() {
     if std::env::var_os("CORELOG_LONG").is_none_or(|value| value != "1") {
-        return println!("skipped: the target load (use ./test --long)");
+        return println!("skipped: the target load (set CORELOG_LONG=1)");
     }
     for (brokers, cores) in [(9, 8), (3, 64)] {
         for producers in [16, 400] {
