@@ -28,7 +28,7 @@ jobs:
         run: |
           grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
           grep -Fx "## ${GITHUB_REF_NAME#v}" CHANGELOG.md
-      - run: ./test --long --trial artifacts
+      - run: ./test --long --full --trial artifacts
         env:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}
           DEBEMAIL: ${{ vars.DEBEMAIL }}

@@ -1,6 +1,7 @@
 """The parts of `./test --long`.
 
 A part is a function that builds what it needs and returns its steps. Its docstring appears in docs/qualification.md.
+At the default size, all parts and their builds must fit into 150 minutes on two cores.
 """
 
 import os
@@ -9,6 +10,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,10 +20,17 @@ TOOLS = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "corelo
 
 # Development uses low seeds. Raise this for each release.
 FIRST_SEED = 100_000_000
+SEEDS_PER_STEP = 500
 CLIENT_GROUPS = ["kafka", "kafka_tools", "languages", "native_client", "openapi", "real_clients"]
 FAULT_GROUPS = ["fault_matrix", "crashes", "faults", "power_cut", "zone_faults"]
+# The long variants of these groups take half an hour.
+COSTLY_GROUPS = ["request_costs", "size_limits"]
+# The searches of the model checker that take more than a minute.
+COSTLY_SEARCHES = "5 epochs|2 changes|3 voters and 1 more|silent write loss"
 # Steps that only compute give way to those with brokers, which have timeouts.
 LOW_PRIORITY = ["nice", "-n", "19"]
+# For steps that must make progress on a busy machine.
+MEDIUM_PRIORITY = ["nice", "-n", "10"]
 
 SIMULATOR_COUNTS = {"runs": r"^(\d+) runs, ", "violations": r" events, (\d+) violations$"}
 TEST_COUNTS = {
@@ -51,12 +60,25 @@ def output_of(*command):
     return subprocess.run(command, check=True, text=True, stdout=subprocess.PIPE).stdout
 
 
-def release_program(programs, package, name):
+def release_program(programs, package, name, priority=()):
     def build():
-        output_of("cargo", "build", "--release", "--locked", "--package", package, "--bin", name)
+        output_of(*priority, "cargo", "build", "--release", "--locked", "--package", package, "--bin", name)
         return TARGET / "release" / name
 
     return programs.get(name, build)
+
+
+def release_broker(programs):
+    """`corelog`, with the programs that it and the system tests expect beside it."""
+    broker = release_program(programs, "corelog", "corelog")
+    release_program(programs, "corelog-bench", "corelog-bench")
+    with suppress(FileExistsError):
+        broker.with_name("examples").symlink_to(TARGET / "debug/examples")
+    return broker
+
+
+def simulator(programs):
+    return release_program(programs, "corelog-simulator", "sim", MEDIUM_PRIORITY)
 
 
 def seed_block(sim, first, count, brokers, *options):
@@ -70,50 +92,72 @@ def test_step(name, part, *variables, counts=TEST_COUNTS):
     return Step(name, command, counts, reads_checkout=True)
 
 
-def broker_variable(programs):
-    """Makes the system tests, which are themselves a debug build, start the release build."""
-    broker = release_program(programs, "corelog", "corelog")
-    examples = broker.with_name("examples")
-    if not examples.is_symlink():
-        examples.symlink_to(TARGET / "debug/examples")
-    return f"TEST_BROKER={broker}"
+def system_step(programs, options, name, part, *variables):
+    """The system tests are themselves a debug build, and start the release build."""
+    sizes = [] if options.full else ["CORELOG_ROUNDS=3", "CORELOG_CRASHES=30"]
+    return test_step(name, part, f"TEST_BROKER={release_broker(programs)}", *sizes, *variables)
 
 
-def system_steps(programs, groups):
-    broker = broker_variable(programs)
-
-    def step(group):
-        # One of these tests starts many clients at once, and several such tests starve the JVMs of a small machine.
-        threads = ["RUST_TEST_THREADS=2"] if group == "real_clients" else []
-        return test_step(group, "system", broker, *threads, f"TEST_FILTER=^(?!zones::upgrade::){group}::")
-
-    return [step(group) for group in groups]
+def source_of(group):
+    directory = Path("tests/system")
+    return "".join(file.read_text() for file in [*directory.glob(f"{group}.rs"), *directory.glob(f"{group}/**/*.rs")])
 
 
-def seeds(programs):
-    """50,000 new simulator seeds with random combinations of all features. Each runs on one, three or four brokers."""
-    sim = release_program(programs, "corelog-simulator", "sim")
-    return [seed_block(sim, FIRST_SEED + 1000 * block, 1000, (3, 4, 1)[block % 3]) for block in range(50)]
+def system_steps(programs, options, is_selected):
+    """The steps for some of the modules in tests/system/."""
+    steps = []
 
+    def add(name, pattern, *variables):
+        steps.append(system_step(programs, options, name, "system", f"TEST_FILTER={pattern}", *variables))
 
-def sweeps(programs):
-    """Simulator runs of only logs and consumer groups: 200,000 on one broker, and 50,000 each on three and four.
-    Ten seeds of every scripted scenario."""
-    sim = release_program(programs, "corelog-simulator", "sim")
-    steps = [Step("scenarios", [*LOW_PRIORITY, sim, "--all", "--scenario", "all", "--seeds", 10], SIMULATOR_COUNTS)]
-    for block in range(10):
-        for brokers, count in (1, 20_000), (3, 5_000), (4, 5_000):
-            steps.append(seed_block(sim, FIRST_SEED + count * block, count, brokers, "--basic"))
+    for group in re.findall(r"\bmod (\w+);", Path("tests/system/main.rs").read_text()):
+        source = source_of(group)
+        if not is_selected(group) or "test]" not in source:
+            continue
+        pattern = f"^(?!zones::upgrade::){group}::"
+        if group == "real_clients":
+            # One of these tests starts many clients at once, and several such tests starve the JVMs of a small machine.
+            add(group, pattern, "RUST_TEST_THREADS=2")
+        elif group in COSTLY_GROUPS and not options.full:
+            # These tests have no short variant.
+            if only_long := "|".join(re.findall(r"fn (\w+)\(\) \{\n +if !.*is_long\(\) \{\n +return;", source)):
+                add(f"{group}-long", f"{pattern}(.*::)?({only_long})$")
+                pattern += f"(?!(.*::)?({only_long})$)"
+            add(group, pattern, "CORELOG_LONG=0")
+        else:
+            add(group, pattern)
     return steps
 
 
-def mutants(programs):
+def seeds(programs, options):
+    """Simulator seeds with random combinations of all features, each on one, three or four brokers: 1,500, or 50,000 at full size."""
+    sim = simulator(programs)
+    end = options.first_seed + (options.seeds or (50_000 if options.full else 1_500))
+    return [
+        seed_block(sim, first, min(SEEDS_PER_STEP, end - first), (3, 4, 1)[first // SEEDS_PER_STEP % 3])
+        for first in range(options.first_seed, end, SEEDS_PER_STEP)
+    ]
+
+
+def sweeps(programs, options):
+    """Simulator runs of only logs and consumer groups, on one, three and four brokers: 3,500, or 300,000 at full size.
+    Ten seeds of every scripted scenario."""
+    sim = simulator(programs)
+    steps = [Step("scenarios", [*LOW_PRIORITY, sim, "--all", "--scenario", "all", "--seeds", 10], SIMULATOR_COUNTS)]
+    counts = {1: 20_000, 3: 5_000, 4: 5_000} if options.full else {1: 2_000, 3: 1_000, 4: 500}
+    for block in range(10 if options.full else 1):
+        for brokers, count in counts.items():
+            steps.append(seed_block(sim, options.first_seed + count * block, count, brokers, "--basic"))
+    return steps
+
+
+def mutants(programs, _options):
     """Each defect of a disk or a process, and each disabled rule of the engine, must violate the invariant that is listed for it."""
 
     def step(name, test, function):
         def build():
             options = "--release --locked --no-run --package corelog-simulator --features broken-rules".split()
-            messages = output_of("cargo", "test", *options, "--message-format=json-render-diagnostics", "--test", test)
+            messages = output_of(*MEDIUM_PRIORITY, "cargo", "test", *options, "--message-format=json-render-diagnostics", "--test", test)
             return re.search(rf'"executable":"([^"]*/deps/{test}-\w+)"', messages)[1]
 
         return Step(name, [*LOW_PRIORITY, programs.get(test, build), "--nocapture", function], {"detected": "detected by "})
@@ -121,16 +165,30 @@ def mutants(programs):
     return [step("defects", "simulator", "every_mutant"), step("rules", "broken_rules", "every_broken_rule")]
 
 
-def model(programs):
-    """Every search of the model checker to its end, and a counterexample for each disabled rule."""
-    checker = release_program(programs, "corelog-model", "model")
+def model(programs, options):
+    """The smaller searches of the model checker, or all at full size, each to its end. A counterexample for each disabled rule."""
+    checker = release_program(programs, "corelog-model", "model", MEDIUM_PRIORITY)
     counts = {"states": r"(\d+) states +\d+ deep", "complete searches": "complete, invariants hold", "counterexamples": r"\d+ steps: "}
-    return [Step(name, [*LOW_PRIORITY, checker, "--check", name], counts) for name in output_of(checker, "--checks").splitlines()]
+    names = [name for name in output_of(checker, "--checks").splitlines() if options.full or not re.search(COSTLY_SEARCHES, name)]
+    return [Step(name, [*LOW_PRIORITY, checker, "--check", name], counts) for name in names]
 
 
-def fuzz(programs):
-    """Coverage-guided fuzzing, with ten minutes of CPU time for each decoder and for recovery."""
+def fuzz(programs, options):
+    """Fuzzing of every decoder and of recovery, for seven minutes without instrumentation.
+    At full size, libFuzzer has ten minutes of CPU time for each target."""
+    if options.full:
+        return libfuzzer_steps(programs)
 
+    def build():
+        # The wrapper and the features are those of ./test, whose build this reuses.
+        output_of("env", "RUSTC_WORKSPACE_WRAPPER=clippy-driver", "cargo", "test", "--workspace", "--no-run", "--test", "fuzz")
+        return TARGET / "debug/fuzz"
+
+    arguments = ["--seconds", 420, "--threads", 1, "--seed", options.first_seed, "--failures", OUTPUT / "fuzz-failures"]
+    return [Step(f"seed {options.first_seed}", [programs.get("fuzz", build), *arguments], {"inputs": r"(\d+) executions, "})]
+
+
+def libfuzzer_steps(programs):
     def build():
         triple = f"{platform.machine()}-unknown-linux-gnu"
         output_of("tests/install", TOOLS, "cargo-fuzz")
@@ -144,7 +202,7 @@ def fuzz(programs):
         options = ["-timeout=120", "-print_final_stats=1", f"-artifact_prefix={OUTPUT}/{name}-"]
         ten_minutes = ["tests/qualification/stop-after-cpu", 600]
         # At the lowest priority, a busy machine would not grant them within the step's timeout.
-        command = ["nice", "-n", "10", *ten_minutes, "env", f"FUZZ_TARGET={name}", fuzzer, *options, OUTPUT / "corpus" / name]
+        command = [*MEDIUM_PRIORITY, *ten_minutes, "env", f"FUZZ_TARGET={name}", fuzzer, *options, OUTPUT / "corpus" / name]
         return Step(name, command, {"inputs": r"^stat::number_of_executed_units: *(\d+)"})
 
     fuzzer = programs.get("libfuzzer", build)
@@ -154,64 +212,73 @@ def fuzz(programs):
         return [step(name) for name in sorted(os.listdir(samples))]
 
 
-def clients(programs):
+def clients(programs, options):
     """All third-party clients, tools and applications, and comparisons with Apache Kafka."""
-    return system_steps(programs, CLIENT_GROUPS)
+    return system_steps(programs, options, lambda group: group in CLIENT_GROUPS)
 
 
-def faults(programs):
-    """All rows of the [fault matrix](fault-matrix.md), and repeated kills, power cuts, network faults and damaged disks."""
-    return system_steps(programs, FAULT_GROUPS)
+def faults(programs, options):
+    """All rows of the [fault matrix](fault-matrix.md), damaged disks, 30 kills, 30 power cuts and 3 rounds of each network fault.
+    At full size, 500 kills, 500 power cuts and 20 rounds."""
+    return system_steps(programs, options, lambda group: group in FAULT_GROUPS)
 
 
-def upgrade(programs):
-    """A rolling upgrade of three brokers under load from commit 0e0298d4, their rollback, and a second upgrade."""
-    return [test_step("upgrade", "system", broker_variable(programs), "TEST_FILTER=^zones::upgrade::")]
+def upgrade(programs, options):
+    """A rolling upgrade of three brokers under load, and their rollback."""
+    return [system_step(programs, options, "upgrade", "system", "TEST_FILTER=^zones::upgrade::")]
 
 
-def system(programs):
-    """The long variants of all other system tests, some of which also run against Apache Kafka."""
-    groups = re.findall(r"^mod (\w+);", Path("tests/system/main.rs").read_text(), re.MULTILINE)
-    groups = [group for group in groups if group not in CLIENT_GROUPS + FAULT_GROUPS and has_tests(group)]
-    return [*system_steps(programs, groups), test_step("epoll", "epoll", broker_variable(programs))]
+def system(programs, options):
+    """The long variants of the system tests that are not in `faults`, `upgrade` or `clients`, and some tests again with epoll.
+    Those of request costs and size limits use their largest inputs only at full size."""
+    steps = system_steps(programs, options, lambda group: group not in CLIENT_GROUPS + FAULT_GROUPS)
+    return [*steps, system_step(programs, options, "epoll", "epoll")]
 
 
-def has_tests(group):
-    directory = Path("tests/system")
-    files = [*directory.glob(f"{group}.rs"), *directory.glob(f"{group}/**/*.rs")]
-    return any("test]" in file.read_text() for file in files)
+def unit(_programs, options):
+    """The long variants of the handler tests, and at full size of the unit and simulator tests."""
+    return [test_step(part, part) for part in (["handlers", "unit", "simulator"] if options.full else ["handlers"])]
 
 
-def unit(_programs):
-    """The long variants of the unit and handler tests."""
-    return [test_step(part, part) for part in ("unit", "handlers")]
-
-
-def soak(programs):
-    """A [soak](fault-matrix.md#soak) of two hours. It fails on any violation, and if memory or file descriptors grow."""
-    broker, reports = release_program(programs, "corelog", "corelog"), OUTPUT / "soak"
-    command = [broker, "bench", "faults", "--soak", "2h", "--report-dir", reports, "--data-dir", reports / "data"]
+def soak(programs, options):
+    """A [soak](fault-matrix.md#soak) of 21 minutes, or two hours at full size.
+    It fails on any violation, and if memory or file descriptors grow."""
+    reports = OUTPUT / "soak"
+    arguments = ["--soak", "2h" if options.full else "21m", "--report-dir", reports, "--data-dir", reports / "data"]
     counts = {"rounds": r"^\d+ of (\d+) runs? passed", "violations": r"passed, with (\d+) violation"}
-    return [Step("soak", command, counts)]
+    return [Step("soak", [release_broker(programs), "bench", "faults", *arguments], counts)]
 
 
-def licenses(_programs):
+def docs(_programs, _options):
+    """The book, the API documentation and its examples, the listing of the client's API, and the lints of examples and benchmarks."""
+    return [test_step("docs", "docs"), test_step("examples", "examples", counts={})]
+
+
+def licenses(_programs, _options):
     """The licenses, sources and security advisories of all dependencies."""
     return [test_step("licenses", "licenses", counts={})]
 
 
-def artifacts(_programs):
-    """The build of the release's files, and the quick start against the image and the package."""
-    return [test_step("artifacts", "artifacts", counts={})]
+def artifacts(programs, options):
+    """The Debian package of the release build, the systemd units, the alert rules and the benchmark scripts.
+    At full size, also the build of the release's files, and the quick start against the image and the package."""
+    steps = [test_step("tools", "tools", f"TEST_BROKER={release_broker(programs)}", counts={})]
+    return [*steps, test_step("artifacts", "artifacts", counts={})] if options.full else steps
 
 
-def suite(_programs):
-    """`./test` three times in a row, each in a fresh clone: alone, beside a CPU hog, and as an ordinary user.
-    It skips the tests of the other parts, and as a user those that need root."""
-    return [
-        Step(name, ["tests/qualification/fresh-clone", name], TEST_COUNTS, reads_checkout=True, may_skip=True, is_consecutive=True)
-        for name in ("plain", "hog", "user")
-    ]
+def suite(_programs, options):
+    """`./test`. At full size, three times in a row, each in a fresh clone: as it is, beside a CPU hog, and as an ordinary user.
+    As a user, it skips the tests that need root."""
+    if options.full:
+        commands = {name: ["tests/qualification/fresh-clone", name] for name in ("plain", "hog", "user")}
+    else:
+        commands = {"plain": ["env", "CORELOG_LONG=0", f"TEST_LOGS={OUTPUT}/test-logs/suite", "./test"]}
+    return [Step(name, command, TEST_COUNTS, reads_checkout=True, may_skip=True, is_consecutive=True) for name, command in commands.items()]
 
 
-PARTS = [seeds, sweeps, mutants, model, fuzz, clients, faults, upgrade, system, unit, soak, licenses, artifacts, suite]
+# The lanes run at the same time, and the parts of a lane in order. The second uses the CPU time in which the first waits for
+# brokers. It reaches the soak after the first has finished its builds.
+LANES = [
+    [suite, system, faults, upgrade, unit, clients, artifacts],
+    [model, soak, seeds, sweeps, mutants, docs, licenses, fuzz],
+]

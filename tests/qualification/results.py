@@ -1,6 +1,7 @@
 """The recorded results, and the page that is generated from them.
 
-Each part has its own file with one line of JSON for each step, so that machines that run different parts do not conflict.
+Each size and part has its own file with one line of JSON for each step, so that machines that run different parts do not
+conflict. The results of a size are those of one commit.
 """
 
 import inspect
@@ -12,34 +13,55 @@ DIRECTORY = Path("tests/qualification/results")
 PAGE = Path("docs/qualification.md")
 PASSED, FAILED, INCOMPLETE, NOT_RUN = "passed", "failed", "incomplete", "not run"
 
+SIZES = {"default": "./test --long", "full": "./test --long --full"}
+
 INTRODUCTION = """# Qualification
 
-`./test --long` generates this page from its recorded results. It records only runs on a checkout without changes.
+`./test --long` runs every part below on one commit, at a size that is meant to take 150 minutes on two cores.
+With `--full`, it takes about a day. Both generate this page from their recorded results.
+
+Only runs on a checkout without changes are recorded, and a run on another commit discards the earlier results.
+Commits that change only these results or Markdown files do not count as another commit.
 
 A part consists of steps, such as a block of seeds or a fuzz target. It has *passed* if all of them have, and is *incomplete* if
-a step has not run or has skipped something. Failed attempts include those of steps that passed later.
+a step has not run or has skipped something. Failed attempts include those of steps that passed later. Two parts run at a
+time, and their minutes exclude most builds.
+"""
+HEADER = """| Part | Result | Steps passed | Last date | Minutes | Counts | Failed attempts |
+| --- | --- | --- | --- | --- | --- | --- |"""
 
-| Part | Result | Steps passed | Commits | Last date | Minutes | Counts | Failed attempts |
-| --- | --- | --- | --- | --- | --- | --- | --- |"""
 
-
-def not_run(name, previous):
+def not_run(name, commit, previous):
     """A record without a result, which keeps the failed attempts of the `previous` one."""
-    return {"step": name, "result": NOT_RUN, "failures": previous.get("failures", 0)}
+    return {"step": name, "commit": commit, "result": NOT_RUN, "failures": previous.get("failures", 0)}
 
 
-def load(part):
+def read(file):
+    return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
+
+
+def load(size, part, commit):
     """Returns the records of a part by the names of their steps."""
-    file = DIRECTORY / f"{part}.jsonl"
-    lines = file.read_text().splitlines() if file.exists() else []
-    return {record["step"]: record for record in map(json.loads, lines)}
+    return {record["step"]: record for record in read(DIRECTORY / size / f"{part}.jsonl") if record["commit"] == commit}
 
 
-def save(part, records):
-    DIRECTORY.mkdir(parents=True, exist_ok=True)
-    new = DIRECTORY / f"{part}.new"
+def save(size, part, records):
+    new = DIRECTORY / size / f"{part}.new"
+    new.parent.mkdir(parents=True, exist_ok=True)
     new.write_text("".join(json.dumps(record) + "\n" for record in records.values()))
     new.replace(new.with_suffix(".jsonl"))
+
+
+def discard_other_commits(size, commit):
+    for file in list((DIRECTORY / size).glob("*.jsonl")):
+        if not load(size, file.stem, commit):
+            file.unlink()
+
+
+def latest_commit(size):
+    """The commit of the latest result, or None. After a merge, the files can hold results of several commits."""
+    records = [record for file in (DIRECTORY / size).glob("*.jsonl") for record in read(file) if record["result"] != NOT_RUN]
+    return max(records, key=lambda record: record["date"])["commit"] if records else None
 
 
 def row(part, records):
@@ -47,32 +69,40 @@ def row(part, records):
     results = Counter(record["result"] for record in records)
     failures = sum(record["failures"] for record in records)
     if not finished:
-        return [part, NOT_RUN, "", "", "", "", "", failures or ""]
+        return [part, NOT_RUN, "", "", "", "", failures or ""]
     result = PASSED if results[PASSED] == len(records) else INCOMPLETE
     counts = Counter()
     for record in finished:
         counts.update(record["counts"])
-    commits = Counter(record["commit"] for record in finished)
     return [
         part,
         FAILED if results[FAILED] else result,
         f"{results[PASSED]} of {len(records)}",
-        ", ".join(commit if len(commits) == 1 else f"{commit} ({steps} of the steps)" for commit, steps in commits.items()),
-        max(record["date"] for record in finished),
+        max(record["date"] for record in finished).partition("T")[0],
         round(sum(record["seconds"] for record in finished) / 60),
         ", ".join(f"{count:,} {unit}" for unit, count in counts.items()),
         failures,
     ]
 
 
-def page(parts):
-    table, details = [], []
+def section(size, parts):
+    heading = f"## {size.capitalize()} size\n"
+    commit = latest_commit(size)
+    if not commit:
+        return [heading, f"No run of `{SIZES[size]}` is recorded."]
+    table, notes = [], []
     for part in parts:
-        records = load(part.__name__).values()
+        records = load(size, part.__name__, commit).values()
         table.append("| " + " | ".join(map(str, row(part.__name__, records))) + " |")
-        details.append(f"- **{part.__name__}**: " + inspect.getdoc(part).replace("\n", "\n  "))
         for record in records:
+            step = f"`{part.__name__}:{record['step']}`"
             if record["result"] == FAILED:
-                details.append(f"  - `{record['step']}` failed.")
-            details += [f"  - `{record['step']}` skipped: {skip}" for skip in record.get("skips", [])]
-    return "\n".join([INTRODUCTION, *table, "", "## Parts", "", *details, ""])
+                notes.append(f"- {step} failed.")
+            notes += [f"- {step} skipped: {skip}" for skip in record.get("skips", [])]
+    return [heading, f"The results of `{SIZES[size]}` on commit {commit}:\n", HEADER, *table, *(["", *notes] if notes else [])]
+
+
+def page(parts):
+    sections = ["\n".join(section(size, parts)) + "\n" for size in SIZES]
+    details = [f"- **{part.__name__}**: " + inspect.getdoc(part).replace("\n", "\n  ") for part in parts]
+    return "\n".join([INTRODUCTION, *sections, "## Parts\n", *details, ""])
