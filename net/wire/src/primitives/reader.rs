@@ -265,7 +265,18 @@ impl Reader {
         &mut self,
         mut read_known: impl FnMut(u32, &mut Self) -> Result<bool, DecodeError>,
     ) -> Result<(), DecodeError> {
-        let fields = self.read_uvarint()? as usize;
+        match self.read_uvarint()? {
+            0 => Ok(()),
+            fields => self.read_fields(fields as usize, &mut read_known),
+        }
+    }
+
+    /// Not generic, so that it is compiled once and not for every structure.
+    fn read_fields(
+        &mut self,
+        fields: usize,
+        read_known: &mut dyn FnMut(u32, &mut Self) -> Result<bool, DecodeError>,
+    ) -> Result<(), DecodeError> {
         let fields_max = self.limits.tagged_fields_max;
         if fields > fields_max {
             return Err(DecodeError::TooManyTaggedFields { fields, fields_max });
