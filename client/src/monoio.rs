@@ -31,9 +31,7 @@ use ::monoio::io::IntoPollIo;
 use ::monoio::net::TcpStream;
 use ::monoio::net::tcp::stream_poll::TcpStreamPoll;
 use ::monoio::time::{Sleep, sleep_until};
-use bytes::Bytes;
 
-use crate::core::PayloadError;
 use crate::transport::{
     self, ClientError, ClientSettings, Exclusive, ProducerDriver, Runtime, Sealed,
 };
@@ -70,18 +68,10 @@ impl Sealed for Monoio {}
 impl Runtime for Monoio {
     type Stream = TcpStreamPoll;
     type Sleep = Sleep;
-    type Connecting = Pin<Box<dyn Future<Output = Result<BrokerConnection, ClientError>>>>;
-
-    fn open(address: String, settings: ClientSettings) -> Self::Connecting {
-        Box::pin(transport::open(address, settings))
-    }
     type Exclusive<T> = RefCell<T>;
+    type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-    type Loading = Pin<Box<dyn Future<Output = Result<Bytes, PayloadError>>>>;
-
-    fn load(reader: PayloadReader) -> Self::Loading {
-        Box::pin(reader.read_to_end())
-    }
+    transport::boxed_futures!();
 
     async fn connect(address: &str) -> io::Result<TcpStreamPoll> {
         let mut last_error = io::Error::new(

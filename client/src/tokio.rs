@@ -10,9 +10,7 @@ use std::time::Instant;
 
 use ::tokio::net::TcpStream;
 use ::tokio::time::{Sleep, sleep_until};
-use bytes::Bytes;
 
-use crate::core::PayloadError;
 use crate::transport::{
     self, ClientError, ClientSettings, Exclusive, ProducerDriver, Runtime, Sealed,
 };
@@ -49,18 +47,10 @@ impl Sealed for Tokio {}
 impl Runtime for Tokio {
     type Stream = TcpStream;
     type Sleep = Sleep;
-    type Connecting = Pin<Box<dyn Future<Output = Result<BrokerConnection, ClientError>> + Send>>;
-
-    fn open(address: String, settings: ClientSettings) -> Self::Connecting {
-        Box::pin(transport::open(address, settings))
-    }
     type Exclusive<T> = Mutex<T>;
+    type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-    type Loading = Pin<Box<dyn Future<Output = Result<Bytes, PayloadError>> + Send>>;
-
-    fn load(reader: PayloadReader) -> Self::Loading {
-        Box::pin(reader.read_to_end())
-    }
+    transport::boxed_futures!();
 
     async fn connect(address: &str) -> io::Result<TcpStream> {
         let stream = TcpStream::connect(address).await?;

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use corelog_api::problem::Problem;
 use corelog_api::search::{SearchPage, SearchRequest, search};
 use corelog_api::trace::{TracePage, TraceRequest, trace};
-use corelog_api::{Listing, Operation, Verbatim, cluster};
+use corelog_api::{Body, Listing, Operation, Verbatim, cluster};
 use serde::de::DeserializeOwned;
 use ureq::Agent;
 use ureq::http::{Request, StatusCode, header};
@@ -78,6 +78,30 @@ impl Reply {
     }
 }
 
+/// An [`Operation`] without the type of its response, so that the code that sends it is compiled once.
+#[derive(Clone, Copy)]
+struct Outgoing<'a> {
+    method: &'static str,
+    target: &'a str,
+    body: Option<&'a Body>,
+    is_repeatable: bool,
+}
+
+impl<'a> Outgoing<'a> {
+    fn of<T>(operation: &'a Operation<T>) -> Self {
+        Self {
+            method: operation.method(),
+            target: operation.target(),
+            body: operation.body(),
+            is_repeatable: operation.is_repeatable(),
+        }
+    }
+}
+
+fn invalid_json(error: serde_json::Error) -> AdminError {
+    AdminError::InvalidResponse(ureq::Error::Json(error).into_io())
+}
+
 impl AdminClient {
     /// Creates a client for the brokers at these `HOST:PORT` addresses, which it tries in order.
     pub fn new(addresses: Vec<String>, settings: AdminSettings) -> Self {
@@ -105,12 +129,17 @@ impl AdminClient {
     /// # Errors
     /// Any [`AdminError`]. A broker that does not respond is reported only if no other one does.
     pub fn call<T>(&self, operation: &Operation<T>) -> Result<T, AdminError> {
+        let body = self.call_with_retry(Outgoing::of(operation))?;
+        operation.decode(&body).map_err(invalid_json)
+    }
+
+    fn call_with_retry(&self, operation: Outgoing<'_>) -> Result<Vec<u8>, AdminError> {
         let deadline = Instant::now() + self.settings.retry_timeout;
         loop {
             match self.call_first_ready(operation) {
                 Err(AdminError::Rejected(problem))
                     if problem.status == StatusCode::SERVICE_UNAVAILABLE.as_u16()
-                        && operation.is_repeatable()
+                        && operation.is_repeatable
                         && Instant::now() < deadline =>
                 {
                     thread::sleep(RETRY_BACKOFF);
@@ -202,22 +231,23 @@ impl AdminClient {
     ) -> Result<T, AdminError> {
         let (mut responses, mut failures) = (Vec::new(), Vec::new());
         for address in &self.addresses {
-            let cause = match self.send_until_admitted(address, operation, STATUS_TIMEOUT) {
-                Ok(reply) => match operation.decode(&reply.body) {
-                    Ok(response) if rank(&response) == 0 => return Ok(response),
-                    Ok(response) => {
-                        responses.push(response);
-                        continue;
-                    }
-                    Err(error) => match reply.problem() {
-                        Some(problem) => FailureCause::Problem(Box::new(problem)),
-                        None => FailureCause::Io(ureq::Error::Json(error).into_io()),
+            let cause =
+                match self.send_until_admitted(address, Outgoing::of(operation), STATUS_TIMEOUT) {
+                    Ok(reply) => match operation.decode(&reply.body) {
+                        Ok(response) if rank(&response) == 0 => return Ok(response),
+                        Ok(response) => {
+                            responses.push(response);
+                            continue;
+                        }
+                        Err(error) => match reply.problem() {
+                            Some(problem) => FailureCause::Problem(Box::new(problem)),
+                            None => FailureCause::Io(ureq::Error::Json(error).into_io()),
+                        },
                     },
-                },
-                Err(AdminError::Connection { error, .. }) => FailureCause::Io(error),
-                Err(AdminError::InvalidResponse(error)) => FailureCause::Io(error),
-                Err(error) => return Err(error),
-            };
+                    Err(AdminError::Connection { error, .. }) => FailureCause::Io(error),
+                    Err(AdminError::InvalidResponse(error)) => FailureCause::Io(error),
+                    Err(error) => return Err(error),
+                };
             failures.push(BrokerFailure {
                 address: address.clone(),
                 cause,
@@ -238,6 +268,15 @@ impl AdminClient {
         operation: &Operation<T>,
         timeout: Duration,
     ) -> Result<Reply, AdminError> {
+        self.send_once(address, Outgoing::of(operation), timeout)
+    }
+
+    fn send_once(
+        &self,
+        address: &str,
+        operation: Outgoing<'_>,
+        timeout: Duration,
+    ) -> Result<Reply, AdminError> {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .timeout_global(Some(timeout))
@@ -248,8 +287,8 @@ impl AdminClient {
             None => ("http", config),
         };
         let mut request = Request::builder()
-            .method(operation.method())
-            .uri(format!("{scheme}://{address}{}", operation.target()));
+            .method(operation.method)
+            .uri(format!("{scheme}://{address}{}", operation.target));
         if let Some(authorization) = self.settings.login.authorization()? {
             let is_protected = self.settings.tls.is_some() || is_loopback(address);
             if !is_protected && !self.settings.allow_plaintext_credentials {
@@ -260,7 +299,7 @@ impl AdminClient {
             request = request.header(header::AUTHORIZATION, authorization);
         }
         let agent = config.build().new_agent();
-        let exchange = || match operation.body() {
+        let exchange = || match operation.body {
             None => agent.run(request.body(())?),
             Some(body) => {
                 let request = request.header(header::CONTENT_TYPE, body.media_type);
@@ -291,11 +330,11 @@ impl AdminClient {
         })
     }
 
-    fn call_first_ready<T>(&self, operation: &Operation<T>) -> Result<T, AdminError> {
+    fn call_first_ready(&self, operation: Outgoing<'_>) -> Result<Vec<u8>, AdminError> {
         let mut failures = Vec::new();
         for address in &self.addresses {
             // The error of the request itself would not show whether the broker has received it.
-            if !operation.is_repeatable()
+            if !operation.is_repeatable
                 && let Err(AdminError::Connection { address, error }) =
                     self.send(address, &cluster::live(), STATUS_TIMEOUT)
             {
@@ -305,16 +344,12 @@ impl AdminClient {
             }
             let cause =
                 match self.send_until_admitted(address, operation, self.settings.request_timeout) {
-                    Ok(reply) if reply.status.is_success() => {
-                        let invalid =
-                            |error| AdminError::InvalidResponse(ureq::Error::Json(error).into_io());
-                        return operation.decode(&reply.body).map_err(invalid);
-                    }
+                    Ok(reply) if reply.status.is_success() => return Ok(reply.body),
                     Ok(reply) => match reply.require_problem(address)? {
                         problem if problem.kind == "not_ready" => FailureCause::Problem(problem),
                         problem => return Err(AdminError::Rejected(problem)),
                     },
-                    Err(AdminError::Connection { error, .. }) if operation.is_repeatable() => {
+                    Err(AdminError::Connection { error, .. }) if operation.is_repeatable => {
                         FailureCause::Io(error)
                     }
                     Err(error) => return Err(error),
@@ -328,15 +363,15 @@ impl AdminClient {
     }
 
     /// Repeats a request after `Retry-After` while it is throttled. Fails if the broker denies access, as all others would.
-    fn send_until_admitted<T>(
+    fn send_until_admitted(
         &self,
         address: &str,
-        operation: &Operation<T>,
+        operation: Outgoing<'_>,
         timeout: Duration,
     ) -> Result<Reply, AdminError> {
         let mut waited = Duration::ZERO;
         loop {
-            let reply = self.send(address, operation, timeout)?;
+            let reply = self.send_once(address, operation, timeout)?;
             match reply.status {
                 StatusCode::UNAUTHORIZED => {
                     return Err(self

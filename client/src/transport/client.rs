@@ -12,7 +12,7 @@ use super::clock::Clock;
 use super::connection::BrokerConnection;
 use super::error::ClientError;
 use super::randomness::random;
-use super::runtime::{Exclusive, Runtime, timeout_at};
+use super::runtime::{Connecting, Exclusive, Runtime, timeout_at};
 #[cfg(feature = "tls")]
 use super::tls::Tls;
 #[cfg(feature = "credentials")]
@@ -256,7 +256,7 @@ impl<R: Runtime> Client<R> {
                 Err(error) => return Err(error),
             }
         }
-        let mut connection = self.connect_any().await?;
+        let mut connection = R::connect_any(self).await?;
         let response = connection
             .call(request, self.settings.request_timeout_ms)
             .await?;
@@ -267,7 +267,7 @@ impl<R: Runtime> Client<R> {
     /// The highest version of `api` that the client has in common with any one broker.
     pub(super) async fn version(&mut self, api: ApiKey) -> Result<Option<i16>, ClientError> {
         if self.connection.is_none() {
-            self.connection = Some(self.connect_any().await?);
+            self.connection = Some(R::connect_any(self).await?);
         }
         let versions = self
             .connection
@@ -380,7 +380,7 @@ impl<R: Runtime> Client<R> {
 
     /// Connects to the first responsive broker, trying bootstrap addresses before discovered ones.
     /// Attempts are staggered and run in parallel, so an unreachable broker adds little delay.
-    async fn connect_any(&mut self) -> Result<BrokerConnection<R>, ClientError> {
+    pub(crate) async fn connect_any(&mut self) -> Result<BrokerConnection<R>, ClientError> {
         loop {
             let now_ms = self.clock.now_ms();
             // The connections of a long-idle discovery may be dead.
@@ -481,7 +481,7 @@ impl<R: Runtime> Client<R> {
 /// Connection attempts in progress. They survive cancellation of the calling future, and the next
 /// call resumes them.
 struct BrokerDiscovery<R: Runtime> {
-    connecting: R::Exclusive<Vec<R::Connecting>>,
+    connecting: R::Exclusive<Vec<Connecting<R>>>,
     /// Addresses that were not tried yet.
     remaining: VecDeque<String>,
     /// When to try the next address; zero if discovery has not started.

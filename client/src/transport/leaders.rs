@@ -17,7 +17,7 @@ use corelog_wire::Request;
 use super::client::Client;
 use super::connection::BrokerConnection;
 use super::error::ClientError;
-use super::runtime::Runtime;
+use super::runtime::{Connecting, Runtime};
 use crate::core::ResponseFrame;
 
 /// A connection attempt that takes this long triggers a metadata refresh, because the broker may be
@@ -43,7 +43,7 @@ struct LeaderConnection<R: Runtime, Id> {
 
 enum ConnectionState<R: Runtime> {
     Connecting {
-        future: R::Connecting,
+        future: Connecting<R>,
         since_ms: u64,
     },
     Open(Box<BrokerConnection<R>>),

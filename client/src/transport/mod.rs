@@ -43,6 +43,7 @@ pub use users::ScramCredential;
 pub(crate) use {connection::is_loopback, tls::crypto_provider};
 
 pub(crate) use connection::open;
+pub(crate) use consumer::GroupTask;
 pub use consumer::{Consumer, GroupOffsets};
 pub use error::ClientError;
 pub use groups::SharePosition;
@@ -51,7 +52,7 @@ pub use producer::{
     Delivery, Producer, ProducerDriver, Transaction, TransactionError, TransactionSettings,
     TransactionalProducer,
 };
-pub(crate) use runtime::Sealed;
+pub(crate) use runtime::{Connecting, Loading, Sealed, boxed_futures};
 pub use runtime::{Exclusive, Runtime};
 pub use share::{ShareConsumer, Worker, WorkerEvent};
 pub use transactions::{OpenTransaction, TransactionDescription, TransactionListing};

@@ -10,8 +10,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::client::ClientSettings;
+use super::client::{Client, ClientSettings};
 use super::connection::BrokerConnection;
+use super::consumer::{Consumer, GroupTask};
 use super::error::ClientError;
 use super::payloads::PayloadReader;
 use super::producer::ProducerDriver;
@@ -31,17 +32,25 @@ pub trait Runtime: Sealed + Debug + Sized + 'static {
     /// otherwise a `RefCell`.
     type Exclusive<T>: Exclusive<T>;
 
-    /// A connection attempt. It is `Send` if the runtime moves tasks between threads.
-    type Connecting: Future<Output = Result<BrokerConnection<Self>, ClientError>> + Unpin;
+    /// A boxed future. It is `Send` if the runtime moves tasks between threads.
+    type Boxed<'a, T>: Future<Output = T> + Unpin;
 
     /// Opens a connection to `host:port` that is ready for requests.
-    fn open(address: String, settings: ClientSettings) -> Self::Connecting;
-
-    /// A download into memory. It is `Send` if the runtime moves tasks between threads.
-    type Loading: Future<Output = Result<Bytes, PayloadError>> + Unpin;
+    fn open(address: String, settings: ClientSettings) -> Connecting<Self>;
 
     /// Reads the rest of a payload into memory.
-    fn load(reader: PayloadReader<Self>) -> Self::Loading;
+    fn load(reader: PayloadReader<Self>) -> Loading<Self>;
+
+    #[doc(hidden)]
+    fn connect_any(
+        client: &mut Client<Self>,
+    ) -> Self::Boxed<'_, Result<BrokerConnection<Self>, ClientError>>;
+
+    #[doc(hidden)]
+    fn run_group_task(
+        consumer: &mut Consumer<Self>,
+        task: GroupTask,
+    ) -> Self::Boxed<'_, Result<(), ClientError>>;
 
     /// Connects to the first reachable address of `host:port` and sets `TCP_NODELAY`.
     fn connect(address: &str) -> impl Future<Output = io::Result<Self::Stream>>;
@@ -54,6 +63,43 @@ pub trait Runtime: Sealed + Debug + Sized + 'static {
     where
         Self: Sized;
 }
+
+/// A connection attempt.
+pub(crate) type Connecting<R> =
+    <R as Runtime>::Boxed<'static, Result<BrokerConnection<R>, ClientError>>;
+
+/// A download into memory.
+pub(crate) type Loading<R> = <R as Runtime>::Boxed<'static, Result<Bytes, PayloadError>>;
+
+/// Defines the methods of [`Runtime`] that return a boxed future.
+///
+/// An `async fn` is compiled into each crate that awaits it. These methods are not generic, so the largest
+/// futures are compiled only here.
+macro_rules! boxed_futures {
+    () => {
+        fn open(address: String, settings: ClientSettings) -> transport::Connecting<Self> {
+            Box::pin(transport::open(address, settings))
+        }
+
+        fn load(reader: PayloadReader) -> transport::Loading<Self> {
+            Box::pin(reader.read_to_end())
+        }
+
+        fn connect_any(
+            client: &mut Client,
+        ) -> Self::Boxed<'_, Result<BrokerConnection, ClientError>> {
+            Box::pin(client.connect_any())
+        }
+
+        fn run_group_task(
+            consumer: &mut Consumer,
+            task: transport::GroupTask,
+        ) -> Self::Boxed<'_, Result<(), ClientError>> {
+            Box::pin(consumer.run_group_task(task))
+        }
+    };
+}
+pub(crate) use boxed_futures;
 
 /// A cell that grants exclusive access to its value.
 pub trait Exclusive<T> {

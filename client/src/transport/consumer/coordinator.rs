@@ -23,7 +23,7 @@ use crate::core::ResponseFrame;
 use crate::transport::client::Client;
 use crate::transport::connection::BrokerConnection;
 use crate::transport::error::ClientError;
-use crate::transport::runtime::{Runtime, timeout_at};
+use crate::transport::runtime::{Connecting, Runtime, timeout_at};
 
 /// A coordinator connection that is opened on first use.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(super) struct CoordinatorConnection<R: Runtime> {
 
 enum ConnectionState<R: Runtime> {
     Closed,
-    Connecting(R::Connecting),
+    Connecting(Connecting<R>),
     Open(Box<BrokerConnection<R>>),
 }
 

@@ -222,7 +222,29 @@ impl<R: Runtime> Membership<R> {
     }
 }
 
+/// Work that involves the group's coordinator. It is started through [`Runtime`], which boxes its future.
+#[derive(Debug)]
+pub enum GroupTask {
+    /// Performs the due group actions.
+    Drive { deadline_ms: u64 },
+    /// Commits offsets, if there are any.
+    Commit(Option<OffsetCommitRequest>),
+    /// Sends a heartbeat if one is due.
+    Heartbeat,
+    /// Leaves the group.
+    Leave,
+}
+
 impl<R: Runtime> Consumer<R> {
+    pub(crate) async fn run_group_task(&mut self, task: GroupTask) -> Result<(), ClientError> {
+        match task {
+            GroupTask::Drive { deadline_ms } => self.drive_group(deadline_ms).await,
+            GroupTask::Commit(request) => self.send_commit(request).await,
+            GroupTask::Heartbeat => self.send_due_heartbeat().await,
+            GroupTask::Leave => self.send_leave().await,
+        }
+    }
+
     /// Joins a group, which assigns partitions to this consumer. Partitions without a committed
     /// offset are consumed from `start`. Partitions added while the consumer is a member are
     /// consumed from the earliest offset, or from `start` if it is a timestamp.
@@ -255,7 +277,7 @@ impl<R: Runtime> Consumer<R> {
     /// a connection error. Records since the last commit may then be redelivered.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
         let request = self.commit_request(self.valid_positions())?;
-        self.send_commit(request).await
+        R::run_group_task(self, GroupTask::Commit(request)).await
     }
 
     /// Commits the current positions, but with `next_offset` for the given partition. Use this
@@ -282,7 +304,7 @@ impl<R: Runtime> Consumer<R> {
             }
         });
         let request = self.commit_request(positions)?;
-        self.send_commit(request).await
+        R::run_group_task(self, GroupTask::Commit(request)).await
     }
 
     /// Returns the current positions for [`Transaction::send_offsets`](crate::transport::Transaction::send_offsets).
@@ -355,7 +377,7 @@ impl<R: Runtime> Consumer<R> {
             return result;
         }
         // A heartbeat has advanced the epoch. Unless the member is fenced, it still owns the same partitions.
-        self.send_due_heartbeat().await?;
+        R::run_group_task(self, GroupTask::Heartbeat).await?;
         match self
             .membership
             .as_ref()
@@ -402,7 +424,7 @@ impl<R: Runtime> Consumer<R> {
     /// # Errors
     /// A group or connection error. The member is then removed when its session expires.
     pub async fn leave(&mut self) -> Result<(), ClientError> {
-        let result = self.send_leave().await;
+        let result = R::run_group_task(self, GroupTask::Leave).await;
         if self.membership.take().is_some() {
             self.core.unassign_all();
         }
@@ -500,7 +522,7 @@ impl<R: Runtime> Consumer<R> {
 
     /// Performs the due group actions. The next call resumes any action that outlasts
     /// `deadline_ms`.
-    pub(super) async fn drive_group(&mut self, deadline_ms: u64) -> Result<(), ClientError> {
+    async fn drive_group(&mut self, deadline_ms: u64) -> Result<(), ClientError> {
         let mut has_acted = false;
         let mut previous = None;
         loop {
@@ -575,7 +597,7 @@ impl<R: Runtime> Consumer<R> {
     /// partitions. Completes only with an error.
     pub(super) async fn send_heartbeats(&mut self) -> ClientError {
         loop {
-            if let Err(error) = self.send_due_heartbeat().await {
+            if let Err(error) = R::run_group_task(self, GroupTask::Heartbeat).await {
                 return error;
             }
             let wake_ms = self.client.clock.now_ms() + HEARTBEAT_CHECK_INTERVAL_MS;

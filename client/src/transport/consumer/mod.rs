@@ -11,6 +11,7 @@ use std::task::Poll;
 use corelog_wire::{ApiKey, ErrorCode, FetchRequest, ListOffsetsRequest};
 
 pub use self::membership::GroupOffsets;
+pub(crate) use self::membership::GroupTask;
 use self::membership::Membership;
 use self::payloads::PayloadLoader;
 use super::client::Client;
@@ -204,7 +205,9 @@ impl<R: Runtime> Consumer<R> {
         let deadline_ms = self.client.clock.now_ms().saturating_add(wait_ms);
         let mut is_expired = false;
         loop {
-            self.drive_group(deadline_ms).await?;
+            if self.membership.is_some() {
+                R::run_group_task(self, GroupTask::Drive { deadline_ms }).await?;
+            }
             // A download must advance even if other partitions always have records.
             let _ = poll_fn(|context| Poll::Ready(self.loader.poll(context))).await;
             if self.can_deliver()

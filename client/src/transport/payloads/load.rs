@@ -9,7 +9,7 @@ use corelog_batch::{RecordHeaders, headers};
 
 use super::{PayloadReader, Payloads};
 use crate::core::{PayloadError, StoredPayload};
-use crate::transport::runtime::{Exclusive, Runtime};
+use crate::transport::runtime::{Exclusive, Loading, Runtime};
 
 /// A download that has made no progress for this long is reported as stalled, and starts again.
 const STALL_MS: u64 = 2_000;
@@ -20,7 +20,7 @@ pub(in crate::transport) struct PayloadLoad<R: Runtime> {
     payloads: Payloads<R>,
     pub payload: StoredPayload,
     /// `None` before the first poll.
-    download: R::Exclusive<Option<R::Loading>>,
+    download: R::Exclusive<Option<Loading<R>>>,
     /// The last retriable error.
     pub stall_reason: Option<String>,
 }
