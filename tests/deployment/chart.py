@@ -183,7 +183,7 @@ def test():
 
     # A bad setting stops one broker. After the correction, the script replaces only that one.
     helm("upgrade", "corelog", values={**VALUES, "settings": {"unknown": 1}})
-    run("kubectl", "delete", "pod", BROKERS[1])
+    run("kubectl", "delete", "pod", "--wait=false", BROKERS[1])
     wait_for("the broker fails", lambda: BROKERS[1] in kubelet.containers and kubelet.containers[BROKERS[1]].process.poll())
     run("helm", "rollback", "corelog")
     kubelet.deletions.clear()
@@ -192,7 +192,8 @@ def test():
 
     # All brokers restart at once with new addresses, and the first one has lost its volume.
     kubelet.stopped_nodes = ZONES
-    run("kubectl", "delete", "pods", *BROKERS)
+    run("kubectl", "delete", "pods", "--wait=false", *BROKERS)
+    wait_for("the brokers stop", lambda: not any(name in kubelet.containers for name in BROKERS))
     Path(f"data-{BROKERS[0]}").rename("lost")
     kubelet.stopped_nodes = []
     wait_until_ready(BROKERS)
