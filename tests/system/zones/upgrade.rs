@@ -229,6 +229,7 @@ fn rolling_upgrade_is_transparent_to_clients() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("the cluster requires level"), "{error}");
+    zones.brokers[2].kill9().unwrap();
     install(&mut zones.brokers[2], true).unwrap();
     zones.wait_converged(TOPIC).unwrap();
     wait_for_progress();
