@@ -167,7 +167,13 @@ fn revocation_ends_a_waiting_fetch_without_losing_an_attempt() {
         assert_eq!(publish(&secured, 1), 200);
         assert_eq!(waiting.join().unwrap(), (403, Vec::new()));
     });
-    assert_eq!(lease(&secured, "owner", 1, 20_000).1[0]["attempt"], 1);
+    let (status, messages) = lease(&secured, "owner", 1, 20_000);
+    assert!(
+        !messages.is_empty(),
+        "status {status}, group {}",
+        secured.get("owner", "/v1/groups/workers")
+    );
+    assert_eq!(messages[0]["attempt"], 1);
     wait::until("the operator sees the age of another tenant's lag", || {
         (0..3).any(|broker| {
             secured
