@@ -36,7 +36,7 @@ pub use corelog_runtime::cost::count_into as count_costs_into;
 pub use corelog_runtime::{IoBackend, check_io_uring};
 pub use corelog_shard::resources::{Capacity, ProcessLimits, ResourceOptions};
 pub use corelog_shard::tls::{ClientAuth, PeerTlsMode, TlsMode, TlsOptions};
-pub use corelog_store::{StoreOptions, directory_url};
+pub use corelog_store::{StoreOptions, directory_url, redact_urls};
 pub use corelog_tuning::probe::MachineShare;
 pub use io_limits::IoLimits;
 pub use support::LogFilter;

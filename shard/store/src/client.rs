@@ -217,6 +217,7 @@ impl Client {
         }
         // The rest of an S3 error document may repeat the signed request, with its session token.
         message.truncate(message.find("</Message>").unwrap_or(message.len()));
+        message = crate::redact_urls(&message);
         for secret in &self.secrets {
             message = message.replace(secret, "[redacted]");
         }

@@ -156,6 +156,21 @@ fn invalid_options_are_rejected_without_revealing_secrets() {
     }
 }
 
+#[test]
+fn errors_do_not_reveal_the_credentials_in_a_url() {
+    let options = StoreOptions {
+        url: String::from("file:///objects"),
+        ..StoreOptions::default()
+    };
+    let client = crate::client::Client::new(&options, &Vec::new()).unwrap();
+    let error =
+        std::io::Error::other("POST https://user:hunter2@sts/?WebIdentityToken=hunter2 failed");
+    assert_eq!(
+        client.redact(&error),
+        "POST https://[redacted]@sts/?[redacted] failed"
+    );
+}
+
 #[tokio::test]
 async fn comparison_detects_any_difference() {
     let (store, _directory) = open("comparison");
