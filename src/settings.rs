@@ -51,7 +51,8 @@ macro_rules! settings {
         pub struct SettingFlags {
             $(
                 $(#[doc = $doc])+
-                #[arg(long, env = $variable)]
+                // A URL in a variable may contain a password, which `--help` would print.
+                #[arg(long, env = $variable, hide_env_values = true)]
                 #[arg(value_parser = flag_parser::<$ty>(stringify!($key), clap::value_parser!($ty).into()))]
                 pub $key: Option<$ty>,
             )*
@@ -654,7 +655,12 @@ where
 
 fn parse(text: &str) -> Result<SettingsFile, String> {
     let table = text.parse::<toml::Table>();
-    let mut table = table.map_err(|error| error.to_string().trim().to_owned())?;
+    let mut table = table.map_err(|error| {
+        // The full error quotes the line, which may hold a password.
+        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        let line = 1 + before.filter(|byte| *byte == b'\n').count();
+        format!("invalid TOML in line {line}: {}", error.message())
+    })?;
     for (key, value) in &mut table {
         if BaseUnit::of_setting(key).is_some()
             && let Some(text) = value.as_str()
@@ -676,6 +682,15 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
     use super::*;
+
+    #[test]
+    fn syntax_error_names_the_line_without_quoting_it() {
+        let error = parse("cores = 1\nobject_store_options = token=hunter2").unwrap_err();
+        assert!(
+            error.contains("line 2") && !error.contains("hunter2"),
+            "{error}"
+        );
+    }
 
     fn merged(flags: SettingFlags, text: &str) -> Result<Settings, Failure> {
         let settings = Settings::merge(flags, parse(text).unwrap(), SettingsFile::default());
