@@ -13,7 +13,9 @@ mod settings;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use corelog_cli::{failure, forwarded, invocation, output, profile, secret, signals, table, units};
+use corelog_cli::{
+    escape, failure, forwarded, invocation, output, profile, secret, signals, table, units,
+};
 
 use crate::failure::Failure;
 use crate::output::{FormatFlags, Output};

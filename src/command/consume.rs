@@ -139,7 +139,9 @@ impl ConsumeArguments {
             Some(format) => format.clone(),
             None => RecordFormat::lines(self.key_delimiter.as_deref().or(tab)),
         };
-        format.with_null(if self.print_null { "NULL" } else { "" })
+        format
+            .for_stdout()
+            .with_null(if self.print_null { "NULL" } else { "" })
     }
 }
 

@@ -21,6 +21,7 @@ use super::consume::parse_start;
 use super::group::SubscriptionArguments;
 use super::http_client::ConnectionArguments;
 use super::spool::Spool;
+use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::schemas::{SchemaDecoder, WithDecoded, decoded_text};
@@ -384,9 +385,8 @@ fn format_dead_letter(entry: &Entry) -> String {
         "{}/{} offset {}\n",
         message.topic, message.partition, message.offset
     );
-    // Producers choose these values, which must not control the terminal.
     let mut add_field = |name: &str, value: &str| {
-        text += &format!("  {name:10}{}\n", value.replace(char::is_control, " "));
+        text += &format!("  {name:10}{}\n", escape(value));
     };
     let redriven = entry.redriven.map(|redriven| redriven.to_string());
     add_field("id", message.message_id.as_deref().unwrap_or_default());

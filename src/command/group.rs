@@ -12,6 +12,7 @@ pub use self::delivery::SubscriptionArguments;
 use super::Bootstrap;
 use super::consume::parse_start;
 use super::http_client::HttpAddress;
+use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
@@ -192,7 +193,7 @@ async fn delete(arguments: &GroupArguments, output: &Output) -> Result<(), Failu
         status: "deleted",
     };
     output.result(&deleted, |deleted| {
-        format!("deleted group {}", deleted.group)
+        format!("deleted group {}", escape(deleted.group))
     })
 }
 

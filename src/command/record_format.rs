@@ -1,7 +1,7 @@
 //! The output formats of `consume` and `search`: lines, JSON, and templates in the syntax of rpk and kcat.
 
 use std::borrow::Cow;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::str::FromStr;
 
 use base64::Engine;
@@ -13,6 +13,7 @@ use corelog_client::core::{ConsumedRecords, Message};
 use serde_json::{Value, json};
 
 use super::spool::Spool;
+use crate::escape::{escape_json, write_escaped};
 use crate::output::Output;
 use crate::schemas::{Decoded, SchemaDecoder};
 
@@ -190,8 +191,8 @@ enum Part {
     KeySize,
     Value(Encoding),
     ValueSize,
-    Headers,
-    MessageId,
+    Headers(Encoding),
+    MessageId(Encoding),
     Json,
 }
 
@@ -228,18 +229,6 @@ impl Encoding {
     }
 }
 
-fn write_escaped(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
-    for chunk in bytes.utf8_chunks() {
-        for piece in chunk.valid().split_inclusive(char::is_control) {
-            let text = piece.trim_end_matches(char::is_control);
-            let control = &piece.as_bytes()[text.len()..];
-            write!(out, "{text}{}", control.escape_ascii())?;
-        }
-        write!(out, "{}", chunk.invalid().escape_ascii())?;
-    }
-    Ok(())
-}
-
 impl RecordFormat {
     fn new(parts: Vec<Part>) -> Self {
         Self { parts, null: "" }
@@ -248,6 +237,24 @@ impl RecordFormat {
     /// Sets the text of a null key or value outside JSON.
     pub fn with_null(self, null: &'static str) -> Self {
         Self { null, ..self }
+    }
+
+    /// If standard output is a terminal, escapes all fields except those that a template requests as bytes, with `%k` or `%v`.
+    pub fn for_stdout(mut self) -> Self {
+        if !io::stdout().is_terminal() {
+            return self;
+        }
+        for part in &mut self.parts {
+            if let Part::Key(encoding)
+            | Part::Value(encoding)
+            | Part::Headers(encoding)
+            | Part::MessageId(encoding) = part
+                && matches!(encoding, Encoding::Decoded)
+            {
+                *encoding = Encoding::Escaped;
+            }
+        }
+        self
     }
 
     /// One JSON object per line.
@@ -328,8 +335,10 @@ impl RecordFormat {
                     Some(reference) => write!(out, "{}", reference.size)?,
                     None => write!(out, "{}", size(record.value))?,
                 },
-                Part::MessageId => out.write_all(record.origin.message_id().as_bytes())?,
-                Part::Headers => {
+                Part::MessageId(encoding) => {
+                    encoding.write(out, Some(record.origin.message_id().as_bytes()))?
+                }
+                Part::Headers(encoding) => {
                     for (index, header) in record.headers.refs().enumerate() {
                         let separator: &[u8] = if index == 0 { b"" } else { b"," };
                         for part in [
@@ -338,7 +347,7 @@ impl RecordFormat {
                             b"=",
                             header.value.unwrap_or_default(),
                         ] {
-                            out.write_all(part)?;
+                            encoding.write(out, Some(part))?;
                         }
                     }
                 }
@@ -368,8 +377,8 @@ impl FromStr for RecordFormat {
                 Some('K') => Part::KeySize,
                 Some('v' | 's') => Part::Value(Encoding::Raw),
                 Some('V' | 'S') => Part::ValueSize,
-                Some('h') => Part::Headers,
-                Some('I') => Part::MessageId,
+                Some('h') => Part::Headers(Encoding::Decoded),
+                Some('I') => Part::MessageId(Encoding::Decoded),
                 Some(literal @ ('%' | '{' | '}')) => Part::Text(literal.into()),
                 Some(other) => {
                     return Err(format!(
@@ -440,7 +449,7 @@ fn write_json(out: &mut impl Write, record: &RecordView<'_>) -> io::Result<()> {
     );
     match record.spool {
         Some(spool) => {
-            out.write_all(std::mem::take(&mut line).as_bytes())?;
+            write_json_text(out, &std::mem::take(&mut line))?;
             write_json_value(out, spool)?;
         }
         None => line += &json_field("value", record.value),
@@ -454,15 +463,12 @@ fn write_json(out: &mut impl Write, record: &RecordView<'_>) -> io::Result<()> {
         }
     }
     if !record.headers.is_empty() {
-        out.write_all(std::mem::take(&mut line).as_bytes())?;
+        write_json_text(out, &std::mem::take(&mut line))?;
         for (index, header) in record.headers.refs().enumerate() {
             let separator = if index == 0 { r#","headers":["# } else { "," };
             let name = json_field("name", Some(header.key));
-            write!(
-                out,
-                "{separator}{{{name},{}}}",
-                json_field("value", header.value)
-            )?;
+            let value = json_field("value", header.value);
+            write_json_text(out, &format!("{separator}{{{name},{value}}}"))?;
         }
         line += "]";
     }
@@ -491,7 +497,11 @@ fn write_json(out: &mut impl Write, record: &RecordView<'_>) -> io::Result<()> {
         );
     }
     line += "}\n";
-    out.write_all(line.as_bytes())
+    write_json_text(out, &line)
+}
+
+fn write_json_text(out: &mut impl Write, json: &str) -> io::Result<()> {
+    out.write_all(escape_json(json).as_bytes())
 }
 
 /// Like [`json_field`], in chunks.
@@ -500,7 +510,7 @@ fn write_json_value(out: &mut impl Write, spool: &Spool) -> io::Result<()> {
         out.write_all(br#""value":""#)?;
         spool.for_each_text(|text| {
             let quoted = Value::from(text).to_string();
-            out.write_all(&quoted.as_bytes()[1..quoted.len() - 1])
+            write_json_text(out, &quoted[1..quoted.len() - 1])
         })?;
     } else {
         out.write_all(br#""value_base64":""#)?;
@@ -521,13 +531,6 @@ fn json_field(name: &str, bytes: Option<&[u8]>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_control_characters_and_invalid_bytes_are_escaped() {
-        let mut out = Vec::new();
-        assert!(write_escaped(&mut out, b"\0\x1b[2J\"\xc3\xa9\"\xff\xc2\x9b\n").is_ok());
-        assert_eq!(out, r#"\x00\x1b[2J"é"\xff\xc2\x9b\n"#.as_bytes());
-    }
 
     #[test]
     fn non_utf8_bytes_are_printed_as_base64() {

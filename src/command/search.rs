@@ -120,7 +120,7 @@ pub fn run(arguments: &SearchArguments, output: &Output) -> Result<(), Failure> 
     let chosen = if output.is_json() || arguments.envelope {
         Some(RecordFormat::json())
     } else {
-        arguments.format.clone()
+        arguments.format.clone().map(RecordFormat::for_stdout)
     };
     let mut searcher = Searcher {
         arguments,

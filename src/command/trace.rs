@@ -9,6 +9,7 @@ use corelog_api::trace::{GroupTrace, TraceEvent, TraceRequest, TracedMessage};
 use super::check_own_topic;
 use super::dlq::parse_time;
 use super::http_client::ConnectionArguments;
+use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::schemas::{SchemaDecoder, decoded_text};
@@ -101,7 +102,7 @@ pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
             output.note("If the producer chooses partitions itself, add --all-partitions.");
         }
     }
-    notes.iter().for_each(|note| output.note(&printable(note)));
+    notes.iter().for_each(|note| output.note(&escape(note)));
     Ok(())
 }
 
@@ -160,7 +161,11 @@ fn format_message(topic: &str, message: &TracedMessage, decoder: &SchemaDecoder)
             "  No group was found. A trace shows only the groups that you may describe.".to_owned(),
         );
     }
-    lines.iter().map(|line| printable(line) + "\n").collect()
+    // A key or an error text must not forge a line with a command.
+    lines
+        .iter()
+        .map(|line| escape(line).into_owned() + "\n")
+        .collect()
 }
 
 fn format_group(trace: &GroupTrace) -> Vec<String> {
@@ -198,11 +203,6 @@ fn format_event(event: &TraceEvent) -> String {
 
 fn time(time_ms: u64) -> String {
     format_time(time_ms / 1_000)
-}
-
-/// Keys and error texts must not control the terminal, or forge a line with a command.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }
 
 #[cfg(test)]

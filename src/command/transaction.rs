@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::Bootstrap;
 use super::http_client::HttpAddress;
+use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
@@ -216,7 +217,12 @@ async fn abort(arguments: &AbortArguments, output: &Output) -> Result<(), Failur
         client.abort_transaction(id).await?;
         return output.result(
             &json!({ "transactional_id": id, "status": "fenced" }),
-            |_| format!("fenced the producer of {id} and aborted its open transaction, if any"),
+            |_| {
+                format!(
+                    "fenced the producer of {} and aborted its open transaction, if any",
+                    escape(id)
+                )
+            },
         );
     }
     let topic = arguments.topic.as_deref().unwrap_or_default();

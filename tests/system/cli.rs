@@ -119,6 +119,59 @@ fn interrupt(mut child: Child) -> Output {
 }
 
 #[test]
+fn text_from_clients_reaches_a_terminal_only_escaped() {
+    const HOSTILE: &str = "a\x1b[31m\x1b]0;b\x07\u{9b}\u{202e}\nforged";
+    let shell = Shell::start();
+    shell.run("topic create t -p 1", "");
+    let message =
+        serde_json::json!({ "messages": [{ "message_key": HOSTILE, "payload": HOSTILE }] });
+    let mut http = shell.broker.http().unwrap();
+    http.post("/v1/topics/t/messages:publish", &message)
+        .unwrap();
+    let on_terminal = |arguments: &str| {
+        let mut script = Command::new("script");
+        script.args(["-qec", &format!(r#""$CORELOG" {arguments}"#), "/dev/null"]);
+        script
+            .env("CORELOG", binary().unwrap())
+            .env("TEXT", HOSTILE);
+        script.env("CORELOG_BOOTSTRAP", shell.broker.kafka_address());
+        script
+            .env("SHELL", "/bin/sh")
+            .env("TERM", "dumb")
+            .env("CLICOLOR_FORCE", "1");
+        String::from_utf8(script.output().unwrap().stdout).unwrap()
+    };
+    for arguments in [
+        r#"consume t -o earliest -n 1 --print-key -g "$TEXT""#,
+        r#"consume t -o earliest -n 1 --json"#,
+        r#"group describe "$TEXT""#,
+        r#"group describe "$TEXT" --json"#,
+        r#"group list"#,
+        r#"search t"#,
+        r#"trace t --key "$TEXT""#,
+        r#"group delete "$TEXT""#,
+        r#"group describe "$TEXT""#,
+    ] {
+        let printed = on_terminal(arguments);
+        assert!(printed.contains("forged"), "{arguments}: {printed:?}");
+        for raw in [
+            "a\x1b[31m",
+            "\x1b]",
+            "\x07",
+            "\u{9b}",
+            "\u{202e}",
+            "\nforged",
+        ] {
+            assert!(!printed.contains(raw), "{arguments}: {printed:?}");
+        }
+    }
+    let requested = on_terminal("consume t -o earliest -n 1 -f %v");
+    assert!(requested.contains(&HOSTILE.replace('\n', "\r\n")));
+    let piped = shell.run("consume t -o earliest -n 1", "");
+    assert_eq!(piped, format!("{HOSTILE}\n"));
+}
+
+#[test]
 fn topic_commands_accept_short_flags_aliases_and_units() {
     let shell = Shell::start();
     shell.run("topic create t -p 3 -r 1 -c retention.ms=7d", "");

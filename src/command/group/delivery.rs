@@ -8,6 +8,7 @@ use corelog_client::admin::{AdminClient, AdminError};
 
 use crate::command::http_client::ConnectionArguments;
 use crate::command::topic_changes::changed_settings;
+use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Cell, Severity, Table, bytes_text, cell, error_cell, time_cell};
@@ -228,6 +229,7 @@ pub fn settings(arguments: &SettingsArguments, output: &Output) -> Result<(), Fa
         .call(&operation.verbatim())?;
     output.result(&response, |response| {
         if response.settings.is_empty() {
+            let group = escape(group);
             return format!("group {group} uses the defaults and the settings of its topics");
         }
         let rows = response

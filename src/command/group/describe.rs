@@ -14,6 +14,7 @@ use corelog_tuning::quantity::pluralize;
 use serde::Serialize;
 
 use super::GroupArguments;
+use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Severity, Table, cell, optional_cell};
@@ -280,6 +281,7 @@ fn format_description(description: &GroupDescription) -> String {
     if positions.iter().any(|position| position.share.is_some()) {
         tables.push(share_table(positions));
     }
+    let group = escape(group);
     let mut text = format!("{kind}group {group}: {state}, {}", format_lag(description));
     text.extend(tables.iter().map(|table| format!("\n\n{table}")));
     text.extend(shadow_notes(positions));

@@ -10,6 +10,7 @@ use clap::Args;
 use corelog_node::BrokerOptions;
 use corelog_tuning::probe::{Finding, Report, Severity};
 
+use crate::escape::Paint;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::settings::list::List;
@@ -83,7 +84,7 @@ pub fn run(arguments: &ProbeArguments, output: &Output) -> Result<(), Failure> {
 }
 
 fn format_report(report: &Report) -> String {
-    let bold = Style::new().bold();
+    let bold = Paint(Style::new().bold());
     let facts = facts::lines(report).into_iter().map(|(name, fact)| {
         let fact = wrap(&fact);
         format!("{bold}{name:<INDENT$}{bold:#}{fact}")
@@ -105,7 +106,7 @@ fn format_finding(finding: &Finding) -> String {
         Severity::Warning => AnsiColor::Yellow,
         Severity::Hint => AnsiColor::Cyan,
     };
-    let style = color.on_default().bold();
+    let style = Paint(color.on_default().bold());
     let Finding {
         id,
         condition,

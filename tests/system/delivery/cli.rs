@@ -67,7 +67,7 @@ fn fail_two_keys(fixture: &Fixture) {
         run_json(fixture, &format!("dlq show g -t t {position}")),
         permanent
     );
-    assert_prints(fixture, "dlq show g -t t -k a", 0, "2000 broken");
+    assert_prints(fixture, "dlq show g -t t -k a", 0, r"2000\nbroken");
     assert_prints(
         fixture,
         "dlq show g -t t --until 1h",

@@ -5,6 +5,7 @@
 pub mod connection;
 pub mod definition;
 pub mod dev_security;
+pub mod escape;
 pub mod failure;
 pub mod forwarded;
 pub mod http_client;

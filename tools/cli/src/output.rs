@@ -1,13 +1,17 @@
 //! Command output as text or JSON. Progress bars and colors appear only on a terminal.
+//!
+//! All text is [escaped](crate::escape) here, so a command may print whatever a client has chosen.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
+use anstream::{AutoStream, ColorChoice};
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
+use crate::escape::{escape_json, escape_message, escape_styled};
 use crate::failure::Failure;
 use crate::table::Table;
 
@@ -93,44 +97,46 @@ impl Output {
         object: &T,
         text: impl FnOnce(&T) -> String,
     ) -> Result<(), Failure> {
-        if self.json {
-            let line = serde_json::to_string(object).map_err(|error| {
-                Failure::new(format!("failed to serialize the result: {error}"))
-            })?;
-            let mut out = io::stdout().lock();
-            writeln!(out, "{line}")?;
-            out.flush()?;
-        } else {
-            // anstream strips colors if the output does not support them.
-            let mut out = anstream::stdout().lock();
-            writeln!(out, "{}", text(object))?;
-            out.flush()?;
+        Ok(print(&self.format_result(object, text)?)?)
+    }
+
+    fn format_result<T: Serialize>(
+        self,
+        object: &T,
+        text: impl FnOnce(&T) -> String,
+    ) -> Result<String, Failure> {
+        if !self.json {
+            let has_colors = AutoStream::choice(&io::stdout()) != ColorChoice::Never;
+            return Ok(escape_styled(&text(object), has_colors));
         }
-        Ok(())
+        let line = serde_json::to_string(object)
+            .map_err(|error| Failure::new(format!("failed to serialize the result: {error}")))?;
+        Ok(escape_json(&line).into_owned())
     }
 
     /// Prints an informational message to standard error.
     pub fn note(self, text: &str) {
-        let line = if self.json {
-            serde_json::json!({ "note": text }).to_string()
-        } else {
-            text.to_owned()
-        };
         // Standard error may be closed.
-        let _ = writeln!(io::stderr(), "{line}");
+        let _ = io::stderr().write_all(self.format_message("note", "", text).as_bytes());
     }
 
     /// Prints the error and returns its exit code.
     pub fn failure(self, failure: &Failure) -> ExitCode {
         if failure.code != 0 {
-            let line = if self.json {
-                serde_json::json!({ "error": failure.message }).to_string()
-            } else {
-                format!("corelog: {}", failure.message)
-            };
-            let _ = writeln!(io::stderr(), "{line}");
+            let line = self.format_message("error", "corelog: ", &failure.message);
+            let _ = io::stderr().write_all(line.as_bytes());
         }
         ExitCode::from(failure.code)
+    }
+
+    /// Formats `text` as the JSON field `field` or after `prefix`, with a line break at the end.
+    fn format_message(self, field: &str, prefix: &str, text: &str) -> String {
+        if self.json {
+            let line = serde_json::json!({ field: text }).to_string();
+            format!("{}\n", escape_json(&line))
+        } else {
+            format!("{prefix}{}\n", escape_message(text))
+        }
     }
 
     /// Creates a progress bar, or a spinner if `total` is `None`. It is hidden if the format is
@@ -154,6 +160,12 @@ impl Output {
         );
         bar
     }
+}
+
+fn print(text: &str) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    writeln!(out, "{text}")?;
+    out.flush()
 }
 
 /// The unit of a progress bar.

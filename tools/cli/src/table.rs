@@ -6,6 +6,7 @@ use anstyle::{AnsiColor, Style};
 use comfy_table::{CellAlignment, presets};
 use serde_json::Value;
 
+use crate::escape::{Paint, escape};
 use crate::units::format_time;
 
 /// Spaces between columns.
@@ -49,7 +50,7 @@ pub struct Cell {
 /// Creates a cell. Empty text is shown as `-`.
 pub fn cell(text: impl ToString) -> Cell {
     // Each row must be one line.
-    let text = text.to_string().replace(char::is_control, " ");
+    let text = escape(&text.to_string()).into_owned();
     Cell {
         text: if text.is_empty() {
             PLACEHOLDER.to_owned()
@@ -85,8 +86,8 @@ impl Cell {
     }
 }
 
-/// A table with a header row. `Display` always emits ANSI colors; the output stream strips them if
-/// necessary.
+/// A table with a header row. The text of `Display` has styles, which only
+/// [`Output`](crate::output::Output) can print.
 #[derive(Clone, Debug)]
 pub struct Table(Vec<Vec<Cell>>);
 
@@ -178,6 +179,7 @@ impl fmt::Display for Table {
             let mut rest = line.as_str();
             for Cell { text, style } in row {
                 let (padding, after) = rest.split_once(text).unwrap_or((" ", rest));
+                let style = Paint(*style);
                 write!(formatter, "{padding}{style}{text}{style:#}")?;
                 rest = after;
             }
@@ -189,6 +191,7 @@ impl fmt::Display for Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::escape::escape_styled;
 
     #[test]
     fn columns_are_padded_and_numbers_right_aligned() {
@@ -199,7 +202,7 @@ mod tests {
                 [cell("é"), optional_cell(None::<u64>), cell("")],
             ],
         );
-        let plain = anstream::adapter::strip_str(&table.to_string()).to_string();
+        let plain = escape_styled(&table.to_string(), false);
         assert_eq!(
             plain,
             "TOPIC    LAG  STATE\norders  1200  up\né          -  -"
@@ -212,7 +215,7 @@ mod tests {
             ["A", "B"],
             [[cell("down").with_severity(Severity::Bad), cell("x")]],
         );
-        let text = table.to_string();
+        let text = escape_styled(&table.to_string(), true);
         assert!(text.contains("\u{1b}[31mdown\u{1b}[0m  x"), "{text:?}");
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anstyle::{AnsiColor, Style};
 use clap::Args;
 use corelog_analysis::plan::{Bound, Capacity, Demand, Hardware, Plan, PlanItem, ProducerProfile};
+use corelog_cli::escape::Paint;
 use corelog_cli::failure::Failure;
 use corelog_cli::output::Output;
 use corelog_cli::units::{parse_bytes, parse_seconds};
@@ -160,7 +161,7 @@ fn demand(arguments: &PlanArguments) -> Demand {
 
 fn format_plan(plan: &Plan) -> String {
     let demand = &plan.workload;
-    let bold = Style::new().bold();
+    let bold = Paint(Style::new().bold());
     let mut text = format!("{}\n\n{bold}Workload{bold:#}\n", plan.conclusion.join("\n"));
     text += &format!(
         "{} records/s of {}, with a daily peak of {} records/s for {}; retention {}, {} \
@@ -212,14 +213,14 @@ fn format_plan(plan: &Plan) -> String {
 
 /// Formats an estimate, followed by its formula in symbolic and numeric form.
 fn format_estimate(estimate: &PlanItem, width: usize) -> String {
-    let style = match (estimate.value, estimate.bound) {
+    let style = Paint(match (estimate.value, estimate.bound) {
         (None, _) => AnsiColor::Yellow.on_default(),
         (_, Bound::Exact) => AnsiColor::Green.on_default(),
         _ => Style::new(),
-    };
+    });
     let limit = estimate.limited_by.as_ref();
     let limit = limit.map_or_else(String::new, |limit| format!(", limited by {limit}"));
-    let dimmed = Style::new().dimmed();
+    let dimmed = Paint(Style::new().dimmed());
     let mut text = format!(
         "  {:width$}  {style}{}{style:#}{limit}\n      {dimmed}{}{dimmed:#}\n",
         estimate.name,
