@@ -21,6 +21,7 @@ const FILES: &[(&str, &[u8])] = embedded![
     "src/protobuf_imports.json",
     "src/schemas.js",
     "src/schemas/avro.js",
+    "src/schemas/limits.js",
     "src/schemas/protobuf.js",
     "src/state.js",
     "src/units.js",

@@ -2,6 +2,8 @@
 //!
 //! A frame is a zero byte, a big-endian schema id of four bytes, and the encoded data. Producers choose both the data
 //! and the schemas, so every failure, including a panic in a library, is only a reason to print the bytes instead.
+//!
+//! The console has the same limits (`console/src/schemas/limits.js`). The tests of both read `tests/data/hostile_frames.json`.
 
 mod avro;
 mod bounded_json;
@@ -28,6 +30,7 @@ use crate::table::bytes_text;
 
 const DATA_BYTES_MAX: usize = 1 << 20;
 const NAME_BYTES_MAX: usize = 512;
+const REASON_CHARS_MAX: usize = 300;
 const CACHED_SCHEMAS_MAX: usize = 256;
 /// Failed lookups are remembered for this long.
 const FAILURE_WINDOW: Duration = Duration::from_secs(30);
@@ -130,6 +133,7 @@ impl Codec {
             Self::Avro(codec) => codec.decode(data),
             Self::Protobuf(codec) => codec.decode(data),
             Self::Json => {
+                bounded_json::check_depth(data)?;
                 serde_json::from_slice::<Value>(data)?;
                 // The original text keeps the order of fields and all digits. These characters cannot be in its strings.
                 Ok(str::from_utf8(data)?.replace(['\n', '\r', '\t'], ""))
@@ -217,8 +221,8 @@ impl SchemaCache {
             (None, Some(reason)) => Err(reason.clone()),
             (None, None) => Err("lookups are paused because others have failed".into()),
         };
-        // A reason can quote the schema or the data, which must not control the terminal.
-        let json = json.map_err(|reason| format!("{reason:.300}").replace(char::is_control, " "));
+        // A reason can quote the schema or the data.
+        let json = json.map_err(|reason| format!("{reason:.REASON_CHARS_MAX$}"));
         Some(Decoded { schema_id, json })
     }
 }
@@ -320,7 +324,53 @@ pub fn decoded_text(decoded: Option<&Decoded>, text: Option<&str>, base64: Optio
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, clippy::panic)]
+
     use super::*;
+
+    /// Joins the parts of a text in `hostile_frames.json`. A part is a string, or a count and the parts to repeat.
+    fn expand(parts: &[Value]) -> String {
+        let expand_part = |part: &Value| match part.as_array() {
+            Some(repeated) => expand(&repeated[1..]).repeat(repeated[0].as_u64().unwrap() as usize),
+            None => part.as_str().unwrap().to_owned(),
+        };
+        parts.iter().map(expand_part).collect()
+    }
+
+    fn decode_case(case: &Value) -> Result<String, String> {
+        let text = |field: &str| expand(case[field].as_array().unwrap());
+        let schema =
+            json!({ "format": case["format"], "definition": text("schema"), "references": [] });
+        let data = Vec::from_iter(text("data").chars().map(|byte| u8::try_from(byte).unwrap()));
+        let codec = Codec::parse(serde_json::from_value(schema).unwrap());
+        codec
+            .map_err(|reason| format!("invalid schema: {reason}"))?
+            .decode(&data)
+    }
+
+    #[test]
+    fn hostile_frames_meet_the_same_limits_as_in_the_console() {
+        let file: Value =
+            serde_json::from_str(include_str!("../tests/data/hostile_frames.json")).unwrap();
+        let check_cases = move || {
+            let mut mismatches = Vec::new();
+            for case in file["cases"].as_array().unwrap() {
+                let result = decode_case(case).map(|json| json.len());
+                let is_expected = match (&result, case["error"].as_str()) {
+                    (Ok(bytes), _) => case["json_bytes"] == *bytes,
+                    (Err(reason), Some(expected)) => reason.contains(expected),
+                    (Err(_), None) => false,
+                };
+                if !is_expected {
+                    mismatches.push(format!("{}: {result:?}", case["name"]));
+                }
+            }
+            assert!(mismatches.is_empty(), "{mismatches:#?}");
+        };
+        // The commands decode on the main thread, which has a larger stack than a test.
+        let main = thread::Builder::new().stack_size(8 << 20);
+        main.spawn(check_cases).unwrap().join().unwrap();
+    }
 
     #[test]
     fn short_values_and_small_integers_are_not_frames() {

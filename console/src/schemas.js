@@ -2,6 +2,7 @@
 // The library of a format is loaded when its first message is shown.
 
 import { credentials, get, path } from "./api.js";
+import { checkDepth } from "./schemas/limits.js";
 
 const HEADER_BYTES = 5;
 const DATA_BYTES_MAX = 1 << 20;
@@ -10,9 +11,11 @@ const CACHED_SCHEMAS_MAX = 256;
 const FAILURE_MS = 30_000;
 /** Limits the failed lookups in that time. Other binary data can look like frames with arbitrary ids. */
 const FAILURES_MAX = 100;
+const FAILURE_TIME_MS_MAX = 5_000;
 
 function decodeJson(data) {
   const text = new TextDecoder("utf-8", { fatal: true }).decode(data);
+  checkDepth(text);
   JSON.parse(text);
   // The original text keeps all digits. These characters cannot be in its strings.
   return text.replace(/[\n\r\t]/g, "");
@@ -26,7 +29,7 @@ const FORMATS = {
 
 /** The promises of `load` by user, topic and id. */
 const codecs = new Map();
-/** The errors of recent lookups. */
+/** The `error` and the `elapsedMs` of recent failed lookups. */
 const failures = [];
 let lastLookup = Promise.resolve();
 
@@ -67,12 +70,17 @@ async function codecOf(topic, schemaId) {
 }
 
 async function loadUnlessPaused(topic, schemaId) {
-  if (isUnconfigured(failures.at(-1))) throw failures.at(-1);
-  if (failures.length >= FAILURES_MAX) throw new Error("lookups are paused because others have failed");
+  const lastError = failures.at(-1)?.error;
+  if (isUnconfigured(lastError)) throw lastError;
+  const failureTimeMs = failures.reduce((sum, { elapsedMs }) => sum + elapsedMs, 0);
+  if (failures.length >= FAILURES_MAX || failureTimeMs >= FAILURE_TIME_MS_MAX) {
+    throw new Error("lookups are paused because others have failed");
+  }
+  const startedMs = performance.now();
   try {
     return await load(topic, schemaId);
   } catch (error) {
-    failures.push(error);
+    failures.push({ error, elapsedMs: performance.now() - startedMs });
     setTimeout(() => failures.shift(), FAILURE_MS);
     throw error;
   }

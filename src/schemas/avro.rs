@@ -1,5 +1,6 @@
 //! Converts Avro data to JSON.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::error::Error;
 
@@ -17,8 +18,10 @@ use super::{bounded_json, check_name};
 
 /// The memory for one decoded value. A few bytes can declare an array of any length.
 const VALUE_BYTES_MAX: usize = 64 << 20;
-/// Each record, union and use of a named type is one level.
-const DEPTH_MAX: usize = 100;
+/// Limits the records, arrays, maps and scalars of one message.
+const VALUES_MAX: usize = 500_000;
+/// A level of the JSON can take three in the decoder: a union, the use of a named type, and a record.
+const DEPTH_MAX: usize = 3 * (bounded_json::DEPTH_MAX + 1);
 /// A decimal with more bytes or a larger scale is shown as bytes, because formatting takes quadratic time.
 const DECIMAL_SIZE_MAX: usize = 100;
 
@@ -67,6 +70,7 @@ impl AvroCodec {
                 value,
                 schema,
                 names,
+                count: &Cell::new(0),
             }
             .serialize(serializer)
         })
@@ -100,6 +104,8 @@ struct Typed<'a> {
     value: &'a Value,
     schema: &'a Schema,
     names: &'a NamesRef<'a>,
+    /// The values of the message that were serialized so far.
+    count: &'a Cell<usize>,
 }
 
 impl Serialize for Typed<'_> {
@@ -108,7 +114,16 @@ impl Serialize for Typed<'_> {
             value,
             schema,
             names: self.names,
+            count: self.count,
         };
+        if !matches!(self.schema, Schema::Ref { .. } | Schema::Union(_)) {
+            self.count.update(|count| count + 1);
+        }
+        if self.count.get() > VALUES_MAX {
+            return Err(S::Error::custom(format!(
+                "the message has more than {VALUES_MAX} values"
+            )));
+        }
         let mismatch = || S::Error::custom("the value does not match its schema");
         match (self.value, self.schema) {
             (value, Schema::Ref { name }) => {

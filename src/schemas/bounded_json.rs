@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use serde_json::Serializer;
 use serde_json::ser::Formatter;
 
-const DEPTH_MAX: usize = 64;
+pub const DEPTH_MAX: usize = 64;
 const BYTES_MAX: usize = 16 << 20;
 
 /// Returns the compact JSON that `serialize` writes.
@@ -38,22 +38,60 @@ impl Write for Buffer {
     }
 }
 
-/// The number of open objects.
+/// Applies the limit on the depth to JSON text, which need not be valid.
+pub fn check_depth(json: &[u8]) -> io::Result<()> {
+    let mut depth = Depth(0);
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            b'{' | b'[' if !is_in_string => depth.enter()?,
+            b'}' | b']' if !is_in_string => depth.leave(),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// The number of open objects and arrays.
 pub struct Depth(usize);
 
-impl Formatter for Depth {
-    fn begin_object<W: ?Sized + Write>(&mut self, writer: &mut W) -> io::Result<()> {
+impl Depth {
+    fn enter(&mut self) -> io::Result<()> {
         self.0 += 1;
         if self.0 > DEPTH_MAX {
             return Err(io::Error::other(format!(
                 "the JSON has more than {DEPTH_MAX} levels"
             )));
         }
+        Ok(())
+    }
+
+    fn leave(&mut self) {
+        self.0 = self.0.saturating_sub(1);
+    }
+}
+
+impl Formatter for Depth {
+    fn begin_object<W: ?Sized + Write>(&mut self, writer: &mut W) -> io::Result<()> {
+        self.enter()?;
         writer.write_all(b"{")
     }
 
     fn end_object<W: ?Sized + Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.0 -= 1;
+        self.leave();
         writer.write_all(b"}")
+    }
+
+    fn begin_array<W: ?Sized + Write>(&mut self, writer: &mut W) -> io::Result<()> {
+        self.enter()?;
+        writer.write_all(b"[")
+    }
+
+    fn end_array<W: ?Sized + Write>(&mut self, writer: &mut W) -> io::Result<()> {
+        self.leave();
+        writer.write_all(b"]")
     }
 }

@@ -52,15 +52,16 @@ fn simplify_file(file: &mut FileDescriptorProto) -> Result<(), String> {
     for field in &mut file.extension {
         field.options = None;
     }
-    file.enum_type.iter_mut().try_for_each(simplify_enum)?;
+    for enumeration in &mut file.enum_type {
+        simplify_enum(enumeration, &scope)?;
+    }
     file.message_type
         .iter_mut()
         .try_for_each(|message| simplify_message(message, &scope))
 }
 
 fn simplify_message(message: &mut DescriptorProto, scope: &str) -> Result<(), String> {
-    let full_name = format!("{scope}.{}", message.name());
-    check_name(&full_name)?;
+    let full_name = checked_full_name(scope, message.name())?;
     if let Some(options) = &mut message.options {
         options.uninterpreted_option.retain(is_flag);
     }
@@ -73,21 +74,32 @@ fn simplify_message(message: &mut DescriptorProto, scope: &str) -> Result<(), St
     for range in &mut message.extension_range {
         range.options = None;
     }
-    message.enum_type.iter_mut().try_for_each(simplify_enum)?;
+    for enumeration in &mut message.enum_type {
+        simplify_enum(enumeration, &full_name)?;
+    }
     message
         .nested_type
         .iter_mut()
         .try_for_each(|nested| simplify_message(nested, &full_name))
 }
 
-fn simplify_enum(enumeration: &mut EnumDescriptorProto) -> Result<(), String> {
+fn simplify_enum(enumeration: &mut EnumDescriptorProto, scope: &str) -> Result<(), String> {
     if let Some(options) = &mut enumeration.options {
         options.uninterpreted_option.retain(is_flag);
     }
     for value in &mut enumeration.value {
         value.options = None;
     }
-    check_name(enumeration.name())
+    checked_full_name(scope, enumeration.name()).map(drop)
+}
+
+fn checked_full_name(scope: &str, name: &str) -> Result<String, String> {
+    let full_name = match scope {
+        "" => name.to_owned(),
+        _ => format!("{scope}.{name}"),
+    };
+    check_name(&full_name)?;
+    Ok(full_name)
 }
 
 /// Whether this is a built-in option such as `map_entry` or `allow_alias`.

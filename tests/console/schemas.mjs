@@ -5,6 +5,12 @@ import { readFile } from "node:fs/promises";
 import { input, run } from "./browser.mjs";
 
 const { cases } = JSON.parse(await readFile(input.recording, "utf8"));
+const hostile = JSON.parse(await readFile(new URL("../data/hostile_frames.json", import.meta.url), "utf8"));
+/** Above the ids of the recording. */
+const FIRST_HOSTILE_ID = 10_000;
+
+/** Joins the parts of a text in hostile_frames.json. A part is a string, or a count and the parts to repeat. */
+const expand = (parts) => parts.map((part) => (Array.isArray(part) ? expand(part.slice(1)).repeat(part[0]) : part)).join("");
 
 await run(async ({ page, api, open, follow, see, click, dialog }) => {
   await open("topics");
@@ -31,6 +37,23 @@ await run(async ({ page, api, open, follow, see, click, dialog }) => {
     if (error) assert(decoded.error?.includes(error), description);
     else assert.deepEqual(decoded.json && JSON.parse(decoded.json), json, description);
   }
+
+  const measure = async (base64) => {
+    const { json, error } = await (await import("/console/src/schemas.js")).decodeField("t", { base64 });
+    return { json_bytes: json?.length, error };
+  };
+  const mismatches = [];
+  for (const [index, { name, format, schema, data, json_bytes, error }] of hostile.cases.entries()) {
+    const id = FIRST_HOSTILE_ID + index;
+    const json = { format, definition: expand(schema), references: [] };
+    await page.route(`**/v1/topics/t/schemas/${id}*`, (route) => route.fulfill({ json }));
+    const frame = Buffer.from(`\0\0\0\0\0${expand(data)}`, "latin1");
+    frame.writeInt32BE(id, 1);
+    const result = await page.evaluate(measure, frame.toString("base64"));
+    const isExpected = error ? result.error?.includes(error) : result.json_bytes === json_bytes;
+    if (!isExpected) mismatches.push(`${name}: ${JSON.stringify(result).slice(0, 300)}`);
+  }
+  assert.deepEqual(mismatches, []);
 
   const fields = Array.from({ length: 5_000 }, (_, index) => `optional int32 f${index} = ${index + 1};`);
   const compile = async (schema) => (await import("/console/src/schemas/protobuf.js")).compile(schema);

@@ -4,22 +4,21 @@
 // lengths in the data. This module replaces those methods. They are private, so check them when avsc is upgraded.
 
 import { Buffer, Type, builtins } from "../../vendor/avro.js";
+import { checkDepth, checkName, stringify } from "./limits.js";
 
-/** Limits the values of one message. A few bytes can declare an array of any length. */
+/** Limits the records, arrays, maps and scalars of one message. A few bytes can declare an array of any length. */
 const VALUES_MAX = 500_000;
-const JSON_LENGTH_MAX = 16 << 20;
-/** A name is copied into the full name of everything in its scope. */
-const NAME_LENGTH_MAX = 512;
-const DEPTH_MAX = 64;
+/** The limit of the JSON parser in the command line. */
+const SCHEMA_DEPTH_MAX = 127;
 /** A decimal with more bytes or a larger scale is shown as bytes. */
 const DECIMAL_SIZE_MAX = 100;
 
 const { ArrayType, FloatType, LogicalType, LongType, RecordType, WrappedUnionType } = builtins;
 
-function countValues(tap, count) {
-  tap.values = (tap.values ?? 0) + count;
+function checkRoomFor(tap, count) {
+  tap.values ??= 0;
   // An overlong count is NaN.
-  if (!(tap.values <= VALUES_MAX)) throw new Error("the message has too many values");
+  if (!(tap.values + count <= VALUES_MAX)) throw new Error(`the message has more than ${VALUES_MAX} values`);
 }
 
 Type.prototype._createBranchConstructor = () => null;
@@ -42,7 +41,7 @@ const readArray = ArrayType.prototype._read;
 ArrayType.prototype._read = function (tap) {
   // The library allocates the declared length before it reads an item.
   const start = tap.pos;
-  countValues(tap, Math.abs(tap.readLong()));
+  checkRoomFor(tap, Math.abs(tap.readLong()));
   tap.pos = start;
   return readArray.call(this, tap);
 };
@@ -54,9 +53,12 @@ FloatType.prototype._read = (tap) => {
   return candidates.find((candidate) => Math.fround(candidate) === value) ?? value;
 };
 for (const { prototype } of Object.values(builtins)) {
+  // These only wrap the value of another type.
+  if (prototype === WrappedUnionType.prototype || prototype === LogicalType.prototype) continue;
   const read = prototype._read;
   prototype._read = function (tap) {
-    countValues(tap, 1);
+    checkRoomFor(tap, 1);
+    tap.values++;
     const value = read.call(this, tap);
     if (!tap.isValid()) throw new Error("the data ends early");
     return value;
@@ -78,29 +80,9 @@ class DecimalType extends LogicalType {
   }
 }
 
-/** Like `JSON.stringify`, with longs, bytes in base64, names for the numbers that JSON lacks, and limits. */
-function stringify(root) {
-  let length = 0;
-  function scalar(value) {
-    const text = typeof value === "bigint" ? String(value) : JSON.stringify(value);
-    length += text.length;
-    if (length > JSON_LENGTH_MAX) throw new Error(`the JSON exceeds ${JSON_LENGTH_MAX} bytes`);
-    return text;
-  }
-  function write(value, depth) {
-    if (depth > DEPTH_MAX) throw new Error(`the JSON has more than ${DEPTH_MAX} levels`);
-    if (value instanceof Uint8Array) return scalar(value.toString("base64"));
-    if (typeof value === "number" && !Number.isFinite(value)) return scalar(String(value));
-    if (value === null || typeof value !== "object") return scalar(value);
-    if (Array.isArray(value)) return `[${value.map((item) => write(item, depth + 1))}]`;
-    return `{${Object.entries(value).map(([name, field]) => `${scalar(name)}:${write(field, depth + 1)}`)}}`;
-  }
-  return write(root, 0);
-}
-
 function reviveSchema(key, value) {
   const isName = key === "name" || key === "namespace";
-  if (isName && value?.length > NAME_LENGTH_MAX) throw new Error(`a name exceeds ${NAME_LENGTH_MAX} bytes`);
+  if (isName && typeof value === "string") checkName(value);
   // A reader with the writer's schema needs no defaults.
   return key === "default" ? undefined : value;
 }
@@ -108,7 +90,10 @@ function reviveSchema(key, value) {
 /** Returns the function that decodes data of `schema`. */
 export function compile(schema) {
   const options = { registry: Object.create(null), wrapUnions: true, logicalTypes: { decimal: DecimalType } };
-  const parse = ({ definition }) => Type.forSchema(JSON.parse(definition, reviveSchema), options);
+  function parse({ definition }) {
+    checkDepth(definition, SCHEMA_DEPTH_MAX);
+    return Type.forSchema(JSON.parse(definition, reviveSchema), options);
+  }
   schema.references.forEach(parse);
   const type = parse(schema);
   // The serializers write a value of the type `bytes` without its length.

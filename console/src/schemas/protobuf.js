@@ -5,15 +5,13 @@
 
 import { BinaryReader, create, createFileRegistry, fromBinary, parser, toJson, wellKnown } from "../../vendor/protobuf.js";
 import { get } from "../api.js";
+import { checkName, stringify } from "./limits.js";
 
 const { FieldDescriptorProto_Label: Label, FieldDescriptorProto_Type: FieldType, FileDescriptorSetSchema } = wellKnown;
 
 const ROOT_FILE = "(schema)";
 /** Two bytes can stand for a message with all its default fields. This limits the JSON of that worst case. */
 const EXPANDED_LENGTH_MAX = 128 << 20;
-/** A name is copied into the full name of everything in its scope. */
-const NAME_LENGTH_MAX = 512;
-const DEPTH_MAX = 64;
 /** Limits the types, fields and enum values of a schema. Parsing them takes quadratic time, and blocks the page. */
 const DECLARATIONS_MAX = 5_000;
 
@@ -62,7 +60,7 @@ function describeFiles(sources) {
   const kinds = new Map();
   let declarations = 0;
   function declare(scope) {
-    if (scope.fullName.length > NAME_LENGTH_MAX) throw new Error(`a name exceeds ${NAME_LENGTH_MAX} bytes`);
+    checkName(scope.fullName.slice(".".length));
     for (const child of scope.nestedArray ?? []) {
       if (child instanceof parser.Enum) kinds.set(child.fullName, FieldType.ENUM);
       if (child instanceof parser.Type) kinds.set(child.fullName, child.group ? FieldType.GROUP : FieldType.MESSAGE);
@@ -107,12 +105,6 @@ function readMessageType(reader, file) {
   return type;
 }
 
-function checkDepth(value, depth) {
-  if (value === null || typeof value !== "object") return;
-  if (depth > DEPTH_MAX) throw new Error(`the JSON has more than ${DEPTH_MAX} levels`);
-  for (const child of Object.values(value)) checkDepth(child, depth + 1);
-}
-
 /** Returns the function that decodes data of `schema`. */
 export async function compile(schema) {
   // Registries provide these files themselves, so schemas import them without a reference.
@@ -127,8 +119,6 @@ export async function compile(schema) {
     const reader = new BinaryReader(data);
     const type = readMessageType(reader, registry.getFile(ROOT_FILE));
     const message = fromBinary(type, data.subarray(reader.pos));
-    const json = toJson(type, message, { registry, useProtoFieldName: true, alwaysEmitImplicit: true });
-    checkDepth(json, 1);
-    return JSON.stringify(json);
+    return stringify(toJson(type, message, { registry, useProtoFieldName: true, alwaysEmitImplicit: true }));
   };
 }
