@@ -14,8 +14,9 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use corelog_cli::{
-    escape, failure, forwarded, invocation, output, profile, secret, signals, table, units,
+    escape, failure, forwarded, invocation, output, profile, secret, signals, stderr, table, units,
 };
+use corelog_node::redact_urls;
 
 use crate::failure::Failure;
 use crate::output::{FormatFlags, Output};
@@ -118,8 +119,14 @@ fn main() -> ExitCode {
     let command_line: CommandLine = invocation::parse(definition(), &arguments);
     let output = Output::new(command_line.format);
     match run(command_line.command, &output) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => output.failure(&failure),
+        Ok(()) => {
+            stderr::drain();
+            ExitCode::SUCCESS
+        }
+        Err(failure) => output.failure(&Failure {
+            message: redact_urls(&failure.message),
+            ..failure
+        }),
     }
 }
 

@@ -11,8 +11,8 @@ use std::collections::HashMap;
 use std::fmt::{self, Write};
 use std::hash::{DefaultHasher, Hasher};
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ const REGISTRATIONS_MAX: usize = 4_096;
 
 /// Written by the reporter thread only.
 static SUPPRESSED_TOTAL: AtomicU64 = AtomicU64::new(0);
+/// Returns the number of lines that the log's writer has lost. Unset without a limiter.
+static DROPPED_TOTAL: OnceLock<fn() -> u64> = OnceLock::new();
 
 thread_local! {
     static STATEMENTS: RefCell<HashMap<Identifier, Statement>> = RefCell::default();
@@ -44,6 +46,11 @@ thread_local! {
 /// The number of suppressed lines reported so far.
 pub fn suppressed_total() -> u64 {
     SUPPRESSED_TOTAL.load(Ordering::Relaxed)
+}
+
+/// The number of lines that passed the limit, but could not be written.
+pub fn dropped_total() -> u64 {
+    DROPPED_TOTAL.get().map_or(0, |total| total())
 }
 
 #[derive(Debug)]
@@ -83,11 +90,13 @@ pub struct LogLimiter {
 }
 
 impl LogLimiter {
-    /// Creates the limiter and starts the thread that reports suppressed lines.
+    /// Creates the limiter and starts the thread that reports suppressed lines. `dropped` is the source of
+    /// [`dropped_total`].
     ///
     /// # Errors
     /// If the thread cannot be started.
-    pub fn start() -> io::Result<(Self, SuppressionReporter)> {
+    pub fn start(dropped: fn() -> u64) -> io::Result<(Self, SuppressionReporter)> {
+        DROPPED_TOTAL.get_or_init(|| dropped);
         let (registrations, registered) = bounded(REGISTRATIONS_MAX);
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -200,7 +209,7 @@ mod tests {
 
     #[test]
     fn lines_suppressed_by_exited_threads_are_reported_at_shutdown() {
-        let (limiter, reporter) = LogLimiter::start().unwrap();
+        let (limiter, reporter) = LogLimiter::start(|| 0).unwrap();
         thread::scope(|scope| {
             for _ in 0..2 {
                 scope.spawn(|| {

@@ -26,7 +26,7 @@ use crate::settings::reference::{ReferenceFormat, reference};
 use crate::settings::{SettingFlags, Settings};
 use crate::signals::stop_on_signal;
 use crate::units::parse_zones;
-use crate::{console, notify};
+use crate::{console, notify, stderr};
 
 /// The default Kafka port of `dev`.
 pub const KAFKA_PORT: u16 = 9092;
@@ -89,10 +89,10 @@ pub struct DevArguments {
     pub io_backend: IoBackend,
     /// Object store for large payloads and tiered segments, such as s3://BUCKET/PATH; by default
     /// `objects` in the data directory. The provider's environment variables supply its options.
-    #[arg(long, env = "CORELOG_OBJECT_STORE_URL")]
+    #[arg(long, env = "CORELOG_OBJECT_STORE_URL", hide_env_values = true)]
     pub object_store_url: Option<String>,
     /// Schema registry with which the command line and the console decode messages, such as http://127.0.0.1:8081.
-    #[arg(long, env = "CORELOG_SCHEMA_REGISTRY_URL")]
+    #[arg(long, env = "CORELOG_SCHEMA_REGISTRY_URL", hide_env_values = true)]
     pub schema_registry_url: Option<String>,
     /// Apply the settings in this file written by `corelog tune calibrate`.
     #[arg(long, env = "CORELOG_CALIBRATION_FILE")]
@@ -212,6 +212,7 @@ fn stop_on_stdin_close() {
 
 /// Runs a standalone broker or a multi-zone cluster on loopback.
 pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
+    stderr::start_queue()?;
     if arguments.zones > 1 {
         return zones::run(arguments, output);
     }
@@ -278,6 +279,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
     if let Some(format) = arguments.print_settings {
         return print_settings(format, output);
     }
+    stderr::start_queue()?;
     let settings = Settings::load(arguments.flags.clone(), arguments.config.as_deref())?;
     if settings.authentication != AuthenticationMode::Required {
         reject_secured(&settings.data_dir, "pass --authentication required")?;
@@ -405,6 +407,7 @@ fn run(
     // served yet.
     while !startup_thread.is_finished() {
         if stop.is_requested() {
+            stderr::drain();
             std::process::exit(CODE_INTERRUPTED.into());
         }
         std::thread::sleep(STARTUP_POLL_INTERVAL);
@@ -428,7 +431,7 @@ fn run(
         security.write_client_files(&started.kafka, &started.http)?;
         security.wait_for_login(&started.http, &stop, output)?;
     }
-    output.result(&started, |started| {
+    output.announce(&started, |started| {
         let external = started.external_kafka.map(|address| format!(" (external {address})"));
         let console = has_console.then(|| format!("\n  console     {scheme}://{}/", started.http));
         format!(

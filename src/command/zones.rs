@@ -214,7 +214,7 @@ fn print_cluster_info(
         security,
     };
     let scheme = if security.is_some() { "https" } else { "http" };
-    output.result(&cluster, |cluster| {
+    output.announce(&cluster, |cluster| {
         let line = |broker: &BrokerInfo| {
             format!(
                 "\n  {}  zone {}  Kafka {}  HTTP {scheme}://{}/v1  process {}",

@@ -14,6 +14,7 @@ pub mod output;
 pub mod profile;
 pub mod secret;
 pub mod signals;
+pub mod stderr;
 mod suggestions;
 pub mod table;
 pub mod units;

@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use crate::escape::{escape_json, escape_message, escape_styled};
 use crate::failure::Failure;
+use crate::stderr::{self, Stderr};
 use crate::table::Table;
 
 /// The output format.
@@ -100,6 +101,19 @@ impl Output {
         Ok(print(&self.format_result(object, text)?)?)
     }
 
+    /// Like [`Self::result`], for a server, which must keep running whatever happens to standard output.
+    pub fn announce<T: Serialize>(
+        self,
+        object: &T,
+        text: impl FnOnce(&T) -> String,
+    ) -> Result<(), Failure> {
+        let text = self.format_result(object, text)?;
+        if let Some(Err(error)) = stderr::unless_blocked(move || print(&text)) {
+            self.note(&format!("failed to write to standard output: {error}"));
+        }
+        Ok(())
+    }
+
     fn format_result<T: Serialize>(
         self,
         object: &T,
@@ -117,14 +131,13 @@ impl Output {
     /// Prints an informational message to standard error.
     pub fn note(self, text: &str) {
         // Standard error may be closed.
-        let _ = io::stderr().write_all(self.format_message("note", "", text).as_bytes());
+        let _ = Stderr.write_all(self.format_message("note", "", text).as_bytes());
     }
 
     /// Prints the error and returns its exit code.
     pub fn failure(self, failure: &Failure) -> ExitCode {
         if failure.code != 0 {
-            let line = self.format_message("error", "corelog: ", &failure.message);
-            let _ = io::stderr().write_all(line.as_bytes());
+            stderr::write_last(self.format_message("error", "corelog: ", &failure.message));
         }
         ExitCode::from(failure.code)
     }

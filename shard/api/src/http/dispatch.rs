@@ -87,12 +87,14 @@ pub(super) async fn serve_request(
                 let result =
                     result.map_err(|problem| problem.with_denied_user(context.service.principal()));
                 if let Err(problem) = &result {
+                    // The error of an invalid body can quote a password in it.
+                    let detail = (problem.status() != 400).then(|| problem.detail());
                     tracing::debug!(
                         request = ?id,
                         route = route.label(),
                         status = problem.status(),
                         kind = problem.kind(),
-                        detail = problem.detail(),
+                        detail,
                         "HTTP request rejected"
                     );
                 }

@@ -11,7 +11,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_runtime::timeout;
 
 use super::exposition::Exposition;
-use crate::log_limiter::suppressed_total;
+use crate::log_limiter::{dropped_total, suppressed_total};
 use crate::service::Service;
 use crate::shard::Shard;
 
@@ -206,6 +206,11 @@ impl HealthMetrics {
             "corelog_suppressed_log_lines",
             "Log lines dropped by the rate limit",
             [(Vec::new(), suppressed_total())],
+        )?;
+        out.counters(
+            "corelog_dropped_log_lines",
+            "Log lines lost because standard error was blocked or a write to it failed",
+            [(Vec::new(), dropped_total())],
         )
     }
 }
