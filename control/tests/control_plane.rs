@@ -9,7 +9,6 @@ use corelog_control::{AppliedIndex, Control, ControlError, ControlOptions, METAD
 use corelog_engine::controller::{
     BrokerStart, TopicDefaults, TopicRequest, create_topic, grant_producer_ids, start_broker,
 };
-use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId, PartitionIndex};
 use corelog_engine::metadata::{FeatureLevel, FeatureRange, Image, MetadataRecord};
 use corelog_engine::rejection::Rejection;
@@ -94,13 +93,7 @@ async fn create(
     let request = topic(name, partitions);
     let decided = control.decide(move |image| {
         let defaults = TopicDefaults::default();
-        let plan = create_topic(
-            image,
-            &request,
-            &defaults,
-            DiskLevel::Normal,
-            &mut random_id,
-        )?;
+        let plan = create_topic(image, &request, &defaults, &mut random_id)?;
         Ok((plan.records, ()))
     });
     decided.await.map(|(index, ())| index)

@@ -106,12 +106,14 @@ tests:
   - name: a configuration file is briefly invalid, and then stays invalid
     interval: 1m
     input_series:
+      - {series: 'corelog_clock_skew_seconds{job="corelog", instance="a"}', values: "0 -5 0x7 -5x20"}
       - {series: 'corelog_cluster_restart_hazards{job="corelog", instance="a"}', values: "0 1 0x7 1x20"}
     promql_expr_test:
       - {expr: 'max_over_time(ALERTS{alertstate="firing"}[9m])', eval_time: 9m, exp_samples: []}
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 20m
         exp_samples:
+          - {labels: '{alertname="CorelogClockSkewed"}', value: 1}
           - {labels: '{alertname="CorelogRestartWouldFail"}', value: 1}
 
   - name: a brief loss of the quorum, then an isolated broker, then a lasting loss

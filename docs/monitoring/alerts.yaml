@@ -168,6 +168,13 @@ groups:
         annotations:
           summary: "The next restart or reconnection of a broker would fail"
 
+      - alert: CorelogClockSkewed
+        expr: max by (instance) (abs(corelog_clock_skew_seconds)) > 0 or max by (instance) (corelog_clock_expiry_lag_seconds) >= 600
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: the clock is wrong or has stepped by {{ $value | humanizeDuration }}"
+
       - alert: CorelogPublishesSlow
         expr: >
           histogram_quantile(0.99,

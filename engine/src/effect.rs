@@ -13,7 +13,6 @@ use crate::partition::protocol::{ControlRequest, PeerBody, PeerMessage, ReplicaR
 use crate::request::{Change, Request, RequestId, RequestResult, Response, WatcherId};
 use crate::share::ShareAction;
 use crate::store::{StoreId, StoreRequest, StoreResult};
-use crate::time::Wall;
 
 pub use crate::report::Report;
 
@@ -63,8 +62,8 @@ pub enum Event {
     Peer(PeerMessage),
     /// A request from the controller to a local replica.
     Control(PartitionId, ControlRequest),
-    /// The controller responded to this broker, at the given time on the controller's clock.
-    ControllerResponded(Wall),
+    /// The controller responded to this broker.
+    ControllerResponded,
     /// The status of a drive changed. Once it has failed, its pending requests need not complete.
     Drive(DriveIndex, DriveStatus),
     /// An [`Effect::Transfer`] completed.

@@ -26,6 +26,7 @@ pub mod batch_validation;
 pub mod load;
 pub mod vitals;
 pub mod disk_space;
+pub mod cluster_clock;
 pub mod health;
 pub mod failover;
 pub mod lag;

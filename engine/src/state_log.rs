@@ -18,7 +18,7 @@ use crate::invariants::Checker;
 use crate::metadata::Image;
 use crate::rejection::Rejection;
 use crate::store::{StoreRequest, StoreResult, StoreSettings};
-use crate::time::{Monotonic, Now, Wall};
+use crate::time::{Monotonic, Now};
 
 /// The size at which a batch of records is closed, in bytes.
 const BATCH_BYTES: usize = 256 << 10;
@@ -42,8 +42,6 @@ pub(crate) struct StateContext<'a, M: StateMachine> {
     /// The offset of the next record.
     pub log_end: Offset,
     pub now: Now,
-    /// The time that retention uses, which a step of one clock does not advance.
-    pub expiry_time: Wall,
     pub image: &'a Image,
     pub settings: &'a StoreSettings,
     pub counters: &'a mut Counters,

@@ -8,8 +8,11 @@ use std::time::Duration;
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::ids::CoreIndex;
 use corelog_engine::metadata::Image;
+use corelog_engine::time::ClusterTime;
 use corelog_runtime::channel::{Reply, Sender};
-use corelog_runtime::{Accepted, BoundAddress, CoreHandle, CoreOptions, run_core, spawn_local};
+use corelog_runtime::{
+    Accepted, BoundAddress, CoreHandle, CoreOptions, clock, run_core, spawn_local,
+};
 
 use crate::acceptor::accept;
 use crate::audit::AuditLog;
@@ -37,6 +40,8 @@ pub struct CoreSetup {
     pub settings: CoreSettings,
     /// The metadata that precedes the records in `inbox`.
     pub image: Image,
+    /// The cluster time until the first update in `inbox`.
+    pub time: ClusterTime,
     /// The broker's audit log.
     pub audit: AuditLog,
     /// The messages for this core.
@@ -76,6 +81,7 @@ pub fn start(options: CoreOptions, setup: CoreSetup) -> io::Result<CoreHandle<()
 }
 
 async fn run(setup: CoreSetup) {
+    clock::set_cluster_time(setup.time);
     let shard = Shard::new(
         setup.settings,
         setup.image,

@@ -230,7 +230,7 @@ impl Shard {
         &self.context.tls
     }
 
-    /// The current monotonic and wall-clock time.
+    /// The current monotonic time and cluster time.
     #[inline]
     pub fn now(&self) -> Now {
         clock::now()
@@ -492,7 +492,8 @@ impl Shard {
             }
             ToCore::Peer(message) => self.step(Event::Peer(message)),
             ToCore::Control(partition, request) => self.step(Event::Control(partition, request)),
-            ToCore::HeartbeatAcked(wall) => self.step(Event::ControllerResponded(wall)),
+            ToCore::HeartbeatAcked => self.step(Event::ControllerResponded),
+            ToCore::ClusterTime(time) => clock::set_cluster_time(time),
             ToCore::MetadataCurrent(time) => self.step(Event::MetadataCurrent(time)),
             ToCore::PeerDisconnected(broker, incarnation) => {
                 let mut failovers = self.failovers.borrow_mut();

@@ -1,7 +1,8 @@
-//! Deadlines of minutes and days, on the clock of the fixture.
+//! Deadlines of minutes and days on the clock of the fixture, and wrong clocks.
 
 use std::time::Duration;
 
+use corelog_harness::wait;
 use corelog_steps::delivery::payloads;
 use serde_json::{Value, json};
 
@@ -107,4 +108,100 @@ fn each_broker_has_its_own_clock() {
         messages[0]["timestamp_ms"].as_u64().unwrap()
     });
     assert!((other_ms + 1..=ahead_ms).contains(&tomorrow_ms));
+}
+
+const TWO_DAYS_MS: i64 = 2 * 86_400_000;
+
+fn log_starts(fixture: &Fixture) -> Vec<u64> {
+    let topic = fixture.get("/v1/topics/orders");
+    let states = topic["partition_states"].as_array().unwrap().iter();
+    states
+        .filter_map(|state| state["log_start_offset"].as_u64())
+        .collect()
+}
+
+fn clock_problems(fixture: &Fixture) -> Vec<String> {
+    let health = fixture.get("/v1/cluster/health");
+    let problems = health["problems"].as_array().unwrap().iter();
+    let problems = problems.map(|problem| problem.as_str().unwrap().to_owned());
+    problems
+        .filter(|problem| problem.contains("clock"))
+        .collect()
+}
+
+/// Makes the clock of each broker wrong in turn, while it leads the partition.
+fn wrong_clock_has_no_effect(fixture: &Fixture) {
+    let cluster = &fixture.cluster;
+    fixture.create_topic(
+        "orders",
+        1,
+        json!({ "message.timestamp.type": "LogAppendTime" }),
+    );
+    fixture.publish_json(
+        "orders",
+        json!([{ "payload": "later", "delay_ms": 3_600_000 }]),
+    );
+    for (index, broker) in cluster.brokers.iter().enumerate() {
+        if cluster.brokers.len() > 1 {
+            cluster.move_leader("orders", 0, index);
+        }
+        broker.clock.set_wall_error_ms(TWO_DAYS_MS);
+        let expected = format!("broker {} has a clock that is 172", index + 1);
+        wait::for_state(
+            || clock_problems(fixture),
+            |problems| problems.len() == 1 && problems[0].starts_with(&expected),
+        );
+        cluster.clock.advance(Duration::from_secs(3));
+        fixture.publish("orders", &[("key", "now")]);
+        let messages = fixture.lease("workers", "orders", 1);
+        assert_eq!(payloads(&messages), ["now"]);
+        assert!(messages[0]["timestamp_ms"].as_u64().unwrap() <= cluster.clock.now_ms());
+        fixture.ack("workers", &messages);
+        assert_eq!(log_starts(fixture), [0]);
+        broker.clock.set_wall_error_ms(0);
+        wait::for_state(|| clock_problems(fixture), Vec::is_empty);
+    }
+}
+
+#[test]
+fn wrong_clock_of_any_one_broker_deletes_releases_and_stamps_nothing() {
+    wrong_clock_has_no_effect(&Fixture::zones());
+}
+
+#[test]
+fn standalone_broker_ignores_a_short_step() {
+    wrong_clock_has_no_effect(&Fixture::standalone());
+}
+
+#[test]
+fn standalone_broker_postpones_deletions_after_a_lasting_step() {
+    let fixture = Fixture::standalone();
+    let clock = fixture.cluster.clock;
+    fixture.create_topic("orders", 1, json!({}));
+    fixture.publish("orders", &[("key", "old")]);
+    fixture.cluster.brokers[0]
+        .clock
+        .set_wall_error_ms(TWO_DAYS_MS);
+    wait::until("the step is noticed", || {
+        !clock_problems(&fixture).is_empty()
+    });
+    // Producers on the same machine already have the new time.
+    let timestamp_ms = clock.now_ms() + TWO_DAYS_MS as u64;
+    fixture.publish_json(
+        "orders",
+        json!([{ "payload": "new", "timestamp_ms": timestamp_ms }]),
+    );
+
+    clock.jump(DAY / 2);
+    clock.advance_until("the step is adopted", || {
+        clock_problems(&fixture)
+            .concat()
+            .contains("postpones deletions")
+    });
+    clock.advance(MINUTE);
+    assert_eq!(log_starts(&fixture), [0]);
+
+    clock.jump(DAY);
+    clock.advance_until("the records are deleted", || log_starts(&fixture) == [2]);
+    wait::for_state(|| clock_problems(&fixture), Vec::is_empty);
 }

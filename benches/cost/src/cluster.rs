@@ -7,7 +7,7 @@ use corelog_engine::controller::{
     BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
 };
 use corelog_engine::core_state::CoreSettings;
-use corelog_engine::disk::{DiskLevel, DiskReply, DiskRequest};
+use corelog_engine::disk::{DiskReply, DiskRequest};
 use corelog_engine::effect::Event;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::log::IssuedRequest;
@@ -186,10 +186,7 @@ impl Cluster {
     }
 
     fn now(&self) -> Now {
-        Now {
-            monotonic: Monotonic(self.now_us),
-            wall: Wall(EPOCH_MS + self.now_us / 1_000),
-        }
+        Now::new(Monotonic(self.now_us), Wall(EPOCH_MS + self.now_us / 1_000))
     }
 
     fn schedule(&mut self, after_us: u64, scheduled: Scheduled) {
@@ -332,13 +329,9 @@ fn initial_image(scenario: &Scenario) -> Image {
         ..TopicRequest::default()
     };
     let mut ids = (1..).map(id);
-    let plan = create_topic(
-        &image,
-        &request,
-        &TopicDefaults::default(),
-        DiskLevel::Normal,
-        &mut || ids.next().unwrap(),
-    );
+    let plan = create_topic(&image, &request, &TopicDefaults::default(), &mut || {
+        ids.next().unwrap()
+    });
     for record in plan.unwrap().records {
         image.apply(&record).unwrap();
     }

@@ -1,7 +1,8 @@
 //! Mutation testing of the protocol's safety rules (marked * in `docs/replication.md`). Breaking
 //! one loses acknowledged data or exposes uncommitted records. Replica rules are listed first, then
 //! controller rules, and then the rules behind the invariants of `corelog_engine::share`, `corelog_engine::tier`, `corelog_engine::objects`,
-//! `corelog_engine::transaction`, `corelog_engine::partition::compaction`, the journal of `corelog_engine::log` and `corelog_engine::metadata::slots`.
+//! `corelog_engine::transaction`, `corelog_engine::partition::compaction`, the journal of `corelog_engine::log`, `corelog_engine::metadata::slots`
+//! and `corelog_engine::cluster_clock`.
 //!
 //! The code that enforces a rule checks [`holds`], which is always true in normal builds. The
 //! `broken-rules` feature can disable one rule, to verify that the simulator detects the violation.
@@ -267,11 +268,13 @@ pub enum Rule {
     PartialLossCounted,
     /// A topic with versions grows with a cutover. If broken, a moved key continues with lower versions.
     VersionedCutover,
+    /// A broker uses the time of a majority. If broken, it uses its own clock.
+    MajorityTime,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 116] = [
+    pub const ALL: [Self; 117] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -388,6 +391,7 @@ impl Rule {
         Self::CopiedTombstoneKept,
         Self::PartialLossCounted,
         Self::VersionedCutover,
+        Self::MajorityTime,
     ];
 
     /// Whether the rule belongs to the replication protocol.

@@ -229,7 +229,7 @@ impl Subsystems {
             // Handled by `CoreState::update_environment` and by the journal.
             Event::Metadata(_)
             | Event::MetadataCurrent(_)
-            | Event::ControllerResponded(_)
+            | Event::ControllerResponded
             | Event::Disk { .. } => {}
         }
     }

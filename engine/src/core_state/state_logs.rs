@@ -234,7 +234,6 @@ impl<M: Hosted> StateLogs<M> {
             log_start: replica.log().start(),
             log_end: replica.log().end(),
             now: cx.env.now,
-            expiry_time: replica.retention_time(cx.env).wall,
             image: &cx.env.image,
             settings: &cx.env.settings.store,
             counters: cx.counters,

@@ -167,7 +167,8 @@ impl Collector {
         if may_have_lost_pins(id, cx) && !is_abandoned {
             return;
         }
-        let (now_ms, grace_ms) = (cx.now.wall.0, cx.settings.grace_ms);
+        let now_ms = cx.now.for_expiry().wall.0;
+        let grace_ms = cx.settings.grace_ms;
         match object.state {
             ObjectState::Open if now_ms >= object.expires_at_ms => {
                 cx.counters.store.sessions_expired += 1;
@@ -279,7 +280,7 @@ impl Collector {
             };
             cx.counters.store.payloads_deleted += u64::from(!object.pins.is_empty());
             let last_upload_ms = object.expires_at_ms.saturating_add(cx.settings.grace_ms);
-            if cx.now.wall.0 < last_upload_ms {
+            if cx.now.for_expiry().wall.0 < last_upload_ms {
                 table.update(id, |object| {
                     (object.state, object.pins) = (ObjectState::Expired, Vec::new())
                 });

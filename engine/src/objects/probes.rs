@@ -292,7 +292,6 @@ mod tests {
             log_start: Offset::ZERO,
             log_end: Offset::ZERO,
             now: Default::default(),
-            expiry_time: Default::default(),
             image: &crate::metadata::Image::new(),
             settings: &Default::default(),
             counters: &mut Default::default(),

@@ -157,17 +157,6 @@ impl Store {
 }
 
 impl Replica {
-    /// The time for retention: the earlier of the local clock and the controller's. Without the latter, a replicated
-    /// log applies only size-based retention.
-    pub(crate) fn retention_time(&self, env: &Environment) -> Now {
-        let fallback = self.is_unreplicated().then_some(env.now.wall);
-        let limit = env.controller_time.or(fallback).unwrap_or_default();
-        Now {
-            wall: env.now.wall.min(limit),
-            ..env.now
-        }
-    }
-
     /// Makes a leader's local log follow a log start offset in the metadata. Returns whether it is still behind.
     pub(crate) fn follow_remote_start(&mut self, cx: &mut Context) -> bool {
         let start = self.store.log_start();

@@ -239,10 +239,10 @@ mod tests {
             ..ProducerLimits::default()
         });
         let mut cutoff = |elapsed_ms: u64, step_ms: u64| {
-            budget.idle_before_ms(Now {
-                monotonic: Monotonic(0).plus_ms(elapsed_ms),
-                wall: Wall(50_000 + elapsed_ms + step_ms),
-            })
+            budget.idle_before_ms(Now::new(
+                Monotonic(0).plus_ms(elapsed_ms),
+                Wall(50_000 + elapsed_ms + step_ms),
+            ))
         };
         assert_eq!(cutoff(0, 0), 49_000);
         assert_eq!(cutoff(999, 0), 49_999);

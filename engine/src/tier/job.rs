@@ -369,7 +369,7 @@ pub(super) fn retention(
 ) -> Retention {
     Retention {
         limits: replica.store.tiering().retention,
-        now_ms: replica.retention_time(cx.env).wall.0,
+        now_ms: cx.env.now.for_expiry().wall.0,
         local_bytes: replica.log().bytes_from(remote_end),
     }
 }

@@ -380,7 +380,7 @@ impl Leadership {
         }
         // A local log start above the remote log predates tiering. If retention deletes a segment that is not uploaded,
         // it deletes the entire remote log too.
-        let now = replica.retention_time(cx.env);
+        let now = cx.env.now.for_expiry();
         let start = local_start.max(replica.store.retention_start(now, cx));
         if remote.is_none() || start > log.end {
             replica.store.propose_start(start, cx);

@@ -492,9 +492,10 @@ impl Coordinator {
         if self.cursor.is_none() && self.journal.start_rewrite() {
             self.rewriting_from = Some(cx.log_end);
         }
+        let now_ms = cx.now.for_expiry().wall.0;
         let (mut changes, mut last) = (Vec::new(), None);
         for (key, transaction) in self.journal.after(self.cursor.as_ref()).take(SWEPT_MAX) {
-            let is_expired = transaction.updated_ms.saturating_add(EXPIRY_MS) <= cx.expiry_time.0
+            let is_expired = transaction.updated_ms.saturating_add(EXPIRY_MS) <= now_ms
                 || cx.image.registry().tenant(key.tenant).is_none();
             if is_expired && matches!(transaction.state, Empty | Complete(_)) {
                 cx.counters.transactions.ids_expired += 1;

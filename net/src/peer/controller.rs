@@ -1,5 +1,6 @@
 //! Messages between brokers and the controller, carried by the consensus group's transport.
 
+use corelog_engine::cluster_clock::ClockReport;
 use corelog_engine::controller::{AdminCommand, RebalancePlan, RebalanceProgress};
 use corelog_engine::encoding;
 use corelog_engine::health::BrokerHealth;
@@ -8,7 +9,6 @@ use corelog_engine::load::{BrokerLoad, LogSizes};
 use corelog_engine::partition::protocol::{ControlRequest, ReplicaReport};
 use corelog_engine::quota::QuotaReport;
 use corelog_engine::rejection::DetailedRejection;
-use corelog_engine::time::Wall;
 use minicbor::{Decode, Encode};
 
 use super::CodecError;
@@ -60,21 +60,22 @@ pub enum ControllerMessage {
     reason = "responses are queued only in encoded form"
 )]
 pub enum ControllerResponse {
-    /// The message was received. Contains the responder's wall-clock time.
+    /// The message was received.
     #[n(0)]
-    Ack(#[n(0)] Wall),
+    Ack,
     /// The recipient is not the controller.
     #[n(1)]
     NotController,
     /// The admin command was recorded, or was rejected with the given error.
     #[n(2)]
     CommandResult(#[n(0)] Result<(), DetailedRejection>),
-    /// The health of the responding broker, its quota usage, and its load unless a core is stalled.
+    /// The health of the responding broker, its quota usage, its load unless a core is stalled, and its clocks.
     #[n(3)]
     Health(
         #[n(0)] BrokerHealth,
         #[n(1)] QuotaReport,
         #[n(2)] Option<BrokerLoad>,
+        #[n(3)] ClockReport,
     ),
     /// The sizes of the responding broker's logs, or `None` if a core did not report.
     #[n(35)]
@@ -192,27 +193,23 @@ pub(super) mod tests {
 
     pub fn responses() -> Vec<ControllerResponse> {
         vec![
-            ControllerResponse::Ack(Wall(5)),
+            ControllerResponse::Ack,
             ControllerResponse::NotController,
             ControllerResponse::Health(
                 BrokerHealth {
                     disk_level: DiskLevel::Low,
                     has_stalled_core: true,
-                    hazards: Vec::new(),
-                    drives: Vec::new(),
-                    uniform_settings: Default::default(),
-                    degraded_version: None,
-                    vitals: None,
-                    demoted: None,
                     degraded: vec![DegradedPartition {
                         partition: PARTITION,
                         epoch: LeaderEpoch(4),
                         is_available: true,
                         lagging: vec![LOG],
                     }],
+                    ..BrokerHealth::default()
                 },
                 QuotaReport::default(),
                 None,
+                ClockReport::default(),
             ),
             ControllerResponse::CommandResult(Ok(())),
             ControllerResponse::CommandResult(Err(DetailedRejection::new(
@@ -240,7 +237,7 @@ pub(super) mod tests {
             Ok(ControllerMessage::Heartbeat)
         );
         let ack = decode_response(&encoding::encode(&(0, (5, "added")), 0));
-        assert_eq!(ack, Ok(ControllerResponse::Ack(Wall(5))));
+        assert_eq!(ack, Ok(ControllerResponse::Ack));
     }
 
     #[test]

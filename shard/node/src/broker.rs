@@ -500,10 +500,14 @@ impl Broker {
         let drives = support_options.drives.clone();
         let controller_id = Arc::clone(&support_options.controller_id);
         let control_faults = Arc::clone(&support_options.control_faults);
-        let (support, image) = support::start(support_options, support_inbox, senders.clone())
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::InvalidData => BrokerError::new("failed to recover the logs", error),
-                _ => BrokerError::from_io("failed to open the metadata", &error),
+        let (support, image, time) =
+            support::start(support_options, support_inbox, senders.clone()).map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::InvalidData => {
+                        BrokerError::new("failed to recover the logs", error)
+                    }
+                    _ => BrokerError::from_io("failed to open the metadata", &error),
+                }
             })?;
         drop(startup_server);
         let mut api_settings =
@@ -562,6 +566,7 @@ impl Broker {
             let core = CoreIndex(u16::try_from(index).unwrap_or(u16::MAX));
             certificates.subscribe(senders[index].clone());
             let setup = CoreSetup {
+                time,
                 settings: CoreSettings {
                     incarnation,
                     producers: ProducerLimits {

@@ -1,14 +1,20 @@
 //! Clocks. The rest of this crate reads the time only through this module.
 
+use std::cell::Cell;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use corelog_base::time::{Monotonic, Now, Wall};
+use corelog_base::time::{ClusterTime, Monotonic, Now, Wall};
 
-use crate::test_clock::skipped_us;
+use crate::test_clock::{skipped_us, wall_shift_us};
 
 /// The moment that [`monotonic`] counts from: the first reading in this process.
 static ORIGIN: OnceLock<Instant> = OnceLock::new();
+
+thread_local! {
+    /// Set on the threads of cores.
+    static CLUSTER_TIME: Cell<Option<ClusterTime>> = const { Cell::new(None) };
+}
 
 /// Monotonic time in microseconds, comparable across all threads of a broker.
 pub fn monotonic() -> Monotonic {
@@ -21,21 +27,32 @@ pub(super) fn monotonic_ns() -> u64 {
     u64::try_from(origin.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Wall-clock time in milliseconds since the Unix epoch, or zero if the clock is set before it.
-pub fn wall() -> Wall {
+/// The clocks of the system. The wall time is zero if the clock is set before the Unix epoch.
+pub fn system() -> Now {
     let since_epoch = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
-    let since_epoch = since_epoch.saturating_add(Duration::from_micros(skipped_us()));
-    Wall(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+    let wall_us = u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX);
+    let wall = Wall(wall_us.saturating_add_signed(wall_shift_us()) / 1_000);
+    Now::new(monotonic(), wall)
 }
 
-/// Both clocks, read together.
+/// Makes [`now`] and [`wall`] return the cluster time on this thread.
+pub fn set_cluster_time(time: ClusterTime) {
+    CLUSTER_TIME.set(Some(time));
+}
+
+/// Both clocks, read together. The wall time is the cluster time on a core, and that of [`system`] on other threads.
 pub fn now() -> Now {
-    Now {
-        monotonic: monotonic(),
-        wall: wall(),
-    }
+    let system = system();
+    CLUSTER_TIME
+        .get()
+        .map_or(system, |time| time.correct(system))
+}
+
+/// The wall time of [`now`].
+pub fn wall() -> Wall {
+    now().wall
 }
 
 /// Measures how long the machine takes for something. Unlike [`monotonic`], it does not follow the clock of a test.

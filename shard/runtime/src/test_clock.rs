@@ -5,12 +5,12 @@
 //! share a process. The `corelog` binary never creates one, and pays one thread-local read for each reading of the time.
 //!
 //! Invariants:
-//! 1. The clock never moves backward.
+//! 1. The monotonic clock never moves backward.
 //! 2. [`TestClock::jump`] returns only after every [`Follower`] has reacted to the jump or was dropped.
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -23,7 +23,11 @@ thread_local! {
 
 /// A handle to a clock that runs at the normal speed and can also jump forward.
 #[derive(Clone, Copy, Debug)]
-pub struct TestClock(&'static Shared);
+pub struct TestClock {
+    shared: &'static Shared,
+    /// The milliseconds by which the wall clock is wrong.
+    wall_error_ms: &'static AtomicI64,
+}
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -44,7 +48,24 @@ impl TestClock {
     /// Creates a clock that shows the system's time. Its hundred bytes are never freed, so that reading it needs no
     /// reference count.
     pub fn start() -> Self {
-        Self(Box::leak(Box::default()))
+        Self {
+            shared: Box::leak(Box::default()),
+            wall_error_ms: Box::leak(Box::default()),
+        }
+    }
+
+    /// A clock that jumps together with this one, but has its own [`Self::set_wall_error_ms`].
+    #[must_use]
+    pub fn for_another_machine(self) -> Self {
+        Self {
+            wall_error_ms: Box::leak(Box::default()),
+            ..self
+        }
+    }
+
+    /// Steps the wall clock alone, so that it is ahead by `error_ms`.
+    pub fn set_wall_error_ms(self, error_ms: i64) {
+        self.wall_error_ms.store(error_ms, Ordering::SeqCst);
     }
 
     /// Runs `action` with this clock as the clock of the current thread.
@@ -60,7 +81,7 @@ impl TestClock {
         let mut followers = self.followers();
         let duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let target_us = self.skipped_us().saturating_add(duration_us);
-        self.0.skipped_us.store(target_us, Ordering::SeqCst);
+        self.shared.skipped_us.store(target_us, Ordering::SeqCst);
         let wakers = followers
             .iter_mut()
             .filter_map(|(_, progress)| progress.waker.take());
@@ -74,18 +95,18 @@ impl TestClock {
                 .any(|(_, progress)| progress.handled_us < target_us)
         };
         drop(
-            self.0
+            self.shared
                 .has_progressed
                 .wait_while(self.followers(), is_behind),
         );
     }
 
     fn skipped_us(self) -> u64 {
-        self.0.skipped_us.load(Ordering::SeqCst)
+        self.shared.skipped_us.load(Ordering::SeqCst)
     }
 
     fn followers(self) -> MutexGuard<'static, Slab<Progress>> {
-        self.0
+        self.shared
             .followers
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -95,6 +116,17 @@ impl TestClock {
 /// The time that the clock of this thread has skipped, in microseconds.
 pub(crate) fn skipped_us() -> u64 {
     CURRENT.get().map_or(0, TestClock::skipped_us)
+}
+
+/// How far the wall clock of this thread is ahead of the system's, in microseconds.
+pub(crate) fn wall_shift_us() -> i64 {
+    CURRENT.get().map_or(0, |clock| {
+        let error_us = clock
+            .wall_error_ms
+            .load(Ordering::SeqCst)
+            .saturating_mul(1_000);
+        error_us.saturating_add_unsigned(clock.skipped_us())
+    })
 }
 
 /// Wraps the main function of a new thread, so that it uses the clock of the current thread.
@@ -145,7 +177,7 @@ impl Follower {
                 handled_us: self.seen_us,
                 waker: Some(context.waker().clone()),
             };
-            self.clock.0.has_progressed.notify_all();
+            self.clock.shared.has_progressed.notify_all();
             Poll::Pending
         })
         .await;
@@ -155,7 +187,7 @@ impl Follower {
 impl Drop for Follower {
     fn drop(&mut self) {
         let progress = self.clock.followers().remove(self.key);
-        self.clock.0.has_progressed.notify_all();
+        self.clock.shared.has_progressed.notify_all();
         drop(progress);
     }
 }

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use corelog_engine::controller::{
     BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
 };
-use corelog_engine::disk::DiskLevel;
 use corelog_engine::group::{
     Coordinator, GroupEffect, GroupEffects, GroupMetadata, GroupRecord, MemberHeartbeat, Settings,
 };
@@ -41,10 +40,10 @@ pub(super) const TARGETS: &[Target] = &[Target {
 }];
 
 fn now(seconds: u64) -> Now {
-    Now {
-        monotonic: Monotonic(1_000_000 * (1 + seconds)),
-        wall: Wall(1_700_000_000_000 + 1_000 * seconds),
-    }
+    Now::new(
+        Monotonic(1_000_000 * (1 + seconds)),
+        Wall(1_700_000_000_000 + 1_000 * seconds),
+    )
 }
 
 fn settings() -> Settings {
@@ -314,13 +313,7 @@ fn image() -> Option<Image> {
         count += 1;
         [count; 16]
     };
-    let plan = create_topic(
-        &image,
-        &request,
-        &TopicDefaults::default(),
-        DiskLevel::Normal,
-        &mut ids,
-    );
+    let plan = create_topic(&image, &request, &TopicDefaults::default(), &mut ids);
     for record in plan.ok()?.records {
         image.apply(&record).ok()?;
     }

@@ -69,10 +69,10 @@ impl LogHarness {
     }
 
     fn now(&self) -> Now {
-        Now {
-            monotonic: Monotonic(self.seconds * 1_000_000),
-            wall: Wall(self.seconds * 1_000),
-        }
+        Now::new(
+            Monotonic(self.seconds * 1_000_000),
+            Wall(self.seconds * 1_000),
+        )
     }
 
     /// Calls the log and queues its disk requests.

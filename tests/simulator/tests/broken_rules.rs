@@ -10,7 +10,7 @@ use corelog_engine::mutations::{Rule, break_rule};
 use corelog_simulator::cluster::delivery::cutovers;
 use corelog_simulator::cluster::invariants;
 use corelog_simulator::cluster::scenarios::{self, Scenario};
-use corelog_simulator::cluster::{objects, transactions};
+use corelog_simulator::cluster::{clocks, objects, transactions};
 use corelog_simulator::features::{Feature, Selection};
 use corelog_simulator::{Run, Workload, find_violation};
 
@@ -223,6 +223,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::DeadLetterPlaced => (cutovers::ONE_PARTITION, Delivery),
         Rule::SourcesCommitted => (cutovers::DRAINING, GrownGroups),
         Rule::VersionedCutover => (delivery::VERSIONS, Cutovers),
+        Rule::MajorityTime => (clocks::TRUE_AGE, Replicated),
         Rule::HeldKeyBlocked => (delivery::KEY_ORDER, Cutovers),
         Rule::DrainedByKey => (delivery::STARVATION, Cutovers),
         Rule::DeletedSourceDrained => (delivery::KEY_ORDER, Runs::DeletedSources),

@@ -185,10 +185,7 @@ impl Harness {
     }
 
     pub fn now(&self) -> Now {
-        Now {
-            monotonic: Monotonic(self.now_ms * 1_000),
-            wall: Wall(self.now_ms),
-        }
+        Now::new(Monotonic(self.now_ms * 1_000), Wall(self.now_ms))
     }
 
     /// Calls the log and submits the resulting disk requests.

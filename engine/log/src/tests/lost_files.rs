@@ -91,10 +91,7 @@ fn salvage(disk: &mut Disk, mut requests_max: usize) -> Result<Salvaged, DiskErr
         floor: Offset::ZERO,
         remote_end: Default::default(),
         epoch_max: LeaderEpoch(9),
-        now: Now {
-            monotonic: Monotonic(0),
-            wall: Wall(1_000_000),
-        },
+        now: Now::new(Monotonic(0), Wall(1_000_000)),
         disk: &mut perform,
     };
     log.rebuild()

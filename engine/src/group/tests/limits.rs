@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::controller::{TopicChange, TopicDefaults, change_topic};
-use crate::disk::DiskLevel;
 use crate::group::incremental::{decode_assignment, encode_assignment};
 use crate::group::settings::RECORD_BYTES_PER_MS;
 use crate::limits::{
@@ -310,13 +309,7 @@ fn withheld_partitions_that_do_not_fit_are_derived_once_a_second() {
         ..TopicChange::default()
     };
     let (defaults, mut ids) = (TopicDefaults::default(), sequential_ids());
-    let plan = change_topic(
-        &harness.image,
-        &change,
-        &defaults,
-        DiskLevel::Normal,
-        &mut ids,
-    );
+    let plan = change_topic(&harness.image, &change, &defaults, &mut ids);
     apply_all(&mut harness.image, &plan.unwrap().records);
     let subscription = Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t");
     let member = Join {

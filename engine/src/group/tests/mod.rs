@@ -65,10 +65,7 @@ impl Harness {
     }
 
     fn with_settings(settings: Settings) -> Self {
-        let now = Now {
-            monotonic: Monotonic(1_000_000),
-            wall: Wall(1_700_000_000_000),
-        };
+        let now = Now::new(Monotonic(1_000_000), Wall(1_700_000_000_000));
         let mut harness = Self {
             coordinator: Coordinator::new(settings.clone(), now),
             settings,

@@ -297,11 +297,7 @@ impl Replica {
         else {
             return;
         };
-        let now = cx
-            .env
-            .now
-            .wall
-            .max(cx.env.controller_time.unwrap_or_default());
+        let now = cx.env.now.wall;
         compacted
             .tombstones
             .iter_mut()
@@ -399,7 +395,8 @@ impl Replica {
     /// The offset below which tombstones may be removed, if the log has any.
     fn expired_tombstones(&self, settings: &TopicSettings, env: &Environment) -> Option<Offset> {
         let retention_ms = settings.integer(Setting::DeleteRetentionMs) as u64;
-        let (now_ms, horizon) = (self.retention_time(env).wall.0, self.compaction_horizon());
+        let now_ms = env.now.for_expiry().wall.0;
+        let horizon = self.compaction_horizon();
         let passes = self.log().compacted()?.tombstones.iter();
         let expired = passes.filter(|pass| {
             pass.end <= horizon && pass.reached_ms.saturating_add(retention_ms) <= now_ms
@@ -416,8 +413,8 @@ impl Replica {
         env: &Environment,
     ) -> Option<Offset> {
         let (log, clean) = (self.log(), self.log().clean_offset());
-        let age_ms =
-            |segment: &ClosedSegment| env.now.wall.0.saturating_sub(segment.last_append_ms);
+        let now_ms = env.now.for_expiry().wall.0;
+        let age_ms = |segment: &ClosedSegment| now_ms.saturating_sub(segment.last_append_ms);
         let [min_lag_ms, max_lag_ms] = [Setting::MinCompactionLagMs, Setting::MaxCompactionLagMs]
             .map(|setting| settings.integer(setting) as u64);
         let dirty = segments.iter().skip_while(|segment| segment.end <= clean);

@@ -19,7 +19,7 @@ use crate::partition::{CopyThrottle, DeferredLeaders, PeerReadThrottle, Schedule
 use crate::rejection::Rejection;
 use crate::report::Report;
 use crate::store::{StoreId, StoreRequest};
-use crate::time::{Monotonic, Now, Wall};
+use crate::time::{Monotonic, Now};
 
 pub use counters::{Counters, TransactionCounters};
 pub(crate) use effect::{Acknowledgment, EffectQueue, PartitionEffect};
@@ -36,8 +36,6 @@ pub(crate) struct Environment {
     pub controller_responded_at: Monotonic,
     /// The image has every record that was committed before this time.
     pub metadata_current_at: Monotonic,
-    /// The controller's wall clock in its last response.
-    pub controller_time: Option<Wall>,
     pub link_contacts: LinkContacts,
     pub is_stopping: bool,
 }

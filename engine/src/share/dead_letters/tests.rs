@@ -12,7 +12,6 @@ use super::sequence_set::RANGES_MAX;
 use super::*;
 use crate::batch_validation::{BatchValidator, PublishRules};
 use crate::controller::{self, SubscriptionRequest, TopicDefaults};
-use crate::disk::DiskLevel;
 use crate::encoding::{decode, encode};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
@@ -67,13 +66,7 @@ impl World {
             kind: SubscriptionKind::Share,
             start_offsets: Vec::new(),
         };
-        let records = controller::subscribe(
-            &image,
-            &request,
-            &TopicDefaults::default(),
-            DiskLevel::Normal,
-            &mut ids,
-        );
+        let records = controller::subscribe(&image, &request, &TopicDefaults::default(), &mut ids);
         apply_all(&mut image, &records.unwrap());
         let topic = image.retry_topic("g", source).unwrap().id;
         Self {

@@ -194,9 +194,9 @@ impl Verifier {
     async fn validate(&self, permit: WorkerPermit, token: &str) -> Result<Token, AuthError> {
         let validator = self.tokens.borrow().clone().ok_or(NO_KEYS)?;
         let token = token.to_owned();
-        permit
-            .run(move || validator.validate(&token, clock::wall()))
-            .await?
+        // Only a core has the cluster time.
+        let now = clock::wall();
+        permit.run(move || validator.validate(&token, now)).await?
     }
 
     fn cached(&self, shard: &Shard, digest: &[u8; 32]) -> Option<Login> {

@@ -29,13 +29,13 @@ use corelog_engine::intake::{LARGE_PUBLISH_BYTES, is_group_full};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::log::VerifiedBatch;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
-use corelog_engine::metadata::{Image, Setting};
+use corelog_engine::metadata::{Image, Setting, TopicSettings};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
 use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
-use corelog_engine::time::{Monotonic, Now, Wall};
+use corelog_engine::time::{CLOCK_TOLERANCE_MS, Monotonic, Now, Wall};
 use corelog_engine::transaction::TransactionRef;
-use corelog_runtime::{tenants, yield_now};
+use corelog_runtime::{clock, tenants, yield_now};
 
 use super::Service;
 use super::catalog::topic_error;
@@ -254,7 +254,7 @@ impl Produce {
             Ok(ProduceTarget {
                 partition: resolve_partition(topic, index)?,
                 partition_count: topic.partition_count(),
-                rules: PublishRules::for_topic(&topic.settings, self.received),
+                rules: publish_rules(&topic.settings, self.received),
                 routing: topic.key_routing(),
                 client_default: None,
                 is_ordered: topic.settings.contract().needs_cutover() && topic.keeps_key_order(),
@@ -512,6 +512,18 @@ pub struct Publisher<'a> {
     pub(super) service: &'a Service,
 }
 
+/// The rules for a publish at the cluster time `now`.
+fn publish_rules(settings: &TopicSettings, now: Wall) -> PublishRules {
+    let mut rules = PublishRules::for_topic(settings, now);
+    // After a machine has been suspended, the cluster time follows the system clock later than its producers do.
+    let behind_ms = clock::system().wall.0.saturating_sub(now.0);
+    let (_, latest_ms) = &mut rules.timestamps_ms;
+    if behind_ms > CLOCK_TOLERANCE_MS {
+        *latest_ms = latest_ms.saturating_add_unsigned(behind_ms);
+    }
+    rules
+}
+
 impl Publisher<'_> {
     /// Admits a produce request that began to arrive at `arrived_at` and was complete at `now`. See [`Publish::ignores_min_insync`].
     pub fn begin(
@@ -560,7 +572,7 @@ impl Publisher<'_> {
             Ok(WritableTopic {
                 id: topic.id,
                 partitions: topic.partition_count(),
-                rules: PublishRules::for_topic(&topic.settings, now),
+                rules: publish_rules(&topic.settings, now),
                 routing: topic.key_routing(),
                 keeps_key_order: topic.keeps_key_order(),
             })

@@ -106,7 +106,7 @@ where
                 self.redirect(self.controller.or(broker));
             }
             Some(response) = self.requests.join_next_with_id() => match response {
-                Ok((id, Some(ControllerResponse::Ack(_)))) => drop(self.in_flight.remove(&id)),
+                Ok((id, Some(ControllerResponse::Ack))) => drop(self.in_flight.remove(&id)),
                 _ => self.redirect(None),
             },
             else => std::future::pending().await,

@@ -1,7 +1,6 @@
 //! The administrator of topics, which adds partitions, deletes records and topics, and changes settings.
 
 use corelog_engine::controller::{TopicChange, TopicDefaults, change_topic};
-use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::metadata::MetadataRecord;
 
@@ -108,9 +107,7 @@ impl World {
                 .unwrap_or_default(),
             ..self.topic_defaults()
         };
-        let plan = change_topic(image, change, &defaults, DiskLevel::Normal, &mut || {
-            self.rng.id()
-        });
+        let plan = change_topic(image, change, &defaults, &mut || self.rng.id());
         self.commit_decision(plan.map(|plan| plan.records))
     }
 

@@ -1,5 +1,6 @@
 //! A simulated broker: its disks, clocks and running process.
 
+use corelog_engine::cluster_clock::ClusterClock;
 use corelog_engine::controller::Controller;
 use corelog_engine::core_state::CoreState;
 use corelog_engine::disk::OperationId;
@@ -98,6 +99,8 @@ pub struct Incarnation {
     pub id: IncarnationId,
     /// The monotonic clock.
     pub clock: Clock,
+    /// Its estimate of the cluster time.
+    pub cluster_clock: ClusterClock,
     /// The cores. Empty until the incarnation is registered.
     pub cores: Vec<Core>,
     /// The controller.
@@ -176,16 +179,24 @@ impl Broker {
         }
     }
 
-    /// Returns the broker's clock readings at the given simulation time.
+    /// The system clock at the given simulation time, with a monotonic clock that does not drift. The cluster time is derived
+    /// from these, so that the checkers of delays and deadlines need no margin.
+    pub(super) fn system_time(&self, sim_us: u64) -> Now {
+        let monotonic = Monotonic(sim_us);
+        let wall = Wall::at_offset(monotonic, WALL_BASE_MS + self.wall_offset_ms);
+        Now::new(monotonic, wall)
+    }
+
+    /// The time that the broker's cores get at the given simulation time.
     pub fn now(&self, sim_us: u64) -> Now {
-        let monotonic = self
-            .incarnation
-            .as_ref()
-            .map_or(sim_us, |incarnation| incarnation.clock.at(sim_us));
-        let wall = WALL_BASE_MS + (sim_us / 1_000) as i64 + self.wall_offset_ms;
+        let system = self.system_time(sim_us);
+        let Some(incarnation) = &self.incarnation else {
+            return system;
+        };
+        let time = incarnation.cluster_clock.time();
         Now {
-            monotonic: Monotonic(monotonic),
-            wall: Wall(wall.max(0) as u64),
+            monotonic: Monotonic(incarnation.clock.at(sim_us)),
+            ..time.map_or(system, |time| time.correct(system))
         }
     }
 

@@ -39,7 +39,7 @@ impl World {
         }
     }
 
-    fn members(&self) -> Vec<BrokerId> {
+    pub(super) fn members(&self) -> Vec<BrokerId> {
         self.brokers
             .iter()
             .take(MEMBERS)
@@ -183,8 +183,7 @@ impl World {
         }
         let is_active = |incarnation: &super::broker::Incarnation| incarnation.controller.is_active;
         if self.broker(id).incarnation.as_ref().is_some_and(is_active) {
-            let wall = self.broker(id).now(self.now_us).wall;
-            self.send(id, broker, Payload::HeartbeatResponse(incarnation_id, wall));
+            self.send(id, broker, Payload::HeartbeatResponse(incarnation_id));
         }
         Ok(())
     }

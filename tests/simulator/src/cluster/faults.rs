@@ -42,8 +42,10 @@ pub enum Fault {
     WipedDisk,
     /// A broker restarts without its disks, which are remounted later.
     UnmountedDisk,
-    /// A wall clock steps forward or backward.
+    /// The wall clock of any broker steps forward or backward, so that a majority can be wrong.
     ClockStep,
+    /// The wall clock of one broker becomes wrong by minutes to months, or is corrected. Nothing may depend on it.
+    WrongClock,
     /// Another broker becomes the controller.
     ControllerFailover,
     /// An operator moves a leader.
@@ -86,7 +88,7 @@ pub enum Fault {
 
 impl Fault {
     /// The fault types of a cluster with several brokers.
-    pub const REPLICATED: [Self; 29] = [
+    pub const REPLICATED: [Self; 30] = [
         Self::Kill,
         Self::PowerLoss,
         Self::Pause,
@@ -101,6 +103,7 @@ impl Fault {
         Self::WipedDisk,
         Self::UnmountedDisk,
         Self::ClockStep,
+        Self::WrongClock,
         Self::ControllerFailover,
         Self::MoveLeader,
         Self::MoveReplica,
@@ -267,6 +270,7 @@ impl World {
                     *base_us = base_us.saturating_add_signed((offset_ms - previous_ms) * 1_000);
                 }
             }
+            Fault::WrongClock => self.set_wrong_clock(id),
             Fault::UnrecoverableCorruption => {
                 let disks = &mut self.brokers[id.0 as usize - 1].disks;
                 let core = self.rng.below(disks.len() as u64) as usize;

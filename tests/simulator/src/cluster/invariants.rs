@@ -267,6 +267,7 @@ impl World {
         if !self.invariants.appended.is_empty() {
             self.record_originals(id, core)?;
         }
+        self.check_record_ages(id, core)?;
         let broker = &self.brokers[id.0 as usize - 1];
         let Some(incarnation) = &broker.incarnation else {
             return Ok(());

@@ -103,6 +103,7 @@ impl World {
         };
         for id in self.broker_ids() {
             self.cure(id);
+            self.broker_mut(id).wall_offset_ms = 0;
             self.repair_drives(id)?;
             self.resume(id);
             self.clear_disk_faults(id)?;

@@ -7,6 +7,7 @@ pub mod calls;
 pub mod delivery;
 pub mod drives;
 mod clients;
+pub mod clocks;
 mod combined;
 pub mod consensus;
 mod control_plane;

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, LogId, PartitionId};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::request::RequestResult;
-use corelog_engine::time::Wall;
 
 use super::calls::{Call, Caller};
 use crate::rng::Rng;
@@ -34,8 +33,8 @@ pub enum Payload {
     Control(CoreIndex, PartitionId, ControlRequest),
     /// A broker's session heartbeat.
     Heartbeat(IncarnationId),
-    /// The controller's heartbeat response, with its wall-clock time.
-    HeartbeatResponse(IncarnationId, Wall),
+    /// The controller's heartbeat response.
+    HeartbeatResponse(IncarnationId),
     /// A notification from the sender's host that this process has exited.
     ProcessExited(IncarnationId),
     /// From a core to a partition leader.

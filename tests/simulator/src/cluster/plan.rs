@@ -294,6 +294,11 @@ impl Plan {
         }
     }
 
+    /// Whether the run can have this fault.
+    pub fn has_fault(&self, fault: Fault) -> bool {
+        self.faults.contains(&fault) || self.event_faults.iter().any(|(kind, _)| *kind == fault)
+    }
+
     /// Enables a mutant, and the faults and settings without which it would rarely have an effect.
     #[must_use]
     pub fn with_mutant(mut self, mutant: Option<Mutant>) -> Self {

@@ -1,5 +1,6 @@
 //! Broker process lifecycle: startup, registration, metadata delivery and termination.
 
+use corelog_engine::cluster_clock::ClusterClock;
 use corelog_engine::controller::{BrokerStart, initialize_log, start_broker};
 use corelog_engine::core_state::CoreState;
 use corelog_engine::disk::LogFile;
@@ -48,11 +49,13 @@ impl World {
         self.record_trace(&[7, id.0.into()], || {
             format!("broker {id} starts, incarnation {incarnation}")
         });
+        let cluster_clock = ClusterClock::new(id, self.broker(id).system_time(now_us));
         let controller = self.new_controller(id, clock.at(now_us));
         self.broker_mut(id).incarnation = Some(Incarnation {
             number: incarnation,
             id: incarnation_id,
             clock,
+            cluster_clock,
             cores: Vec::new(),
             controller,
             support: Default::default(),
@@ -64,7 +67,8 @@ impl World {
 
     /// Registers the incarnation with the control plane and starts its cores.
     pub(super) fn register(&mut self, id: BrokerId) -> CheckResult {
-        if !self.can_reach_metadata_log(id) {
+        let has_time = self.poll_clocks(id);
+        if !has_time || !self.can_reach_metadata_log(id) {
             self.schedule_in_process(id, RETRY_INTERVAL_US, ProcessEvent::Register);
             return Ok(());
         }
@@ -307,6 +311,7 @@ impl World {
         else {
             return;
         };
+        self.poll_clocks(id);
         if let Some(to) = self.presumed_controller() {
             self.send(id, to, Payload::Heartbeat(incarnation_id));
         }

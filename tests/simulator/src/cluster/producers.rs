@@ -124,7 +124,7 @@ impl World {
             self.build_messages(target, producer_sequence, false)
         } else {
             let (tag, sizes) = (self.ledger.next_tag(), self.plan.sizes);
-            let wall_ms = self.brokers[0].now(self.now_us).wall.0;
+            let wall_ms = self.true_time().0;
             batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng)
         };
         let built = self.attach_uploads(target.topic, built);

@@ -11,6 +11,7 @@ use crate::violation::CheckResult;
 const DISK: DiskSpace = DiskSpace {
     capacity_bytes: 1 << 40,
     spare_bytes: 1 << 39,
+    excess_bytes: 0,
 };
 
 impl World {

@@ -19,6 +19,7 @@ use corelog_engine::store::{StoreId, StoreResult};
 
 use super::broker::{Broker, Component};
 use super::clients::Clients;
+use super::clocks::Clocks;
 use super::consensus::Consensus;
 use super::delivery::ShareGroups;
 use super::fault_budget::FaultBudget;
@@ -123,6 +124,7 @@ pub struct World {
     pub(super) last_request: u64,
     /// The largest amount by which a wall clock has been ahead, in milliseconds.
     pub(super) wall_lead_ms_max: u64,
+    pub(super) clocks: Clocks,
     /// Set when fault injection has stopped.
     pub(super) in_liveness_phase: bool,
     /// Set while a standalone broker is ready and free of faults, so that requests need no retry.
@@ -168,6 +170,7 @@ impl World {
             requests: BTreeMap::new(),
             last_request: 0,
             wall_lead_ms_max: 0,
+            clocks: Clocks::default(),
             in_liveness_phase: false,
             must_be_available: false,
             effects: Effects::new(),
@@ -744,8 +747,8 @@ impl World {
             Payload::Control(core, partition, request) => {
                 self.step(to, core.0.into(), Event::Control(partition, request))
             }
-            Payload::HeartbeatResponse(incarnation_id, wall) => {
-                self.on_heartbeat_response(to, incarnation_id, wall)
+            Payload::HeartbeatResponse(incarnation_id) => {
+                self.on_heartbeat_response(to, incarnation_id)
             }
             Payload::Report(partition, log_id, report) => {
                 self.on_replica_report(to, partition, log_id, report)
@@ -763,12 +766,11 @@ impl World {
         &mut self,
         id: BrokerId,
         incarnation_id: IncarnationId,
-        wall: corelog_engine::time::Wall,
     ) -> CheckResult {
         let incarnation = self.broker(id).incarnation.as_ref();
         let cores = incarnation.filter(|incarnation| incarnation.id == incarnation_id);
         for core in 0..cores.map_or(0, |incarnation| incarnation.cores.len()) {
-            self.step(id, core, Event::ControllerResponded(wall))?;
+            self.step(id, core, Event::ControllerResponded)?;
             let broker = self.broker(id);
             let applied = broker
                 .running_cores()

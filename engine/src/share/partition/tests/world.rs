@@ -8,7 +8,6 @@ use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HeaderRef, headers}
 
 use super::*;
 use crate::controller::{TopicChange, TopicDefaults, change_topic};
-use crate::disk::DiskLevel;
 use crate::ids::PartitionIndex;
 use crate::invariants::CheckSchedule;
 use crate::metadata::Image;
@@ -173,10 +172,7 @@ impl World {
                 creates_dead_letter_topic: false,
                 isolation: Default::default(),
             },
-            now: Now {
-                monotonic: Monotonic(1),
-                wall: Wall(1_700_000_000_000),
-            },
+            now: Now::new(Monotonic(1), Wall(1_700_000_000_000)),
             memory_bytes_max: 200 << 20,
             content_bytes_max: usize::MAX,
             is_over_quota: false,
@@ -253,8 +249,7 @@ impl World {
             start_offsets: Vec::new(),
         };
         let (image, defaults) = (&self.image, TopicDefaults::default());
-        let records =
-            crate::controller::subscribe(image, &request, &defaults, DiskLevel::Normal, &mut ids);
+        let records = crate::controller::subscribe(image, &request, &defaults, &mut ids);
         apply_all(&mut self.image, &records.unwrap());
     }
 
@@ -268,7 +263,7 @@ impl World {
             ..TopicChange::default()
         };
         let (defaults, mut ids) = (TopicDefaults::default(), sequential_ids());
-        let plan = change_topic(&self.image, &change, &defaults, DiskLevel::Normal, &mut ids);
+        let plan = change_topic(&self.image, &change, &defaults, &mut ids);
         apply_all(&mut self.image, &plan.unwrap().records);
         let slot_epoch = self.image.slot_map(topic).unwrap().epoch();
         for (index, offset) in (0..).zip(offsets) {

@@ -62,13 +62,13 @@ impl Exposition<'_> {
         &mut self,
         name: &str,
         help: &str,
-        values: impl IntoIterator<Item = (Labels, u32)>,
+        values: impl IntoIterator<Item = (Labels, impl Into<i64>)>,
     ) -> fmt::Result {
         let mut metric = self
             .encoder
             .encode_descriptor(name, help, None, MetricType::Gauge)?;
         for (labels, value) in values {
-            ConstGauge::new(f64::from(value) / 1e3).encode(metric.encode_family(&labels)?)?;
+            ConstGauge::new(value.into() as f64 / 1e3).encode(metric.encode_family(&labels)?)?;
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_engine::cluster_clock::ClockStatus;
 use corelog_engine::health::{ClusterView, DriveHealth};
 use corelog_engine::metadata::DemotionCause;
 use corelog_engine::metadata::RebalanceState;
@@ -23,6 +24,7 @@ pub(super) struct HealthMetrics {
     pub(super) view: Arc<ClusterView>,
     pub(super) is_controller: bool,
     pub(super) sickness: Option<DemotionCause>,
+    pub(super) clock: ClockStatus,
     pub(super) brokers: usize,
     pub(super) offline_brokers: usize,
     pub(super) rebalance: RebalanceState,
@@ -50,6 +52,7 @@ impl HealthMetrics {
             Self {
                 is_controller: view.controller == Some(shard.settings().broker),
                 sickness: view.demoted.get(&local).copied().or(hung_disk),
+                clock: view.clocks.get(&local).copied().unwrap_or_default(),
                 is_drained: image.broker(local).is_some_and(|broker| broker.drained),
                 is_stopping: shard.is_leaving(),
                 brokers: brokers().count(),
@@ -133,7 +136,7 @@ impl HealthMetrics {
             (
                 "corelog_cluster_restart_hazards",
                 "Conditions under which the next restart or reconnection of a broker would fail",
-                Some(view.hazards.len() as u64),
+                Some((view.hazards.len() + view.differing_settings.len()) as u64),
             ),
             (
                 "corelog_controller_active",
@@ -195,6 +198,16 @@ impl HealthMetrics {
             out.gauges(name, help, value.map(|value| (Vec::new(), value)))?;
         }
         self.encode_vitals(out)?;
+        out.thousandths(
+            "corelog_clock_skew_seconds",
+            "How far the system clock is ahead of the cluster time; 0 within one second",
+            [(Vec::new(), self.clock.skew_ms)],
+        )?;
+        out.gauges(
+            "corelog_clock_expiry_lag_seconds",
+            "Forward steps of the time that do not count toward the age of data yet",
+            [(Vec::new(), self.clock.expiry_lag_ms / 1_000)],
+        )?;
         out.counters(
             "corelog_audit_entries_dropped",
             "Audit entries lost because a queue was full or a write failed",

@@ -97,7 +97,7 @@ async fn each_response_admits_one_more_report() {
     let mut fixture = Fixture::new(FIRST);
     let mut requests = fixture.expect(IN_FLIGHT_MAX, FIRST).await;
     for (_, reply) in requests.drain(..3) {
-        reply.send(ControllerResponse::Ack(clock::wall())).unwrap();
+        reply.send(ControllerResponse::Ack).unwrap();
     }
     fixture.expect(3, FIRST).await;
 }
@@ -118,7 +118,7 @@ async fn only_unacknowledged_reports_are_queued_again() {
     let mut fixture = Fixture::new(FIRST);
     let mut requests = fixture.expect(IN_FLIGHT_MAX, FIRST).await;
     let (_, reply) = requests.remove(0);
-    reply.send(ControllerResponse::Ack(clock::wall())).unwrap();
+    reply.send(ControllerResponse::Ack).unwrap();
     drop(fixture.expect(1, FIRST).await);
     fixture.expect(0, None).await;
     let queued = pop_all(&mut fixture.relay.queue, Monotonic::default());

@@ -30,7 +30,7 @@ impl World {
         transactional: bool,
     ) -> GeneratedBatch {
         let (tag, is_owned) = (self.ledger.next_tag(), self.key_filter(target));
-        let wall_ms = self.brokers[0].now(self.now_us).wall.0;
+        let wall_ms = self.true_time().0;
         // Records of the liveness phase must not supersede a value that a replica wrongly has.
         let is_probe = self.in_liveness_phase && self.ledger.is_compacted(target);
         let prefix = if is_probe { "probe" } else { "key" };

@@ -6,7 +6,6 @@ use corelog_engine::controller::{
     SubscriptionRequest, TopicDefaults, TopicRequest, add_redrive, change_group_config,
     create_dead_letter_topic, create_topic, set_redrive_state, subscribe,
 };
-use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, TopicId};
 use corelog_engine::metadata::{GroupConfigChange, MetadataRecord, Topic};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
@@ -132,9 +131,7 @@ impl World {
             ..TopicRequest::default()
         };
         let (image, defaults) = (&self.consensus.image, self.topic_defaults());
-        let records = create_topic(image, &request, &defaults, DiskLevel::Normal, &mut || {
-            self.rng.id()
-        });
+        let records = create_topic(image, &request, &defaults, &mut || self.rng.id());
         self.commit_decision(records.map(|creation| creation.records));
     }
 
@@ -210,9 +207,7 @@ impl World {
             },
         };
         let (image, defaults) = (&self.consensus.image, self.topic_defaults());
-        let records = subscribe(image, &request, &defaults, DiskLevel::Normal, &mut || {
-            self.rng.id()
-        });
+        let records = subscribe(image, &request, &defaults, &mut || self.rng.id());
         self.commit_decision(records);
         self.observe_retry_logs(group, &starts);
     }
@@ -347,7 +342,7 @@ impl World {
             },
             rate_per_s,
             state,
-            created_ms: self.brokers[0].now(self.now_us).wall.0,
+            created_ms: self.true_time().0,
         };
         let records = add_redrive(&self.consensus.image, targets[0].topic, redrive);
         self.commit_decision(records).then_some(())?;

@@ -146,11 +146,6 @@ impl DeliveryPlan {
             .clock_rates_ppm
             .iter()
             .map(|rate_ppm| rate_ppm.abs_diff(1_000_000));
-        let mut faults = plan
-            .event_faults
-            .iter()
-            .map(|(fault, _)| fault)
-            .chain(&plan.faults);
         let groups = ["ledger", "audit", super::SHADOW_GROUP].as_slice();
         Self {
             policy: Policy {
@@ -164,7 +159,7 @@ impl DeliveryPlan {
                 has_deadline: rng.one_in(8),
                 lease_total_ms_max: rng.pick(&[1_000, 60_000]),
                 clock_drift_percent: drifts.max().unwrap_or(0).div_ceil(10_000),
-                has_clock_steps: faults.any(|fault| *fault == Fault::ClockStep),
+                has_clock_steps: plan.has_fault(Fault::ClockStep),
             },
             groups: rng.pick(&[&groups[..1], &groups[..1], &groups[..2], &groups[1..]]),
             shares_dead_letter_topic: rng.one_in(3),

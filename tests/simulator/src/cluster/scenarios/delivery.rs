@@ -163,9 +163,7 @@ fn set_up(world: &mut World) -> Result<Vec<Queue>, Violation> {
         start_offsets: Vec::new(),
     };
     let (image, defaults) = (&world.consensus.image, TopicDefaults::default());
-    let records = subscribe(image, &request, &defaults, DiskLevel::Normal, &mut || {
-        world.rng.id()
-    });
+    let records = subscribe(image, &request, &defaults, &mut || world.rng.id());
     let is_subscribed = world.commit_decision(records);
     world.expect(is_subscribed, "the group subscribes")?;
     world.run_for_ms(1_000)?;
@@ -186,7 +184,7 @@ fn restart(world: &mut World) -> CheckResult {
 
 /// Builds a batch of one record. A tombstone has no value.
 fn record(world: &World, key: &str, value: Option<&str>, delay_ms: Option<u64>) -> GeneratedBatch {
-    let now_ms = world.brokers[0].now(world.now_us).wall.0;
+    let now_ms = world.true_time().0;
     let tag = world.ledger.next_tag().to_string();
     let due_ms = delay_ms.map(|delay_ms| (now_ms + delay_ms).to_string());
     let mut all = vec![("tag", &tag)];
@@ -440,7 +438,7 @@ fn delay_beyond_retention(world: &mut World, variant: u64) -> CheckResult {
     let queue = set_up(world)?[0];
     let delay_ms = [12_000, 3_000][variant as usize];
     let batch = record(world, "alice", Some("reminder"), Some(delay_ms));
-    let now = world.brokers[0].now(world.now_us).wall;
+    let now = world.true_time();
     let rules = PublishRules::for_topic(&world.plan.topics[0].settings, now);
     let mut validator = BatchValidator::new(batch.bytes.clone(), rules);
     let mut result = validator.step(1 << 20);

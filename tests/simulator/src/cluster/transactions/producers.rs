@@ -664,16 +664,8 @@ impl World {
         let transaction = self.transactions.all.get(transaction);
         let is_overdue = transaction
             .is_some_and(|transaction| self.now_us > transaction.started_us + timeout_us);
-        let faults = self
-            .plan
-            .event_faults
-            .iter()
-            .map(|event_fault| &event_fault.0);
-        let has_clock_steps = faults
-            .chain(&self.plan.faults)
-            .any(|fault| *fault == Fault::ClockStep);
         let is_contested = is_initializing || self.transactions.contested_us[id] >= initialized_us;
-        is_contested || is_overdue || has_clock_steps
+        is_contested || is_overdue || self.plan.has_fault(Fault::ClockStep)
     }
 }
 
