@@ -42,6 +42,9 @@ const FULL_IN_MS_MAX: u64 = 7 * 24 * 3_600_000;
 /// A volume that will be full within this many seconds is a health problem.
 const FILLS_SOON_S: u64 = 600;
 
+/// A volume is full with a hundredth of its inodes free, but within these bounds. It is low with four times as many.
+const RESERVE_INODES: core::ops::RangeInclusive<u64> = 16..=4_096;
+
 /// The free space below which a disk is at each level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct DiskThresholds {
@@ -139,13 +142,32 @@ pub struct SpaceReport {
     /// The predicted time until the level is full. `None` if it is full already, or if the free space does not shrink.
     #[n(6)]
     pub full_in_ms: Option<u64>,
+    /// Whether the free inodes, and not the free bytes, determine the level.
+    #[n(7)]
+    pub lacks_inodes: bool,
 }
 
 impl SpaceReport {
-    /// The free bytes above the low threshold.
+    /// The free bytes above the low threshold. Zero unless the level is normal.
     pub fn spare_bytes(&self) -> u64 {
-        self.free_bytes
-            .saturating_sub(self.thresholds.low_free_bytes)
+        match self.level {
+            DiskLevel::Normal => self
+                .free_bytes
+                .saturating_sub(self.thresholds.low_free_bytes),
+            DiskLevel::Low | DiskLevel::Full => 0,
+        }
+    }
+
+    /// The bytes that a full volume must free to reach the low threshold. Zero unless it is full.
+    pub fn excess_bytes(&self) -> u64 {
+        match self.level {
+            DiskLevel::Full => self
+                .thresholds
+                .low_free_bytes
+                .saturating_sub(self.free_bytes)
+                .max(1),
+            DiskLevel::Normal | DiskLevel::Low => 0,
+        }
     }
 
     /// The free bytes above the full threshold.
@@ -166,6 +188,8 @@ impl SpaceReport {
 pub struct SpaceTracker {
     settings: SpaceSettings,
     report: SpaceReport,
+    byte_level: DiskLevel,
+    inode_level: DiskLevel,
     measured_at: Monotonic,
     written_bytes: u64,
     /// The rate that the thresholds allow for. It rises with the average, and falls slowly.
@@ -180,11 +204,26 @@ impl SpaceTracker {
         Self {
             settings,
             report: SpaceReport::default(),
+            byte_level: DiskLevel::Normal,
+            inode_level: DiskLevel::Normal,
             measured_at: now,
             written_bytes: 0,
             peak_bytes_per_s: 0,
             periods: VecDeque::new(),
         }
+    }
+
+    /// Records the inodes of the volume, for the next [`Self::record`]. A `total` of zero means that there is no limit.
+    pub fn record_inodes(&mut self, total: u64, free: u64) {
+        let reserve = match total {
+            0 => 0,
+            _ => (total / 100).clamp(*RESERVE_INODES.start(), *RESERVE_INODES.end()),
+        };
+        let thresholds = DiskThresholds {
+            low_free_bytes: 4 * reserve,
+            full_free_bytes: reserve,
+        };
+        self.inode_level = thresholds.level(self.inode_level, free);
     }
 
     /// Records a measurement. `written_bytes` is the total since the tracker was created.
@@ -208,11 +247,13 @@ impl SpaceTracker {
         let kept = thresholds
             .pressure(free_bytes.saturating_sub(margin))
             .min(self.report.pressure);
+        self.byte_level = thresholds.level(self.byte_level, free_bytes);
         self.report = SpaceReport {
             capacity_bytes,
             free_bytes,
             thresholds,
-            level: thresholds.level(self.report.level, free_bytes),
+            level: self.byte_level.max(self.inode_level),
+            lacks_inodes: self.inode_level > self.byte_level,
             pressure: thresholds.pressure(free_bytes).max(kept),
             write_bytes_per_s,
             full_in_ms: None,
@@ -302,6 +343,23 @@ mod tests {
         assert_eq!(derive(CAPACITY, GB), (20 * GB, 180 * GB));
         assert_eq!(derive(CAPACITY, u64::MAX), (40 * GB, 200 * GB));
         assert_eq!(derive(GB, u64::MAX), (GB / 20, GB / 10));
+    }
+
+    #[test]
+    fn lack_of_inodes_sets_the_level() {
+        let mut tracker = SpaceTracker::new(SpaceSettings::default(), Monotonic(0));
+        for (total, free, level) in [
+            (0, 0, DiskLevel::Normal),
+            (10_000, 399, DiskLevel::Low),
+            (10_000, 99, DiskLevel::Full),
+            (10_000, 440, DiskLevel::Normal),
+        ] {
+            tracker.record_inodes(total, free);
+            let report = tracker.record(Monotonic(0), 1 << 40, 1 << 39, 0);
+            assert_eq!(report.level, level);
+            assert_eq!(report.lacks_inodes, level != DiskLevel::Normal);
+            assert_eq!(report.spare_bytes() == 0, report.lacks_inodes);
+        }
     }
 
     #[test]

@@ -124,7 +124,6 @@ impl CoreState {
             drives: settings.drives.statuses.clone(),
             controller_responded_at: now.monotonic,
             metadata_current_at: now.monotonic,
-            controller_time: None,
             link_contacts: Default::default(),
             is_stopping: false,
         };
@@ -189,10 +188,7 @@ impl CoreState {
         match event {
             // A record that conflicts with an earlier one is a no-op on every broker.
             Event::Metadata(record) => return env.image.apply(record).ok(),
-            Event::ControllerResponded(wall) => {
-                env.controller_responded_at = now.monotonic;
-                env.controller_time = Some(*wall);
-            }
+            Event::ControllerResponded => env.controller_responded_at = now.monotonic,
             Event::MetadataCurrent(at) => env.metadata_current_at = *at,
             Event::Drive(drive, status) if env.drive(*drive).state != DriveState::Failed => {
                 let previous = core::mem::replace(&mut env.drives[drive.get()], *status);
@@ -341,6 +337,10 @@ impl CoreState {
         BrokerHealth {
             disk_level: self.env.disk_level(),
             degraded,
+            followers_behind: partitions
+                .active()
+                .flat_map(|replica| replica.followers_behind(env))
+                .collect(),
             ..BrokerHealth::default()
         }
     }

@@ -348,6 +348,7 @@ impl FollowerState {
             end,
             sent_at,
             has_consumers,
+            lacks_space: store.lacks_space(cx.env),
         };
         store.send(leader, PeerBody::Acknowledge(response), cx);
     }

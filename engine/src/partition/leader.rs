@@ -25,7 +25,7 @@ use crate::drive::DriveState;
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::REPLICA_LAG_MS_MAX;
-use crate::metadata::{ClusterSetting, Partition, VoterSet, commit_quorum};
+use crate::metadata::{ClusterSetting, Partition, Topic, VoterSet, commit_quorum};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
@@ -190,6 +190,32 @@ impl LeaderState {
             .voting()
             .filter(|follower| follower.has_contact_since(earliest, &env.link_contacts));
         in_contact.count() + 1 >= self.quorum
+    }
+
+    /// Whether a commit would need a follower whose disk is full.
+    pub(super) fn lacks_quorum_with_space(&self, env: &Environment) -> bool {
+        self.voting().any(FollowerProgress::lacks_space)
+            && !self.has_quorum(|follower| {
+                !follower.lacks_space()
+                    && follower.has_contact_since(env.lease_window_start(), &env.link_contacts)
+            })
+    }
+
+    /// Stops sending batches to the followers that lack space, so that they keep their reserves and fall out of sync.
+    ///
+    /// Like the leader, they use their reserves for the logs of the coordinators, and for what a partition writes while it rejects
+    /// publishes: the publishes in flight, transaction markers and the progress of groups.
+    pub(super) fn hold_back_followers(&mut self, store: &Store, env: &Environment) {
+        let may_use_reserves = self.followers.iter().any(FollowerProgress::lacks_space)
+            && (env.image.topic(store.partition.topic)).is_some_and(Topic::is_cluster_wide);
+        let rejects_publishes = store.lacks_space(env) || self.lacks_quorum_with_space(env);
+        for follower in &mut self.followers {
+            let has_committed =
+                follower.is_voter && follower.next_offset() >= store.high_watermark();
+            follower.is_held_back = follower.lacks_space()
+                && !may_use_reserves
+                && !(rejects_publishes && has_committed);
+        }
     }
 
     /// Schedules an immediate message to every follower. Only messages sent after this call have a

@@ -8,7 +8,6 @@ use super::repair::send_repair;
 use super::sender::Sender;
 use super::{PartitionEvent, Replica, Role, rejection_of};
 use crate::context::{Context, Environment};
-use crate::disk::DiskLevel;
 use crate::drive::DriveState;
 use crate::ids::IncarnationId;
 use crate::log::{BatchChunks, LogError, LogPhase, LogProgress, ReadId, Recovered};
@@ -175,7 +174,8 @@ impl Replica {
         let (env, settings) = (cx.env, &cx.env.settings);
         let disk = cx.disk(self.store.partition);
         self.store.log.tick(env.now, disk);
-        let (now, deletable) = (self.retention_time(env), self.store.deletable_end());
+        let now = env.now.for_expiry();
+        let deletable = self.store.deletable_end();
         let end = match self.role {
             Role::Follower(_) => None,
             Role::Unreplicated => Some(self.store.log.end()),
@@ -205,17 +205,10 @@ impl Replica {
         self.reporter.propose_log_initialized(&self.store, cx);
     }
 
-    /// Whether the replica ignores its leader's appends for the sake of the other replicas of a broker with several drives.
+    /// Whether the replica ignores its leader's appends. They would wait for a stalled drive, and hold the core's memory.
     #[inline]
     pub(crate) fn drops_appends(&self, env: &Environment) -> bool {
-        let drive = env.drive(self.store.drive);
-        let is_learner = || {
-            let own = self.store.metadata(env).replica_of(self.store.log.log_id());
-            own.is_some_and(|own| !own.votes.any())
-        };
-        // Appends that wait for a stalled drive hold the core's memory, and the rebuild of a failed drive could fill the others.
-        drive.state == DriveState::Stalled
-            || (drive.level != DiskLevel::Normal && env.drives.len() > 1 && is_learner())
+        env.drive(self.store.drive).state == DriveState::Stalled
     }
 
     /// Whether the replica has no work left that a shutdown must wait for.

@@ -147,7 +147,9 @@ impl Publishes {
     /// single voter it would not, until another voter has caught up.
     pub fn check_durability(&self, role: &Role) -> Result<(), Rejection> {
         match self.durability {
-            Durability::TwoZones if !role.leads_other_voters() => ReplicaCount::check(1, 2),
+            Durability::TwoBrokers | Durability::TwoZones if !role.leads_other_voters() => {
+                ReplicaCount::check(1, 2)
+            }
             _ => Ok(()),
         }
     }

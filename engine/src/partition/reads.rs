@@ -16,6 +16,7 @@ use super::leader::LeaderState;
 use super::store::Store;
 use crate::context::{Context, Environment};
 use crate::health::DegradedPartition;
+use crate::health::FOLLOWER_LAG_RECORDS_MAX;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset};
 use crate::load::Traffic;
 use crate::log::{BatchChunks, DiskQueue, EpochEnd, FoundRecord, LogPhase, ReadStatus, TimeQuery};
@@ -134,6 +135,20 @@ impl Replica {
         let followers = self.role.followers().iter();
         let matched = followers.map(|follower| follower.match_offset().unwrap_or(start).max(start));
         end.get().saturating_sub(matched.min().unwrap_or(end).get())
+    }
+
+    /// The brokers of the voting followers that lag by more than [`FOLLOWER_LAG_RECORDS_MAX`].
+    pub(crate) fn followers_behind<'a>(
+        &'a self,
+        env: &'a Environment,
+    ) -> impl Iterator<Item = BrokerId> {
+        let start = self.store.log.start();
+        let end = self.store.high_watermark();
+        let behind = self.role.followers().iter().filter(move |follower| {
+            let matched = follower.match_offset().unwrap_or(start).max(start);
+            follower.is_voter && end.get().saturating_sub(matched.get()) > FOLLOWER_LAG_RECORDS_MAX
+        });
+        behind.filter_map(|follower| Some(self.store.address_of(follower.log_id, env)?.broker))
     }
 
     /// The records and bytes that this replica has appended as the leader since it was opened.

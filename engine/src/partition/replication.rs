@@ -153,6 +153,9 @@ impl Replica {
             Role::Leader(_) => self.advance_deletions(cx),
             Role::Follower(_) => {}
         }
+        if let Some(leader) = self.role.leader_mut() {
+            leader.hold_back_followers(&self.store, cx.env);
+        }
         // The last message before the silence must be able to confirm the log start.
         let may_quiesce = self.publishes.is_empty()
             && cx.now >= self.store.start_confirmable_at()

@@ -46,6 +46,9 @@ impl Replica {
         self.check_appendable()?;
         self.role.check_control_lease(env)?;
         self.check_remote_tier(env)?;
+        if (self.role.leader()).is_some_and(|leader| leader.lacks_quorum_with_space(env)) {
+            return Err(Rejection::StorageFull);
+        }
         if publish.ignores_min_insync {
             return Ok(());
         }

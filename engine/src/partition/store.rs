@@ -19,6 +19,7 @@ use super::tiering::{ProposedStart, Tiering};
 use super::{NOT_IN_METADATA, PartitionEvent, encode_producers};
 use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment, Memory, PartitionEffect};
+use crate::disk::DiskLevel;
 use crate::disk::{DiskResult, OperationId};
 use crate::drive::DriveIndex;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
@@ -241,6 +242,18 @@ impl Store {
         };
         self.committed = self.committed.max(limit.min(self.log.durable_end()));
         self.truncation_floor.advance(leader.min(matched), epoch);
+    }
+
+    /// Whether the log should not grow. A learner stops earlier than a voter, so that no copy fills a drive.
+    pub(crate) fn lacks_space(&self, env: &Environment) -> bool {
+        match env.drive(self.drive).level {
+            DiskLevel::Normal => false,
+            DiskLevel::Low => {
+                let own = self.metadata(env).replica_of(self.log.log_id());
+                own.is_some_and(|own| !own.votes.any())
+            }
+            DiskLevel::Full => true,
+        }
     }
 
     pub(super) fn set_unreplicated(&mut self, is_unreplicated: bool) {

@@ -44,9 +44,6 @@ const _: () = {
 /// A payload of up to this many bytes is copied, because a system call sends a limited number of buffers.
 const COPIED_BYTES_MAX: usize = 2 << 10;
 
-/// The payload of an acknowledgment from a follower without consumers.
-const NO_CONSUMERS: &[u8] = &[1];
-
 /// A topic id and a partition number.
 type WirePartitionId = ([u8; 16], u32);
 
@@ -91,6 +88,8 @@ enum WireBody {
         history_epoch: Option<u32>,
         end: u64,
         sent_at: u64,
+        has_consumers: bool,
+        lacks_space: bool,
     },
     Diverge {
         epoch: u32,
@@ -284,16 +283,14 @@ fn split_body(body: PeerBody) -> (WireBody, Vec<Bytes>) {
             return (header, vec![reset.producers]);
         }
         PeerBody::RepairResponse { batch } => return (WireBody::RepairResponse, vec![batch]),
-        PeerBody::Acknowledge(response) => {
-            let header = WireBody::Acknowledge {
-                epoch: response.epoch.0,
-                history_epoch: response.history_epoch.map(|epoch| epoch.0),
-                end: response.end.0,
-                sent_at: response.sent_at.0,
-            };
-            let payload = (!response.has_consumers).then(|| Bytes::from_static(NO_CONSUMERS));
-            return (header, Vec::from_iter(payload));
-        }
+        PeerBody::Acknowledge(response) => WireBody::Acknowledge {
+            epoch: response.epoch.0,
+            history_epoch: response.history_epoch.map(|epoch| epoch.0),
+            end: response.end.0,
+            sent_at: response.sent_at.0,
+            has_consumers: response.has_consumers,
+            lacks_space: response.lacks_space,
+        },
         PeerBody::Diverge(response) => WireBody::Diverge {
             epoch: response.epoch.0,
             last_epoch: response.last_epoch.map(|epoch| epoch.0),
@@ -397,12 +394,15 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
             history_epoch,
             end,
             sent_at,
+            has_consumers,
+            lacks_space,
         } => PeerBody::Acknowledge(Acknowledge {
             epoch: LeaderEpoch(raw),
             history_epoch: history_epoch.map(LeaderEpoch),
             end: Offset(end),
             sent_at: Monotonic(sent_at),
-            has_consumers: payload != NO_CONSUMERS,
+            has_consumers,
+            lacks_space,
         }),
         WireBody::Diverge {
             epoch: raw,
@@ -520,6 +520,7 @@ pub(super) mod tests {
                 end: Offset(4),
                 sent_at: Monotonic(u64::MAX),
                 has_consumers: true,
+                lacks_space: false,
             }),
             PeerBody::Diverge(Diverge {
                 epoch: LeaderEpoch(5),
@@ -592,7 +593,7 @@ pub(super) mod tests {
                 PeerBody::Append(append) => {
                     append.batches = vec![vec![7; COPIED_BYTES_MAX + 1].into()]
                 }
-                PeerBody::Acknowledge(ack) => ack.has_consumers = false,
+                PeerBody::Acknowledge(ack) => ack.lacks_space = true,
                 _ => {}
             }
             sent.push(message);

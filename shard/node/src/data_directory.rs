@@ -4,6 +4,7 @@
 //!
 //! [`corelog_engine::broker`] decides when markers and directories are removed.
 
+pub(crate) mod ballast;
 pub(crate) mod drives;
 mod floors;
 mod journal;
@@ -235,7 +236,7 @@ fn check_owner(path: &Path, identity: &DataDirectoryIdentity, broker: BrokerId) 
     Ok(())
 }
 
-/// Takes the exclusive lock on the directory.
+/// Takes the exclusive lock on the directory, and makes room for its holder on a full disk.
 fn lock(path: &Path) -> io::Result<File> {
     // A directory of an unsupported version must stay untouched, so it does not get a lock file.
     read_identity(path)?;
@@ -256,6 +257,7 @@ fn lock_unchecked(path: &Path) -> io::Result<File> {
             ),
             TryLockError::Error(error) => error,
         })?;
+    ballast::release_for_start(path);
     Ok(lock)
 }
 

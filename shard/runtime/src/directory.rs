@@ -32,6 +32,10 @@ pub struct Space {
     pub total_bytes: u64,
     /// The free bytes available to this process.
     pub available_bytes: u64,
+    /// The number of inodes. Zero if the file system has no such limit.
+    pub total_inodes: u64,
+    /// The free inodes available to this process.
+    pub available_inodes: u64,
 }
 
 /// Syncs a directory, which makes its entries durable.
@@ -288,14 +292,11 @@ pub fn space_blocking(path: &Path) -> io::Result<Space> {
     };
     // The field widths differ between platforms.
     #[allow(clippy::useless_conversion)]
-    let (unit, total, available) = (
-        u64::from(stat.f_frsize),
-        u64::from(stat.f_blocks),
-        u64::from(stat.f_bavail),
-    );
     Ok(Space {
-        total_bytes: total.saturating_mul(unit),
-        available_bytes: available.saturating_mul(unit),
+        total_bytes: u64::from(stat.f_blocks).saturating_mul(stat.f_frsize.into()),
+        available_bytes: u64::from(stat.f_bavail).saturating_mul(stat.f_frsize.into()),
+        total_inodes: stat.f_files.into(),
+        available_inodes: stat.f_favail.into(),
     })
 }
 

@@ -26,7 +26,7 @@ impl LoopDisk {
         let disk = Self(Scratch::new("loop-disk")?);
         File::create(disk.0.path().join("image"))?.set_len(IMAGE_BYTES)?;
         fs::create_dir(disk.path())?;
-        disk.run("mkfs.ext4", &["-q", "-b4096", "image"])?;
+        disk.run("mkfs.ext4", &["-q", "-b4096", "-N16384", "image"])?;
         disk.run("mount", &["-o", "loop", "image", "volume"])?;
         Ok(disk)
     }
@@ -68,6 +68,28 @@ impl LoopDisk {
             "LC_ALL=C fallocate --length {IMAGE_BYTES} volume/filler 2>&1 | grep 'No space'"
         );
         self.run("sh", &["-c", &script])
+    }
+
+    /// Takes all free inodes, in a directory that [`LoopDisk::release_inodes`] removes.
+    ///
+    /// # Errors
+    /// Fails if the files do not end with `ENOSPC`.
+    pub fn fill_inodes(&self) -> io::Result<()> {
+        let directory = self.path().join("inodes");
+        fs::create_dir_all(&directory)?;
+        let mut names = (fs::read_dir(&directory)?.count()..).map(|index| index.to_string());
+        match names.find_map(|name| File::create(directory.join(name)).err()) {
+            Some(error) if error.kind() != io::ErrorKind::StorageFull => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Releases the inodes of [`LoopDisk::fill_inodes`].
+    ///
+    /// # Errors
+    /// Fails if they were not taken.
+    pub fn release_inodes(&self) -> io::Result<()> {
+        fs::remove_dir_all(self.path().join("inodes"))
     }
 
     /// Allocates `bytes` of the volume's 2 GiB.

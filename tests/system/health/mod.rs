@@ -3,6 +3,7 @@
 //! Each test lists its requirements (promtool, root, FUSE) in its `#[ignore]` attribute.
 
 mod alerts;
+mod full_disks;
 mod hazards;
 mod series;
 mod sick_brokers;

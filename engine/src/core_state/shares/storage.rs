@@ -57,7 +57,6 @@ fn writing_cores_max(tenant: TenantId, image: &Image) -> u64 {
 mod tests {
     use super::*;
     use crate::controller::{SubscriptionRequest, TopicDefaults, TopicRequest, subscribe};
-    use crate::disk::DiskLevel;
     use crate::share::SubscriptionKind;
     use crate::tests::metadata::tenants::{SHOP, create_tenant};
     use crate::tests::metadata::{apply_all, create, image_with_broker, request, sequential_ids};
@@ -90,7 +89,7 @@ mod tests {
                 start_offsets: Default::default(),
             };
             let defaults = TopicDefaults::default();
-            let records = subscribe(&image, &subscription, &defaults, DiskLevel::Normal, ids);
+            let records = subscribe(&image, &subscription, &defaults, ids);
             apply_all(&mut image, &records.unwrap());
 
             let headroom = BTreeMap::from([(SHOP, 2_400 * HEADROOM_DIVISOR)]);

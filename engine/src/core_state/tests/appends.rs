@@ -395,6 +395,7 @@ fn leader_ignores_acks_with_wrong_epoch_log_id_or_offset() {
         end: Offset(2),
         sent_at: Monotonic(1),
         has_consumers: false,
+        lacks_space: false,
     };
     let follower = LogId::ZERO;
     assert!(commits_after_ack(follower, &valid));
@@ -507,6 +508,7 @@ fn arbitrary_message(random: &mut Rng, epoch: u32) -> PeerBody {
             end: offset,
             sent_at,
             has_consumers: false,
+            lacks_space: false,
         }),
         1 => PeerBody::Diverge(Diverge {
             epoch,

@@ -193,10 +193,7 @@ impl Cluster {
     }
 
     pub fn now(&self) -> Now {
-        Now {
-            monotonic: Monotonic(self.now_ms * 1_000),
-            wall: Wall(self.now_ms),
-        }
+        Now::new(Monotonic(self.now_ms * 1_000), Wall(self.now_ms))
     }
 
     /// Starts a new incarnation of the broker.

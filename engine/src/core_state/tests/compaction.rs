@@ -98,7 +98,7 @@ pub(super) fn settle(cluster: &mut Cluster) {
     for _ in 0..SETTLE_MS / 1_000 {
         for broker in 1..=3 {
             if cluster.is_up(broker) {
-                cluster.step(broker, Event::ControllerResponded(cluster.now().wall));
+                cluster.step(broker, Event::ControllerResponded);
             }
         }
         cluster.advance_ms(1_000);

@@ -93,7 +93,7 @@ fn deferred_leader_serves_reads_without_files_until_the_first_write() {
 fn deferred_leader_needs_current_metadata() {
     let mut cluster = cluster_with(1, 0);
     cluster.advance_ms(3_000);
-    cluster.step(1, Event::ControllerResponded(cluster.now().wall));
+    cluster.step(1, Event::ControllerResponded);
     assert_eq!(cluster.latest_offset(1), Err(Rejection::NotLeader));
     assert_eq!(cluster.publish(1, 0).unwrap_err(), Rejection::NotLeader);
     assert!(!cluster.core(1).health().degraded[0].is_available);

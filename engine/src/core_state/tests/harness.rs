@@ -221,10 +221,7 @@ impl Broker {
     }
 
     pub fn now(&self) -> Now {
-        Now {
-            monotonic: Monotonic(self.now_ms * 1_000),
-            wall: Wall(self.now_ms),
-        }
+        Now::new(Monotonic(self.now_ms * 1_000), Wall(self.now_ms))
     }
 
     pub fn step(&mut self, event: Event) {

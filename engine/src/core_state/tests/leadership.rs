@@ -16,7 +16,6 @@ use crate::request::{
     Commit, FetchRejection, Fetched, GroupAction, GroupRequest, GroupResponse, OffsetFetch,
     OffsetToCommit, Request, Response,
 };
-use crate::time::Wall;
 
 #[test]
 fn isolated_leader_serves_only_until_lease_expires() {
@@ -237,7 +236,7 @@ fn expired_control_lease_blocks_publishes_but_not_fetches() {
     cluster.advance_ms(1_500);
     assert_eq!(cluster.publish(1, 1).unwrap_err(), Rejection::NotLeader);
     assert_eq!(cluster.fetch(1, 0).unwrap().batches.len(), 1);
-    cluster.step(1, Event::ControllerResponded(Wall(1)));
+    cluster.step(1, Event::ControllerResponded);
     cluster.publish(1, 1).unwrap();
 }
 

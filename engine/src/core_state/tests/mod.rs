@@ -19,6 +19,7 @@ mod invariants;
 mod long_history;
 mod lookups;
 mod repair;
+mod full_followers;
 mod min_insync;
 mod mirror;
 mod placements;

@@ -179,6 +179,8 @@ pub struct Acknowledge {
     pub sent_at: Monotonic,
     /// Whether consumers fetch from the follower, so that it needs each new high watermark promptly.
     pub has_consumers: bool,
+    /// Whether further batches would go into the reserve of the follower's disk.
+    pub lacks_space: bool,
 }
 
 /// A follower's rejection of an append whose preceding record is not in its log.

@@ -143,6 +143,10 @@ pub struct FollowerProgress {
     catch_up_target: Option<CatchUpTarget>,
     sent_high_watermark: Offset,
     has_consumers: bool,
+    /// From the last acknowledgment.
+    lacks_space: bool,
+    /// Whether the follower gets no batches, because it lacks space.
+    pub is_held_back: bool,
     reset_base: Option<ResetBase>,
     /// Whether a catch-up read is in flight.
     pub is_reading: bool,
@@ -178,6 +182,8 @@ impl FollowerProgress {
             catch_up_target: None,
             sent_high_watermark: Offset::ZERO,
             has_consumers: true,
+            lacks_space: false,
+            is_held_back: false,
             reset_base: None,
             is_reading: false,
             copy: CopyPacer::default(),
@@ -207,6 +213,11 @@ impl FollowerProgress {
     /// Whether the unacknowledged appends fill a window of this size.
     pub fn fills(&self, window_bytes: usize) -> bool {
         self.in_flight_bytes >= window_bytes
+    }
+
+    /// Whether the follower has reached the reserve of its disk.
+    pub fn lacks_space(&self) -> bool {
+        self.lacks_space
     }
 
     /// Whether the follower lost data that it had acknowledged.
@@ -270,7 +281,8 @@ impl FollowerProgress {
 
     /// Whether the heartbeat that is due can be a request to quiesce. One that is ignored is followed by a heartbeat.
     pub fn may_quiesce(&self, log: &LeaderOffsets) -> bool {
-        self.probes == 0 && self.has_acknowledged_all(log)
+        // The heartbeats of a link would not tell when the follower has space again.
+        self.probes == 0 && !self.lacks_space && self.has_acknowledged_all(log)
     }
 
     /// Records that the message with the last timestamp is `request`.
@@ -410,6 +422,7 @@ impl FollowerProgress {
         self.record_response(ack.sent_at, now);
         self.record_confirmation(ack.sent_at, ack.end);
         self.has_consumers = ack.has_consumers;
+        self.lacks_space = ack.lacks_space;
         let is_after = ack.sent_at > self.acknowledged_after;
         let expected_epoch = if holds(Rule::AcknowledgementOfEpoch) {
             epoch
@@ -576,7 +589,7 @@ impl FollowerProgress {
         window_bytes: usize,
         settings: &ReplicationSettings,
     ) -> NextMessage {
-        let has_capacity = !self.fills(window_bytes);
+        let has_capacity = !self.fills(window_bytes) && !self.is_held_back;
         let has_more = self.mode == Mode::Streaming && self.next_offset < log.end && has_capacity;
         if (has_more || self.needs_reset_base(log.start)) && self.may_read() {
             return NextMessage::Batches;

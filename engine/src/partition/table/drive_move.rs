@@ -130,8 +130,7 @@ impl DriveMoves {
 /// A learner already leaves a drive that is low on space, where it would not catch up.
 fn must_leave(replica: &Replica, env: &Environment) -> bool {
     let status = env.drive(replica.store.drive);
-    status.state == DriveState::Online
-        && (status.is_draining || status.level == DiskLevel::Full || replica.drops_appends(env))
+    status.state == DriveState::Online && (status.is_draining || replica.store.lacks_space(env))
 }
 
 fn has_room(status: &DriveStatus, replica: &Replica) -> bool {

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::drives::Drives;
 use super::quotas::QuotaDriver;
+use crate::data_directory::ballast;
 use crate::mesh::DriveUse;
 use crate::resources::Resources;
 
@@ -81,7 +82,13 @@ impl SpaceMonitor {
     /// The space of the drives that may receive replicas.
     pub fn total(&self) -> DiskSpace {
         let mut total = DiskSpace::default();
-        for report in self.usable() {
+        let usable = self.usable();
+        // Replicas first move between the drives of the broker.
+        let is_full = usable.iter().all(|report| report.level == DiskLevel::Full);
+        for report in usable {
+            if is_full {
+                total.excess_bytes = total.excess_bytes.saturating_add(report.excess_bytes());
+            }
             total.capacity_bytes = total.capacity_bytes.saturating_add(report.capacity_bytes);
             total.spare_bytes = total.spare_bytes.saturating_add(report.spare_bytes());
         }
@@ -144,6 +151,7 @@ impl SpaceMonitor {
             let mut interval = CHECK_INTERVAL;
             // A failed check does not mean that the disk is full, so it keeps the current level.
             if let Ok(space) = self.drives.run(index, space_blocking).await {
+                tracker.record_inodes(space.total_inodes, space.available_inodes);
                 let written_bytes = self.written_bytes.borrow()[index.get()];
                 let report = tracker.record(
                     clock::monotonic(),
@@ -155,6 +163,8 @@ impl SpaceMonitor {
                     tracing::warn!(
                         ?level,
                         free_bytes = report.free_bytes,
+                        free_inodes = space.available_inodes,
+                        lacks = if report.lacks_inodes { "inodes" } else { "bytes" },
                         disk_low_free_bytes = report.thresholds.low_free_bytes,
                         disk_full_free_bytes = report.thresholds.full_free_bytes,
                         drive = %self.drives.list()[index.get()].path.display(),
@@ -162,6 +172,12 @@ impl SpaceMonitor {
                     );
                 }
                 apply(index, report);
+                let adjusted = self
+                    .drives
+                    .run(index, move |root| Ok(ballast::adjust(root, space)));
+                if let Ok(Err(error)) = adjusted.await {
+                    tracing::debug!(%error, "failed to adjust the reserved space");
+                }
                 if let headroom @ 1.. = report.headroom_bytes() {
                     interval = Duration::from_millis(headroom / WRITE_BYTES_PER_MS);
                 }

@@ -1,0 +1,54 @@
+//! Followers that have reached the reserve of their disks.
+
+use super::cluster::{Cluster, orders};
+use crate::disk::DiskLevel;
+use crate::effect::Event;
+use crate::limits::REPLICA_LAG_MS_MAX;
+use crate::rejection::Rejection;
+
+fn set_level(cluster: &mut Cluster, broker: u32, level: DiskLevel) {
+    cluster.step(broker, Event::disk_level(level));
+}
+
+#[test]
+fn full_follower_falls_out_of_sync_and_catches_up_with_space() {
+    let mut cluster = Cluster::new();
+    set_level(&mut cluster, 3, DiskLevel::Full);
+    // The first acknowledgment tells the leader.
+    for sequence in 0..5 {
+        cluster.publish(1, sequence).unwrap();
+    }
+    cluster.advance_ms(2 * REPLICA_LAG_MS_MAX);
+    assert!(cluster.log(3).0 <= 1, "{:?}", cluster.log(3));
+    let degraded = cluster.core(1).health().degraded;
+    assert_eq!(
+        degraded[0].lagging,
+        [cluster.replica(3, orders()).log().log_id()]
+    );
+
+    set_level(&mut cluster, 3, DiskLevel::Normal);
+    cluster.advance_ms(2_000);
+    cluster.assert_logs_match();
+    assert_eq!(cluster.core(1).health().degraded, []);
+}
+
+#[test]
+fn publishes_are_rejected_while_a_commit_needs_a_full_follower() {
+    for is_other_down in [false, true] {
+        let mut cluster = Cluster::new();
+        set_level(&mut cluster, 3, DiskLevel::Full);
+        if is_other_down {
+            cluster.kill(2);
+        } else {
+            set_level(&mut cluster, 2, DiskLevel::Full);
+        }
+        cluster.publish(1, 0).unwrap();
+        cluster.advance_ms(2 * REPLICA_LAG_MS_MAX);
+        assert_eq!(cluster.publish(1, 1).unwrap_err(), Rejection::StorageFull);
+        assert_eq!(cluster.fetch(1, 0).unwrap().batches.len(), 1);
+
+        set_level(&mut cluster, 3, DiskLevel::Normal);
+        cluster.advance_ms(2_000);
+        cluster.publish(1, 1).unwrap();
+    }
+}

@@ -1,0 +1,55 @@
+//! A broker whose disk another program has filled.
+
+use std::io;
+
+use corelog_harness::loop_disk::LoopDisk;
+use corelog_harness::wait;
+
+use super::{cli, start, wait_for_health, wait_until_healthy};
+
+fn full_broker_starts_votes_and_deletes(
+    fill: fn(&LoopDisk) -> io::Result<()>,
+    release: fn(&LoopDisk) -> io::Result<()>,
+    problem: &str,
+) {
+    let disk = LoopDisk::mount().unwrap();
+    let data = disk.path().join("data");
+    let (mut zones, _) =
+        start(|index, spec| spec.data_directory = (index == 2).then(|| data.clone()));
+    let topics = || std::fs::read_dir(data.join("topics")).unwrap().count();
+    let topics_before = topics();
+    for _ in 0..2 {
+        zones.brokers[2].kill9().unwrap();
+        fill(&disk).unwrap();
+        zones.brokers[2].spawn().unwrap();
+        wait_for_health(&zones.brokers[2], 3, problem);
+    }
+    assert_ne!(cli(&[&zones.brokers[0]], "cluster drain 2").0, 0);
+
+    fill(&disk).unwrap();
+    zones.brokers[1].kill9().unwrap();
+    // The change needs the vote of the full broker.
+    wait::until("the topic is deleted", || {
+        cli(&[&zones.brokers[0]], "topic delete orders");
+        topics() < topics_before
+    });
+    release(&disk).unwrap();
+    zones.brokers[1].restart().unwrap();
+    wait_until_healthy(&zones);
+}
+
+#[test]
+#[ignore = "requires root, loop devices"]
+fn broker_works_without_free_bytes() {
+    full_broker_starts_votes_and_deletes(LoopDisk::fill, LoopDisk::release, "out of bytes");
+}
+
+#[test]
+#[ignore = "requires root, loop devices"]
+fn broker_works_without_free_inodes() {
+    full_broker_starts_votes_and_deletes(
+        LoopDisk::fill_inodes,
+        LoopDisk::release_inodes,
+        "out of inodes",
+    );
+}
