@@ -33,7 +33,7 @@ use corelog_engine::request::{
 };
 use corelog_engine::share::Stall;
 use corelog_engine::tenant::{Author, Registry, RegistryChange, Role};
-use corelog_engine::time::{Monotonic, Wall};
+use corelog_engine::time::{ClusterTime, Monotonic};
 use corelog_net::auth::token::TokenValidator;
 use corelog_net::peer::drives::{DriveCommand, DriveRequest, DriveResult};
 use corelog_runtime::Accepted;
@@ -126,7 +126,9 @@ pub enum ToCore {
     Control(PartitionId, ControlRequest),
     /// The controller acknowledged this broker's heartbeat at the given time on the controller's
     /// clock.
-    HeartbeatAcked(Wall),
+    HeartbeatAcked,
+    /// The current estimate of the cluster time.
+    ClusterTime(ClusterTime),
     /// The core has received every metadata record that was committed before this time.
     MetadataCurrent(Monotonic),
     /// The reloaded keys that sign tokens, or `None` if loading failed.
@@ -307,7 +309,7 @@ impl fmt::Debug for RegistryRequest {
 /// The records of a metadata change, or the reason that it was rejected.
 pub type PlanResult = Result<Vec<MetadataRecord>, DetailedRejection>;
 
-type Planner = dyn Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync;
+type Planner = dyn Fn(&Image, &TopicDefaults) -> PlanResult + Send + Sync;
 
 /// Plans an authorized metadata change on the latest image. It runs again after a conflict.
 pub struct Proposal(pub Arc<Planner>);

@@ -10,8 +10,6 @@ pub const INTERNAL_PREFIX: &str = "__";
 /// Classifies a request by its use of disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestClass {
-    /// Creation of topics or partitions.
-    Creation,
     /// A publish.
     Publish,
     /// A read, a deletion or a group coordinator write. Always admitted.
@@ -21,13 +19,9 @@ pub enum RequestClass {
 /// Checks whether there is enough free disk space for a request.
 ///
 /// # Errors
-/// [`Rejection::PolicyViolation`] for topic or partition creation on a low or full disk, and
 /// [`Rejection::StorageFull`] for a publish on a full disk.
 pub fn admit(level: DiskLevel, class: RequestClass) -> Result<(), Rejection> {
     match (level, class) {
-        (DiskLevel::Low | DiskLevel::Full, RequestClass::Creation) => {
-            Err(Rejection::PolicyViolation)
-        }
         (DiskLevel::Full, RequestClass::Publish) => Err(Rejection::StorageFull),
         _ => Ok(()),
     }
@@ -111,8 +105,6 @@ mod tests {
 
     #[test]
     fn low_disk_rejects_creation_then_publishes_but_never_reads() {
-        assert!(admit(DiskLevel::Normal, RequestClass::Creation).is_ok());
-        assert!(admit(DiskLevel::Low, RequestClass::Creation).is_err());
         assert!(admit(DiskLevel::Low, RequestClass::Publish).is_ok());
         assert_eq!(
             admit(DiskLevel::Full, RequestClass::Publish),

@@ -146,7 +146,8 @@ impl fmt::Display for ApplyError {
             Self::InvalidAssignment(partition, brokers) => write!(
                 f,
                 "cannot assign partition {partition} to {brokers:?}: it needs 1 to {REPLICAS_MAX} \
-                 replicas, including the leader, on existing cores in different zones"
+                 replicas, including the leader, on existing cores of different brokers, and \
+                 in different zones if its durability is two-zones"
             ),
             Self::InvalidReplica(partition, broker, core) => write!(
                 f,

@@ -57,6 +57,7 @@ pub use demotion::DemotionCause;
 pub use features::{FeatureLevel, FeatureRange, TEST_LEVEL_TOPIC};
 pub use frame::DecodeError;
 pub use frame::Format;
+pub use image::zones::{FAULT_TOLERANT_REPLICAS, FailureDomain};
 pub use image::{
     Broker, HostedReplica, Image, LeaderExclusion, Partition, RebalanceState, Replica, Topic,
     TopicTag, group_partition, qualified_name,

@@ -521,7 +521,7 @@ pub struct BrokerRegistered {
     /// The broker.
     #[n(0)]
     pub broker: BrokerId,
-    /// The broker's zone. The replicas of a partition are placed in different zones.
+    /// The broker's zone. The replicas of a partition are spread over the zones.
     #[cbor(n(1), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
     pub zone: String,
     /// The number of cores.

@@ -9,7 +9,6 @@
 //! 2. A partition whose quorums survive keeps its voters, and with them every committed record.
 //! 3. A partition that loses its quorum keeps its replication factor: each lost voter becomes an empty learner.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -151,7 +150,7 @@ impl Image {
         }
     }
 
-    /// At most one replica per zone: the survivors as voters, then learners. Reassignments in
+    /// One replica per zone, unless the voters share zones: the survivors as voters, then learners. Reassignments in
     /// progress are canceled.
     fn recovered_replicas(
         &self,
@@ -171,9 +170,7 @@ impl Image {
         let has_voter = candidates
             .iter()
             .any(|replica| survives(replica) && replica.votes.any());
-        let mut zones = BTreeSet::new();
-        candidates
-            .retain(|replica| zones.insert(self.broker(replica.broker).map(|broker| &broker.zone)));
+        self.retain_distinct(partition, &mut candidates, |replica| replica.broker);
         candidates.truncate(partition.replication_factor().max(1));
         for replica in &mut candidates {
             let is_voter = survives(replica) && (replica.votes.any() || !has_voter);

@@ -40,13 +40,6 @@ impl Votes {
     pub fn any(self) -> bool {
         self.established || self.assigned || self.elected
     }
-
-    /// Whether the two replicas share a voter set.
-    pub(super) fn intersects(self, other: Self) -> bool {
-        (self.established && other.established)
-            || (self.assigned && other.assigned)
-            || (self.elected && other.elected)
-    }
 }
 
 /// Selects one of a partition's voter sets.

@@ -11,6 +11,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
+use super::rebalance::Targets;
 use super::replica_sets::{can_host_successor, is_obsolete, is_optional_copy, place_successor};
 use super::view::{LeaderCounts, View};
 use super::work_queue::WorkQueue;
@@ -189,7 +190,7 @@ impl PendingCommand {
                 let current = view.image.partition(*partition);
                 current.is_some_and(|current| {
                     let target = current.replica_on(*to);
-                    target.is_some_and(|target| !is_obsolete(current, target, view))
+                    target.is_some_and(|target| !is_obsolete(*partition, current, target, view))
                 })
             }
             AdminCommand::Reassign {
@@ -290,7 +291,7 @@ impl AdminCommand {
                 let limits = view.settings.replica_limits();
                 replication_factor::request(view.image, *topic, *factor, limits)
             }
-            Self::Decommission(broker) => decommission(*broker, view),
+            Self::Decommission(broker) => decommission(*broker, view, &out.targets),
             Self::UnsafeRecover {
                 partition: id,
                 survivors,
@@ -372,6 +373,7 @@ fn move_replica<'a>(
              cordoned or unreachable, or shares a zone with another replica"
         ));
     }
+    out.check_space(view, id, to)?;
     let Some(replica) = out.assign_replica(view, id, to) else {
         return reject(format!("broker {to} has reached its partition limit"));
     };
@@ -406,12 +408,17 @@ pub(super) fn add_replica<'a>(
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let partition = find_partition(id, view)?;
     check_registered(to, view)?;
-    let zone = |broker| view.image.broker(broker).map(|info| &info.zone);
-    let replicas = partition.replicas.iter();
-    let mut in_zone = replicas.filter(|other| zone(other.broker) == zone(to));
-    let existing = in_zone.next();
+    let mut next = partition.target_brokers();
+    next.push(to);
+    let may_share_zone = view.image.shared_zones(next.iter().copied()) > 0
+        && view.image.allows_voters(id.topic, partition, &next);
+    let is_in_the_way = |other: &&Replica| {
+        other.broker == to
+            || (!may_share_zone && view.image.zone_of(other.broker) == view.image.zone_of(to))
+    };
+    let existing = partition.replicas.iter().find(is_in_the_way);
     // Wait for the obsolete replica to be removed.
-    if existing.is_some_and(|existing| is_obsolete(partition, existing, view)) {
+    if existing.is_some_and(|existing| is_obsolete(id, partition, existing, view)) {
         return Ok(Vec::new());
     }
     // Remove a replica that `unsafe-recover` left on a failed broker.
@@ -431,6 +438,7 @@ pub(super) fn add_replica<'a>(
             "{id} already has the maximum of {REPLICAS_MAX} replicas"
         ));
     }
+    out.check_space(view, id, to)?;
     let Some(replica) = out.assign_replica(view, id, to) else {
         return reject(format!("broker {to} has reached its partition limit"));
     };
@@ -483,11 +491,13 @@ fn set_pool(
 fn decommission(
     broker: BrokerId,
     view: &View<'_>,
+    targets: &Targets,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     check_registered(broker, view)?;
     // Simulate the placements in sequence, so that each one counts as load for the next.
     let mut dummy_id = || [0; 16];
     let mut dry_run = Decisions::new(LeaderCounts::default(), usize::MAX, &mut dummy_id);
+    dry_run.targets = targets.clone();
     let replicas = view.image.partitions().flat_map(|(id, partition)| {
         let hosted = partition.replicas.iter();
         // A lost log remains a voter until a successor replaces it.
@@ -521,15 +531,24 @@ fn decommission(
             ..*replica
         };
         let target = place_successor(id, partition, &moving, view, &mut dry_run);
-        if target
-            .and_then(|other| dry_run.assign_replica(view, id, other))
-            .is_none()
-        {
+        let is_placed =
+            target.is_some_and(|other| dry_run.assign_replica(view, id, other).is_some());
+        if !is_placed && !dry_run.waiting.lacks_space(id) {
             return reject(format!(
                 "cannot move {id} off broker {broker}: no broker in the same zone, or in a zone \
                  without a replica, has capacity; add a broker first"
             ));
         }
+    }
+    let waiting = dry_run.waiting.summarize(&dry_run.targets, |_, _| true);
+    if !waiting.is_empty() {
+        let shortages = Vec::from_iter(waiting.iter().filter_map(|group| group.shortage));
+        let shortages = Vec::from_iter(shortages.iter().map(ToString::to_string));
+        return reject(format!(
+            "the replicas of broker {broker} do not fit on the other brokers: {}; add a broker or disk \
+             space, or delete records first",
+            shortages.join(", ")
+        ));
     }
     Ok(vec![MetadataRecord::BrokerCordoned {
         broker,

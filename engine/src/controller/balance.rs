@@ -10,6 +10,8 @@ use super::decisions::Decisions;
 use super::leader_zones::{LeaderFit, ZoneMove, is_outside_leader_zone};
 use super::load_balance::{LoadBalancer, Transfer};
 use super::pools::tenant_of;
+use super::rebalance::Targets;
+use super::relocation::Relocation;
 use super::replica_sets::movable_to_pool;
 use super::view::{LeaderCounts, View};
 use super::work_queue::WorkQueue;
@@ -59,6 +61,7 @@ impl PartitionScan {
         &mut self,
         view: &View<'_>,
         load: &LoadBalancer,
+        targets: &Targets,
         queue: &mut WorkQueue,
         retry_logs: &mut Vec<PartitionId>,
     ) -> bool {
@@ -86,6 +89,7 @@ impl PartitionScan {
             last = Some(id);
             if !view.is_settled(partition)
                 || movable_to_pool(id, partition, view).next().is_some()
+                || Relocation::find(id, partition, view, targets).is_some()
                 || ZoneMove::find(id, partition, view).is_some()
             {
                 if !queue.is_scheduled(id) {

@@ -14,13 +14,10 @@ use crate::ids::{
 use crate::metadata::record::{Address, BrokerRegistered, LossAccepted, MetadataRecord};
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, PRODUCER_ID_GAP};
 use crate::metadata::{
-    BROKER_ADDRESSES_MAX, CORES_MAX, FeatureRange, HostedReplica, Image, Partition,
-    STRING_BYTES_MAX, Topic,
+    BROKER_ADDRESSES_MAX, CORES_MAX, Durability, FAULT_TOLERANT_REPLICAS, FeatureRange,
+    HostedReplica, Image, Partition, STRING_BYTES_MAX, Topic,
 };
 use crate::rejection::{DetailedRejection, Rejection};
-
-/// The replication factor of internal topics, given enough zones.
-const INTERNAL_REPLICATION_FACTOR: usize = 3;
 
 /// The registration request of a starting broker.
 #[derive(Clone, Debug)]
@@ -251,24 +248,28 @@ fn spread_over_cores(image: &Image, broker: BrokerId, cores: u16) -> MetadataRec
     }
 }
 
-/// Returns the internal partitions with fewer than three replicas, each with a broker in an unused
-/// zone that can host another. Such partitions were created when the cluster had fewer zones.
+/// Returns the internal partitions with fewer than three replicas, each with a broker in an unused failure
+/// domain that can host another. Such partitions were created when the cluster had fewer of these.
 pub fn missing_replicas(image: &Image) -> Vec<(PartitionId, BrokerId)> {
-    let zone = |broker: BrokerId| image.broker(broker).map(|info| &info.zone);
+    let is_single_zone = image.zone_count() == 1;
     let internal = image.topics().filter(|topic| topic.is_cluster_wide());
     let next = |(id, partition): (PartitionId, &Partition)| {
-        let is_zone_free = |broker: BrokerId| {
-            let mut replicas = partition.replicas.iter();
-            replicas.all(|replica| zone(replica.broker) != zone(broker))
+        if partition.replication_factor() >= FAULT_TOLERANT_REPLICAS {
+            return None;
+        }
+        let may_share =
+            is_single_zone && image.topic(id.topic)?.settings.durability != Durability::TwoZones;
+        let is_free = |broker: BrokerId| {
+            partition.replicas.iter().all(|replica| {
+                replica.broker != broker
+                    && (may_share || image.zone_of(replica.broker) != image.zone_of(broker))
+            })
         };
         let eligible = image.brokers().filter(|(broker, info)| {
-            info.incarnation.is_some() && !info.fenced && !info.cordoned && is_zone_free(*broker)
+            info.incarnation.is_some() && !info.fenced && !info.cordoned && is_free(*broker)
         });
-        let least_loaded = eligible.min_by_key(|(_, info)| info.replica_count());
-        let needs_replica = partition.replication_factor() < INTERNAL_REPLICATION_FACTOR;
-        least_loaded
-            .filter(|_| needs_replica)
-            .map(|(broker, _)| (id, broker))
+        let (broker, _) = eligible.min_by_key(|(_, info)| info.replica_count())?;
+        Some((id, broker))
     };
     internal.flat_map(Topic::iter).filter_map(next).collect()
 }

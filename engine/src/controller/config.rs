@@ -1,6 +1,6 @@
 //! Cluster settings and the finalization of an upgrade. These functions need no controller state, so a standalone broker runs them too.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -49,10 +49,10 @@ fn check_replication_factor(
     let members = image
         .brokers()
         .filter(|(_, broker)| !broker.is_decommissioned());
-    let zones = BTreeSet::from_iter(members.map(|(_, broker)| &broker.zone)).len();
-    if factor > zones {
+    let brokers = members.count();
+    if factor > brokers {
         let detail = format!(
-            "{key} ({factor}) exceeds the number of zones ({zones}); each replica needs its own zone"
+            "{key} ({factor}) exceeds the number of brokers ({brokers}); each replica needs its own broker"
         );
         return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
     }

@@ -1,7 +1,7 @@
 //! Batches the decisions of one pass, so that one record covers many partitions.
 
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
 use super::ControllerEffect;
 use super::placement::BrokerLoads;
@@ -10,11 +10,14 @@ use super::promotion_pace::PromotionPace;
 use super::rebalance::Targets;
 use super::retry_logs::source_of;
 use super::view::{LeaderCounts, View};
+use super::waiting::WaitingPlacements;
+use crate::health::SpaceShortage;
 use crate::ids::{BrokerId, LeaderEpoch, PartitionId, RandomId};
 use crate::metadata::{
     ElectionStarted, LeaderAssigned, MetadataRecord, Replica, ReplicaAssignment,
 };
 use crate::partition::protocol::ControlRequest;
+use crate::rejection::{DetailedRejection, Rejection};
 
 /// Keeps an entry of the metadata log within a few hundred kilobytes.
 pub(super) const PARTITIONS_PER_RECORD_MAX: usize = 4_000;
@@ -29,6 +32,8 @@ pub(super) struct Decisions<'a> {
     pub(super) leader_counts: LeaderCounts,
     /// The measured usage of the brokers, which outlasts the pass.
     pub(super) targets: Targets,
+    /// Also outlasts the pass.
+    pub(super) waiting: WaitingPlacements,
     /// Also outlasts the pass.
     pub(super) promotions: PromotionPace,
     /// For each election that has ended or timed out, the broker that was meant to win it and whether that has promised the epoch.
@@ -53,6 +58,7 @@ impl<'a> Decisions<'a> {
             learners_left,
             leader_counts,
             targets: Targets::default(),
+            waiting: WaitingPlacements::default(),
             promotions: PromotionPace::default(),
             preferred_leaders: Vec::new(),
             elections: Vec::new(),
@@ -99,15 +105,11 @@ impl<'a> Decisions<'a> {
         });
     }
 
-    pub(super) fn respond(
-        &mut self,
-        id: u64,
-        result: Result<(), crate::rejection::DetailedRejection>,
-    ) {
+    pub(super) fn respond(&mut self, id: u64, result: Result<(), DetailedRejection>) {
         self.effects.push(ControllerEffect::Respond { id, result });
     }
 
-    /// The best eligible broker for a new replica. Without measurements, it is the one with the fewest replicas.
+    /// The best eligible broker with the disk space for a new replica. Without measurements, it is the one with the fewest replicas.
     pub(super) fn choose_broker(
         &mut self,
         view: &View<'a>,
@@ -115,14 +117,48 @@ impl<'a> Decisions<'a> {
         zone: &str,
         is_eligible: impl Fn(BrokerId) -> bool,
     ) -> Option<BrokerId> {
-        let candidates = Self::loads(&mut self.loads, view, id).candidates(zone, is_eligible);
+        let loads = Self::loads(&mut self.loads, view, id);
+        let missing_bytes = |broker| self.targets.missing_bytes(id, broker);
+        let mut candidates = loads.candidates(zone, |broker| {
+            is_eligible(broker) && missing_bytes(broker) == 0
+        });
+        if candidates.is_empty() {
+            candidates = loads.candidates(zone, is_eligible);
+            if candidates.is_empty() || !ignores_space(view, id) {
+                let brokers = candidates.iter().map(|(broker, _)| *broker);
+                let nearest = brokers.min_by_key(|broker| missing_bytes(*broker));
+                self.waiting.on_failed(id, nearest, view.now);
+                return None;
+            }
+        }
         let (emptiest, _) = *candidates.first()?;
         self.targets
             .choose(id, &candidates, view)
             .or(Some(emptiest))
     }
 
-    /// Like [`View::has_spare_room`], but also counts the replicas that these decisions have placed.
+    /// Checks that a new replica fits on the disk of `broker`, beside the copies in progress.
+    pub(super) fn check_space(
+        &self,
+        view: &View<'_>,
+        id: PartitionId,
+        broker: BrokerId,
+    ) -> Result<(), DetailedRejection> {
+        let missing_bytes = self.targets.missing_bytes(id, broker);
+        if missing_bytes == 0 || ignores_space(view, id) {
+            return Ok(());
+        }
+        let shortage = SpaceShortage {
+            broker,
+            missing_bytes,
+        };
+        let detail = format!(
+            "a replica of {id} does not fit: {shortage}; free space or choose another broker"
+        );
+        Err(DetailedRejection::new(Rejection::PolicyViolation, detail))
+    }
+
+    /// Like [`View::has_spare_room`], but also counts the replicas that these decisions have placed, and the disk space.
     pub(super) fn has_spare_room(
         &mut self,
         view: &View<'a>,
@@ -130,6 +166,7 @@ impl<'a> Decisions<'a> {
         broker: BrokerId,
     ) -> bool {
         Self::loads(&mut self.loads, view, id).has_spare_room(broker)
+            && self.targets.missing_bytes(id, broker) == 0
     }
 
     /// Places a new replica on `broker`. Returns `None` if the broker has no capacity.
@@ -152,6 +189,7 @@ impl<'a> Decisions<'a> {
         let core = required.or_else(|| loads.core_like_leader(broker, partition));
         let replica = loads.assign(broker, core, self.random_id).ok()?;
         self.targets.on_placed(id, broker);
+        self.waiting.on_placed(id);
         Some(replica)
     }
 
@@ -168,6 +206,7 @@ impl<'a> Decisions<'a> {
         }
         let replica = self.assign_replica(view, id, target)?;
         self.learners_left -= 1;
+        self.targets.on_leaving(id, source.broker);
         Some(MetadataRecord::ReplicaAdded {
             partition: id,
             replica,
@@ -215,4 +254,10 @@ impl<'a> Decisions<'a> {
         }
         effects.extend(self.effects);
     }
+}
+
+/// The logs of the coordinators are small, and all groups depend on them.
+fn ignores_space(view: &View<'_>, id: PartitionId) -> bool {
+    let topic = view.image.topic(id.topic);
+    topic.is_some_and(|topic| topic.is_cluster_wide())
 }

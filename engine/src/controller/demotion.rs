@@ -1,4 +1,5 @@
 //! Demotes brokers that run much worse than those of the other zones (`docs/operations.md`, "Sick brokers").
+//! In a cluster with one zone, each broker counts as a zone.
 //!
 //! A broker's typical measurement is compared with the high measurements of the others, so noise that affects all brokers
 //! demotes none. A standby controller collects the same evidence, because the sick broker may be the active controller. If
@@ -18,7 +19,9 @@ use alloc::vec::Vec;
 use super::{Controller, ControllerEffect};
 use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
-use crate::metadata::{ClusterSetting, DemotionCause, Image, MetadataRecord, Setting, VoterSet};
+use crate::metadata::{
+    ClusterSetting, DemotionCause, FailureDomain, Image, MetadataRecord, Setting, VoterSet,
+};
 use crate::time::Monotonic;
 use crate::vitals::{
     ClusterVitals, LOSS_PERMILLE, Link, LossyLinks, SLOW_DISK_MS, Vitals, is_outlier,
@@ -126,16 +129,19 @@ struct Baseline {
 }
 
 impl Baseline {
-    fn outside(zone: &str, image: &Image, reports: &ClusterVitals) -> Self {
+    fn outside(zone: FailureDomain<'_>, image: &Image, reports: &ClusterVitals) -> Self {
         let (mut live_zones, mut reporting_zones) = (BTreeSet::new(), BTreeSet::new());
         let mut others = BTreeMap::new();
-        for (id, broker) in image.brokers().filter(|(_, broker)| broker.zone != zone) {
+        for (id, broker) in image
+            .brokers()
+            .filter(|(id, _)| image.failure_domain(*id) != zone)
+        {
             if let Some(vitals) = reports.get(&id) {
-                reporting_zones.insert(&broker.zone);
+                reporting_zones.insert(image.failure_domain(id));
                 others.insert(id, vitals);
             }
             if !broker.fenced || reports.contains_key(&id) {
-                live_zones.insert(&broker.zone);
+                live_zones.insert(image.failure_domain(id));
             }
         }
         let vitals = || others.values();
@@ -276,8 +282,8 @@ impl Demotions {
                 continue;
             };
             let baseline = baselines
-                .entry(&broker.zone)
-                .or_insert_with(|| Baseline::outside(&broker.zone, image, reports));
+                .entry(image.failure_domain(id))
+                .or_insert_with_key(|zone| Baseline::outside(*zone, image, reports));
             let mut symptoms =
                 baseline.symptoms(vitals, loss_of_most_links(id, reports), broker.demotion);
             // Whatever has happened to the others since, this broker cannot serve until several writes complete in time.
@@ -329,8 +335,8 @@ impl Demotions {
                 broker.demotion.is_some(),
             )
         });
-        let zone = worst.map(|(_, broker, _)| &broker.zone);
-        let in_zone = sick().filter(|(_, broker, _)| Some(&broker.zone) == zone);
+        let zone = worst.map(|(id, ..)| image.failure_domain(id));
+        let in_zone = sick().filter(|(id, ..)| Some(image.failure_domain(*id)) == zone);
         in_zone.map(|(id, _, cause)| (id, cause)).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! Adds replicas to internal topics as zones join the cluster. `rebalance` spreads them within each zone.
+//! Adds replicas to internal topics as zones, or the brokers of a single zone, join the cluster. `rebalance` spreads them within each zone.
 //!
 //! The first broker creates the internal topics with one replica. The cluster cannot survive the
 //! loss of that broker until they span all zones, and only brokers with replicas can coordinate groups and transactions.

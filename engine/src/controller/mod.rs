@@ -16,7 +16,7 @@
 //!
 //! `balance` periodically scans all partitions for work that no event triggers, and `load_balance`
 //! moves leaders by measured load. `evacuation` moves them off brokers that should not lead.
-//! `rebalance` moves replicas between brokers. `admin` handles admin commands.
+//! `rebalance` and `relocation` move replicas between brokers. `admin` handles admin commands.
 //!
 //! `brokers`, `topics` and `topic_changes` are pure functions that validate a request against the
 //! image and convert it into records. They need no controller state, so any broker can run them.
@@ -52,6 +52,7 @@ mod internal_topics;
 mod reconcile;
 mod reassignment;
 mod rebalance;
+mod relocation;
 mod replication_factor;
 mod replica_sets;
 mod sessions;
@@ -60,6 +61,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod view;
+mod waiting;
 mod admin;
 
 use alloc::collections::BTreeMap;
@@ -114,6 +116,7 @@ use self::rebalance::{Rebalancer, Targets};
 use self::replication_factor::ReplicationRaiser;
 use self::sessions::Sessions;
 use self::view::{LeaderCounts, View};
+use self::waiting::WaitingPlacements;
 use self::work_queue::{Requeue, WorkQueue};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, TopicId};
 use crate::load::{ClusterLoad, ClusterSizes};
@@ -202,7 +205,7 @@ pub enum AdminCommand {
         /// The partition.
         #[n(0)]
         partition: PartitionId,
-        /// The target broker. Its zone must not have a replica of the partition.
+        /// The target broker. Its zone must not have a replica of the partition, unless all zones have one.
         #[n(1)]
         to: BrokerId,
     },
@@ -360,6 +363,7 @@ struct Term {
     cores: CoreBalancer,
     rebalancer: Rebalancer,
     targets: Targets,
+    waiting: WaitingPlacements,
     promotions: PromotionPace,
     raiser: ReplicationRaiser,
     commands: PendingCommands,
@@ -551,6 +555,7 @@ impl Controller {
                     cores: CoreBalancer::default(),
                     rebalancer: Rebalancer::new(&self.image),
                     targets: Targets::default(),
+                    waiting: WaitingPlacements::default(),
                     promotions: PromotionPace::default(),
                     raiser: ReplicationRaiser::default(),
                     commands: PendingCommands::default(),
@@ -762,13 +767,21 @@ impl Controller {
         let mut settled_retry_logs = Vec::new();
         term.load.step(&view, &mut term.queue);
         let (scan, load) = (&mut term.scan, &term.load);
-        let scan_started = scan.step(&view, load, &mut term.queue, &mut settled_retry_logs);
+        let scan_started = scan.step(
+            &view,
+            load,
+            &term.targets,
+            &mut term.queue,
+            &mut settled_retry_logs,
+        );
         let learners = term.queue.learner_count();
         let learners_left = self.settings.learners_max.saturating_sub(learners);
         let mut out = Decisions::new(LeaderCounts::default(), learners_left, random_id);
         out.targets = core::mem::take(&mut term.targets);
+        out.waiting = core::mem::take(&mut term.waiting);
         out.promotions = core::mem::take(&mut term.promotions);
         if scan_started {
+            out.waiting.expire(now);
             balance::update_fencing(&view, &mut out);
             term.internal_topics.schedule(now);
         }
@@ -789,6 +802,7 @@ impl Controller {
         term.raiser.step(&view, &mut out);
         term.rebalancer.step(&view, &mut out);
         term.targets = core::mem::take(&mut out.targets);
+        term.waiting = core::mem::take(&mut out.waiting);
         term.promotions = core::mem::take(&mut out.promotions);
         let preferred_leaders = core::mem::take(&mut out.preferred_leaders);
         out.flush(effects);

@@ -1,5 +1,5 @@
-//! Replica placement. The replicas of a partition are in different zones. Within that constraint,
-//! placement prefers the tenant's pool, then the brokers and cores with the fewest replicas of the
+//! Replica placement. The replicas of a partition are spread evenly over the zones. Within that constraint,
+//! placement prefers the tenant's pool, then the brokers with disk space, then the brokers and cores with the fewest replicas of the
 //! tenant, then those with the fewest replicas overall. The lower id breaks ties, so placement is
 //! deterministic. If the measured load of the cores is uneven, the partitions of a request take turns,
 //! starting with the least loaded core.
@@ -7,17 +7,18 @@
 //! The replicas of a partition get the same core index unless that would load the cores unevenly. Otherwise the replication
 //! links between two brokers would grow with the square of their cores.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
 use super::TopicLimits;
 use super::load_balance::is_uneven;
 use super::pools::{Pool, PoolFit};
+use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, CoreIndex, LogId, RandomId};
-use crate::load::ClusterLoad;
+use crate::load::{ClusterDisks, ClusterLoad};
 use crate::metadata::record::{PartitionAssignment, ReplicaAssignment};
-use crate::metadata::{Broker, Image, Partition};
+use crate::metadata::{Broker, Image, Partition, commit_quorum};
 use crate::rejection::{DetailedRejection, Rejection};
 
 /// Load is ignored for a core with this many replicas, plus a quarter, more than the emptiest core. A
@@ -92,6 +93,7 @@ struct BrokerLoad<'a> {
     draining: bool,
     fenced: bool,
     is_excluded: bool,
+    disk_level: DiskLevel,
     /// Whether the partitions being placed prefer a leader in another zone.
     is_outside_leader_zone: bool,
     cores: Vec<u32>,
@@ -128,6 +130,7 @@ impl<'a> BrokerLoads<'a> {
             fenced: broker.fenced,
             is_outside_leader_zone: false,
             is_excluded: broker.leader_exclusion().is_some(),
+            disk_level: DiskLevel::Normal,
             cores: broker.replicas_per_core().to_vec(),
             replicas: broker.replica_count(),
             leaders: broker.leader_count(),
@@ -159,6 +162,67 @@ impl<'a> BrokerLoads<'a> {
             }
         }
         self
+    }
+
+    /// Makes placement avoid the brokers that are short of disk space.
+    pub(super) fn with_disks(mut self, disks: &ClusterDisks) -> Self {
+        for (id, disk) in disks {
+            if let Some(broker) = self.brokers.get_mut(id) {
+                broker.disk_level = disk.level();
+            }
+        }
+        self
+    }
+
+    pub(super) fn has_disk_space(&self, broker: BrokerId) -> bool {
+        let load = self.brokers.get(&broker);
+        load.is_some_and(|load| load.disk_level == DiskLevel::Normal)
+    }
+
+    /// Replaces each broker that is short of disk space with the emptiest one of its zone and pool that is not.
+    pub(super) fn avoid_short_disks(&self, brokers: &mut [BrokerId]) {
+        let pool = Pool::of_tenant(self.image, self.tenant);
+        for index in 0..brokers.len() {
+            let short = brokers[index];
+            if self.has_disk_space(short) {
+                continue;
+            }
+            let substitutes = self.brokers.iter().filter(|(id, load)| {
+                Some(load.zone) == self.image.zone_of(short)
+                    && pool.fit(**id) <= pool.fit(short)
+                    && self.has_disk_space(**id)
+                    && !load.is_avoided()
+                    && !self.is_full(load)
+                    && !brokers.contains(id)
+            });
+            if let Some((id, _)) = substitutes.min_by_key(|(_, load)| load.replicas) {
+                brokers[index] = *id;
+            }
+        }
+    }
+
+    /// Checks that a commit quorum of each partition that has been `placed` has disk space. A minority without it is no worse
+    /// than one that is down.
+    pub(super) fn check_disk_space(
+        &self,
+        placed: &[PartitionAssignment],
+    ) -> Result<(), DetailedRejection> {
+        for PartitionAssignment { replicas, .. } in placed {
+            let brokers = replicas.iter().map(|replica| replica.broker);
+            let short = Vec::from_iter(
+                brokers
+                    .filter(|id| !self.has_disk_space(*id))
+                    .map(BrokerId::get),
+            );
+            if replicas.len() - short.len() < commit_quorum(replicas.len()) {
+                let detail = format!(
+                    "cannot create topics or partitions while disk space is low on brokers {short:?}; \
+                     free space, delete topics or lower their retention"
+                );
+                return Err(DetailedRejection::new(Rejection::PolicyViolation, detail));
+            }
+        }
+        Ok(())
     }
 
     /// Makes [`Self::choose_brokers`] put a replica and the leader in `zone`.
@@ -247,28 +311,22 @@ impl<'a> BrokerLoads<'a> {
         entry.or_insert_with(|| TenantLoad::count(self.image, tenant));
     }
 
-    /// The number of zones with a broker that is not draining, which bounds the replication factor.
-    pub(super) fn zone_count(&self) -> usize {
-        let candidates = self.brokers.values().filter(|load| !load.draining);
-        let zones: BTreeSet<&str> = candidates.map(|load| load.zone).collect();
-        zones.len()
-    }
-
-    /// Chooses the least loaded brokers in distinct zones for a partition, leader first. The leader
+    /// Chooses the least loaded brokers, in distinct zones if there are enough, for a partition, leader first. The leader
     /// is the broker with the fewest leaders of this topic, then of this topic on the replica's core,
     /// then of the tenant, then overall.
-    /// Cordoned and fenced brokers are a last resort within the pool, and other pools come after
+    /// Cordoned and fenced brokers and those short of disk space are a last resort within the pool, and other pools come after
     /// them: omitting these brokers would lower the replication factor permanently.
     pub(super) fn choose_brokers(&self, replication_factor: usize) -> Vec<BrokerId> {
         let pool = Pool::of_tenant(self.image, self.tenant);
         let tenant = &self.tenants[self.tenant];
         let candidates = self.brokers.iter().filter(|(_, load)| !load.draining);
-        let mut chosen: Vec<(PoolFit, _, _)> = candidates
+        let mut ranked: Vec<(PoolFit, _, _)> = candidates
             .map(|(id, load)| (pool.fit(*id), id, load))
             .collect();
-        chosen.sort_by_key(|&(fit, id, load)| {
+        ranked.sort_by_key(|&(fit, id, load)| {
             (
                 fit,
+                load.disk_level,
                 load.is_avoided(),
                 self.is_full(load),
                 load.is_outside_leader_zone,
@@ -276,8 +334,15 @@ impl<'a> BrokerLoads<'a> {
                 load.replicas,
             )
         });
-        let mut zones = BTreeSet::new();
-        chosen.retain(|(_, _, load)| zones.len() < replication_factor && zones.insert(load.zone));
+        let mut chosen: Vec<(PoolFit, &BrokerId, &BrokerLoad)> = Vec::new();
+        while chosen.len() < replication_factor {
+            let in_zone = |zone| chosen.iter().filter(|(.., load)| load.zone == zone).count();
+            let Some(best) = (0..ranked.len()).min_by_key(|index| in_zone(ranked[*index].2.zone))
+            else {
+                break;
+            };
+            chosen.push(ranked.remove(best));
+        }
         chosen.sort_by_cached_key(|&(fit, id, load)| {
             // Leaders and cores both rotate. With 3 replicas and 6 cores, 2 cores would get all leaders.
             let core = load.least_loaded_core(*id, tenant);
@@ -289,6 +354,8 @@ impl<'a> BrokerLoads<'a> {
                 load.leaders,
             );
             (
+                load.fenced,
+                load.disk_level,
                 load.is_avoided(),
                 fit,
                 load.is_outside_leader_zone,

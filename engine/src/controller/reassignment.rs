@@ -23,7 +23,7 @@ use crate::rejection::{DetailedRejection, Rejection};
 /// # Errors
 /// - [`Rejection::UnknownTopicOrPartition`];
 /// - [`Rejection::InvalidReplicaAssignment`] if the list is empty or too long, names an unknown broker, or has two
-///   replicas in one zone;
+///   replicas in one zone where [`Image::allows_voters`] does not;
 /// - [`Rejection::InvalidReplicationFactor`] if the topic needs more replicas.
 pub fn validate_reassignment<'a>(
     image: &'a Image,
@@ -38,23 +38,21 @@ pub fn validate_reassignment<'a>(
             "a partition has 1 to {REPLICAS_MAX} replicas, but {count} brokers are listed"
         )));
     }
+    let is_spread = image.allows_voters(id.topic, partition, target);
     for (index, &broker) in target.iter().enumerate() {
-        let broker_zone = zone(image, broker)
+        let broker_zone = image
+            .zone_of(broker)
             .ok_or_else(|| invalid(format!("broker {broker} does not exist")))?;
-        match target
-            .iter()
-            .take(index)
-            .find(|other| zone(image, **other) == Some(broker_zone))
-        {
-            Some(other) if *other == broker => {
-                return Err(invalid(format!("broker {broker} is listed twice")));
-            }
-            Some(other) => {
-                return Err(invalid(format!(
-                    "brokers {other} and {broker} are both in zone {broker_zone}; list one broker per zone"
-                )));
-            }
-            None => {}
+        let earlier = &target[..index];
+        if earlier.contains(&broker) {
+            return Err(invalid(format!("broker {broker} is listed twice")));
+        }
+        let is_in_zone = |other: &&BrokerId| image.zone_of(**other) == Some(broker_zone);
+        if !is_spread && let Some(other) = earlier.iter().find(is_in_zone) {
+            return Err(invalid(format!(
+                "brokers {other} and {broker} are both in zone {broker_zone}; list one broker per zone. \
+                 A topic with more replicas than zones needs corelog.durability=two-brokers"
+            )));
         }
     }
     let durability = topic.settings.durability;
@@ -91,11 +89,11 @@ pub(super) fn plan<'a>(
     let partition = validate_reassignment(view.image, id, target)?;
     let replicas = || partition.replicas.iter();
     let is_changing = |replica: &Replica| replica.votes.any() && replica.votes != Votes::ALL;
-    if replicas().any(|replica| is_changing(replica) || is_obsolete(partition, replica, view)) {
+    if replicas().any(|replica| is_changing(replica) || is_obsolete(id, partition, replica, view)) {
         return Ok(Vec::new());
     }
-    let same_zone = |replica, other| zone(view.image, replica) == zone(view.image, other);
-    // A zone has one voter at a time, so a target broker in a voter's zone is the only one that can replace it.
+    let same_zone = |replica, other| view.image.zone_of(replica) == view.image.zone_of(other);
+    // Replacing a voter from outside its zone, although a target broker is in it, could put two voters there.
     let is_useful = |learner: &&Replica| {
         let replaced = learner.replaces.and_then(|log| partition.replica_of(log));
         let mut others = target.iter().filter(|other| **other != learner.broker);
@@ -132,6 +130,7 @@ pub(super) fn plan<'a>(
                 "broker {broker} is down or cordoned and cannot take a new replica"
             )));
         }
+        out.check_space(view, id, broker)?;
         let replica = out.assign_replica(view, id, broker);
         records.push(MetadataRecord::ReplicaAdded {
             partition: id,
@@ -149,10 +148,6 @@ pub(super) fn plan<'a>(
         retiring: leaving.iter().map(|replica| replica.log_id).collect(),
     });
     Ok(records)
-}
-
-fn zone(image: &Image, broker: BrokerId) -> Option<&str> {
-    image.broker(broker).map(|info| info.zone.as_str())
 }
 
 fn invalid(detail: String) -> DetailedRejection {

@@ -12,7 +12,7 @@
 //! Invariants:
 //! 1. A set changes by one voter, and only while no other change is pending.
 //! 2. A successor is placed in the zone of the replica it replaces, or in a zone without a replica
-//!    of the partition.
+//!    of the partition. Only the successor of a voter that shares its zone may go to any zone.
 //! 3. A retiring voter is removed last, and only while every remaining voter is available and in sync.
 
 use alloc::vec;
@@ -23,6 +23,7 @@ use super::leader_zones::ZoneMove;
 use super::pools::{Pool, PoolFit};
 use super::promotion_pace::Spacing;
 use super::reconcile::PartitionReconciler;
+use super::relocation::Relocation;
 use super::retry_logs::source_of;
 use super::view::View;
 use super::work_queue::Requeue;
@@ -237,7 +238,7 @@ impl PartitionReconciler {
             return None;
         }
         let mut replicas = partition.replicas.iter();
-        if let Some(obsolete) = replicas.find(|replica| is_obsolete(partition, replica, view)) {
+        if let Some(obsolete) = replicas.find(|replica| is_obsolete(id, partition, replica, view)) {
             return Some(vec![removal_record(id, obsolete)]);
         }
         let to_replace = partition.replicas.iter().filter(|replica| {
@@ -270,6 +271,11 @@ impl PartitionReconciler {
             .all(|replica| self.is_available(replica, view))
         {
             return None;
+        }
+        if let Some(planned) = Relocation::find(id, partition, view, &out.targets)
+            && let Some(record) = planned.start(view, out)
+        {
+            return Some(vec![record]);
         }
         if let Some(planned) = ZoneMove::find(id, partition, view)
             && let Some(record) = planned.start(view, out)
@@ -329,12 +335,24 @@ fn move_to_pool<'a>(
 
 /// Whether a non-voting replica can never become a voter, because it retired or another voter
 /// displaced it.
-pub(super) fn is_obsolete(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
-    let zone = |broker| view.image.broker(broker).map(|info| &info.zone);
+pub(super) fn is_obsolete(
+    id: PartitionId,
+    partition: &Partition,
+    replica: &Replica,
+    view: &View<'_>,
+) -> bool {
+    let image = view.image;
+    let may_share_zone = || {
+        let established = partition.voters(VoterSet::Established);
+        let staying = established.filter(|voter| Some(voter.log_id) != replica.replaces);
+        let next = Vec::from_iter(staying.chain([replica]).map(|voter| voter.broker));
+        image.shared_zones(next.iter().copied()) > 0
+            && image.allows_voters(id.topic, partition, &next)
+    };
     let is_displaced_by = |voter: &Replica| {
-        let is_in_zone = zone(voter.broker) == zone(replica.broker);
+        let is_in_zone = image.zone_of(voter.broker) == image.zone_of(replica.broker);
         let is_successor = voter.replaces == Some(replica.log_id);
-        is_successor || (is_in_zone && replica.replaces != Some(voter.log_id))
+        is_successor || (is_in_zone && replica.replaces != Some(voter.log_id) && !may_share_zone())
     };
     let mut voters = partition.replicas.iter().filter(|other| other.votes.any());
     !replica.votes.any() && (replica.retiring || voters.any(is_displaced_by))
@@ -424,13 +442,17 @@ pub(super) fn place_successor<'a>(
     view: &View<'a>,
     out: &mut Decisions<'a>,
 ) -> Option<BrokerId> {
-    if replaced.marked_lost && view.is_live(replaced.broker) && !view.is_draining(replaced.broker) {
+    let can_stay =
+        replaced.marked_lost && view.is_live(replaced.broker) && !view.is_draining(replaced.broker);
+    if can_stay && out.targets.missing_bytes(id, replaced.broker) == 0 {
         return Some(replaced.broker);
     }
     let zone = &view.image.broker(replaced.broker)?.zone;
-    out.choose_broker(view, id, zone, |broker| {
+    let chosen = out.choose_broker(view, id, zone, |broker| {
         can_host_successor(partition, replaced, broker, view)
-    })
+    });
+    // The lost log may occupy the missing space. Its successor pauses if the disk is still too small.
+    chosen.or(can_stay.then_some(replaced.broker))
 }
 
 pub(super) fn can_host_successor(
@@ -439,15 +461,35 @@ pub(super) fn can_host_successor(
     broker: BrokerId,
     view: &View<'_>,
 ) -> bool {
-    let zone = |broker| view.image.broker(broker).map(|info| &info.zone);
-    let mut others = partition.replicas.iter().filter(|other| {
-        let is_replaced =
-            other.log_id == replaced.log_id || Some(other.log_id) == replaced.replaces;
-        !is_replaced && (other.votes.any() || !other.marked_lost)
-    });
+    let zone = |broker| view.image.zone_of(broker);
+    let is_replaced = |other: &Replica| {
+        other.log_id == replaced.log_id || Some(other.log_id) == replaced.replaces
+    };
+    let others = || {
+        partition
+            .replicas
+            .iter()
+            .filter(|other| !is_replaced(other))
+    };
+    let is_zone_free = others()
+        .filter(|other| other.votes.any() || !other.marked_lost)
+        .all(|other| zone(other.broker) != zone(broker));
+    let shares_its_zone = || {
+        let staying = others().filter(|other| other.votes.established);
+        let all = partition.voting_brokers(VoterSet::Established);
+        view.image.shared_zones(staying.map(|voter| voter.broker)) < view.image.shared_zones(all)
+            || is_additional_copy_in_zone(partition, replaced, view)
+    };
     view.accepts_replicas(broker)
         && partition.replica_on(broker).is_none()
-        && others.all(|other| zone(other.broker) != zone(broker))
+        && (is_zone_free || shares_its_zone())
+}
+
+/// Whether the replica is a learner that raises the replication factor above the number of zones.
+fn is_additional_copy_in_zone(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
+    !replica.votes.any()
+        && replica.replaces.is_none()
+        && partition.voters(VoterSet::Established).count() >= view.image.zone_count()
 }
 
 pub(super) fn removal_record(id: PartitionId, replica: &Replica) -> MetadataRecord {

@@ -1,7 +1,8 @@
-//! Raises the replication factor of topics to their targets in the metadata. An operator sets a target, and so does a third zone.
+//! Raises the replication factor of topics to their targets in the metadata. An operator sets a target, and so does a third
+//! failure domain. Also raises the default durability of topics whose replicas have spread over new zones.
 //!
 //! Invariants:
-//! 1. A partition gets one replica at a time, in a zone that has none.
+//! 1. A partition gets one replica at a time, in a zone that has none if there is one.
 //! 2. A target is removed once it is reached, so it does not undo a later reassignment.
 
 use alloc::string::String;
@@ -16,7 +17,8 @@ use super::pools::Pool;
 use super::view::View;
 use crate::ids::{BrokerId, PartitionId, TopicId};
 use crate::metadata::{
-    Broker, Durability, Image, MetadataRecord, Partition, REPLICAS_MAX, Setting, Topic, VoterSet,
+    Broker, Durability, FAULT_TOLERANT_REPLICAS, Image, MetadataRecord, Partition, Setting, Topic,
+    VoterSet,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::time::Monotonic;
@@ -36,7 +38,7 @@ pub(super) fn request(
     };
     let topic = image.topic(id).ok_or(Rejection::UnknownTopicOrPartition)?;
     let (name, current) = (&topic.name, topic.min_replication_factor());
-    let max = image.zone_count().min(REPLICAS_MAX);
+    let max = image.replicas_max(topic.settings.durability);
     if topic.internal {
         reject(format!(
             "topic {name} is internal, and gets its replicas automatically"
@@ -46,8 +48,13 @@ pub(super) fn request(
             "topic {name} has {current} replicas, which is more than {factor}; remove replicas with `corelog cluster reassign`"
         ))
     } else if usize::from(factor) > max {
+        let reason = if max < image.replicas_max(Durability::TwoBrokers) {
+            "each replica needs its own zone, unless corelog.durability is two-brokers"
+        } else {
+            "each replica needs its own broker"
+        };
         reject(format!(
-            "replication factor {factor} exceeds the maximum of {max}: each replica needs its own zone"
+            "replication factor {factor} exceeds the maximum of {max}: {reason}"
         ))
     } else {
         check_capacity(image, topic, factor, limits)?;
@@ -109,7 +116,7 @@ struct Excess {
 
 /// Deducts the replicas that a topic and its retry logs lack from the room of the brokers.
 ///
-/// The room in other pools does not help, because [`add_in_free_zone`] first fills the tenant's pool beyond these limits.
+/// The room in other pools does not help, because [`add_next_replica`] first fills the tenant's pool beyond these limits.
 /// It waits for a cordoned or fenced broker only if no other can hold the replica.
 fn reserve_replicas(
     image: &Image,
@@ -125,18 +132,23 @@ fn reserve_replicas(
     let topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
     let mut excess = None;
     for partition in topics.flat_map(|topic| &topic.partitions) {
-        let replicas = partition.replicas.iter();
-        let brokers = replicas.filter_map(|replica| image.broker(replica.broker));
-        let mut used_zones = Vec::from_iter(brokers.map(|broker| &broker.zone));
+        let mut used = Vec::from_iter(partition.replicas.iter().map(|replica| replica.broker));
         for _ in partition.replication_factor()..usize::from(factor) {
+            let is_zone_used = |zone| used.iter().any(|id| image.zone_of(*id) == Some(zone));
             let best = ranked
                 .iter_mut()
-                .filter(|(_, candidate)| !used_zones.contains(&&candidate.broker.zone))
-                .min_by_key(|(rank, candidate)| (*rank, Reverse(candidate.room)));
+                .filter(|(_, candidate)| !used.contains(&candidate.id))
+                .min_by_key(|(rank, candidate)| {
+                    (
+                        is_zone_used(&candidate.broker.zone),
+                        *rank,
+                        Reverse(candidate.room),
+                    )
+                });
             let Some((_, candidate)) = best else {
                 break;
             };
-            used_zones.push(&candidate.broker.zone);
+            used.push(candidate.id);
             match candidate.room.checked_sub(1) {
                 Some(room) => candidate.room = room,
                 None => {
@@ -166,33 +178,40 @@ pub(super) fn is_requested(image: &Image, id: TopicId, factor: u8) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct ReplicationRaiser {
     next_pass: Monotonic,
+    next_durability_pass: Monotonic,
 }
 
 impl ReplicationRaiser {
     pub(super) fn step<'a>(&mut self, view: &View<'a>, out: &mut Decisions<'a>) {
         let image = view.image;
+        // By then the proposals of a pass are in the image, or lost.
+        let next_pass = view.now.plus_ms(view.settings.proposal_ms);
+        if self.next_durability_pass <= view.now {
+            self.next_durability_pass = next_pass;
+            for topic in image.topics().filter(|topic| has_spread_out(image, topic)) {
+                out.propose(vec![with_durability(topic, Durability::TwoZones)]);
+            }
+        }
         if view.now < self.next_pass || image.replication_targets().next().is_none() {
             return;
         }
-        // By then the proposals of this pass are in the image, or lost.
-        self.next_pass = view.now.plus_ms(view.settings.proposal_ms);
-        let zones = image.zone_count();
+        self.next_pass = next_pass;
         for (topic, target) in image.replication_targets() {
             // A zone may have been decommissioned since the request.
-            let factor = usize::from(target).min(zones);
+            let factor = usize::from(target).min(image.replicas_max(topic.settings.durability));
             // Retry logs follow their sources, and share their durability.
             let topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
             let mut partitions = topics.flat_map(|topic| &topic.partitions);
             if partitions.all(|partition| partition.voters(VoterSet::Established).count() >= factor)
             {
-                out.propose(completion(topic, target, factor));
+                out.propose(vec![completion(image, topic, target, factor)]);
                 continue;
             }
             for (id, partition) in topic.iter() {
                 if out.learners_left > view.settings.reserved_learners()
                     && partition.replication_factor() < factor
                     && view.is_settled(partition)
-                    && let Some(records) = add_in_free_zone(id, partition, view, out)
+                    && let Some(records) = add_next_replica(id, partition, view, out)
                 {
                     out.learners_left -= 1;
                     out.propose(records);
@@ -202,43 +221,69 @@ impl ReplicationRaiser {
     }
 }
 
-fn add_in_free_zone<'a>(
+fn add_next_replica<'a>(
     id: PartitionId,
     partition: &Partition,
     view: &View<'a>,
     out: &mut Decisions<'a>,
 ) -> Option<Vec<MetadataRecord>> {
-    let zone = |broker| view.image.broker(broker).map(|info| &info.zone);
+    let zone = |broker| view.image.zone_of(broker);
+    let must_share = partition.replication_factor() >= view.image.zone_count();
     let broker = out.choose_broker(view, id, "", |broker| {
-        let mut replicas = partition.replicas.iter();
         view.accepts_replicas(broker)
-            && replicas.all(|replica| zone(replica.broker) != zone(broker))
+            && partition.replicas.iter().all(|replica| {
+                replica.broker != broker && (must_share || zone(replica.broker) != zone(broker))
+            })
     })?;
     add_replica(id, broker, view, out).ok()
 }
 
+/// Whether the durability is `two-brokers` only because the topic had too few zones, and each replica now has its own.
+fn has_spread_out(image: &Image, topic: &Topic) -> bool {
+    let is_spread = |partition: &Partition| {
+        partition.voters(VoterSet::Established).count() >= FAULT_TOLERANT_REPLICAS
+            && image.spans_zones(partition)
+    };
+    topic.settings.durability == Durability::TwoBrokers
+        && !topic.settings.explicit.contains(Setting::Durability)
+        && !topic.is_retry_topic()
+        && image.replication_target(topic.id).is_none()
+        && topic.partitions.iter().all(is_spread)
+        && (image.retry_topics_on(topic.id)).all(|logs| logs.partitions.iter().all(is_spread))
+}
+
 /// Raises the default durability, and then removes the target. With two replicas the durability stays, so that a zone that was
 /// added by mistake can be removed again.
-fn completion(topic: &Topic, target: u8, factor: usize) -> Vec<MetadataRecord> {
-    let mut settings = topic.settings.clone();
-    if factor > Durability::TwoZones.min_replicas()
-        && !settings.explicit.contains(Setting::Durability)
+fn completion(image: &Image, topic: &Topic, target: u8, factor: usize) -> MetadataRecord {
+    let topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
+    let mut partitions = topics.flat_map(|topic| &topic.partitions);
+    let durability = if partitions.all(|partition| image.spans_zones(partition)) {
+        Durability::TwoZones
+    } else {
+        Durability::TwoBrokers
+    };
+    if factor >= FAULT_TOLERANT_REPLICAS
+        && !topic.settings.explicit.contains(Setting::Durability)
+        && topic.settings.durability != durability
     {
-        settings.durability = Durability::TwoZones;
-    }
-    vec![if settings == topic.settings {
+        with_durability(topic, durability)
+    } else {
         MetadataRecord::ReplicationReached {
             topic: topic.id,
             factor: target,
         }
-    } else {
-        MetadataRecord::TopicChanged {
-            topic: topic.id,
-            expected: topic.tag(),
-            settings,
-            added: Vec::new(),
-        }
-    }]
+    }
+}
+
+fn with_durability(topic: &Topic, durability: Durability) -> MetadataRecord {
+    let mut settings = topic.settings.clone();
+    settings.durability = durability;
+    MetadataRecord::TopicChanged {
+        topic: topic.id,
+        expected: topic.tag(),
+        settings,
+        added: Vec::new(),
+    }
 }
 
 #[cfg(test)]

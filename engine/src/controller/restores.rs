@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 use siphasher::sip::SipHasher24;
 
 use super::topics::{TopicDefaults, TopicRequest, create_topic};
-use crate::disk::DiskLevel;
 use crate::encoding::encoded_bytes;
 use crate::ids::{LeaderEpoch, RandomId, TenantId, TopicId};
 use crate::metadata::slots::SlotMap;
@@ -121,7 +120,6 @@ pub fn restore_topic(
     image: &Image,
     request: &RestoreRequest,
     defaults: &TopicDefaults,
-    disk: DiskLevel,
     random_id: RandomId<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let outcome = request.outcome()?;
@@ -140,7 +138,7 @@ pub fn restore_topic(
             .configs
             .push((Setting::Partitioner.name().into(), value));
     }
-    let mut plan = create_topic(image, &creation, &defaults, disk, random_id)?;
+    let mut plan = create_topic(image, &creation, &defaults, random_id)?;
     check_settings(request, &outcome)
         .map_err(|detail| DetailedRejection::new(Rejection::InvalidConfig, detail))?;
     let Some(MetadataRecord::TopicCreated(mut topic)) = plan.records.pop() else {

@@ -6,7 +6,6 @@
 //!    retry logs, so the moves terminate.
 //! 2. A retry log follows the source's replication factor even if colocation is disabled.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
@@ -28,8 +27,8 @@ pub(super) fn source_of(image: &Image, id: PartitionId) -> Option<PartitionId> {
     Some(PartitionId { topic, ..id })
 }
 
-/// Places a new retry log on the brokers of `source`. Without colocation, it gets the next leader
-/// and the next core.
+/// Places a new retry log on the brokers of `source`, or on others of their zones if they are short of disk space.
+/// Without colocation, it gets the next leader and the next core.
 pub(super) fn place_retry_log(
     image: &Image,
     source: &Partition,
@@ -40,9 +39,9 @@ pub(super) fn place_retry_log(
     // While the source's replicas change, a zone may have two of them.
     let mut brokers = source.target_brokers();
     brokers.extend(source.replicas.iter().map(|replica| replica.broker));
-    let mut zones = BTreeSet::new();
-    brokers.retain(|id| zones.insert(image.broker(*id).map(|broker| &broker.zone)));
+    image.retain_distinct(source, &mut brokers, |broker| *broker);
     brokers.truncate(source.replication_factor().max(1));
+    loads.avoid_short_disks(&mut brokers);
     let shift = u16::from(!is_colocated);
     let mut replicas = Vec::new();
     for &broker in &brokers {
@@ -58,7 +57,10 @@ pub(super) fn place_retry_log(
         .iter()
         .position(|broker| *broker == source.leader)
         .unwrap_or(0);
-    let leader = brokers.iter().cycle().nth(position + usize::from(shift));
+    let mut leaders = brokers.iter().cycle().skip(position + usize::from(shift));
+    let leader = (leaders.clone().take(brokers.len()))
+        .find(|broker| loads.has_disk_space(**broker))
+        .or(leaders.next());
     Ok(PartitionAssignment {
         leader: leader.copied().unwrap_or(source.leader),
         replicas,

@@ -9,8 +9,7 @@ use alloc::{format, vec};
 use super::placement::BrokerLoads;
 use super::retry_logs::place_retry_log;
 use super::topic_changes::replication_factor;
-use super::topics::{TopicDefaults, TopicRequest, check_disk, create_topic, find_topic};
-use crate::disk::DiskLevel;
+use super::topics::{ShortDisks, TopicDefaults, TopicRequest, find_topic, plan_topic};
 use crate::ids::{Offset, RandomId, TenantId, TopicId};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::{
@@ -86,20 +85,18 @@ pub fn subscribe(
     image: &Image,
     request: &SubscriptionRequest,
     defaults: &TopicDefaults,
-    disk: DiskLevel,
     random_id: RandomId<'_>,
 ) -> Plan {
     if find_subscription(image, &request.group, request.source, request.kind)?.is_some() {
         return Ok(Vec::new());
     }
-    check_disk(disk)?;
     let source = find_topic(image, request.source)?;
     let mut limits = defaults.limits;
     limits.uses_reserve = match request.kind {
         SubscriptionKind::Share => false,
         SubscriptionKind::Consumer | SubscriptionKind::Shadow => true,
     };
-    let mut loads = BrokerLoads::new(image, &source.tenant, limits);
+    let mut loads = BrokerLoads::new(image, &source.tenant, limits).with_disks(&defaults.disks);
     let mut partitions = Vec::new();
     for partition in &source.partitions {
         partitions.push(place_retry_log(
@@ -111,6 +108,7 @@ pub fn subscribe(
         )?);
     }
     loads.check_limits(&partitions)?;
+    loads.check_disk_space(&partitions)?;
     let secret = u128::from_le_bytes(random_id());
     Ok(vec![MetadataRecord::SubscriptionCreated(Box::new(
         SubscriptionCreated {
@@ -254,5 +252,5 @@ pub fn create_dead_letter_topic(
     let mut defaults = defaults.clone();
     defaults.limits.replicas_per_core_max = u32::MAX;
     defaults.limits.uses_reserve = true;
-    Ok(create_topic(image, &request, &defaults, DiskLevel::Normal, random_id)?.records)
+    Ok(plan_topic(image, &request, &defaults, ShortDisks::Use, random_id)?.records)
 }

@@ -10,10 +10,9 @@ use corelog_batch::SlotTable;
 
 use super::placement::BrokerLoads;
 use super::topics::{
-    Placement, TopicDefaults, TopicPlan, check_brokers, check_disk, check_expected_tag,
-    check_segment_settings, check_settings_size, durability, find_topic, internal_topic_error,
+    Placement, TopicDefaults, TopicPlan, check_brokers, check_expected_tag, check_segment_settings,
+    check_settings_size, durability, find_topic, internal_topic_error,
 };
-use crate::disk::DiskLevel;
 use crate::ids::{RandomId, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::placement::KeyPlacement;
@@ -78,7 +77,6 @@ pub fn change_topic(
     image: &Image,
     change: &TopicChange,
     defaults: &TopicDefaults,
-    disk: DiskLevel,
     random_id: RandomId<'_>,
 ) -> Result<TopicPlan, DetailedRejection> {
     let topic = find_topic(image, change.topic)?;
@@ -107,7 +105,6 @@ pub fn change_topic(
             defaults.limits.check_partitions(total)?;
             image
                 .check_partition_quota(&topic.tenant, (total - topic.partition_count()) as usize)?;
-            check_disk(disk)?;
             place_new_partitions(
                 image,
                 topic,
@@ -281,22 +278,20 @@ fn changed_settings(
             have moved; retry once retention has deleted the records below the cutover offsets";
         return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
     }
+    let current = topic.settings.durability;
     if !settings.explicit.contains(Setting::Durability) {
-        let derived = durability(&settings, replication_factor(topic))?;
+        let is_shared = topic
+            .partitions
+            .iter()
+            .any(|partition| image.has_shared_zone(partition));
+        let derived = durability(&settings, replication_factor(topic), is_shared)?;
         // New replicas may still be catching up. Raise the durability only once each partition has
-        // two voters.
-        let is_premature =
-            derived == Durability::TwoZones && check_two_zone_durability(image, topic).is_err();
-        settings.durability = if is_premature {
-            topic.settings.durability
-        } else {
-            derived
-        };
+        // its voters.
+        let is_premature = check_voters(image, topic, derived).is_err();
+        settings.durability = if is_premature { current } else { derived };
     }
-    if settings.durability == Durability::TwoZones
-        && topic.settings.durability != settings.durability
-    {
-        check_two_zone_durability(image, topic)?;
+    if settings.durability != current && current != Durability::TwoZones {
+        check_voters(image, topic, settings.durability)?;
     }
     Ok(settings)
 }
@@ -324,31 +319,36 @@ fn update_placement(
     Ok(())
 }
 
-/// Checks that every partition and retry log has the two voters that two-zone durability requires.
-fn check_two_zone_durability(image: &Image, topic: &Topic) -> Result<(), DetailedRejection> {
-    let has_two_voters = |partition: &&Partition| {
-        partition
-            .voters(VoterSet::Established)
-            .count()
-            .min(partition.replication_factor())
-            >= 2
-    };
-    let mut topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
-    match topics.find_map(|topic| {
-        topic
-            .partitions
-            .iter()
-            .position(|partition| !has_two_voters(&partition))
-    }) {
-        None => Ok(()),
-        Some(partition) => Err(DetailedRejection::new(
-            Rejection::InvalidConfig,
-            format!(
-                "corelog.durability two-zones requires two voting replicas per partition, but \
-                 partition {partition} has one; add a replica and let it catch up first"
-            ),
-        )),
+/// Checks that every partition and retry log has the voters that `durability` requires.
+fn check_voters(
+    image: &Image,
+    topic: &Topic,
+    durability: Durability,
+) -> Result<(), DetailedRejection> {
+    if durability == Durability::OneDisk {
+        return Ok(());
     }
+    let topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
+    for (id, partition) in topics.flat_map(Topic::iter) {
+        let voters = partition.voters(VoterSet::Established).count();
+        let index = id.partition;
+        let detail = if voters.min(partition.replication_factor()) < durability.min_replicas() {
+            format!(
+                "corelog.durability {} requires two voting replicas per partition, but \
+                 partition {index} has one; add a replica and let it catch up first",
+                durability.name()
+            )
+        } else if durability == Durability::TwoZones && !image.spans_zones(partition) {
+            format!(
+                "corelog.durability two-zones requires a zone for each replica, but partition {index} has \
+                 several replicas in one zone; add zones and let the replicas move there first"
+            )
+        } else {
+            continue;
+        };
+        return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
+    }
+    Ok(())
 }
 
 /// The most separate ranges of slots that one change can move. Every broker stores the table, and sends it to clients.
@@ -448,8 +448,10 @@ fn place_new_partitions(
     };
     let mut loads = BrokerLoads::new(image, &topic.tenant, defaults.limits)
         .with_measured(&defaults.load)
+        .with_disks(&defaults.disks)
         .with_leader_zone(topic.settings.leader_zone());
-    let placed = placement.place(&mut loads, random_id)?;
+    let placed = placement.place(image, topic.settings.durability, &mut loads, random_id)?;
+    loads.check_disk_space(&placed)?;
     loads.add_retry_logs(&placed, image.retry_topics_on(topic.id).count() as u32);
     loads.check_limits(&placed)?;
     Ok(placed)

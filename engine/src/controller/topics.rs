@@ -1,6 +1,6 @@
 //! Topic creation and deletion.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -8,17 +8,19 @@ use core::fmt;
 
 use super::placement::BrokerLoads;
 use super::pools::{Pool, PoolFit};
-use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, RandomId, TenantId, TopicId};
 use crate::limits::{
     BROKER_PARTITIONS_MAX, BROKER_RESERVE_DIVISOR, CORE_REPLICAS_MAX, CORE_REPLICAS_RESERVE,
     METADATA_BYTES_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX,
     TOPICS_MAX,
 };
+use crate::load::ClusterDisks;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
 use crate::metadata::settings::{ClusterSetting, Partitioner, Setting, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
-use crate::metadata::{Durability, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag};
+use crate::metadata::{
+    Durability, FAULT_TOLERANT_REPLICAS, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag,
+};
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::DEFAULT_TENANT;
 
@@ -29,7 +31,7 @@ pub struct TopicDefaults {
     pub partitions: u32,
     /// The partitions of the offsets topic, if it is created. The transaction coordinators get as many as it has.
     pub coordinator_partitions: u32,
-    /// The replication factor. `None` means the number of zones, up to three.
+    /// The replication factor. `None` means the number of failure domains, up to three.
     pub replication_factor: Option<u16>,
     /// The settings.
     pub topic: TopicSettings,
@@ -39,6 +41,8 @@ pub struct TopicDefaults {
     pub colocate_retry_logs: bool,
     /// The measured load at the time of the request, which guides the choice of cores.
     pub load: crate::load::ClusterLoad,
+    /// The disk space that the brokers have reported at that time. One without a report counts as having space.
+    pub disks: ClusterDisks,
 }
 
 /// Capacity caps, checked when topics or partitions are created. Lowering one does not affect existing topics.
@@ -188,6 +192,7 @@ impl Default for TopicDefaults {
             coordinator_partitions: OFFSETS_TOPIC_PARTITIONS,
             colocate_retry_logs: true,
             load: Default::default(),
+            disks: ClusterDisks::new(),
         }
     }
 }
@@ -240,8 +245,8 @@ impl TopicPlan {
     }
 }
 
-/// Plans the creation of a topic. Validates the name, configuration, disk level, counts and
-/// replicas, in that order.
+/// Plans the creation of a topic. Validates the name, configuration, counts, replicas and
+/// disk space, in that order.
 ///
 /// # Errors
 /// - [`Rejection::InvalidTopic`] if the name is invalid, reserved or collides with another in
@@ -249,7 +254,7 @@ impl TopicPlan {
 /// - [`Rejection::UnknownTenant`], or [`Rejection::QuotaExceeded`] at the tenant's partitions quota;
 /// - [`Rejection::TopicAlreadyExists`];
 /// - [`Rejection::InvalidConfig`], naming the key;
-/// - [`Rejection::PolicyViolation`] while disk space is low, or at [`TopicLimits::topics_max`];
+/// - [`Rejection::PolicyViolation`] if a majority of the replicas of a partition would be short of disk space, or at [`TopicLimits::topics_max`];
 /// - [`Rejection::MetadataLimitReached`] at a broker's limit of replicas;
 /// - [`Rejection::InvalidRequest`] if counts and assignments are both given;
 /// - [`Rejection::InvalidPartitions`], [`Rejection::InvalidReplicationFactor`] or
@@ -258,7 +263,24 @@ pub fn create_topic(
     image: &Image,
     request: &TopicRequest,
     defaults: &TopicDefaults,
-    disk: DiskLevel,
+    random_id: RandomId<'_>,
+) -> Result<TopicPlan, DetailedRejection> {
+    plan_topic(image, request, defaults, ShortDisks::Reject, random_id)
+}
+
+/// What happens if a new topic cannot avoid the brokers that are short of disk space.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ShortDisks {
+    Reject,
+    Use,
+}
+
+/// See [`create_topic`].
+pub(super) fn plan_topic(
+    image: &Image,
+    request: &TopicRequest,
+    defaults: &TopicDefaults,
+    short_disks: ShortDisks,
     random_id: RandomId<'_>,
 ) -> Result<TopicPlan, DetailedRejection> {
     let tenant_id = image.resolve_tenant(&request.tenant, request.tenant_id)?;
@@ -269,10 +291,10 @@ pub fn create_topic(
         settings.start_key_checks();
     }
     super::leader_zones::check_leader_zone(image, &defaults.topic, &settings)?;
-    check_disk(disk)?;
     defaults.limits.check_new_topic(image)?;
     let mut loads = BrokerLoads::new(image, &request.tenant, defaults.limits)
         .with_measured(&defaults.load)
+        .with_disks(&defaults.disks)
         .with_leader_zone(settings.leader_zone());
     let placement = if request.assignments.is_empty() {
         let partitions = partition_count(request.partitions, defaults)?;
@@ -283,7 +305,7 @@ pub fn create_topic(
                 .integer(ClusterSetting::DefaultReplicationFactor) as i16,
             requested => requested,
         };
-        let replicas = replication_factor(requested, defaults, &loads)?;
+        let replicas = replication_factor(requested, defaults, image)?;
         Placement::Counts {
             partitions,
             replicas,
@@ -292,7 +314,7 @@ pub fn create_topic(
         Placement::Assignments(check_assignments(image, request)?)
     };
     let replication_factor = placement.replication_factor();
-    settings.durability = durability(&settings, replication_factor)?;
+    settings.durability = durability(&settings, replication_factor, placement.shares_zones(image))?;
     image.check_partition_quota(&request.tenant, placement.partition_count())?;
     check_settings_size(
         image,
@@ -303,8 +325,11 @@ pub fn create_topic(
     )?;
     check_segment_settings(&request.tenant, &settings, &defaults.topic)?;
     let topic = TopicId(random_id());
-    let partitions = placement.place(&mut loads, random_id)?;
+    let partitions = placement.place(image, settings.durability, &mut loads, random_id)?;
     loads.check_limits(&partitions)?;
+    if short_disks == ShortDisks::Reject {
+        loads.check_disk_space(&partitions)?;
+    }
     defaults.limits.check_partitions(partitions.len() as u32)?;
     let mut plan = TopicPlan {
         records: Vec::new(),
@@ -451,8 +476,9 @@ fn create_internal_topic(
     random_id: RandomId<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     // The limits are not checked, because they must not prevent the broker from starting.
-    let mut loads = BrokerLoads::new(image, DEFAULT_TENANT, defaults.limits);
-    let replicas = replication_factor(-1, defaults, &loads)?;
+    let mut loads =
+        BrokerLoads::new(image, DEFAULT_TENANT, defaults.limits).with_disks(&defaults.disks);
+    let replicas = replication_factor(-1, defaults, image)?;
     let placement = Placement::Counts {
         partitions,
         replicas,
@@ -463,7 +489,8 @@ fn create_internal_topic(
         segment_bytes,
         ..TopicSettings::default()
     };
-    settings.durability = durability(&settings, replicas)?;
+    settings.durability = durability(&settings, replicas, placement.shares_zones(image))?;
+    let placed = placement.place(image, settings.durability, &mut loads, random_id)?;
     Ok(alloc::vec![MetadataRecord::TopicCreated(TopicCreated {
         topic: TopicId(random_id()),
         tenant: DEFAULT_TENANT.to_string(),
@@ -473,7 +500,7 @@ fn create_internal_topic(
         slots: slots(partitions),
         internal: true,
         settings,
-        partitions: placement.place(&mut loads, random_id)?,
+        partitions: placed,
     })])
 }
 
@@ -503,27 +530,44 @@ impl Placement {
         }
     }
 
+    /// Whether a partition gets several replicas in one zone.
+    fn shares_zones(&self, image: &Image) -> bool {
+        match self {
+            Self::Counts { replicas, .. } => *replicas > image.zone_count(),
+            Self::Assignments(partitions) => partitions
+                .iter()
+                .any(|brokers| image.shared_zones(brokers.iter().copied()) > 0),
+        }
+    }
+
     pub(super) fn place(
         &self,
+        image: &Image,
+        durability: Durability,
         loads: &mut BrokerLoads<'_>,
         random_id: RandomId<'_>,
     ) -> Result<Vec<PartitionAssignment>, DetailedRejection> {
+        let factor = self.replication_factor();
+        let shortage = if durability == Durability::TwoZones && self.shares_zones(image) {
+            Some(("zones with a broker that is", image.zone_count()))
+        } else {
+            let brokers = image.replicas_max(Durability::TwoBrokers);
+            (factor > brokers).then_some(("brokers that are", brokers))
+        };
+        if let Some((places, count)) = shortage {
+            let detail = format!(
+                "replication factor {factor} exceeds the number of {places} not being \
+                 decommissioned ({count}); add a broker or cancel the decommission"
+            );
+            let rejection = Rejection::InvalidReplicationFactor;
+            return Err(DetailedRejection::new(rejection, detail));
+        }
         let mut placed = Vec::new();
         match self {
             Self::Counts {
                 partitions,
                 replicas,
             } => {
-                let zones = loads.zone_count();
-                if zones < *replicas {
-                    let detail = format!(
-                        "replication factor {replicas} exceeds the number of zones with a broker \
-                         that is not being decommissioned ({zones}); add a broker or cancel the \
-                         decommission"
-                    );
-                    let rejection = Rejection::InvalidReplicationFactor;
-                    return Err(DetailedRejection::new(rejection, detail));
-                }
                 placed.reserve_exact(*partitions as usize);
                 for _ in 0..*partitions {
                     let brokers = loads.choose_brokers(*replicas);
@@ -630,17 +674,6 @@ pub(super) fn check_segment_settings(
     Ok(())
 }
 
-pub(super) fn check_disk(disk: DiskLevel) -> Result<(), DetailedRejection> {
-    if disk >= DiskLevel::Low {
-        return Err(DetailedRejection::new(
-            Rejection::PolicyViolation,
-            "cannot create topics or partitions while disk space is low; free space, delete \
-             topics or lower their retention",
-        ));
-    }
-    Ok(())
-}
-
 fn partition_count(requested: i32, defaults: &TopicDefaults) -> Result<u32, DetailedRejection> {
     let count = match requested {
         -1 => defaults.partitions,
@@ -661,23 +694,23 @@ fn partition_count(requested: i32, defaults: &TopicDefaults) -> Result<u32, Deta
 fn replication_factor(
     requested: i16,
     defaults: &TopicDefaults,
-    loads: &BrokerLoads<'_>,
+    image: &Image,
 ) -> Result<usize, DetailedRejection> {
-    let zones = loads.zone_count();
     let factor = match (requested, defaults.replication_factor) {
-        (-1, None) => zones.min(3),
+        (-1, None) => image.failure_domain_count().min(FAULT_TOLERANT_REPLICAS),
         (-1, Some(factor)) => usize::from(factor),
         _ => usize::try_from(requested).unwrap_or(0),
     };
-    if factor >= 1 && factor <= zones && factor <= REPLICAS_MAX {
+    let max = image.replicas_max(Durability::TwoBrokers);
+    if (1..=max).contains(&factor) {
         return Ok(factor);
     }
     Err(DetailedRejection::new(
         Rejection::InvalidReplicationFactor,
         format!(
-            "replication factor {factor} is invalid for the number of zones ({zones}): each \
-             replica needs its own zone; use {}, or -1 for the default",
-            match zones.min(REPLICAS_MAX) {
+            "replication factor {factor} is invalid: each of at most {REPLICAS_MAX} replicas needs \
+             its own broker; use {}, or -1 for the default",
+            match max {
                 0 | 1 => "1".into(),
                 max => format!("1 to {max}"),
             }
@@ -717,25 +750,29 @@ pub(super) fn check_brokers(
             format!("partition count {count} exceeds the limit of {TOPIC_PARTITIONS_MAX}"),
         ));
     }
+    let zones = image.zone_count();
     let mut partitions = BTreeMap::new();
     for (partition, brokers) in assignments {
         let lookup = |&broker: &i32| {
             let id = BrokerId(u32::try_from(broker).ok()?);
-            image.broker(id).map(|info| (id, info.zone.as_str()))
+            image.broker(id).map(|_| id)
         };
         let Some(placed) = brokers.iter().map(lookup).collect::<Option<Vec<_>>>() else {
             return reject(format!(
                 "partition {partition} is assigned to an unknown broker"
             ));
         };
-        let zones: BTreeSet<&str> = placed.iter().map(|(_, zone)| *zone).collect();
-        if placed.is_empty() || placed.len() > REPLICAS_MAX || zones.len() != placed.len() {
+        let is_repeated = |(index, id)| placed[..index].contains(id);
+        if !(1..=REPLICAS_MAX).contains(&placed.len())
+            || placed.iter().enumerate().any(is_repeated)
+            || image.shared_zones(placed.iter().copied()) > placed.len().saturating_sub(zones)
+        {
             return reject(format!(
-                "partition {partition} needs 1 to {REPLICAS_MAX} brokers in different zones"
+                "partition {partition} needs 1 to {REPLICAS_MAX} brokers in different zones, or \
+                 different brokers in all zones"
             ));
         }
         let cordoned = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.cordoned);
-        let placed: Vec<BrokerId> = placed.into_iter().map(|(id, _)| id).collect();
         if let Some(broker) = placed.iter().find(|id| cordoned(id)) {
             return reject(format!("broker {broker} is cordoned"));
         }
@@ -760,24 +797,34 @@ pub(super) fn check_brokers(
     Ok(partitions)
 }
 
-/// The explicit durability, validated against the replication factor, or else the strongest that
-/// the factor allows.
+/// The explicit durability, validated against the replicas, or else the strongest that they allow.
 pub(super) fn durability(
     settings: &TopicSettings,
     replicas: usize,
+    shares_zones: bool,
 ) -> Result<Durability, DetailedRejection> {
-    let is_explicit = settings
-        .explicit
-        .contains(crate::metadata::settings::Setting::Durability);
-    match (is_explicit, settings.durability) {
-        (true, Durability::TwoZones) if replicas < 2 => Err(DetailedRejection::new(
-            Rejection::InvalidConfig,
-            "corelog.durability two-zones needs a replication factor of 2 or more",
-        )),
-        (true, durability) => Ok(durability),
-        (false, _) if replicas < 2 => Ok(Durability::OneDisk),
-        (false, _) => Ok(Durability::TwoZones),
-    }
+    let strongest = match (replicas, shares_zones) {
+        (0 | 1, _) => Durability::OneDisk,
+        (_, true) => Durability::TwoBrokers,
+        (_, false) => Durability::TwoZones,
+    };
+    let wanted = settings.durability;
+    let detail = if !settings.explicit.contains(Setting::Durability) {
+        return Ok(strongest);
+    } else if replicas < wanted.min_replicas() {
+        format!(
+            "corelog.durability {} needs a replication factor of 2 or more",
+            wanted.name()
+        )
+    } else if wanted == Durability::TwoZones && shares_zones {
+        format!(
+            "corelog.durability two-zones needs a zone for each of the {replicas} replicas; add \
+             zones, lower the replication factor, or use two-brokers"
+        )
+    } else {
+        return Ok(wanted);
+    };
+    Err(DetailedRejection::new(Rejection::InvalidConfig, detail))
 }
 
 pub(super) fn slots(partitions: u32) -> u32 {

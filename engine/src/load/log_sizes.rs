@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
 
+use crate::disk::DiskLevel;
 use crate::encoding::bounded;
 use crate::ids::{BrokerId, PartitionId};
 
@@ -34,7 +35,26 @@ pub struct DiskSpace {
     /// The space that is free above the low threshold.
     #[n(1)]
     pub spare_bytes: u64,
+    /// The space that a full disk must free to reach the low threshold. Zero unless it is full.
+    #[n(2)]
+    pub excess_bytes: u64,
 }
+
+impl DiskSpace {
+    /// The level of the free space.
+    pub fn level(self) -> DiskLevel {
+        if self.excess_bytes > 0 {
+            DiskLevel::Full
+        } else if self.spare_bytes == 0 {
+            DiskLevel::Low
+        } else {
+            DiskLevel::Normal
+        }
+    }
+}
+
+/// The disks of the brokers that have reported recently.
+pub type ClusterDisks = BTreeMap<BrokerId, DiskSpace>;
 
 /// The report of a broker, or of one of its cores. Empty logs are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]

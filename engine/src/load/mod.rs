@@ -22,7 +22,7 @@ use minicbor::{Decode, Encode};
 
 pub use self::hot_keys::HotKey;
 use self::hot_keys::KeySketch;
-pub use self::log_sizes::{ClusterSizes, DiskSpace, LogSize, LogSizes};
+pub use self::log_sizes::{ClusterDisks, ClusterSizes, DiskSpace, LogSize, LogSizes};
 use crate::batch_validation::VerifiedBatches;
 use crate::ids::{BrokerId, PartitionId};
 use crate::pacer::Pacer;
@@ -176,6 +176,9 @@ pub struct BrokerLoad {
     /// The percentage of their rate that copies from and to the broker should yield, because publishes on one of its cores are slow.
     #[n(6)]
     pub copy_yield_percent: Option<u8>,
+    /// The space of the broker's drives, once it is measured.
+    #[n(7)]
+    pub disk: Option<DiskSpace>,
 }
 
 /// A follower that could move to another core.

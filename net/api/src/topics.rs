@@ -62,6 +62,7 @@ pub fn delete_messages(
 #[serde(rename_all = "kebab-case")]
 pub enum Durability {
     OneDisk,
+    TwoBrokers,
     TwoZones,
 }
 

@@ -61,7 +61,7 @@ same_variants! {
         FailedMessage, StateLimit, DeadLetterRate, DeadLetterTopic, Unreadable, Draining
     }
     tenants::Priority = tenant::Priority { Low, Normal }
-    topics::Durability = metadata::Durability { OneDisk, TwoZones }
+    topics::Durability = metadata::Durability { OneDisk, TwoBrokers, TwoZones }
     messages::MessageTransaction = corelog_engine::trace::Transaction { Committed, Aborted, Undecided }
     corelog_api::trace::TraceState = corelog_engine::trace::State {
         Unread, Delayed, Leased, Retrying, Blocked, DeadLettered, Redriven, Done, Skipped, Expired, Unknown

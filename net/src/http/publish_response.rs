@@ -66,7 +66,8 @@ pub fn publish_response(
         .map(|published| published.durability)
         .min_by_key(|durability| match durability {
             Durability::OneDisk => 1,
-            Durability::TwoZones => 2,
+            Durability::TwoBrokers => 2,
+            Durability::TwoZones => 3,
         });
     let body = api::PublishResponse {
         messages: views,

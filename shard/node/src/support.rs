@@ -52,6 +52,7 @@ use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::metadata::{FeatureRange, Image, MetadataRecord};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::time::ClusterTime;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::{Receiver, reply};
 use corelog_runtime::clock;
@@ -170,7 +171,7 @@ impl SupportThread {
 }
 
 /// Starts the thread, opens the metadata and registers this broker incarnation. Returns the initial
-/// metadata image for the cores.
+/// metadata image and cluster time for the cores.
 ///
 /// # Errors
 /// If the metadata cannot be opened or the registration is rejected.
@@ -178,7 +179,7 @@ pub fn start(
     options: SupportOptions,
     inbox: Receiver<ToSupport>,
     cores: CoreSenders,
-) -> io::Result<(SupportThread, Image)> {
+) -> io::Result<(SupportThread, Image, ClusterTime)> {
     let drives = options.drives.clone();
     let (image_sender, image_receiver) = std::sync::mpsc::sync_channel(1);
     let thread = thread::Builder::new().name(String::from("support")).spawn(
@@ -198,7 +199,6 @@ pub fn start(
                         scan,
                     }) => {
                         options.drives.spawn(&cores);
-                        let _ = image_sender.send(Ok(subscription.image));
                         let records = Records {
                             receiver: subscription.records,
                             after: registered,
@@ -216,6 +216,11 @@ pub fn start(
                             uniform,
                             options.drives.clone(),
                         );
+                        let monitor = health.clone();
+                        tokio::spawn(async move {
+                            let time = monitor.cluster_time().await;
+                            let _ = image_sender.send(Ok((subscription.image, time)));
+                        });
                         preflight::spawn(&options, &control, &cores, &health);
                         tokio::spawn(metadata_events::log_events(
                             control.subscribe(),
@@ -248,7 +253,7 @@ pub fn start(
         }),
     )?;
     match image_receiver.recv() {
-        Ok(Ok(image)) => Ok((SupportThread { thread }, image)),
+        Ok(Ok((image, time))) => Ok((SupportThread { thread }, image, time)),
         Ok(Err(error)) => {
             if BrokenDrives::are_named_by(&error) {
                 // The next attempt needs the port of the control plane.
@@ -442,7 +447,6 @@ struct Support {
     distributed: watch::Receiver<AppliedIndex>,
     /// Each sender is notified once the records that were applied before it have been sent to the cores.
     flushes: mpsc::Sender<oneshot::Sender<()>>,
-    level: watch::Receiver<DiskLevel>,
     quotas: QuotaDriver,
     health: HealthMonitor,
     /// Held while a block is reserved, so that concurrent requests share the block.
@@ -501,7 +505,7 @@ async fn run(
     let tracking = tokio::spawn(tracking);
     let (flushes, flush_requests) = mpsc::channel(1);
     let (level_sender, level) = watch::channel(DiskLevel::Normal);
-    tokio::spawn(health.vitals.clone().run(options.clone(), level.clone()));
+    tokio::spawn(health.vitals.clone().run(options.clone(), level));
     tokio::spawn(health.space.clone().run(
         options.resources,
         cores.len(),
@@ -516,7 +520,6 @@ async fn run(
         paced_queues: registry::ChangeQueues::default(),
         distributed,
         flushes,
-        level,
         quotas,
         health,
         producer_ids: Mutex::default(),
@@ -787,14 +790,14 @@ impl Support {
     }
 
     async fn create_topic(&self, request: TopicRequest) -> Result<TopicPlan, DetailedRejection> {
-        self.commit_topic_plan(move |image, defaults, level| {
-            decisions::create_topic(image, &request, defaults, level, &mut random_id)
+        self.commit_topic_plan(move |image, defaults| {
+            decisions::create_topic(image, &request, defaults, &mut random_id)
         })
         .await
     }
 
     async fn create_dead_letter_topic(&self, retry_topic: TopicId) {
-        let proposal = Proposal(Arc::new(move |image, defaults, _| {
+        let proposal = Proposal(Arc::new(move |image, defaults| {
             decisions::create_dead_letter_topic(image, retry_topic, defaults, &mut random_id)
         }));
         if let Err(error) = self.propose(proposal).await
@@ -806,25 +809,33 @@ impl Support {
     }
 
     async fn alter_topic(&self, change: TopicChange) -> Result<TopicPlan, DetailedRejection> {
-        self.commit_topic_plan(move |image, defaults, level| {
-            decisions::change_topic(image, &change, defaults, level, &mut random_id)
+        self.commit_topic_plan(move |image, defaults| {
+            decisions::change_topic(image, &change, defaults, &mut random_id)
         })
         .await
     }
 
+    /// The defaults for new partitions, with the current reports of the brokers.
+    fn topic_defaults(&self) -> TopicDefaults {
+        TopicDefaults {
+            load: self.health.cluster_load(),
+            disks: self.health.cluster_disks(),
+            ..self.options.defaults.clone()
+        }
+    }
+
     async fn validate(&self, Proposal(plan): Proposal) -> Result<(), DetailedRejection> {
-        let (defaults, level) = (self.options.defaults.clone(), *self.level.borrow());
+        let defaults = self.topic_defaults();
         let records = self
             .control
-            .read(|image| plan(image, &defaults.with_config(image), level))?;
+            .read(|image| plan(image, &defaults.with_config(image)))?;
         self.control.check_size(records).await.map_err(to_rejection)
     }
 
     async fn propose(&self, Proposal(plan): Proposal) -> Result<(), DetailedRejection> {
         self.catch_up().await?;
-        let (defaults, level) = (self.options.defaults.clone(), *self.level.borrow());
-        let decision =
-            move |image: &Image| Ok((plan(image, &defaults.with_config(image), level)?, ()));
+        let defaults = self.topic_defaults();
+        let decision = move |image: &Image| Ok((plan(image, &defaults.with_config(image))?, ()));
         decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), decision)
             .await
             .map_err(to_rejection)?;
@@ -839,18 +850,15 @@ impl Support {
     /// Commits a topic creation or change and waits until every core has applied it.
     async fn commit_topic_plan(
         &self,
-        plan: impl FnOnce(&Image, &TopicDefaults, DiskLevel) -> Result<TopicPlan, DetailedRejection>
+        plan: impl FnOnce(&Image, &TopicDefaults) -> Result<TopicPlan, DetailedRejection>
         + Clone
         + Send
         + 'static,
     ) -> Result<TopicPlan, DetailedRejection> {
-        let defaults = TopicDefaults {
-            load: self.health.cluster_load(),
-            ..self.options.defaults.clone()
-        };
-        let (level, has_store) = (*self.level.borrow(), self.options.has_object_store);
+        let defaults = self.topic_defaults();
+        let has_store = self.options.has_object_store;
         let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
-            let mut plan = plan(image, &defaults.with_config(image), level)?;
+            let mut plan = plan(image, &defaults.with_config(image))?;
             if !has_store {
                 reject_tiering(image, &plan)?;
             }

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use corelog_engine::controller::TopicDefaults;
-use corelog_engine::disk::DiskLevel;
 use corelog_engine::metadata::{Image, MetadataRecord};
 use corelog_engine::rejection::DetailedRejection;
 use corelog_runtime::channel::reply;
@@ -86,7 +85,7 @@ impl Shard {
     /// Commits the records that `plan` derives from the latest image, and waits until all cores have applied them.
     pub async fn commit_metadata(
         &self,
-        plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
+        plan: impl Fn(&Image, &TopicDefaults) -> PlanResult + Send + Sync + 'static,
     ) -> Result<(), DetailedRejection> {
         self.call_support(|reply| ToSupport::Propose(Proposal(Arc::new(plan)), reply))
             .await

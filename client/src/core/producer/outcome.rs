@@ -23,6 +23,8 @@ pub enum Durability {
     Unspecified,
     /// On stable storage on one broker.
     OneDisk,
+    /// On stable storage on two brokers, which may be in one zone.
+    TwoBrokers,
     /// On stable storage in two zones.
     TwoZones,
 }
@@ -31,6 +33,7 @@ impl Durability {
     pub(super) fn from_name(name: &str) -> Self {
         match name {
             "one-disk" => Self::OneDisk,
+            "two-brokers" => Self::TwoBrokers,
             "two-zones" => Self::TwoZones,
             _ => Self::Unspecified,
         }
@@ -42,6 +45,7 @@ impl fmt::Display for Durability {
         f.write_str(match self {
             Self::Unspecified => "unspecified",
             Self::OneDisk => "one-disk",
+            Self::TwoBrokers => "two-brokers",
             Self::TwoZones => "two-zones",
         })
     }

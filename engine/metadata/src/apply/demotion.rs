@@ -1,4 +1,4 @@
-//! Demotions of brokers, which are limited to one zone.
+//! Demotions of brokers, which are limited to one failure domain.
 
 use corelog_base::ids::{BrokerId, IncarnationId};
 
@@ -14,12 +14,6 @@ impl Image {
             .filter_map(|(id, broker)| Some((id, broker.demotion?)))
     }
 
-    /// The brokers outside `zone` that are demoted. While there is one, no broker in `zone` can be demoted.
-    fn demotions_outside(&self, zone: &str) -> impl Iterator<Item = (BrokerId, DemotionCause)> {
-        self.demotions()
-            .filter(move |(id, _)| self.broker(*id).is_some_and(|broker| broker.zone != zone))
-    }
-
     pub(super) fn set_demotion(
         &mut self,
         id: BrokerId,
@@ -27,8 +21,9 @@ impl Image {
         cause: Option<DemotionCause>,
     ) -> Result<Applied, ApplyError> {
         let broker = self.broker(id).ok_or(ApplyError::UnknownBroker(id))?;
-        let is_second_zone = cause.is_some() && self.demotions_outside(&broker.zone).count() > 0;
-        if broker.incarnation != Some(incarnation) || broker.demotion == cause || is_second_zone {
+        let is_elsewhere = |(other, _)| self.failure_domain(other) != self.failure_domain(id);
+        let is_second_domain = cause.is_some() && self.demotions().any(is_elsewhere);
+        if broker.incarnation != Some(incarnation) || broker.demotion == cause || is_second_domain {
             return Ok(Applied::Nothing);
         }
         self.brokers

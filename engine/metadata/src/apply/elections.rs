@@ -9,7 +9,7 @@
 //!    differ from the established set by one added, removed or replaced voter.
 //! 3. A set that has had a leader stays pending until a later epoch is established, regardless of
 //!    elections in between.
-//! 4. No set has two voters in a zone.
+//! 4. Every set is one that [`Image::allows_voters`].
 //! 5. A log that is marked lost never becomes leader, and an election that may have counted its
 //!    promise assigns no leader.
 //! 6. A retiring replica has no successor.
@@ -73,7 +73,7 @@ impl Image {
             && proposed.difference(&established).count() <= 1
             && established.difference(&proposed).count() <= 1
             && proposed.difference(&established).all(may_join)
-            && self.are_in_distinct_zones(partition, &proposed);
+            && self.are_spread(election.partition, partition, &proposed);
         election.epoch > partition.leader_epoch
             && election.epoch.0 <= i32::MAX as u32
             && !proposed.is_empty()
@@ -81,37 +81,20 @@ impl Image {
             && (is_known || is_single_change)
     }
 
-    fn are_in_distinct_zones(&self, partition: &Partition, logs: &BTreeSet<LogId>) -> bool {
-        let zone_of = |log: &LogId| {
-            let replica = partition.replica_of(*log)?;
-            Some(self.broker(replica.broker)?.zone.as_str())
-        };
-        let zones: BTreeSet<Option<&str>> = logs.iter().map(zone_of).collect();
-        zones.len() == logs.len() && !zones.contains(&None)
+    fn are_spread(&self, id: PartitionId, partition: &Partition, logs: &BTreeSet<LogId>) -> bool {
+        let broker_of = |log: &LogId| Some(partition.replica_of(*log)?.broker);
+        let brokers: Option<Vec<BrokerId>> = logs.iter().map(broker_of).collect();
+        brokers.is_some_and(|brokers| self.allows_voters(id.topic, partition, &brokers))
     }
 
-    /// A partition that would have two voters of one set in `zone` if `broker` moved there. `None`
+    /// A partition that would have too many voters in `zone` if `broker` moved there. `None`
     /// if the broker is already in that zone.
     pub(super) fn find_zone_conflict(&self, zone: &str, broker: BrokerId) -> Option<PartitionId> {
-        let info = self.broker(broker)?;
-        if info.zone == zone {
+        if self.zone_of(broker)? == zone {
             return None;
         }
-        let is_in_zone = |other: &Replica| {
-            let other = self.broker(other.broker);
-            other.is_some_and(|other| other.zone == zone)
-        };
-        let conflicts = |partition: &Partition| {
-            let mut own = partition.replicas.iter().filter(|own| own.broker == broker);
-            own.any(|own| {
-                let mut others = partition.replicas.iter();
-                others.any(|other| {
-                    other.broker != broker && own.votes.intersects(other.votes) && is_in_zone(other)
-                })
-            })
-        };
         self.partitions()
-            .find(|(_, partition)| conflicts(partition))
+            .find(|(id, partition)| !self.allows_zone_change(id.topic, partition, broker, zone))
             .map(|(id, _)| id)
     }
 
@@ -377,7 +360,7 @@ impl Image {
             && (1..=REPLICAS_MAX).contains(&proposed.len())
             && proposed.len() == loss.voters.len()
             && proposed.iter().all(is_intact)
-            && self.are_in_distinct_zones(partition, &proposed);
+            && self.are_spread(id, partition, &proposed);
         if !is_valid {
             return Err(ApplyError::InvalidRecovery(
                 id,

@@ -27,7 +27,9 @@ use crate::record::{
     BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
 };
 use crate::votes::{Leadership, Votes};
-use crate::{ApplyError, BROKERS_MAX, FeatureLevel, REPLICAS_MAX, TopicSettings, TopicTag};
+use crate::{
+    ApplyError, BROKERS_MAX, Durability, FeatureLevel, REPLICAS_MAX, TopicSettings, TopicTag,
+};
 
 /// The change that a record made to the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -281,7 +283,7 @@ impl Image {
         let id = registered.broker;
         registered.feature_levels.check(id, self.feature_level)?;
         let full = self.brokers.len() >= BROKERS_MAX;
-        let zones = self.zone_count();
+        let domains = self.failure_domain_count();
         if let Some(partition) = self.find_zone_conflict(&registered.zone, id) {
             return Err(ApplyError::ZoneConflict(id, partition));
         }
@@ -319,7 +321,7 @@ impl Image {
                 self.brokers.insert(id, broker);
             }
         }
-        self.follow_new_zone(zones);
+        self.follow_new_failure_domain(domains);
         Ok(Applied::Broker(id))
     }
 
@@ -467,7 +469,7 @@ impl Image {
         if created.slots == 0 {
             return Err(ApplyError::NoSlots(id));
         }
-        self.check_assignments(id, &created.partitions, 0)?;
+        self.check_assignments(id, &created.settings, &created.partitions, 0)?;
         if created.tenant_id.is_some() {
             self.resolve_tenant(&created.tenant, created.tenant_id)
                 .map_err(ApplyError::Tenant)?;
@@ -535,7 +537,19 @@ impl Image {
         if topic.is_retry_topic() {
             return Err(ApplyError::UnknownTopic(id));
         }
-        self.check_assignments(id, added, topic.partition_count())?;
+        self.check_assignments(id, settings, added, topic.partition_count())?;
+        if settings.durability == Durability::TwoZones
+            && topic.settings.durability != settings.durability
+        {
+            // A replica may have been added since the change was planned.
+            let topics = [topic].into_iter().chain(self.retry_topics_on(id));
+            let mut partitions = topics.flat_map(Topic::iter);
+            if let Some((id, shared)) =
+                partitions.find(|(_, partition)| !self.spans_zones(partition))
+            {
+                return Err(ApplyError::InvalidAssignment(id, shared.target_brokers()));
+            }
+        }
         if !topic.internal && !added.is_empty() {
             self.check_partition_quota(&topic.tenant, added.len())
                 .map_err(ApplyError::Tenant)?;
@@ -669,11 +683,12 @@ impl Image {
     }
 
     /// Checks that `added` can be added to a topic with `existing` partitions. The total must be
-    /// within the limit. Each partition needs registered brokers in distinct zones, existing cores
-    /// and a leader among its replicas.
+    /// within the limit. Each partition needs distinct registered brokers, existing cores and a leader among its
+    /// replicas. The durability `two-zones` also requires distinct zones.
     pub(crate) fn check_assignments(
         &self,
         topic: TopicId,
+        settings: &TopicSettings,
         added: &[PartitionAssignment],
         existing: u32,
     ) -> Result<(), ApplyError> {
@@ -683,12 +698,13 @@ impl Image {
         }
         let is_valid = |partition: &PartitionAssignment| {
             let replicas = &partition.replicas;
-            let zone_of = |broker: BrokerId| self.brokers.get(&broker).map(|info| &info.zone);
             let distinct = |index: usize, replica: &ReplicaAssignment| {
                 let mut before = replicas.iter().take(index);
                 before.all(|other| {
                     other.log_id != replica.log_id
-                        && zone_of(other.broker) != zone_of(replica.broker)
+                        && other.broker != replica.broker
+                        && (settings.durability != Durability::TwoZones
+                            || self.zone_of(other.broker) != self.zone_of(replica.broker))
                 })
             };
             (1..=REPLICAS_MAX).contains(&replicas.len())

@@ -5,11 +5,8 @@ use alloc::vec::Vec;
 use corelog_base::ids::{PartitionId, TopicId};
 
 use super::Applied;
-use crate::REPLICAS_MAX;
 use crate::image::{Image, RebalanceState};
-
-/// The fewest replicas that tolerate the loss of one. With two, a publish needs both.
-const FAULT_TOLERANT_REPLICAS: usize = 3;
+use crate::{FAULT_TOLERANT_REPLICAS, REPLICAS_MAX};
 
 impl Image {
     pub(super) fn change_rebalance(&mut self, from: RebalanceState, to: RebalanceState) -> Applied {
@@ -62,26 +59,26 @@ impl Image {
         self.early_topics = early.map(|topic| topic.id).collect();
     }
 
-    /// Requests three replicas, once a third zone joins, for the topics that could not have had more than they have.
-    /// A second zone adds none, because that would make the topics less available.
-    pub(super) fn follow_new_zone(&mut self, previous: usize) {
-        let zones = self.zone_count();
-        if zones <= previous {
+    /// Requests three replicas, once a third failure domain joins, for the topics that could not have had more than they have.
+    /// A second one adds none, because that would make the topics less available.
+    pub(super) fn follow_new_failure_domain(&mut self, previous: usize) {
+        let domains = self.failure_domain_count();
+        if domains <= previous {
             return;
         }
         if previous == 1 {
             self.mark_early_topics();
         }
-        if zones != FAULT_TOLERANT_REPLICAS {
+        if domains != FAULT_TOLERANT_REPLICAS {
             return;
         }
         let limited = self.topics().filter(|topic| {
             let requested = self.replication_target(topic.id);
             let factor = requested.map_or(topic.min_replication_factor(), usize::from);
             let is_early = factor == 1 && self.early_topics.contains(&topic.id);
-            (factor == previous || is_early) && self.expects_replicas(topic, zones)
+            (factor == previous || is_early) && self.expects_replicas(topic, domains)
         });
-        let targets = Vec::from_iter(limited.map(|topic| (topic.id, zones as u8)));
+        let targets = Vec::from_iter(limited.map(|topic| (topic.id, domains as u8)));
         self.replication_targets.extend(targets);
     }
 }

@@ -36,7 +36,7 @@ impl Image {
                 created.partitions.len(),
             ));
         }
-        self.check_assignments(id, &created.partitions, 0)?;
+        self.check_assignments(id, &source.settings, &created.partitions, 0)?;
         let topic = Topic {
             id,
             tenant: source.tenant.clone(),

@@ -10,6 +10,7 @@ pub(crate) mod recoveries;
 mod replication;
 mod subscription_index;
 mod voters;
+pub(crate) mod zones;
 
 pub use replication::RebalanceState;
 pub(crate) use subscription_index::SubscriptionIndex;

@@ -1,7 +1,5 @@
 //! Replica changes that span many partitions, and that a new controller continues.
 
-use alloc::collections::BTreeSet;
-
 use corelog_base::ids::TopicId;
 use minicbor::{Decode, Encode};
 
@@ -35,18 +33,12 @@ impl Image {
         self.rebalance
     }
 
-    /// The number of zones with a broker that is not being decommissioned.
-    pub fn zone_count(&self) -> usize {
-        let brokers = self.brokers.values().filter(|broker| !broker.draining);
-        BTreeSet::from_iter(brokers.map(|broker| &broker.zone)).len()
-    }
-
-    /// The topics that have one replica because they predate the other zones.
+    /// The topics that have one replica because they predate the other failure domains.
     pub fn unreplicated_topics(&self) -> impl Iterator<Item = &Topic> {
-        let has_other_zones = self.zone_count() > 1;
+        let has_other_domains = self.failure_domain_count() > 1;
         let early = self.early_topics.iter().filter_map(|id| self.topic(*id));
         early.filter(move |topic| {
-            has_other_zones
+            has_other_domains
                 && topic.min_replication_factor() == 1
                 && self.expects_replicas(topic, 2)
         })

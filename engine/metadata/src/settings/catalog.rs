@@ -127,8 +127,8 @@ settings! {
     Setting:
     CleanupPolicy, "cleanup.policy", Policies,
         "delete applies the retention settings, and compact keeps the latest record of each key. A topic can have both; an empty list keeps all records.";
-    Durability, "corelog.durability", Choice(&["one-disk", "two-zones"]),
-        "Where an acknowledged record is stored: one-disk (one broker) or two-zones. Defaults to two-zones for a replicated topic.";
+    Durability, "corelog.durability", Choice(&["one-disk", "two-brokers", "two-zones"]),
+        "Where an acknowledged record is stored: one-disk (one broker), two-brokers or two-zones. Defaults to the strongest that the replicas allow.";
     KeyOrder, "corelog.key_order", Choice(&["relaxed", "strict"]),
         "strict keeps the order of each key across retries and added partitions; relaxed allows both to reorder a key.";
     Partitioner, "corelog.partitioner", Choice(&["murmur2", "crc32", "fnv1a", "auto", "client", "routed"]),

@@ -24,7 +24,7 @@ settings! {
     DefaultPartitions, "default_partitions", int(1, TOPIC_PARTITIONS_MAX as i64, 1),
         "Partitions of a new topic.";
     DefaultReplicationFactor, "default_replication_factor", int(1, REPLICAS_MAX as i64, -1),
-        "Replicas of each partition of a new topic; -1 for one per zone, up to three.";
+        "Replicas of each partition of a new topic; -1 for one per zone, or one per broker in a single zone, up to three.";
     DefaultRetentionMs, "default_retention_ms", Setting::RetentionMs.domain(),
         "retention.ms of a new topic; -1 for no limit.";
     DefaultRetentionBytes, "default_retention_bytes", long(-1, -1),

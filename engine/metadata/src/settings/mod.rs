@@ -494,6 +494,7 @@ impl TopicSettings {
         let number = value.parse::<u64>().ok();
         match (setting, value.as_str()) {
             (Setting::Durability, "one-disk") => self.durability = Durability::OneDisk,
+            (Setting::Durability, "two-brokers") => self.durability = Durability::TwoBrokers,
             (Setting::Durability, _) => self.durability = Durability::TwoZones,
             (Setting::KeyOrder, "relaxed") => self.key_order = KeyOrder::Relaxed,
             (Setting::KeyOrder, _) => self.key_order = KeyOrder::Strict,

@@ -9,7 +9,10 @@ pub enum Durability {
     /// On stable storage of one broker.
     #[n(0)]
     OneDisk,
-    /// On stable storage in two zones.
+    /// On stable storage of two brokers, which may be in one zone.
+    #[n(2)]
+    TwoBrokers,
+    /// On stable storage in two zones. Each voter of a partition then has a zone of its own.
     #[n(1)]
     TwoZones,
 }
@@ -19,7 +22,7 @@ impl Durability {
     pub const fn min_replicas(self) -> usize {
         match self {
             Self::OneDisk => 1,
-            Self::TwoZones => 2,
+            Self::TwoBrokers | Self::TwoZones => 2,
         }
     }
 
@@ -27,6 +30,7 @@ impl Durability {
     pub const fn name(self) -> &'static str {
         match self {
             Self::OneDisk => "one-disk",
+            Self::TwoBrokers => "two-brokers",
             Self::TwoZones => "two-zones",
         }
     }

@@ -48,10 +48,12 @@ pub(super) struct Candidate {
     pub partition: PartitionId,
     pub usage: Usage,
     pub is_leader: bool,
+    /// Whether another broker of the group may have a replica of the partition.
+    pub shares_zone: bool,
 }
 
 /// A broker, with the planned moves applied.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Member {
     broker: BrokerId,
     /// The broker's capacity. A [`Group`] scales it so that the mean is one.
@@ -61,6 +63,8 @@ pub(super) struct Member {
     usage: Usage,
     topics: BTreeMap<TopicId, u32>,
     candidates: Vec<Candidate>,
+    /// Its partitions that share a zone, of which it must not get a second replica.
+    shared: BTreeSet<PartitionId>,
 }
 
 impl Member {
@@ -73,6 +77,7 @@ impl Member {
             usage: Usage::default(),
             topics: BTreeMap::new(),
             candidates: Vec::new(),
+            shared: BTreeSet::new(),
         }
     }
 
@@ -80,6 +85,19 @@ impl Member {
         self.usage.add(replica.usage);
         *self.topics.entry(replica.partition.topic).or_default() += 1;
         self.candidates.extend(may_move.then_some(replica));
+        if replica.shares_zone {
+            self.shared.insert(replica.partition);
+        }
+    }
+
+    /// Sets space aside for the rest of a copy in progress.
+    pub fn expect_bytes(&mut self, bytes: u64) {
+        self.room.bytes = self.room.bytes.saturating_sub(bytes);
+    }
+
+    /// The space that the broker lacks for this many bytes. Even an empty log needs some.
+    pub fn missing_bytes(&self, bytes: u64) -> u64 {
+        bytes.max(1).saturating_sub(self.room.bytes)
     }
 
     pub fn usage(&self) -> Usage {
@@ -95,6 +113,7 @@ impl Member {
             },
             topics: BTreeMap::new(),
             candidates: Vec::new(),
+            shared: BTreeSet::new(),
             ..*self
         }
     }
@@ -170,7 +189,7 @@ impl Group {
     /// The broker on which a new replica raises the cost least. If none has space for it, the one that lacks the fewest bytes.
     pub fn best_target(&self, usage: Usage) -> Option<BrokerId> {
         let step: Vector = from_fn(|axis| vector(usage)[axis] / self.scale[axis]);
-        let shortage = |member: &Member| usage.bytes.max(1).saturating_sub(member.room.bytes);
+        let shortage = |member: &Member| member.missing_bytes(usage.bytes);
         let increase = |member: &Member| {
             let weighted = from_fn(|axis| step[axis] / member.weights[axis]);
             2.0 * dot(self.deviation(member), step) + dot(weighted, step)
@@ -250,7 +269,8 @@ impl Group {
             let step: Vector = from_fn(|axis| usage[axis] / self.scale[axis]);
             let gain = 2.0 * dot(gap, step) - MARGIN * dot(step.map(|part| part * part), leverage);
             let fits = replica.usage.bytes < target.room.bytes
-                && replica.usage.replicas <= target.room.replicas;
+                && replica.usage.replicas <= target.room.replicas
+                && !target.shared.contains(&replica.partition);
             (fits && gain > 0.0)
                 .then(|| gain * gain / dot(step, step) * preference(replica, source, target))
         };

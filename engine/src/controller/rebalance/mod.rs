@@ -279,7 +279,7 @@ impl Rebalancer {
 
 impl Controller {
     /// How often the controller needs [`ControllerEvent::LogSizes`](super::ControllerEvent::LogSizes) at present, in
-    /// milliseconds. `None` if no replica could move.
+    /// milliseconds. `None` on standby and with a single broker.
     pub fn log_sizes_interval_ms(&self) -> Option<u64> {
         let (term, image) = (self.term.as_ref()?, &self.image);
         let brokers = || {
@@ -288,7 +288,6 @@ impl Controller {
                 .map(|(_, broker)| broker)
                 .filter(|broker| !broker.draining)
         };
-        // Replacements need a model even if no rebalance may start.
         let has_choice = brokers().count() > image.zone_count();
         let has_new_broker = image.brokers().any(|(id, broker)| {
             !broker.fenced && !broker.cordoned && !term.rebalancer.brokers.contains(&id)
@@ -303,7 +302,10 @@ impl Controller {
                 return Some(PROGRESS_INTERVAL_MS);
             }
             RebalanceState::Running => PROGRESS_INTERVAL_MS,
-            RebalanceState::Idle | RebalanceState::Cancelled if has_choice => WINDOW_MS,
+            // Every new replica is checked against the model, even if no rebalance may start.
+            RebalanceState::Idle | RebalanceState::Cancelled if image.brokers().count() > 1 => {
+                WINDOW_MS
+            }
             RebalanceState::Idle | RebalanceState::Cancelled => return None,
         };
         let partitions: u64 = brokers()

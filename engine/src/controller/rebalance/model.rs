@@ -32,7 +32,7 @@ const EMPTY_LOG: Usage = Usage {
 };
 
 /// The usage of the partitions that have more than an empty log. A retry log that follows its source counts toward it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct PartitionUsage(BTreeMap<PartitionId, Usage>);
 
 impl PartitionUsage {
@@ -72,6 +72,10 @@ pub struct ModelBuilder {
     stage: Stage,
     /// The disks of the participants.
     disks: BTreeMap<BrokerId, DiskSpace>,
+    /// The bytes that must still leave each full broker.
+    excess_bytes: BTreeMap<BrokerId, u64>,
+    /// The sizes of the learners.
+    copied_bytes: BTreeMap<(BrokerId, PartitionId), u64>,
     logs: Flatten<IntoIter<Vec<LogSize>>>,
     /// The last partition that the current stage has visited.
     cursor: Option<PartitionId>,
@@ -88,12 +92,24 @@ impl ModelBuilder {
             .into_iter()
             .map(|id| (id, disk(id)))
             .collect();
+        let excess_bytes = sizes
+            .iter()
+            .map(|(id, report)| (*id, report.disk.excess_bytes))
+            .filter(|(_, bytes)| *bytes > 0)
+            .collect();
+        let learners = sizes.iter().flat_map(|(id, report)| {
+            let logs = report.learners.iter();
+            logs.map(|log| ((*id, log.partition), log.bytes))
+        });
+        let copied_bytes = learners.collect();
         let logs = Vec::from_iter(sizes.into_values().map(|report| report.leaders));
         Self {
             pins,
             stage: Stage::Sizes,
             members: [(Scope::Others, empty_members(Scope::Others, &disks, view))].into(),
             disks,
+            excess_bytes,
+            copied_bytes,
             logs: logs.into_iter().flatten(),
             cursor: None,
             usage: PartitionUsage::default(),
@@ -193,10 +209,17 @@ impl ModelBuilder {
             .members
             .entry(scope)
             .or_insert_with(|| empty_members(scope, &self.disks, view));
+        let shares_zone = view.image.has_shared_zone(partition);
         for replica in &partition.replicas {
-            if !partition.is_leaving(replica)
-                && let Some(member) = members.get_mut(&replica.broker)
-            {
+            if partition.is_leaving(replica) {
+                if let Some(excess) = self.excess_bytes.get_mut(&replica.broker) {
+                    *excess = excess.saturating_sub(usage.bytes);
+                }
+            } else if let Some(member) = members.get_mut(&replica.broker) {
+                if !replica.votes.any() && !replica.marked_lost {
+                    let copied = self.copied_bytes.get(&(replica.broker, id));
+                    member.expect_bytes(usage.bytes.saturating_sub(copied.copied().unwrap_or(0)));
+                }
                 let may_move = replica.votes.established
                     && !replica.marked_lost
                     && (self.pins == Pins::Ignore || !partition.pinned);
@@ -204,6 +227,7 @@ impl ModelBuilder {
                     partition: id,
                     usage,
                     is_leader: partition.leader == replica.broker,
+                    shares_zone,
                 };
                 member.add(candidate, may_move);
             }
@@ -213,7 +237,8 @@ impl ModelBuilder {
     /// Forms a group for each scope, zone and pool.
     fn form_groups(&mut self, view: &View<'_>) {
         let usage = core::mem::take(&mut self.usage);
-        self.targets = Targets::new(usage, &self.members[&Scope::Others]);
+        let excess_bytes = core::mem::take(&mut self.excess_bytes);
+        self.targets = Targets::new(usage, &self.members[&Scope::Others], excess_bytes);
         let mut places: BTreeMap<_, Vec<Member>> = BTreeMap::new();
         let mut totals: BTreeMap<BrokerId, Usage> = BTreeMap::new();
         for (scope, members) in core::mem::take(&mut self.members) {

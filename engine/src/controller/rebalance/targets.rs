@@ -10,18 +10,25 @@ use crate::controller::view::View;
 use crate::ids::{BrokerId, PartitionId};
 
 /// The brokers of the last model, with the replicas that were placed since.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::controller) struct Targets {
     usage: PartitionUsage,
     brokers: BTreeMap<BrokerId, Member>,
+    /// The bytes that must still leave each full broker.
+    excess_bytes: BTreeMap<BrokerId, u64>,
 }
 
 impl Targets {
-    pub(super) fn new(usage: PartitionUsage, members: &BTreeMap<BrokerId, Member>) -> Self {
+    pub(super) fn new(
+        usage: PartitionUsage,
+        members: &BTreeMap<BrokerId, Member>,
+        excess_bytes: BTreeMap<BrokerId, u64>,
+    ) -> Self {
         let brokers = members.iter().map(|(id, member)| (*id, member.summary(0)));
         Self {
             usage,
             brokers: brokers.collect(),
+            excess_bytes,
         }
     }
 
@@ -51,6 +58,37 @@ impl Targets {
             .map(|(broker, replicas)| Some(self.brokers.get(broker)?.summary(*replicas)))
             .collect();
         Group::new(members?, 0.0).best_target(self.usage.get(id))
+    }
+
+    /// The disk space that `broker` lacks for a replica of a partition. Zero if it fits, or if the model lacks the broker.
+    pub fn missing_bytes(&self, id: PartitionId, broker: BrokerId) -> u64 {
+        self.missing_bytes_for_all([id], broker)
+    }
+
+    /// Like [`Self::missing_bytes`], for a replica of each of the `partitions`.
+    pub fn missing_bytes_for_all(
+        &self,
+        partitions: impl IntoIterator<Item = PartitionId>,
+        broker: BrokerId,
+    ) -> u64 {
+        let sizes = partitions.into_iter().map(|id| self.usage.get(id).bytes);
+        let member = self.brokers.get(&broker);
+        member.map_or(0, |member| {
+            member.missing_bytes(sizes.fold(0, u64::saturating_add))
+        })
+    }
+
+    /// Whether the broker's disk is full, and the replicas that are leaving it do not free enough.
+    pub fn must_shed(&self, broker: BrokerId) -> bool {
+        self.excess_bytes
+            .get(&broker)
+            .is_some_and(|bytes| *bytes > 0)
+    }
+
+    pub fn on_leaving(&mut self, id: PartitionId, broker: BrokerId) {
+        if let Some(excess) = self.excess_bytes.get_mut(&broker) {
+            *excess = excess.saturating_sub(self.usage.get(id).bytes);
+        }
     }
 
     pub fn on_placed(&mut self, id: PartitionId, broker: BrokerId) {

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use super::three_brokers;
 use super::world::{Faults, World};
 use crate::controller::{AdminCommand, TopicChange, TopicDefaults, change_topic};
-use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::metadata::VoterSet;
 use crate::rejection::Rejection;
@@ -337,8 +336,8 @@ fn new_partitions_need_the_replication_factor_of_their_topic() {
             assignments: vec![brokers.into()],
             ..TopicChange::default()
         };
-        let (defaults, disk) = (TopicDefaults::default(), DiskLevel::Normal);
-        let plan = change_topic(&world.image, &change, &defaults, disk, &mut || [0; 16]);
+        let defaults = TopicDefaults::default();
+        let plan = change_topic(&world.image, &change, &defaults, &mut || [0; 16]);
         plan.err().map(|error| error.rejection)
     };
     assert_eq!(grow(&[2]), Some(Rejection::InvalidReplicaAssignment));

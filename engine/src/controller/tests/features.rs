@@ -7,7 +7,6 @@ use super::world::World;
 use crate::controller::{
     AdminCommand, TopicDefaults, TopicRequest, create_topic, finalize_upgrade,
 };
-use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
 use crate::metadata::{
     ApplyError, FeatureLevel, FeatureRange, Image, MetadataRecord, TEST_LEVEL_TOPIC,
@@ -101,7 +100,7 @@ fn record_of_a_new_level_is_rejected_until_the_upgrade_is_finalized() {
     for broker in 1..=3 {
         install(&mut world, broker, NEW).unwrap();
         let mut image = world.image.clone();
-        let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, ids).unwrap();
+        let plan = create_topic(&image, &request, &defaults, ids).unwrap();
         let applied = image.apply(&plan.records[0]);
         assert!(matches!(
             applied,
@@ -109,7 +108,7 @@ fn record_of_a_new_level_is_rejected_until_the_upgrade_is_finalized() {
         ));
     }
     finalize(&mut world).unwrap();
-    let plan = create_topic(&world.image, &request, &defaults, DiskLevel::Normal, ids).unwrap();
+    let plan = create_topic(&world.image, &request, &defaults, ids).unwrap();
     let record = &plan.records[0];
     assert_eq!(
         MetadataRecord::decode(&record.encode()).as_ref(),

@@ -9,7 +9,6 @@ use crate::controller::{
     AdminCommand, TopicDefaults, TopicRequest, change_config, create_topic, ensure_offsets_topic,
     ensure_transactions_topic, leaders_outside_zone,
 };
-use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
 use crate::metadata::{ClusterConfigChange, MetadataRecord};
 use crate::rejection::DetailedRejection;
@@ -25,9 +24,7 @@ fn create(world: &mut World, zone: &str, replication_factor: i16) -> Result<(), 
         ..TopicRequest::default()
     };
     let (image, defaults) = (world.image.clone(), TopicDefaults::default());
-    let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut || {
-        world.next_id()
-    })?;
+    let plan = create_topic(&image, &request, &defaults, &mut || world.next_id())?;
     world.append(plan.records);
     world.run(100);
     Ok(())

@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 
 use super::world::World;
 use crate::controller::{ControllerEvent, TopicDefaults, TopicRequest, create_topic};
-use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, PartitionId};
 use crate::load::{BrokerLoad, ClusterLoad, FollowerLoad, ReplicaLoad, ReportedRole};
 use crate::partition::protocol::ControlRequest;
@@ -162,7 +161,7 @@ fn new_partitions_prefer_idle_cores_within_a_bound() {
             ..TopicRequest::default()
         };
         let (image, mut id) = (world.image.clone(), || world.next_id());
-        let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut id).unwrap();
+        let plan = create_topic(&image, &request, &defaults, &mut id).unwrap();
         world.append(plan.records);
         let mut counts = [0; 2];
         for partition in &world.image.topic(plan.topic).unwrap().partitions {

@@ -14,7 +14,7 @@ fn internal_topics_grow_to_three_zones() {
     let (image, defaults) = (world.image.clone(), TopicDefaults::default());
     let records = ensure_offsets_topic(&image, &defaults, &mut || world.next_id());
     world.append(records.unwrap());
-    for (broker, zone, replicas) in [(2, "a", 1), (3, "b", 2), (4, "c", 3), (5, "d", 3)] {
+    for (broker, zone, replicas) in [(2, "b", 2), (3, "a", 2), (4, "c", 3), (5, "d", 3)] {
         world.start_in_zone(BrokerId(broker), zone);
         world.run(3_000);
         for (id, _) in world.image.offsets_topic().unwrap().iter() {
@@ -43,6 +43,7 @@ fn coordinators_spread_over_all_brokers() {
             disk: DiskSpace {
                 capacity_bytes: 1 << 40,
                 spare_bytes: u64::from(id != full) << 30,
+                excess_bytes: 0,
             },
             ..LogSizes::default()
         };

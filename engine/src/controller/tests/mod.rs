@@ -2,7 +2,9 @@
 
 mod balance;
 mod demotion;
+mod disk_space;
 mod elections;
+mod few_zones;
 mod evacuation;
 mod failover;
 mod features;

@@ -10,7 +10,6 @@ use crate::controller::{
     AdminCommand, SubscriptionRequest, TopicDefaults, TopicRequest, create_topic,
     misplaced_replicas, subscribe,
 };
-use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, TenantId, TopicId};
 use crate::metadata::{MetadataRecord, Partition};
 use crate::rejection::Rejection;
@@ -45,9 +44,7 @@ fn create(world: &mut World, tenant: &str, brokers: &[i32]) -> Result<(), Reject
         ..TopicRequest::default()
     };
     let (image, defaults) = (world.image.clone(), TopicDefaults::default());
-    let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut || {
-        world.next_id()
-    });
+    let plan = create_topic(&image, &request, &defaults, &mut || world.next_id());
     world.append(plan.map_err(|error| error.rejection)?.records);
     Ok(())
 }
@@ -208,10 +205,7 @@ fn subscribed_cluster(zones: &[&str]) -> (World, TopicId, TopicId) {
         start_offsets: Vec::new(),
     };
     let (image, defaults) = (world.image.clone(), TopicDefaults::default());
-    let mut records = subscribe(&image, &request, &defaults, DiskLevel::Normal, &mut || {
-        world.next_id()
-    })
-    .unwrap();
+    let mut records = subscribe(&image, &request, &defaults, &mut || world.next_id()).unwrap();
     let MetadataRecord::SubscriptionCreated(created) = &mut records[0] else {
         panic!("{records:?}");
     };

@@ -18,6 +18,7 @@ const MB: u64 = 1_000_000;
 const DISK: DiskSpace = DiskSpace {
     capacity_bytes: 1 << 50,
     spare_bytes: 1 << 49,
+    excess_bytes: 0,
 };
 
 /// The bytes and the load of a partition.

@@ -8,7 +8,6 @@ use super::world::World;
 use crate::controller::{
     AdminCommand, ControllerSettings, SubscriptionRequest, TopicDefaults, subscribe,
 };
-use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, PartitionId};
 use crate::metadata::VoterSet;
 use crate::share::SubscriptionKind;
@@ -36,9 +35,7 @@ fn subscribed(colocate_retry_logs: bool) -> (World, PartitionId, [PartitionId; 4
             start_offsets: Vec::new(),
         };
         let image = world.image.clone();
-        let records = subscribe(&image, &request, &defaults, DiskLevel::Normal, &mut || {
-            world.next_id()
-        });
+        let records = subscribe(&image, &request, &defaults, &mut || world.next_id());
         world.append(records.unwrap());
         PartitionId {
             topic: world.image.retry_topic(group, source.topic).unwrap().id,

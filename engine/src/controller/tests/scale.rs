@@ -9,7 +9,6 @@ use super::world::World;
 use crate::controller::{
     ControllerSettings, TopicDefaults, TopicLimits, TopicRequest, create_topic, replication_factor,
 };
-use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
 use crate::metadata::{Broker, Image, MetadataRecord, Partition};
 use crate::tenant::DEFAULT_TENANT;
@@ -96,7 +95,7 @@ fn create_with_factor(world: &mut World, index: usize, partitions: usize, replic
     };
     let (image, defaults) = (core::mem::take(&mut world.image), TopicDefaults::default());
     let ids = &mut || world.next_id();
-    let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, ids);
+    let plan = create_topic(&image, &request, &defaults, ids);
     world.image = image;
     world.append(plan.unwrap().records);
     world.run(10);

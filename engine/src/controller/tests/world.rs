@@ -12,10 +12,9 @@ use crate::controller::{
     AdminCommand, BrokerStart, Controller, ControllerEffect, ControllerEvent, ControllerSettings,
     TopicDefaults, TopicRequest, create_topic,
 };
-use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
-    Applied, FeatureRange, Image, Leadership, MetadataRecord, Partition, VoterSet,
+    Applied, Durability, FeatureRange, Image, Leadership, MetadataRecord, Partition, VoterSet,
 };
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::rejection::DetailedRejection;
@@ -84,6 +83,8 @@ pub(super) struct World {
     pub(super) requests: Vec<ControlRequest>,
     pub(super) responses: BTreeMap<u64, Result<(), DetailedRejection>>,
     pub(super) counter: u64,
+    /// Whether voters have shared a zone while there were fewer than three zones.
+    has_had_few_zones: bool,
     seed: u64,
 }
 
@@ -117,6 +118,7 @@ impl World {
             requests: Vec::new(),
             responses: BTreeMap::new(),
             counter: 0,
+            has_had_few_zones: false,
             seed: 0x9e37_79b9,
         };
         for (broker, zone) in (1..).zip(zones) {
@@ -153,10 +155,7 @@ impl World {
     }
 
     pub(super) fn now(&self) -> Now {
-        Now {
-            monotonic: Monotonic(self.now_ms * 1_000),
-            wall: Wall(self.now_ms),
-        }
+        Now::new(Monotonic(self.now_ms * 1_000), Wall(self.now_ms))
     }
 
     pub(super) fn next_id(&mut self) -> [u8; 16] {
@@ -245,11 +244,31 @@ impl World {
         let image = self.image.clone();
         let defaults = TopicDefaults::default();
         let mut id = || self.next_id();
-        let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut id);
+        let plan = create_topic(&image, &request, &defaults, &mut id);
         let plan = plan.unwrap();
         self.append(plan.records);
         let topic = self.image.topic(plan.topic).unwrap();
         topic.iter().map(|(id, _)| id).collect()
+    }
+
+    /// Creates a topic whose replicas the controller chooses.
+    pub(super) fn try_create(
+        &mut self,
+        request: TopicRequest,
+        defaults: &TopicDefaults,
+    ) -> Result<Vec<PartitionId>, DetailedRejection> {
+        let image = self.image.clone();
+        let plan = create_topic(&image, &request, defaults, &mut || self.next_id())?;
+        self.append(plan.records);
+        let topic = self.image.topic(plan.topic).unwrap();
+        Ok(topic.iter().map(|(id, _)| id).collect())
+    }
+
+    /// Submits a command and waits for its result.
+    pub(super) fn command(&mut self, command: AdminCommand) -> Result<(), DetailedRejection> {
+        let id = self.submit(command);
+        self.run_until(5_000, |world| world.responses.contains_key(&id));
+        self.responses[&id].clone()
     }
 
     /// Like [`Self::create_topic`], but with one topic per partition, so that replication factors
@@ -337,6 +356,14 @@ impl World {
 
     fn check_invariants(&mut self, id: PartitionId) {
         self.mark_changed(id);
+        if !self.has_had_few_zones
+            && self
+                .image
+                .partition(id)
+                .is_some_and(|partition| !self.image.spans_zones(partition))
+        {
+            self.has_had_few_zones = self.image.zone_count() < 3;
+        }
         let Some(partition) = self.image.partition(id) else {
             return;
         };
@@ -367,7 +394,12 @@ impl World {
                     &self.image.broker(broker).unwrap().zone
                 })
                 .collect();
-            assert_eq!(zones.len(), voters.len(), "two voters in a zone");
+            let durability = self.image.topic(id.topic).unwrap().settings.durability;
+            let may_share = self.has_had_few_zones && durability != Durability::TwoZones;
+            assert!(
+                zones.len() == voters.len() || may_share,
+                "two voters in a zone"
+            );
         }
         assert!(elected.difference(&established).count() <= 1);
         assert!(established.difference(&elected).count() <= 1);

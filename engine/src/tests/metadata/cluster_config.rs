@@ -7,7 +7,6 @@ use super::{BROKER, apply_all, config, image_with_broker, request, sequential_id
 use crate::controller::{
     StartupConfig, TopicChange, TopicDefaults, change_config, change_topic, create_topic,
 };
-use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, RandomId, TopicId};
 use crate::metadata::{
     ClusterConfigChange, ClusterSetting, ConfigSource, Image, MetadataRecord, Setting,
@@ -42,7 +41,7 @@ fn set(image: &mut Image, broker: Option<BrokerId>, text: &str) -> Result<(), De
 
 fn create(image: &mut Image, name: &str, ids: RandomId<'_>) -> TopicId {
     let defaults = TopicDefaults::default().with_config(image);
-    let plan = create_topic(image, &request(name, -1), &defaults, DiskLevel::Normal, ids).unwrap();
+    let plan = create_topic(image, &request(name, -1), &defaults, ids).unwrap();
     apply_all(image, &plan.records);
     plan.topic
 }
@@ -55,14 +54,7 @@ fn alter(image: &mut Image, topic: TopicId, replaces_settings: bool, text: &str)
         replaces_settings,
         ..TopicChange::default()
     };
-    let plan = change_topic(
-        image,
-        &change,
-        &defaults,
-        DiskLevel::Normal,
-        &mut sequential_ids(),
-    )
-    .unwrap();
+    let plan = change_topic(image, &change, &defaults, &mut sequential_ids()).unwrap();
     apply_all(image, &plan.records);
     plan.settings
 }

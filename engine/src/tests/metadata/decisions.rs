@@ -10,9 +10,9 @@ use crate::controller::{
     TopicChange, TopicDefaults, change_topic, create_topic, delete_topic, ensure_offsets_topic,
     grant_producer_ids, initialize_log, start_broker,
 };
-use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, ProducerId, RandomId, TopicId};
 use crate::limits::{OFFSETS_TOPIC_PARTITIONS, TOPIC_PARTITIONS_MAX};
+use crate::load::DiskSpace;
 use crate::metadata::settings::{
     NEW_TOPIC_RETENTION_MS, SEGMENT_MS_DEFAULT, Setting, TimestampType,
 };
@@ -321,11 +321,17 @@ fn low_disk_blocks_new_topics_and_partitions_except_offsets_topic() {
     let mut ids = sequential_ids();
     create(&mut image, &request("orders", 1), &mut ids);
     let id = image.topics().next().unwrap().id;
-    let defaults = TopicDefaults::default();
-    for level in [DiskLevel::Low, DiskLevel::Full] {
-        let created = create_topic(&image, &request("more", 1), &defaults, level, &mut ids);
+    let mut defaults = TopicDefaults::default();
+    for excess_bytes in [0, 1] {
+        let disk = DiskSpace {
+            capacity_bytes: 1 << 30,
+            spare_bytes: 0,
+            excess_bytes,
+        };
+        defaults.disks.insert(BROKER, disk);
+        let created = create_topic(&image, &request("more", 1), &defaults, &mut ids);
         assert_eq!(created.unwrap_err().rejection, Rejection::PolicyViolation);
-        let added = add_partitions(&image, id, 2, level, &mut ids);
+        let added = add_partitions(&image, id, 2, &defaults, &mut ids);
         assert_eq!(added.unwrap_err().rejection, Rejection::PolicyViolation);
     }
     assert_eq!(
@@ -388,7 +394,7 @@ fn add_partitions(
     image: &Image,
     topic: TopicId,
     total: u32,
-    disk: DiskLevel,
+    defaults: &TopicDefaults,
     ids: RandomId<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let change = TopicChange {
@@ -396,7 +402,7 @@ fn add_partitions(
         partitions: Some(total),
         ..TopicChange::default()
     };
-    let planned = change_topic(image, &change, &TopicDefaults::default(), disk, ids);
+    let planned = change_topic(image, &change, defaults, ids);
     planned.map(|plan| plan.records)
 }
 
@@ -419,13 +425,7 @@ fn plan_change(
     change: &TopicChange,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let defaults = TopicDefaults::default();
-    let planned = change_topic(
-        image,
-        change,
-        &defaults,
-        DiskLevel::Normal,
-        &mut sequential_ids(),
-    );
+    let planned = change_topic(image, change, &defaults, &mut sequential_ids());
     planned.map(|plan| plan.records)
 }
 
@@ -487,7 +487,7 @@ fn added_partitions_match_kafka_routing_and_require_relaxed_key_order() {
     let mut ids = sequential_ids();
     create(&mut image, &request("orders", 2), &mut ids);
     let id = image.topics().next().unwrap().id;
-    let normal = DiskLevel::Normal;
+    let normal = &TopicDefaults::default();
     let records = add_partitions(&image, id, 5, normal, &mut ids).unwrap();
     apply_all(&mut image, &records);
     let topic = image.topic(id).unwrap();
@@ -517,7 +517,7 @@ fn added_partitions_require_a_zone_for_each_replica() {
         draining: true,
     };
     apply_all(&mut image, &[decommissioned]);
-    let error = add_partitions(&image, id, 2, DiskLevel::Normal, &mut ids).unwrap_err();
+    let error = add_partitions(&image, id, 2, &TopicDefaults::default(), &mut ids).unwrap_err();
     assert_eq!(error.rejection, Rejection::InvalidReplicationFactor);
 }
 

@@ -20,7 +20,6 @@ use alloc::vec::Vec;
 use crate::controller::{
     BrokerStart, TopicDefaults, TopicPlan, TopicRequest, create_topic, start_broker,
 };
-use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId};
 use crate::metadata::{Image, MetadataRecord};
 use crate::rejection::DetailedRejection;
@@ -80,7 +79,7 @@ fn plan(
     ids: &mut dyn FnMut() -> [u8; 16],
 ) -> Result<TopicPlan, DetailedRejection> {
     let defaults = TopicDefaults::default();
-    create_topic(image, request, &defaults, DiskLevel::Normal, ids)
+    create_topic(image, request, &defaults, ids)
 }
 
 pub(crate) fn create(image: &mut Image, request: &TopicRequest, ids: &mut dyn FnMut() -> [u8; 16]) {

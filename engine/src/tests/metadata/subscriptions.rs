@@ -10,7 +10,6 @@ use super::tenants::{SHOP, create_tenant, set_quota};
 use super::{apply_all, config, create, image_with_broker, request, sequential_ids, start};
 use crate::catalog::Catalog;
 use crate::controller::*;
-use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, Offset, TopicId};
 use crate::metadata::subscriptions::{TENANT_GROUP_CONFIGS_MAX, TOPIC_SUBSCRIPTIONS_MAX};
 use crate::metadata::*;
@@ -75,7 +74,6 @@ impl Shop {
             &self.image,
             &request,
             &TopicDefaults::default(),
-            DiskLevel::Normal,
             &mut self.ids,
         )
     }
@@ -97,7 +95,6 @@ impl Shop {
             &self.image,
             &change,
             &TopicDefaults::default(),
-            DiskLevel::Normal,
             &mut self.ids,
         )
         .map(|plan| plan.records)
@@ -629,13 +626,7 @@ fn error_at_the_limit_of_a_broker_counts_all_new_replicas() {
             partitions: Some(partitions),
             ..TopicChange::default()
         };
-        change_topic(
-            &shop.image,
-            &change,
-            &defaults,
-            DiskLevel::Normal,
-            &mut shop.ids,
-        )
+        change_topic(&shop.image, &change, &defaults, &mut shop.ids)
     };
     grow(5).unwrap();
     let error = grow(7).unwrap_err().to_string();

@@ -7,7 +7,6 @@ use super::{BROKER, apply_all, config, create, image_with_broker, plan, request,
 use crate::controller::{
     TopicChange, TopicDefaults, TopicRequest, change_topic, delete_topic, ensure_offsets_topic,
 };
-use crate::disk::DiskLevel;
 use crate::encoding;
 use crate::ids::{ClusterId, CoreIndex, TenantId};
 use crate::metadata::recovery::RecoveryRequest;
@@ -301,7 +300,7 @@ fn partitions_quota_holds_at_planning_and_at_apply() {
             ..shop_topic("b", added as i32)
         };
         [
-            change_topic(&image, &change, &defaults, DiskLevel::Normal, &mut ids),
+            change_topic(&image, &change, &defaults, &mut ids),
             plan(&image, &request, &mut ids),
         ]
     };

@@ -4,7 +4,6 @@ use alloc::{format, vec};
 
 use super::{config, create, image_with_broker, request, sequential_ids};
 use crate::controller::{TopicChange, TopicDefaults, change_topic, delete_topic};
-use crate::disk::DiskLevel;
 use crate::ids::TopicId;
 use crate::log::LogSettings;
 use crate::metadata::{
@@ -29,13 +28,7 @@ fn set(topic: TopicId, key: &str, value: &str) -> TopicChange {
 
 fn record_for(image: &Image, change: &TopicChange) -> MetadataRecord {
     let defaults = TopicDefaults::default();
-    let plan = change_topic(
-        image,
-        change,
-        &defaults,
-        DiskLevel::Normal,
-        &mut sequential_ids(),
-    );
+    let plan = change_topic(image, change, &defaults, &mut sequential_ids());
     let [record] = plan.unwrap().records.try_into().unwrap();
     record
 }

@@ -13,7 +13,6 @@ mod topics;
 use bytes::Bytes;
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::{self, BrokerStart, TopicDefaults, TopicPlan, TopicRequest};
-use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, TopicId,
 };
@@ -126,7 +125,6 @@ impl Cluster {
             &self.image,
             &request,
             &TopicDefaults::default(),
-            DiskLevel::Normal,
             &mut || next_id(&mut id_counter),
         )
         .unwrap();

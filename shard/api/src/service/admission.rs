@@ -46,6 +46,14 @@ impl Service {
             .inspect_err(|_| counters.record_rejection(AdmissionRejection::DiskLevel))
     }
 
+    /// Counts a request for new partitions that was rejected for lack of disk space or at `topics_max`.
+    pub(super) fn count_placement_rejection(&self, rejection: Rejection) {
+        if rejection == Rejection::PolicyViolation {
+            let counters = &self.shard.counters;
+            counters.record_rejection(AdmissionRejection::DiskLevel);
+        }
+    }
+
     /// Limits the rate at which a tenant appends to the metadata log, which all tenants share.
     pub(super) async fn pace_metadata_change(&self) -> Result<(), DetailedRejection> {
         let role = self.role()?;

@@ -79,7 +79,7 @@ impl Cluster<'_> {
             service.refresh_metadata().await?;
             return service.shard.image(plan).map(drop);
         }
-        let proposal = service.propose(move |image, _, _| plan(image));
+        let proposal = service.propose(move |image, _| plan(image));
         service.audited("alter_config", resource, proposal).await
     }
 
@@ -92,7 +92,7 @@ impl Cluster<'_> {
         service.authorize(Action::AlterCluster)?;
         let previous = service.shard.image(Image::feature_level);
         let resource = format!("cluster at feature level {previous}");
-        let proposal = service.propose(|image, _, _| controller::finalize_upgrade(image));
+        let proposal = service.propose(|image, _| controller::finalize_upgrade(image));
         service
             .audited("finalize_upgrade", resource, proposal)
             .await?;

@@ -131,14 +131,11 @@ impl GroupSettings<'_> {
         }
         if validate_only {
             self.service.pace_metadata_change().await?;
-            return self
-                .service
-                .validate(move |_, _, _| Ok(records.clone()))
-                .await;
+            return self.service.validate(move |_, _| Ok(records.clone())).await;
         }
         let alteration = self
             .service
-            .propose(move |image, _, _| controller::change_group_config(image, change.clone()));
+            .propose(move |image, _| controller::change_group_config(image, change.clone()));
         self.service
             .audited("alter_group", resource, alteration)
             .await

@@ -374,7 +374,7 @@ impl Groups<'_> {
         let remove = || {
             let group = group.to_owned();
             self.service
-                .propose(move |image, _, _| Ok(controller::remove_group(image, tenant, &group)))
+                .propose(move |image, _| Ok(controller::remove_group(image, tenant, &group)))
         };
         let resource = format!("group {}/{group}", self.service.principal.tenant);
         self.service

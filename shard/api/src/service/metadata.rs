@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use corelog_engine::controller::TopicDefaults;
-use corelog_engine::disk::DiskLevel;
 use corelog_engine::metadata::Image;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Author, Registry, Role};
@@ -16,12 +15,12 @@ use crate::mesh::{PlanResult, Proposal, RegistryRequest, RegistryResult, ToSuppo
 impl Service {
     /// Waits until this broker's cores have every metadata change that any broker has acknowledged.
     pub(super) async fn refresh_metadata(&self) -> Result<(), DetailedRejection> {
-        self.propose(|_, _, _| Ok(Vec::new())).await
+        self.propose(|_, _| Ok(Vec::new())).await
     }
 
     pub(super) fn propose(
         &self,
-        plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
+        plan: impl Fn(&Image, &TopicDefaults) -> PlanResult + Send + Sync + 'static,
     ) -> LocalBoxFuture<'_, Result<(), DetailedRejection>> {
         self.propose_erased(Proposal(Arc::new(plan)))
     }
@@ -34,20 +33,21 @@ impl Service {
         Box::pin(async move {
             self.pace_metadata_change().await?;
             let fence = self.fence.as_deref().cloned();
-            let committed = self.shard.commit_metadata(move |image, defaults, level| {
+            let committed = self.shard.commit_metadata(move |image, defaults| {
                 if let Some(fence) = &fence {
                     fence.check(image)?;
                 }
-                plan(image, defaults, level)
+                plan(image, defaults)
             });
-            committed.await
+            let result = committed.await;
+            result.inspect_err(|error| self.count_placement_rejection(error.rejection))
         })
     }
 
     /// A dry run of [`Self::propose`]. The caller paces it.
     pub(super) async fn validate(
         &self,
-        plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
+        plan: impl Fn(&Image, &TopicDefaults) -> PlanResult + Send + Sync + 'static,
     ) -> Result<(), DetailedRejection> {
         let message = |reply| ToSupport::Validate(Proposal(Arc::new(plan)), reply);
         self.shard.call_support(message).await

@@ -261,7 +261,7 @@ impl<'a> Payloads<'a> {
             return Ok(());
         }
         self.service
-            .propose(|image, defaults, _| {
+            .propose(|image, defaults| {
                 controller::ensure_objects_topic(image, defaults, &mut random_id)
             })
             .await

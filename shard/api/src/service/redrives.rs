@@ -114,7 +114,7 @@ impl Redrives<'_> {
         let check = async || {
             let (tenant, redrive) = (self.service.principal.tenant.clone(), redrive.clone());
             self.service
-                .propose(move |image, _, _| {
+                .propose(move |image, _| {
                     image.check_new_redrive(&tenant, &redrive)?;
                     Ok(Vec::new())
                 })
@@ -365,9 +365,7 @@ impl Redrives<'_> {
         redrive: Redrive,
     ) -> Result<(), DetailedRejection> {
         self.service
-            .propose(move |image, _, _| {
-                controller::add_redrive(image, retry_topic, redrive.clone())
-            })
+            .propose(move |image, _| controller::add_redrive(image, retry_topic, redrive.clone()))
             .await
     }
 
@@ -379,9 +377,7 @@ impl Redrives<'_> {
         state: RedriveState,
     ) -> Result<(), DetailedRejection> {
         self.service
-            .propose(move |image, _, _| {
-                controller::set_redrive_state(image, retry_topic, id, state)
-            })
+            .propose(move |image, _| controller::set_redrive_state(image, retry_topic, id, state))
             .await
     }
 

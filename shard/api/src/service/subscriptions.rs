@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::admission::RequestClass;
 use corelog_engine::controller::{self, SubscriptionRequest, TopicDefaults};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{Image, OffsetQuery, Topic};
@@ -120,7 +119,6 @@ impl Subscriptions<'_> {
         from: Start,
         explicit: &BTreeMap<PartitionIndex, Offset>,
     ) -> Result<TopicId, DetailedRejection> {
-        self.service.admit(RequestClass::Creation)?;
         let cluster = self.service.with_routing(Routing::Cluster);
         // Another broker may have just created the subscription or changed the start position.
         self.service.refresh_metadata().await?;
@@ -153,8 +151,8 @@ impl Subscriptions<'_> {
             kind,
             start_offsets,
         };
-        let plan = move |image: &Image, defaults: &TopicDefaults, disk| {
-            controller::subscribe(image, &request, defaults, disk, &mut random_id)
+        let plan = move |image: &Image, defaults: &TopicDefaults| {
+            controller::subscribe(image, &request, defaults, &mut random_id)
         };
         let claim = || cluster.groups().call(group, ClaimShareGroup);
         if kind == SubscriptionKind::Consumer {
@@ -297,7 +295,7 @@ impl Subscriptions<'_> {
         let group = group.to_owned();
         let removal = self
             .service
-            .propose(move |image, _, _| Ok(controller::unsubscribe(image, &group, source)));
+            .propose(move |image, _| Ok(controller::unsubscribe(image, &group, source)));
         self.service
             .audited("delete_subscription", resource, removal)
             .await

@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use corelog_engine::admission::RequestClass;
 use corelog_engine::controller::{TopicChange, TopicRequest};
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{Image, Topic, TopicTag};
@@ -140,7 +139,6 @@ impl Topics<'_> {
         let resource = format!("topic {}/{}", request.tenant, request.name);
         let validate_only = request.validate_only;
         let creation = async {
-            self.service.admit(RequestClass::Creation)?;
             self.service.pace_metadata_change().await?;
             let message = |reply| ToSupport::CreateTopic(request, reply);
             self.service
@@ -149,6 +147,7 @@ impl Topics<'_> {
                 .await
                 .inspect_err(|error| {
                     self.service.meter.count(error.rejection);
+                    self.service.count_placement_rejection(error.rejection);
                 })
         };
         let plan = if validate_only {
@@ -199,9 +198,6 @@ impl Topics<'_> {
             resource += &format!(", {}{sign}={:.256}", edit.name, edit.items.trim());
         }
         let alteration = async {
-            if adds_partitions {
-                self.service.admit(RequestClass::Creation)?;
-            }
             self.service.pace_metadata_change().await?;
             let message = |reply| ToSupport::AlterTopic(change, reply);
             self.service
@@ -210,6 +206,7 @@ impl Topics<'_> {
                 .await
                 .inspect_err(|error| {
                     self.service.meter.count(error.rejection);
+                    self.service.count_placement_rejection(error.rejection);
                 })
         };
         if validate_only {

@@ -108,7 +108,7 @@ impl Transactions<'_> {
         if let Some(coordinator) = self.coordinator(id) {
             return Ok(coordinator);
         }
-        let created = self.service.propose(|image, defaults, _| {
+        let created = self.service.propose(|image, defaults| {
             controller::ensure_transactions_topic(image, defaults, &mut random_id)
         });
         // The creation also fails if another request has just created the topic.

@@ -97,7 +97,7 @@ impl ObjectStore<'_> {
             if own.is_unfinished_restore(id).await? {
                 return self
                     .service
-                    .propose(move |image, _, _| abort_restore(image, id))
+                    .propose(move |image, _| abort_restore(image, id))
                     .await;
             }
             if self.is_deleted(id) || own.list(&topic_prefix(id), None, 1).await?.is_empty() {
@@ -219,7 +219,7 @@ impl Restore<'_> {
     /// if a concurrent command has created the topic instead.
     async fn discard_late_copies(&self, id: TopicId) -> Result<()> {
         self.service
-            .propose(move |image, _, _| Ok(abort_restore(image, id).unwrap_or_default()))
+            .propose(move |image, _| Ok(abort_restore(image, id).unwrap_or_default()))
             .await?;
         self.has_created(id).then_some(()).ok_or_else(aborted)
     }
@@ -263,8 +263,8 @@ impl Restore<'_> {
         };
         let outcome = request.outcome()?;
         let restored = describe_outcome(&outcome, request.now_ms);
-        let plan = move |image: &Image, defaults: &_, disk| {
-            restore_topic(image, &request, defaults, disk, &mut random_id)
+        let plan = move |image: &Image, defaults: &_| {
+            restore_topic(image, &request, defaults, &mut random_id)
         };
         self.service.propose(plan).await?;
         Ok(restored)
