@@ -15,9 +15,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::fmt;
 
 use minicbor::{Decode, Encode};
 
+use crate::cluster_clock::ClockStatus;
 use crate::disk::DiskLevel;
 use crate::disk_space::SpaceReport;
 use crate::drive::{DRIVES_MAX, DriveIndex, DriveState};
@@ -38,6 +40,12 @@ pub const CONTACT_TIMEOUT_MS: u64 = 3_000;
 
 /// Maximum hazards of one broker.
 pub const HAZARDS_MAX: usize = 8;
+
+/// Maximum partitions that a [`WaitingReplicas`] names.
+pub const WAITING_PARTITIONS_MAX: usize = 10;
+
+/// A follower is too far behind to take over its share of the commits above this many records. Under load some are always in flight.
+pub const FOLLOWER_LAG_RECORDS_MAX: u64 = 10_000;
 
 /// Maximum length of a hazard, in characters.
 const HAZARD_CHARS_MAX: usize = 500;
@@ -60,6 +68,56 @@ pub struct DegradedPartition {
     /// The replicas that are not in sync.
     #[n(3)]
     pub lagging: Vec<LogId>,
+}
+
+/// The disk space that a broker lacks for new replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SpaceShortage {
+    /// The broker.
+    #[n(0)]
+    pub broker: BrokerId,
+    /// How much more space it needs above its low threshold.
+    #[n(1)]
+    pub missing_bytes: u64,
+}
+
+impl fmt::Display for SpaceShortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            broker,
+            missing_bytes,
+        } = self;
+        let mib = missing_bytes.div_ceil(1 << 20);
+        write!(
+            f,
+            "broker {broker} lacks {missing_bytes} bytes ({mib} MiB) of disk space"
+        )
+    }
+}
+
+/// New replicas that wait for a broker, for the same reason.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct WaitingReplicas {
+    /// Their number.
+    #[n(0)]
+    pub count: u64,
+    /// The first [`WAITING_PARTITIONS_MAX`] of their partitions.
+    #[cbor(n(1), decode_with = "bounded::<WAITING_PARTITIONS_MAX, _, _>")]
+    pub partitions: Vec<PartitionId>,
+    /// The broker that would get them. `None` if no broker is eligible.
+    #[n(2)]
+    pub shortage: Option<SpaceShortage>,
+}
+
+/// What keeps the controller from placing replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct PlacementReport {
+    /// The replicas that wait.
+    #[n(0)]
+    pub waiting: Vec<WaitingReplicas>,
+    /// The running brokers that have as many replicas as new partitions may give them.
+    #[n(1)]
+    pub brokers_at_limit: Vec<BrokerId>,
 }
 
 /// The state of one drive of a broker.
@@ -115,6 +173,15 @@ pub struct BrokerHealth {
     /// The broker's drives.
     #[cbor(n(8), skip_if = "Vec::is_empty")]
     pub drives: Vec<DriveHealth>,
+    /// The state of its system clock.
+    #[n(9)]
+    pub clock: ClockStatus,
+    /// The brokers with a follower of this broker that lags by more than [`FOLLOWER_LAG_RECORDS_MAX`].
+    #[cbor(n(10), skip_if = "BTreeSet::is_empty")]
+    pub followers_behind: BTreeSet<BrokerId>,
+    /// Empty unless the broker is the controller.
+    #[n(11)]
+    pub placement: PlacementReport,
 }
 
 impl BrokerHealth {
@@ -142,6 +209,8 @@ impl BrokerHealth {
             hazards: self.hazards.clone(),
             uniform_settings: self.uniform_settings.clone(),
             drives: self.drives.clone(),
+            followers_behind: self.followers_behind.clone(),
+            placement: self.placement.clone(),
             ..*self
         }
     }
@@ -273,9 +342,10 @@ impl HealthTracker {
             }
             Observation::Health(mut health) => {
                 health.drives.truncate(DRIVES_MAX);
-                // Vitals and free space change with most responses, and can wait for the next periodic view.
+                // Vitals, free space and a skew change with most responses, and can wait for the next periodic view.
                 member.health.vitals.clone_from(&health.vitals);
                 member.health.drives.clone_from(&health.drives);
+                member.health.clock = health.clock;
                 member.update(health)
             }
         };
@@ -314,6 +384,7 @@ impl HealthTracker {
             }
             if view.controller == Some(id) {
                 view.demoted = health.demoted.clone().unwrap_or_default();
+                view.placement.clone_from(&health.placement);
             }
             if id == self.local {
                 view.vitals.clone_from(&health.vitals);
@@ -325,6 +396,8 @@ impl HealthTracker {
             view.slow_drives
                 .extend(slow.take(DRIVES_MAX).map(|drive| (id, *drive)));
             view.disk_levels.insert(id, health.disk_level);
+            view.behind.extend(&health.followers_behind);
+            view.clocks.insert(id, health.clock);
             let mut drives = health.drives.clone();
             if view.unreachable.contains(&id) {
                 // The last state may explain the outage, but the figures cannot be refreshed.
@@ -336,12 +409,11 @@ impl HealthTracker {
             view.hazards
                 .extend(health.hazards.iter().map(|hazard| (id, hazard.clone())));
         }
-        view.hazards
-            .extend(self.differing_settings(&view.unreachable));
+        view.differing_settings = self.differing_settings(&view.unreachable);
         view
     }
 
-    /// A hazard for each broker that lacks the most common value of one of this broker's uniform settings.
+    /// A line for each broker that lacks the most common value of one of this broker's uniform settings.
     fn differing_settings(&self, unreachable: &BTreeSet<BrokerId>) -> Vec<(BrokerId, String)> {
         let mut hazards = Vec::new();
         let Some(local) = self.members.get(&self.local) else {
@@ -362,9 +434,7 @@ impl HealthTracker {
             groups.sort_by_key(Vec::len);
             let common = groups.pop().unwrap_or_default();
             hazards.extend(groups.into_iter().flatten().map(|id| {
-                let text = alloc::format!(
-                    "differs from brokers {common:?} in {name}; use the same value on all brokers"
-                );
+                let text = alloc::format!("differs from brokers {common:?} in {name}");
                 (BrokerId(id), text)
             }));
         }
@@ -416,8 +486,14 @@ pub struct ClusterView {
     pub voters: BTreeSet<BrokerId>,
     /// Whether a change of the voters or learners is incomplete.
     pub is_changing_members: bool,
-    /// The [`BrokerHealth::hazards`] of all brokers, and the differences between their [`BrokerHealth::uniform_settings`].
+    /// The [`BrokerHealth::hazards`] of all brokers.
     pub hazards: Vec<(BrokerId, String)>,
+    /// The differences between the [`BrokerHealth::uniform_settings`] of the brokers. Each continues "broker N".
+    pub differing_settings: Vec<(BrokerId, String)>,
+    /// The [`BrokerHealth::followers_behind`] of all brokers.
+    pub behind: BTreeSet<BrokerId>,
+    /// The report of the controller.
+    pub placement: PlacementReport,
     /// The number of voters that respond, including this broker if it is one.
     pub reachable_voters: usize,
     /// The brokers that do not respond to this broker.
@@ -440,6 +516,8 @@ pub struct ClusterView {
     pub copy_yields: BTreeMap<BrokerId, u8>,
     /// The disk level that each broker reported.
     pub disk_levels: BTreeMap<BrokerId, DiskLevel>,
+    /// The state of the clock that each broker reported.
+    pub clocks: BTreeMap<BrokerId, ClockStatus>,
     /// The drives that each broker reported.
     pub drives: BTreeMap<BrokerId, Vec<DriveHealth>>,
     degraded: BTreeMap<BrokerId, DegradedIndex>,

@@ -37,8 +37,8 @@ pub enum ClusterCommand {
     Health(ConnectionArguments),
     /// Measure the latency of publishes on all brokers, and show in which stages they spend their time.
     Latency(latency::LatencyArguments),
-    /// Wait until all replicas are in sync, so that the next broker can be stopped.
-    Wait(ConnectionArguments),
+    /// Wait until all replicas are in sync, and any one broker can be stopped and started again.
+    Wait(WaitArguments),
     /// Show and change the settings that apply without a restart.
     #[command(subcommand)]
     Config(config::ConfigCommand),
@@ -54,7 +54,7 @@ pub enum ClusterCommand {
     RaiseReplication {
         /// Topic name.
         topic: String,
-        /// The new replication factor, at most the number of zones.
+        /// The new replication factor, at most the number of zones if the topic is `two-zones`.
         #[arg(long, value_name = "REPLICAS")]
         to: u8,
         #[command(flatten)]
@@ -79,7 +79,8 @@ pub enum ClusterCommand {
     /// Make a cordoned broker eligible for replicas and leaders again.
     Uncordon(BrokerArguments),
     /// Move all leaders and the controller off a broker for maintenance, and wait until they have moved. Its replicas stay.
-    Drain(BrokerArguments),
+    /// Fails unless the broker can be stopped.
+    Drain(DrainArguments),
     /// Return the leaders to a drained broker.
     Undrain(BrokerArguments),
     /// Dedicate a broker to the tenants of a pool. Replicas then move to match.
@@ -161,6 +162,26 @@ pub struct BrokerArguments {
     connection: ConnectionArguments,
 }
 
+/// Arguments of `wait`.
+#[derive(Args, Debug)]
+pub struct WaitArguments {
+    /// Wait only until this broker can be stopped.
+    #[arg(long, value_name = "BROKER")]
+    broker: Option<u32>,
+    #[command(flatten)]
+    connection: ConnectionArguments,
+}
+
+/// Arguments of `drain`.
+#[derive(Args, Debug)]
+pub struct DrainArguments {
+    /// Move the leaders even if the broker cannot be stopped, for example while another zone is down.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    target: BrokerArguments,
+}
+
 /// Arguments of `decommission`.
 #[derive(Args, Debug)]
 pub struct DecommissionArguments {
@@ -215,7 +236,7 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
         ClusterCommand::FinalizeUpgrade(connection) => config::finalize_upgrade(connection, output),
         ClusterCommand::Health(connection) => health::check(connection, output),
         ClusterCommand::Latency(arguments) => latency::run(arguments, output),
-        ClusterCommand::Wait(connection) => wait::wait(connection, output),
+        ClusterCommand::Wait(arguments) => wait::wait(arguments, output),
         ClusterCommand::Rebalance(arguments) => rebalance::run(arguments, output),
         ClusterCommand::RaiseReplication {
             topic,

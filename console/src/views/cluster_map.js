@@ -109,11 +109,13 @@ function Zones({ cluster, topics, isSelected }) {
         <${Badge} tone=${BROKER_TONES[broker.state]}>${broker.state}<//>
         ${broker.id === cluster.controller_id && html`<${Badge}>controller<//>`}
         ${cluster.voters?.includes(broker.id) && html`<${Badge}>voter<//>`}
+        ${broker.stop_blockers.length > 0 && html`<${Badge} tone="warning">do not stop<//>`}
         ${broker.pool && html`<${Badge}>pool ${broker.pool}<//>`}
       </div>
       <p class="muted">
         ${broker.kafka} · ${format.plural(broker.replicas, "replica")} · ${leaders(broker)}
       </p>
+      ${broker.stop_blockers.map((blocker) => html`<p class="muted">${blocker}</p>`)}
       ${Array.from({ length: broker.cores }, (_, index) => core(broker, index))}
     </div>
   `;

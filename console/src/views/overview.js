@@ -102,6 +102,8 @@ function Latency() {
   `;
 }
 
+const SURVIVED_FAILURES = { nothing: "No broker", broker: "One broker", zone: "One zone" };
+
 function Health({ cluster, health }) {
   const brokers = cluster.brokers.filter((broker) => broker.state !== "removed");
   const online = brokers.filter((broker) => !["down", "unreachable"].includes(broker.state));
@@ -112,11 +114,13 @@ function Health({ cluster, health }) {
     ["Partitions", format.count(cluster.partitions)],
     ["Under-replicated", format.count(cluster.under_replicated), cluster.under_replicated > 0 && "warning"],
     ["Without a leader", format.count(cluster.leaderless), cluster.leaderless > 0 && "bad"],
+    ["Survives the loss of", SURVIVED_FAILURES[health.survives] ?? health.survives],
   ];
+  const problems = health.problems.map((problem, index) => html`<li>${problem}<br />Next: ${health.remedies[index]}</li>`);
   return html`
     ${
       health.problems.length > 0 &&
-      html`<${Notice} tone=${tone}><ul>${health.problems.map((problem) => html`<li>${problem}</li>`)}</ul><//>`
+      html`<${Notice} tone=${tone}><ul>${problems}</ul><//>`
     }
     <${Stats} items=${stats} />
   `;

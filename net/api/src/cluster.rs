@@ -104,6 +104,8 @@ pub struct Broker {
     pub decommission_waits_for: Option<Vec<String>>,
     /// The predicted time until the first of its drives is full. Null unless free space is shrinking.
     pub disk_full_in_ms: Option<u64>,
+    /// Why stopping the broker now could stop publishes, or why it could not start again. Empty if it can be stopped.
+    pub stop_blockers: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -256,7 +258,7 @@ pub enum ClusterChange {
         /// The topic.
         #[cfg_attr(feature = "openapi", schema(value_type = schema::QualifiedTopicName))]
         topic: String,
-        /// The new replication factor, at most the number of zones.
+        /// The new replication factor, at most the number of zones if the topic is `two-zones`.
         replication_factor: u8,
     },
 }
@@ -280,6 +282,25 @@ pub struct ClusterHealth {
     #[cfg_attr(feature = "openapi", schema(required))]
     pub controller_id: Option<u32>,
     pub problems: Vec<String>,
+    /// The next step for each of the `problems`, in the same order.
+    pub remedies: Vec<String>,
+    #[cfg_attr(feature = "openapi", schema(value_type = SurvivedFailure))]
+    pub survives: Open<SurvivedFailure>,
+    /// The running brokers that have no `stop_blockers`. Stop one at a time.
+    pub stoppable_brokers: Vec<u32>,
+}
+
+/// The largest further failure after which the controller and all partitions would still accept writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum SurvivedFailure {
+    /// The loss of some broker would stop writes.
+    Nothing,
+    /// The loss of any one broker.
+    Broker,
+    /// The loss of any one zone.
+    Zone,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

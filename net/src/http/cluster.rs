@@ -9,10 +9,11 @@ use corelog_engine::controller::{
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::recovery::Recovery;
-use corelog_engine::metadata::{Address, Broker, Image, Topic};
+use corelog_engine::metadata::{Address, Broker, Image, Partition, Topic};
 use corelog_engine::rejection::Rejection;
 
 use super::HttpResponse;
+use super::redundancy::Redundancy;
 use crate::endpoint::Endpoint;
 use crate::kafka::EXTERNAL_LISTENER;
 
@@ -27,8 +28,6 @@ pub fn count_partitions(image: &Image, view: &ClusterView) -> PartitionCounts {
         ..PartitionCounts::default()
     };
     for (id, partition) in image.partitions() {
-        let replicas = partition.replicas.iter();
-        let in_sync = replicas.filter(|replica| view.is_in_sync(image, id, partition, replica));
         counts.partitions += 1;
         if view.is_changing_leader(image, id, partition) {
             counts.changing_leader += 1;
@@ -36,13 +35,25 @@ pub fn count_partitions(image: &Image, view: &ClusterView) -> PartitionCounts {
             counts.leaderless += 1;
         }
         let has_missing_replicas = missing.iter().any(|(missing_id, _)| *missing_id == id);
-        let target = image.replication_target(id.topic).map_or(0, usize::from);
         let is_under_replicated =
-            has_missing_replicas || in_sync.count() < partition.replication_factor().max(target);
+            has_missing_replicas || is_below_factor(image, view, id, partition);
         counts.under_replicated += u64::from(is_under_replicated);
-        counts.raising_replication += u64::from(target > 0);
+        counts.raising_replication += u64::from(image.replication_target(id.topic).is_some());
     }
     counts
+}
+
+/// Whether fewer replicas are in sync than the partition has or is to get.
+pub(super) fn is_below_factor(
+    image: &Image,
+    view: &ClusterView,
+    id: PartitionId,
+    partition: &Partition,
+) -> bool {
+    let replicas = partition.replicas.iter();
+    let in_sync = replicas.filter(|replica| view.is_in_sync(image, id, partition, replica));
+    let target = image.replication_target(id.topic).map_or(0, usize::from);
+    in_sync.count() < partition.replication_factor().max(target)
 }
 
 /// Builds the response to `GET /v1/cluster`.
@@ -53,6 +64,7 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
         .controller
         .is_none()
         .then(|| count_active_leaders(image, view));
+    let redundancy = Redundancy::evaluate(image, view);
     let brokers = image.brokers().map(|(id, broker)| api::Broker {
         id: id.get(),
         zone: broker.zone.clone(),
@@ -86,6 +98,7 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
             .iter()
             .filter_map(|drive| drive.space?.full_in_ms)
             .min(),
+        stop_blockers: redundancy.stop_blockers(id),
         feature_level_max: broker.feature_levels.max.0,
     });
     let body = api::Cluster {
@@ -162,10 +175,12 @@ fn describe_remaining_replicas(image: &Image, view: &ClusterView, broker: Broker
             *counts.entry(state).or_default() += 1;
         }
     }
-    let states: Vec<_> = counts
+    let mut states: Vec<_> = counts
         .iter()
         .map(|(state, count)| format!("{count} {state}"))
         .collect();
+    let waiting = view.placement.waiting.iter();
+    states.extend(waiting.filter_map(|group| Some(group.shortage?.to_string())));
     format!("its replicas to move ({})", states.join(", "))
 }
 

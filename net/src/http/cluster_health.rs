@@ -1,31 +1,22 @@
-//! `GET /v1/cluster/health`: one status for the whole cluster, with the problems that caused it.
+//! `GET /v1/cluster/health`: one status for the whole cluster, with the problems that caused it and their remedies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_api::cluster::{self as api, HealthStatus};
-use corelog_engine::controller::TopicLimits;
+use corelog_api::cluster::{self as api, HealthStatus, SurvivedFailure};
+use corelog_engine::cluster_clock::{ClockStatus, STEP_HOLD_MS};
+use corelog_engine::controller::{TopicLimits, missing_replicas};
 use corelog_engine::disk::DiskLevel;
+use corelog_engine::drive::DriveState;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, PartitionId};
-use corelog_engine::metadata::{Image, Setting, Topic, VoterSet, commit_quorum, qualified_name};
+use corelog_engine::metadata::{
+    FAULT_TOLERANT_REPLICAS, Image, Setting, Topic, VoterSet, commit_quorum, qualified_name,
+};
 
 use super::HttpResponse;
-use super::cluster::count_partitions;
+use super::cluster::is_below_factor;
 use super::drives::drive_problem;
-
-/// Describes the loss of the quorum. `None` while there is a controller.
-pub fn quorum_problem(view: &ClusterView) -> Option<String> {
-    view.controller.is_none().then(|| match view.voters.len() {
-        0 => String::from("no controller: the state of the quorum is unknown"),
-        voters => format!(
-            "no controller: quorum lost ({} of {voters} voters reachable)",
-            view.reachable_voters
-        ),
-    })
-}
-
-/// Maximum number of partitions listed in one problem.
-const NAMED_PARTITIONS_MAX: usize = 10;
+use super::redundancy::{PartitionSample, Redundancy, broker_outage, quorum_problem};
 
 /// Maximum number of lossy links that are named.
 const NAMED_LINKS_MAX: usize = 10;
@@ -33,114 +24,269 @@ const NAMED_LINKS_MAX: usize = 10;
 /// Maximum number of topics listed in one problem.
 const NAMED_TOPICS_MAX: usize = 100;
 
-/// The reason why a partition rejects `acks=all` publishes, if it does.
-fn outage_reason(
-    image: &Image,
-    view: &ClusterView,
-    topic: &Topic,
-    id: PartitionId,
-) -> Option<&'static str> {
-    let partition = topic.partition(id.partition)?;
-    let Some(leader) = view.active_leader(image, id, partition) else {
-        return (!view.is_changing_leader(image, id, partition)).then_some("leaderless");
-    };
-    let voters = || partition.voters(VoterSet::Established);
-    let in_sync = voters().filter(|voter| view.is_in_sync(image, id, partition, voter));
-    let min_insync = topic.settings.integer(Setting::MinInsyncReplicas) as usize;
-    if view.disk_levels.get(&leader) == Some(&DiskLevel::Full) {
-        Some("led by a broker with a full disk")
-    } else if voters().count() < topic.settings.durability.min_replicas() {
-        Some("below the replicas that corelog.durability requires")
+const FREE_SPACE: &str = "free space: see `corelog cluster drive list`, and run `corelog topic delete` or lower a retention with \
+                          `corelog topic alter`";
+
+const FREE_INODES: &str = "delete the files of other programs, or run `corelog topic delete`; `df -i` shows the free inodes";
+
+const START_BROKERS: &str = "start the brokers that `corelog cluster status` shows as down, or restore the network between them";
+
+/// Describes a wrong or stepped clock, in words that continue "broker N".
+pub fn clock_problem(clock: &ClockStatus) -> Option<String> {
+    if clock.skew_ms != 0 {
+        let direction = if clock.skew_ms > 0 {
+            "ahead of"
+        } else {
+            "behind"
+        };
+        let seconds = clock.skew_ms.unsigned_abs() / 1_000;
+        Some(format!(
+            "has a clock that is {seconds} s {direction} the cluster time"
+        ))
+    } else if clock.expiry_lag_ms >= STEP_HOLD_MS {
+        let seconds = clock.expiry_lag_ms / 1_000;
+        Some(format!(
+            "postpones deletions for up to a day, because its clock has stepped forward by {seconds} s"
+        ))
     } else {
-        (in_sync.count() < min_insync.min(voters().count())).then_some("below min.insync.replicas")
+        None
     }
 }
 
-/// The partitions that reject publishes for one reason.
+/// Why a partition rejects `acks=all` publishes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Outage {
+    Leaderless,
+    FullLeader,
+    FullFollowers,
+    BelowDurability,
+    BelowMinInsync,
+}
+
+impl Outage {
+    fn of(image: &Image, view: &ClusterView, topic: &Topic, id: PartitionId) -> Option<Self> {
+        let partition = topic.partition(id.partition)?;
+        let Some(leader) = view.active_leader(image, id, partition) else {
+            return (!view.is_changing_leader(image, id, partition)).then_some(Self::Leaderless);
+        };
+        let is_full = |broker| view.disk_levels.get(&broker) == Some(&DiskLevel::Full);
+        let voters = || partition.voters(VoterSet::Established);
+        let with_space =
+            voters().filter(|voter| view.is_online(image, voter.broker) && !is_full(voter.broker));
+        let in_sync = voters().filter(|voter| view.is_in_sync(image, id, partition, voter));
+        let min_insync = topic.settings.integer(Setting::MinInsyncReplicas) as usize;
+        if is_full(leader) {
+            Some(Self::FullLeader)
+        } else if voters().any(|voter| is_full(voter.broker))
+            && with_space.count() < commit_quorum(voters().count())
+            && !topic.is_cluster_wide()
+        {
+            Some(Self::FullFollowers)
+        } else if voters().count() < topic.settings.durability.min_replicas() {
+            Some(Self::BelowDurability)
+        } else {
+            (in_sync.count() < min_insync.min(voters().count())).then_some(Self::BelowMinInsync)
+        }
+    }
+
+    /// The words that continue "N partitions", and the remedy.
+    fn describe(self) -> (&'static str, &'static str) {
+        const CATCH_UP: &str = "start the missing brokers, and run `corelog cluster wait`";
+        match self {
+            Self::Leaderless => (
+                "leaderless",
+                "start the brokers of their replicas, which `corelog topic describe` lists; if those are lost for good, run \
+                 `corelog cluster unsafe-recover`",
+            ),
+            Self::FullLeader => ("led by a broker with a full disk", FREE_SPACE),
+            Self::FullFollowers => (
+                "unable to commit without a follower whose disk is full",
+                FREE_SPACE,
+            ),
+            Self::BelowDurability => (
+                "below the replicas that corelog.durability requires",
+                CATCH_UP,
+            ),
+            Self::BelowMinInsync => ("below min.insync.replicas", CATCH_UP),
+        }
+    }
+}
+
+/// Partitions with one problem, and the brokers that cause it.
 #[derive(Default)]
-struct Outage {
-    count: usize,
-    /// The first [`NAMED_PARTITIONS_MAX`] of them.
-    names: Vec<String>,
+struct Affected {
+    partitions: PartitionSample,
+    brokers: BTreeSet<u32>,
+}
+
+impl Affected {
+    fn add(&mut self, id: PartitionId, brokers: impl IntoIterator<Item = BrokerId>) {
+        self.partitions.add(id);
+        self.brokers.extend(brokers.into_iter().map(BrokerId::get));
+    }
+
+    fn describe(&self, image: &Image, total: u64, state: &str) -> String {
+        let names = self.partitions.names(image);
+        let ids = Vec::from_iter(self.brokers.iter().map(u32::to_string));
+        let brokers = match ids.as_slice() {
+            [] => String::new(),
+            [id] => format!(" (broker {id})"),
+            _ => format!(" (brokers {})", ids.join(", ")),
+        };
+        format!(
+            "{} of {total} partitions {state}: {names}{brokers}",
+            self.partitions.count
+        )
+    }
 }
 
 /// Collects the problems of the cluster, as observed by one broker.
 #[derive(Debug)]
 pub struct ClusterHealth {
     status: HealthStatus,
-    broker_id: u32,
-    controller_id: Option<u32>,
-    problems: Vec<String>,
+    body: api::ClusterHealth,
 }
 
 impl ClusterHealth {
-    /// The response of a broker that has no metadata yet.
-    pub fn unavailable(broker: BrokerId, problem: &str) -> Self {
-        Self {
-            status: HealthStatus::Unavailable,
+    fn new(broker: BrokerId) -> Self {
+        let body = api::ClusterHealth {
+            status: HealthStatus::Healthy.into(),
             broker_id: broker.get(),
             controller_id: None,
-            problems: vec![problem.to_owned()],
+            problems: Vec::new(),
+            remedies: Vec::new(),
+            survives: SurvivedFailure::Nothing.into(),
+            stoppable_brokers: Vec::new(),
+        };
+        Self {
+            status: HealthStatus::Healthy,
+            body,
         }
+    }
+
+    /// The response of a broker that has no metadata yet.
+    pub fn unavailable(broker: BrokerId, problem: &str) -> Self {
+        let mut health = Self::new(broker);
+        let remedy = "start the other brokers; the log of this one says what it is waiting for";
+        health.add(HealthStatus::Unavailable, problem.to_owned(), remedy);
+        health
     }
 
     /// The health of the cluster as observed by `broker`.
     pub fn evaluate(broker: BrokerId, image: &Image, view: &ClusterView) -> Self {
-        let mut health = Self {
-            status: HealthStatus::Healthy,
-            broker_id: broker.get(),
-            controller_id: view.controller.map(BrokerId::get),
-            problems: Vec::new(),
-        };
+        let mut health = Self::new(broker);
+        let redundancy = Redundancy::evaluate(image, view);
+        let brokers = image.brokers().map(|(id, _)| id);
+        let stoppable = brokers
+            .filter(|id| view.is_online(image, *id) && redundancy.stop_blockers(*id).is_empty());
+        health.body.stoppable_brokers = stoppable.map(BrokerId::get).collect();
+        health.body.survives = redundancy.survives().into();
+        health.body.controller_id = view.controller.map(BrokerId::get);
         if let Some(problem) = quorum_problem(view) {
-            health.add(HealthStatus::Unavailable, problem);
+            health.add(HealthStatus::Unavailable, problem, START_BROKERS);
         }
         health.check_brokers(image, view);
         // A broker that is down explains a weak quorum, and has the remedy.
-        if health.problems.is_empty() {
+        if health.body.problems.is_empty() {
             health.check_voters(image, view);
         }
-        for (id, hazard) in &view.hazards {
-            health.add(HealthStatus::Degraded, format!("broker {id} {hazard}"));
-        }
+        health.check_restarts(view);
+        health.check_clocks(view);
         health.check_drives(view);
         health.check_vitals(view);
         health.check_partitions(image, view);
+        health.check_placement(image, view);
         health.check_topics(image);
         health.check_replicas_per_core(image);
         health
     }
 
-    fn add(&mut self, status: HealthStatus, problem: String) {
+    fn add(&mut self, status: HealthStatus, problem: String, remedy: impl Into<String>) {
         self.status = self.status.max(status);
-        self.problems.push(problem);
+        self.body.problems.push(problem);
+        self.body.remedies.push(remedy.into());
+    }
+
+    fn degrade(&mut self, problem: String, remedy: impl Into<String>) {
+        self.add(HealthStatus::Degraded, problem, remedy);
     }
 
     fn check_brokers(&mut self, image: &Image, view: &ClusterView) {
-        for (id, broker) in image
+        for (id, _) in image
             .brokers()
             .filter(|(_, broker)| !broker.is_decommissioned())
         {
+            let level = view.disk_levels.get(&id).copied().unwrap_or_default();
             if let Some(problem) = view
                 .sickness(id)
                 .filter(|_| !view.unreachable.contains(&id))
             {
-                self.add(HealthStatus::Degraded, problem);
+                let remedy = format!(
+                    "compare its stages in `corelog cluster latency`, and repair its machine after `corelog cluster drain {id}`"
+                );
+                self.degrade(problem, remedy);
                 // A lack of space needs a remedy of its own.
-                if view.disk_levels.get(&id) <= Some(&DiskLevel::Normal) {
+                if level == DiskLevel::Normal {
                     continue;
                 }
             }
-            let problem = match view.disk_levels.get(&id) {
-                _ if broker.fenced => "is down",
-                _ if broker.stopping => "is stopping",
-                _ if view.unreachable.contains(&id) => "is unreachable",
-                _ if view.stalled.contains(&id) => "has a core that does not respond",
-                Some(DiskLevel::Full) => "has a full disk",
-                Some(DiskLevel::Low) => "is low on disk space",
-                Some(DiskLevel::Normal) | None => continue,
+            let is_running = view.is_online(image, id) && !view.unreachable.contains(&id);
+            let mut spaces = view.drives_of(id).iter().filter_map(|drive| drive.space);
+            let lacks_inodes = spaces.any(|space| space.level == level && space.lacks_inodes);
+            let outage = broker_outage(image, view, id);
+            let (state, remedy) = match (outage, level) {
+                (Some(state), _) if !is_running => (
+                    state,
+                    format!(
+                        "start it or restore its network; if it is lost for good, add a broker and run `corelog cluster decommission {id}`"
+                    ),
+                ),
+                (_, DiskLevel::Full) if lacks_inodes => (
+                    "has a full disk: it is out of inodes",
+                    String::from(FREE_INODES),
+                ),
+                (_, DiskLevel::Low) if lacks_inodes => {
+                    ("is low on inodes", String::from(FREE_INODES))
+                }
+                (_, DiskLevel::Full) => (
+                    "has a full disk",
+                    format!("{FREE_SPACE}; the disk is out of bytes"),
+                ),
+                (Some(state), _) => (
+                    state,
+                    String::from("read its log, restart it, and run `corelog cluster wait`"),
+                ),
+                (None, DiskLevel::Low) => ("is low on disk space", String::from(FREE_SPACE)),
+                (None, DiskLevel::Normal) => continue,
             };
-            self.add(HealthStatus::Degraded, format!("broker {id} {problem}"));
+            self.degrade(format!("broker {id} {state}"), remedy);
+        }
+    }
+
+    fn check_restarts(&mut self, view: &ClusterView) {
+        for (id, hazard) in &view.hazards {
+            let remedy = "correct this before you stop any broker, and confirm it with `corelog cluster wait`";
+            self.degrade(format!("broker {id} {hazard}"), remedy);
+        }
+        for (id, difference) in &view.differing_settings {
+            let remedy = "use the same value on all brokers, and restart them one at a time after `corelog cluster wait`";
+            self.degrade(format!("broker {id} {difference}"), remedy);
+        }
+    }
+
+    fn check_clocks(&mut self, view: &ClusterView) {
+        for (id, clock) in &view.clocks {
+            if let Some(problem) = clock_problem(clock) {
+                let remedy = match clock.skew_ms {
+                    0 => {
+                        "check its time with `timedatectl`; if that is right, a restart of the broker resumes the deletions"
+                    }
+                    _ => {
+                        "check its time source with `timedatectl`, and correct the clock before you restart the broker"
+                    }
+                };
+                self.degrade(format!("broker {id} {problem}"), remedy);
+            }
         }
     }
 
@@ -161,10 +307,9 @@ impl ClusterHealth {
             let count = replicated.count();
             if count > limit as usize {
                 let problem = format!(
-                    "broker {id} has {count} replicated partitions, but its cores support {limit}, so a failover can take \
-                     minutes; delete topics or groups, move replicas, or add cores"
+                    "broker {id} has {count} replicated partitions, but its cores support {limit}, so a failover can take minutes"
                 );
-                self.add(HealthStatus::Degraded, problem);
+                self.degrade(problem, "delete topics or groups, add cores, or add brokers and run `corelog cluster rebalance`");
             }
         }
     }
@@ -174,7 +319,13 @@ impl ClusterHealth {
             for drive in drives {
                 if let Some(problem) = drive_problem(drive, drives.len() == 1) {
                     let problem = format!("drive {} of broker {id} {problem}", drive.path);
-                    self.add(HealthStatus::Degraded, problem);
+                    let remedy = match drive.state {
+                        DriveState::Online => FREE_SPACE,
+                        DriveState::Stalled | DriveState::Failed => {
+                            "see `corelog cluster drive list` and the kernel's log"
+                        }
+                    };
+                    self.degrade(problem, remedy);
                 }
             }
         }
@@ -183,16 +334,16 @@ impl ClusterHealth {
     fn check_vitals(&mut self, view: &ClusterView) {
         for link in view.lossy_links.iter().take(NAMED_LINKS_MAX) {
             let (first, second) = (link.from.min(link.to), link.from.max(link.to));
-            self.add(
-                HealthStatus::Degraded,
+            self.degrade(
                 format!("the link between brokers {first} and {second} loses packets"),
+                format!("repair the network; `corelog cluster drain {second}` moves the leaders away from one end"),
             );
         }
         for (id, index) in &view.slow_drives {
             if let Some(drive) = view.drives_of(*id).get(index.get()) {
-                self.add(
-                    HealthStatus::Degraded,
+                self.degrade(
                     format!("broker {id} has a slow drive: {}", drive.path),
+                    "move its replicas away with `corelog cluster drive drain`, and replace it",
                 );
             }
         }
@@ -208,7 +359,7 @@ impl ClusterHealth {
             *zones.entry(&broker.zone).or_default() += usize::from(view.voters.contains(&id));
         }
         let essential = zones.iter().find(|(_, votes)| voters - **votes < quorum);
-        let problem = if staying().count() >= 3 && reachable <= quorum {
+        let problem = if staying().count() >= FAULT_TOLERANT_REPLICAS && reachable <= quorum {
             format!(
                 "the restart of a voter would lose the controller quorum ({reachable} of {voters} voters reachable)"
             )
@@ -219,37 +370,89 @@ impl ClusterHealth {
         } else {
             return;
         };
-        self.add(HealthStatus::Degraded, problem);
+        self.degrade(problem, "this ends a few seconds after brokers join; otherwise see `corelog cluster status` for drained brokers");
     }
 
     fn check_partitions(&mut self, image: &Image, view: &ClusterView) {
-        let counts = count_partitions(image, view);
-        let total = counts.partitions;
-        let mut outages: BTreeMap<&str, Outage> = BTreeMap::new();
+        let total = image
+            .topics()
+            .map(|topic| u64::from(topic.partition_count()))
+            .sum();
+        let growing = BTreeSet::from_iter(missing_replicas(image).into_iter().map(|(id, _)| id));
+        let mut outages: BTreeMap<Outage, Affected> = BTreeMap::new();
+        let mut under_replicated = Affected::default();
         for topic in image.topics() {
-            for (id, _) in topic.iter() {
-                let Some(reason) = outage_reason(image, view, topic, id) else {
-                    continue;
-                };
-                let Outage { count, names } = outages.entry(reason).or_default();
-                *count += 1;
-                if names.len() < NAMED_PARTITIONS_MAX {
-                    names.push(format!("{}-{}", qualified_name(topic), id.partition));
+            for (id, partition) in topic.iter() {
+                let replicas = || partition.replicas.iter();
+                let lagging =
+                    replicas().filter(|replica| !view.is_in_sync(image, id, partition, replica));
+                let lagging = lagging.map(|replica| replica.broker);
+                if let Some(outage) = Outage::of(image, view, topic, id) {
+                    let brokers = replicas().map(|replica| replica.broker);
+                    let failed =
+                        brokers.filter(|broker| broker_outage(image, view, *broker).is_some());
+                    outages
+                        .entry(outage)
+                        .or_default()
+                        .add(id, failed.chain(lagging.clone()));
+                }
+                if growing.contains(&id) || is_below_factor(image, view, id, partition) {
+                    under_replicated.add(id, lagging);
                 }
             }
         }
-        for (reason, Outage { count, names }) in outages {
-            let more = if count > names.len() { ", ..." } else { "" };
-            let names = names.join(", ");
+        for (outage, affected) in outages {
+            let (state, remedy) = outage.describe();
             self.add(
                 HealthStatus::Unavailable,
-                format!("{count} of {total} partitions {reason}: {names}{more}"),
+                affected.describe(image, total, state),
+                remedy,
             );
         }
-        if let count @ 1.. = counts.under_replicated {
-            self.add(
-                HealthStatus::Degraded,
-                format!("{count} of {total} partitions under-replicated"),
+        if under_replicated.partitions.count > 0 {
+            let remedy = "run `corelog cluster wait`; if a running broker does not catch up, read its log and check that the \
+                          other brokers reach its peer ports";
+            self.degrade(
+                under_replicated.describe(image, total, "under-replicated"),
+                remedy,
+            );
+        }
+    }
+
+    fn check_placement(&mut self, image: &Image, view: &ClusterView) {
+        for waiting in &view.placement.waiting {
+            let sample = PartitionSample {
+                count: waiting.count,
+                first: waiting.partitions.clone(),
+            };
+            let (cause, remedy) = match waiting.shortage {
+                Some(shortage) => (
+                    shortage.to_string(),
+                    format!("add a broker to its zone, or {FREE_SPACE}"),
+                ),
+                None => (
+                    String::from(
+                        "no running broker in a suitable zone is uncordoned and below its limit of replicas",
+                    ),
+                    String::from(
+                        "add a broker, or see `corelog cluster status` for those to start or uncordon",
+                    ),
+                ),
+            };
+            let names = sample.names(image);
+            self.degrade(
+                format!(
+                    "{} new replicas cannot be placed, because {cause}: {names}",
+                    waiting.count
+                ),
+                remedy,
+            );
+        }
+        for id in &view.placement.brokers_at_limit {
+            let replicas = image.broker(*id).map_or(0, |broker| broker.replica_count());
+            self.degrade(
+                format!("broker {id} can receive no new partitions, because its {replicas} replicas have reached its limit"),
+                "run `corelog topic delete`, add brokers or cores, or raise partitions_per_broker_max with `corelog cluster config set`",
             );
         }
     }
@@ -264,13 +467,17 @@ impl ClusterHealth {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
+        let domains = match image.zone_count() {
+            1 => "brokers",
+            _ => "zones",
+        };
         let problem = format!(
-            "topics with one replica in a cluster of {} zones: {}{more}; run `corelog cluster raise-replication`, \
-             or set corelog.durability=one-disk to keep one",
-            image.zone_count(),
+            "topics with one replica in a cluster of {} {domains}: {}{more}",
+            image.failure_domain_count(),
             names.join(", ")
         );
-        self.add(HealthStatus::Degraded, problem);
+        let remedy = "run `corelog cluster raise-replication`, or set corelog.durability=one-disk to keep one";
+        self.degrade(problem, remedy);
     }
 
     /// 200 if the cluster is healthy or degraded, 503 if it is unavailable.
@@ -281,9 +488,7 @@ impl ClusterHealth {
         };
         let health = api::ClusterHealth {
             status: self.status.into(),
-            broker_id: self.broker_id,
-            controller_id: self.controller_id,
-            problems: self.problems,
+            ..self.body
         };
         HttpResponse::json(status, &health)
     }

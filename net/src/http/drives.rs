@@ -91,9 +91,14 @@ pub(super) fn drive_problem(drive: &DriveHealth, is_only_drive: bool) -> Option<
         (_, Some(ms)) if is_urgent => {
             Some(format!("will be full in about {} min", ms.div_ceil(60_000)))
         }
-        (DiskLevel::Full, _) if !is_only_drive => Some(String::from("is full")),
-        (DiskLevel::Low, _) if !is_only_drive => Some(String::from("is low on space")),
-        _ => None,
+        (DiskLevel::Normal, _) => None,
+        _ if is_only_drive => None,
+        (DiskLevel::Full, _) if space.lacks_inodes => {
+            Some(String::from("is full: it is out of inodes"))
+        }
+        (DiskLevel::Full, _) => Some(String::from("is full")),
+        (DiskLevel::Low, _) if space.lacks_inodes => Some(String::from("is low on inodes")),
+        (DiskLevel::Low, _) => Some(String::from("is low on space")),
     }
 }
 

@@ -50,6 +50,7 @@ pub mod paused;
 pub mod payloads;
 pub mod placement;
 pub mod rebalance;
+pub mod redundancy;
 pub mod search;
 pub mod trace;
 pub mod share;

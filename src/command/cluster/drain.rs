@@ -1,11 +1,13 @@
-//! `cluster drain`: moves the leaders off a broker and waits until they have moved.
+//! `cluster drain`: moves the leaders off a broker that can be stopped, and waits until they have moved.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_api::cluster::{self, ClusterChange};
+use corelog_api::cluster::{self, Cluster, ClusterChange};
+use corelog_client::admin::AdminClient;
 
-use super::{BrokerArguments, status};
+use super::wait::{find_broker, stop_problem};
+use super::{DrainArguments, status};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::units::counted;
@@ -15,19 +17,54 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The command fails if nothing moves for this long. The controller has then tried every other replica.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) fn drain(arguments: &BrokerArguments, output: &Output) -> Result<(), Failure> {
-    let (brokers, id) = (arguments.connection.discover()?, arguments.broker);
+/// How long the command waits for a reason not to stop the broker to pass, such as a leader transfer.
+const BLOCKER_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) fn drain(arguments: &DrainArguments, output: &Output) -> Result<(), Failure> {
+    let brokers = arguments.target.connection.discover()?;
+    let id = arguments.target.broker;
+    if !arguments.force {
+        let remedy = "Nothing was changed; see `corelog cluster health`, or use --force to move the leaders anyway";
+        check_stoppable(&brokers, id, remedy)?;
+    }
+    let mut status = move_leaders(&brokers, id, output)?;
+    if !arguments.force {
+        let remedy = format!(
+            "The drain remains in effect; run `corelog cluster wait --broker {id}` before you stop it"
+        );
+        status = check_stoppable(&brokers, id, &remedy)?;
+    } else if let Some(problem) = stop_problem(find_broker(&status, id)?) {
+        output.note(&format!("warning: {problem}"));
+    }
+    output.result(&status, |_| {
+        format!("broker {id} is drained; undo with `corelog cluster undrain {id}`")
+    })
+}
+
+fn check_stoppable(brokers: &AdminClient, id: u32, remedy: &str) -> Result<Cluster, Failure> {
+    let started_at = Instant::now();
+    loop {
+        let status = status(brokers)?;
+        let Some(problem) = stop_problem(find_broker(&status, id)?) else {
+            return Ok(status);
+        };
+        if started_at.elapsed() >= BLOCKER_TIMEOUT {
+            return Err(Failure::new(format!("{problem}. {remedy}")));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn move_leaders(brokers: &AdminClient, id: u32, output: &Output) -> Result<Cluster, Failure> {
     brokers.call(&cluster::change(&ClusterChange::Drain { broker: id }))?;
     let (mut fewest, mut progress_at) = (u32::MAX, Instant::now());
     loop {
-        let status = status(&brokers)?;
+        let status = status(brokers)?;
         let broker = status.brokers.iter().find(|broker| broker.id == id);
         // The count is unknown only without a controller, and the wait then continues.
         let leaders = broker.and_then(|broker| broker.leader_count).unwrap_or(0);
         if leaders == 0 && status.controller_id.is_some_and(|other| other != id) {
-            return output.result(&status, |_| {
-                format!("broker {id} is drained; undo with `corelog cluster undrain {id}`")
-            });
+            return Ok(status);
         }
         let remaining = match leaders {
             0 => String::from("the controller quorum"),

@@ -1,8 +1,9 @@
 //! `cluster health`: the status of the cluster as an exit code.
 
-use corelog_api::cluster::{self, ClusterHealth, HealthStatus};
+use corelog_api::cluster::{self, ClusterHealth, HealthStatus, SurvivedFailure};
 
 use super::ConnectionArguments;
+use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -20,16 +21,7 @@ pub(super) fn check(connection: &ConnectionArguments, output: &Output) -> Result
             None => 2,
         },
     )?;
-    let printed = output.result(&health, |health| {
-        let heading = format!(
-            "{} (reported by broker {})",
-            health.status, health.broker_id
-        );
-        health
-            .problems
-            .iter()
-            .fold(heading, |text, problem| text + "\n  " + problem)
-    });
+    let printed = output.result(&health, format_health);
     // A closed pipe must not turn an outage into exit code 0.
     let failure = Failure::new(format!("the cluster is {}", health.status));
     match health.status.known() {
@@ -40,4 +32,30 @@ pub(super) fn check(connection: &ConnectionArguments, output: &Output) -> Result
         }),
         _ => Err(failure),
     }
+}
+
+fn format_health(health: &ClusterHealth) -> String {
+    let mut lines = vec![format!(
+        "{} (reported by broker {})",
+        health.status, health.broker_id
+    )];
+    for (problem, remedy) in health.problems.iter().zip(&health.remedies) {
+        lines.push(format!("  {}", escape(problem)));
+        lines.push(format!("    next: {remedy}"));
+    }
+    let survives = match health.survives.known() {
+        Some(SurvivedFailure::Zone) => "the loss of any one zone",
+        Some(SurvivedFailure::Broker) => "the loss of any one broker, but not of a zone",
+        _ => "no further failure: the loss of one broker can stop publishes",
+    };
+    lines.push(format!("survives {survives}"));
+    let stoppable = Vec::from_iter(health.stoppable_brokers.iter().map(u32::to_string));
+    lines.push(match stoppable.as_slice() {
+        [] => String::from("no broker should be stopped now"),
+        _ => format!(
+            "brokers that can be stopped, one at a time: {}",
+            stoppable.join(", ")
+        ),
+    });
+    lines.join("\n")
 }

@@ -47,10 +47,7 @@ fn health_names_a_topic_that_predates_the_second_zone() {
         ..TopicRequest::default()
     };
     let defaults = TopicDefaults::default();
-    let plan =
-        controller::create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut || {
-            [7; 16]
-        });
+    let plan = controller::create_topic(&image, &request, &defaults, &mut || [7; 16]);
     for record in plan.unwrap().records {
         image.apply(&record).unwrap();
     }
@@ -65,7 +62,7 @@ fn health_names_a_topic_that_predates_the_second_zone() {
     assert_eq!(health["status"], "degraded");
     let problem = health["problems"][0].as_str().unwrap();
     assert!(
-        problem.contains("one replica in a cluster of 2 zones: orders;"),
+        problem.contains("one replica in a cluster of 2 zones: orders"),
         "{problem}"
     );
 }
@@ -93,8 +90,7 @@ fn health_names_a_broker_with_too_many_replicated_partitions() {
             replication_factor,
             ..TopicRequest::default()
         };
-        let plan =
-            controller::create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut next_id);
+        let plan = controller::create_topic(&image, &request, &defaults, &mut next_id);
         for record in plan.unwrap().records {
             image.apply(&record).unwrap();
         }
@@ -106,4 +102,98 @@ fn health_names_a_broker_with_too_many_replicated_partitions() {
             "{problems}"
         );
     }
+}
+
+/// Brokers in these zones that all vote, and a topic `orders` with the default replicas.
+fn cluster(zones: &[&str]) -> (Image, ClusterView) {
+    let mut image = Image::new();
+    let mut view = ClusterView::default();
+    for (id, zone) in (1..).zip(zones) {
+        start_broker(&mut image, id, zone);
+        view.voters.insert(BrokerId(id.into()));
+    }
+    view.controller = Some(BrokerId(1));
+    view.reachable_voters = zones.len();
+    let request = TopicRequest {
+        tenant: DEFAULT_TENANT.into(),
+        name: "orders".into(),
+        partitions: 1,
+        replication_factor: -1,
+        ..TopicRequest::default()
+    };
+    let mut ids = (1_u128..).map(u128::to_be_bytes);
+    let mut next_id = || ids.next().unwrap();
+    let plan = controller::create_topic(&image, &request, &TopicDefaults::default(), &mut next_id);
+    for record in plan.unwrap().records {
+        image.apply(&record).unwrap();
+    }
+    (image, view)
+}
+
+fn evaluate(image: &Image, view: &ClusterView) -> serde_json::Value {
+    json(&ClusterHealth::evaluate(BrokerId(1), image, view).response())
+}
+
+#[test]
+fn health_says_which_failure_the_cluster_survives() {
+    for (zones, survives) in [
+        (&["a", "b", "c"][..], "zone"),
+        (&["a", "a", "a"], "broker"),
+        (&["a", "a", "b"], "nothing"),
+        (&["a"], "nothing"),
+    ] {
+        let (image, view) = cluster(zones);
+        let health = evaluate(&image, &view);
+        assert_eq!(health["survives"], survives, "{zones:?}");
+        assert_eq!(health["status"], "healthy");
+        assert_eq!(
+            health["stoppable_brokers"].as_array().unwrap().len(),
+            zones.len()
+        );
+    }
+}
+
+#[test]
+fn broker_cannot_be_stopped_while_it_is_needed_or_could_not_start() {
+    let stoppable = |change: fn(&mut ClusterView)| {
+        let (image, mut view) = cluster(&["a", "b", "c"]);
+        change(&mut view);
+        let health = evaluate(&image, &view);
+        let length = |field: &str| health[field].as_array().unwrap().len();
+        assert_eq!(length("problems"), length("remedies"));
+        health["stoppable_brokers"].to_string()
+    };
+    assert_eq!(stoppable(|view| view.controller = None), "[]");
+    assert_eq!(
+        stoppable(|view| _ = view.disk_levels.insert(BrokerId(3), DiskLevel::Full)),
+        "[3]"
+    );
+    assert_eq!(stoppable(|view| _ = view.behind.insert(BrokerId(2))), "[2]");
+    assert_eq!(
+        stoppable(|view| view
+            .hazards
+            .push((BrokerId(2), "cannot be restarted".into()))),
+        "[1,3]"
+    );
+    // A rolling restart must be able to change such a setting.
+    assert_eq!(
+        stoppable(|view| view
+            .differing_settings
+            .push((BrokerId(2), "differs".into()))),
+        "[1,2,3]"
+    );
+}
+
+#[test]
+fn full_followers_make_a_partition_unavailable() {
+    let (image, mut view) = cluster(&["a", "b", "c"]);
+    view.disk_levels
+        .extend([2, 3].map(|id| (BrokerId(id), DiskLevel::Full)));
+    let health = evaluate(&image, &view);
+    assert_eq!(health["status"], "unavailable");
+    let problem = health["problems"][2].as_str().unwrap();
+    assert!(
+        problem.ends_with("disk is full: orders-0 (brokers 2, 3)"),
+        "{problem}"
+    );
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::time::Monotonic;
-use corelog_net::http::cluster_health::quorum_problem;
+use corelog_net::http::redundancy::quorum_problem;
 use corelog_net::http::{HttpResponse, health_response};
 
 use crate::mesh::CoreReport;

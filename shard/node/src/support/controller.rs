@@ -117,6 +117,8 @@ pub(crate) async fn run_controller(
             _ = voter_checks.tick() => {
                 driver.sizes.poll_if_due(&driver.controller, &driver.control);
                 driver.rebalance_voters();
+                let placement = driver.controller.placement_report(clock::monotonic());
+                driver.health.placement.send_replace(placement);
                 driver.resign_if_excluded(local_broker);
                 driver.step(ControllerEvent::Vitals(driver.health.vitals.of_cluster()));
                 if driver.controller.is_active() {
@@ -261,7 +263,7 @@ impl ControllerDriver {
                 // The controller retries if necessary.
                 let _ = core.try_send(ToCore::Control(partition, request));
             }
-            return respond(Some(reply), &ControllerResponse::Ack(clock::wall()));
+            return respond(Some(reply), &ControllerResponse::Ack);
         }
         if !self.controller.is_active() {
             if matches!(message, ControllerMessage::Heartbeat) {
@@ -297,7 +299,7 @@ impl ControllerDriver {
                 incarnation,
             },
         };
-        respond(Some(reply), &ControllerResponse::Ack(clock::wall()));
+        respond(Some(reply), &ControllerResponse::Ack);
         self.step(event);
     }
 }
@@ -396,14 +398,14 @@ async fn send_heartbeat(
     let Some(response) = send_to_broker(control, broker, ControllerMessage::Heartbeat).await else {
         return;
     };
-    let is_controller = matches!(response, ControllerResponse::Ack(_));
+    let is_controller = response == ControllerResponse::Ack;
     health
         .observe(broker, Observation::Heartbeat { is_controller })
         .await;
-    if let ControllerResponse::Ack(wall) = response {
+    if is_controller {
         acknowledged_by.send_replace(Some(broker));
         for core in &cores {
-            let _ = core.try_send(ToCore::HeartbeatAcked(wall));
+            let _ = core.try_send(ToCore::HeartbeatAcked);
         }
     }
 }

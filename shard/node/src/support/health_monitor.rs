@@ -1,21 +1,25 @@
 //! Polls the local cores and the other brokers, and publishes the resulting [`ClusterView`] to the cores.
-//! The same polls carry quota usage and demand, and the write load.
+//! The same polls carry quota usage and demand, the write load, and the clocks that yield the cluster time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_control::Control;
+use corelog_engine::cluster_clock::ClusterClock;
 use corelog_engine::health::{
     BrokerHealth, CONTACT_TIMEOUT_MS, ClusterView, ElectionWatch, HAZARDS_MAX, HealthTracker,
-    Observation,
+    Observation, PlacementReport,
 };
 use corelog_engine::ids::{BrokerId, CoreIndex};
-use corelog_engine::load::{BrokerLoad, ClusterLoad, LEADERS_REPORTED_MAX};
+use corelog_engine::load::{
+    BrokerLoad, ClusterDisks, ClusterLoad, DiskSpace, LEADERS_REPORTED_MAX,
+};
 use corelog_engine::metadata::BROKERS_MAX;
-use corelog_engine::time::Monotonic;
+use corelog_engine::time::{ClusterTime, Monotonic};
 use corelog_engine::vitals::LossyLinks;
-use corelog_net::http::cluster_health::quorum_problem;
+use corelog_net::http::cluster_health::clock_problem;
+use corelog_net::http::redundancy::quorum_problem;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::reply;
 use corelog_runtime::clock;
@@ -30,6 +34,7 @@ use super::quotas::QuotaDriver;
 use super::space_monitor::SpaceMonitor;
 use super::timer;
 use super::vitals::VitalsMonitor;
+use crate::event_loop::PROGRESS_INTERVAL;
 use crate::mesh::{CoreSenders, ToCore};
 use crate::randomness::random_id;
 
@@ -43,8 +48,10 @@ pub(crate) struct HealthMonitor {
     broker: BrokerId,
     /// The recent load reports, with the times of their arrival.
     loads: watch::Sender<BTreeMap<BrokerId, (Monotonic, BrokerLoad)>>,
+    clock: watch::Sender<ClusterClock>,
     pub(super) space: SpaceMonitor,
     pub(super) findings: watch::Sender<Findings>,
+    pub(super) placement: watch::Sender<PlacementReport>,
     pub(super) quotas: QuotaDriver,
     pub(super) vitals: VitalsMonitor,
 }
@@ -65,8 +72,10 @@ impl HealthMonitor {
             local,
             broker,
             loads: watch::Sender::new(BTreeMap::new()),
+            clock: watch::Sender::new(ClusterClock::new(broker, clock::system())),
             space: SpaceMonitor::new(drives),
             findings: watch::Sender::new(Findings::default()),
+            placement: watch::Sender::default(),
             quotas: QuotaDriver::new(cores.len()),
             vitals: VitalsMonitor::default(),
         };
@@ -97,7 +106,37 @@ impl HealthMonitor {
         let mut health = self.local.borrow().since(known);
         // A core that does not respond delays the local poll.
         health.vitals = health.vitals.and(self.vitals.of_broker(self.broker));
-        ControllerResponse::Health(health, report, load)
+        let clocks = self.clock.borrow().report(clock::monotonic());
+        ControllerResponse::Health(health, report, load, clocks)
+    }
+
+    /// Waits until this broker knows the cluster time.
+    pub(super) async fn cluster_time(&self) -> ClusterTime {
+        let mut changes = self.clock.subscribe();
+        let mut log_at = timer::after(PROGRESS_INTERVAL);
+        loop {
+            if let Some(time) = changes.borrow_and_update().time() {
+                return time;
+            }
+            if log_at <= clock::monotonic() {
+                log_at = timer::after(PROGRESS_INTERVAL);
+                tracing::warn!(
+                    ahead_ms = ?self.clock.borrow().differences_ms(),
+                    "waiting for a majority of the brokers to agree on the time; start the missing brokers or correct the clocks"
+                );
+            }
+            // The sender is a field of `self`, so this cannot fail.
+            let _ = changes.changed().await;
+        }
+    }
+
+    fn update_clock(&self, control: &Control) {
+        let members = control.members().into_iter();
+        let voters = members
+            .filter_map(|(id, _, is_voter)| is_voter.then_some(id))
+            .collect();
+        self.clock
+            .send_modify(|estimate| estimate.update(clock::system(), &voters));
     }
 
     /// The load of the brokers that have reported recently.
@@ -105,6 +144,20 @@ impl HealthMonitor {
         let loads = self.loads.borrow();
         let reports = loads.iter().map(|(id, (_, load))| (*id, load.clone()));
         reports.collect()
+    }
+
+    /// The disk space of the brokers that have reported recently.
+    pub(super) fn cluster_disks(&self) -> ClusterDisks {
+        let loads = self.loads.borrow();
+        let reported = loads
+            .iter()
+            .filter_map(|(id, (_, load))| Some((*id, load.disk?)));
+        let local = self.local_disk().map(|disk| (self.broker, disk));
+        reported.chain(local).collect()
+    }
+
+    fn local_disk(&self) -> Option<DiskSpace> {
+        Some(self.space.total()).filter(|disk| disk.capacity_bytes > 0)
     }
 
     fn copy_yields(&self) -> BTreeMap<BrokerId, u8> {
@@ -161,6 +214,7 @@ impl HealthMonitor {
                         self.quotas.state().on_core_usage(index, &usage);
                         health.disk_level = health.disk_level.max(report.disk_level);
                         health.degraded.extend(report.degraded);
+                        health.followers_behind.extend(report.followers_behind);
                     }
                     Ok(None) | Err(_) => health.has_stalled_core = true,
                 }
@@ -168,6 +222,9 @@ impl HealthMonitor {
             self.space.record_use(&drive_uses, &self.quotas);
             self.quotas.tick(&control, broker, &cores);
             health.drives = self.space.describe();
+            health.clock = self.clock.borrow().status();
+            health.placement.clone_from(&self.placement.borrow());
+            load.disk = self.local_disk();
             self.record_load(broker, (!health.has_stalled_core).then_some(load));
             control.read(|image| {
                 health.assign_version(&collected.borrow(), u128::from_le_bytes(random_id()) as u64);
@@ -190,9 +247,17 @@ impl HealthMonitor {
 
     async fn poll_peer(self, control: Control, peer: BrokerId, known: Option<u64>) {
         let request = known.map_or(ControllerMessage::Health, ControllerMessage::HealthSince);
-        if let Some(ControllerResponse::Health(health, report, load)) =
-            send_to_broker(control, peer, request).await
+        let sent_at = clock::monotonic();
+        if let Some(ControllerResponse::Health(health, report, load, clocks)) =
+            send_to_broker(control.clone(), peer, request).await
         {
+            self.clock.send_modify(|estimate| {
+                estimate.observe(peer, clocks, sent_at, clock::monotonic())
+            });
+            // The cores of a starting broker wait for the time.
+            if self.clock.borrow().time().is_none() {
+                self.update_clock(&control);
+            }
             self.record_load(peer, load);
             if let Some(vitals) = &health.vitals
                 && vitals.loss_permille.len() <= BROKERS_MAX
@@ -224,6 +289,13 @@ impl HealthMonitor {
             if is_poll_due {
                 next_poll = timer::after(POLL_INTERVAL);
                 links.observe(&self.vitals.of_cluster());
+                self.update_clock(&control);
+                if let Some(time) = self.clock.borrow().time() {
+                    for core in &cores {
+                        // A core with a full inbox continues from the previous estimate.
+                        let _ = core.try_send(ToCore::ClusterTime(time));
+                    }
+                }
                 let members = control.members();
                 is_changing_members = control.is_changing_members();
                 tracker.set_members(members.iter().map(|(id, _, votes)| (*id, *votes)), now);
@@ -281,6 +353,10 @@ fn log_changes(old: &ClusterView, new: &ClusterView, control: &Control) {
                 tracing::info!("broker {broker} is no longer reported as sick")
             }
             _ => {}
+        }
+        let clock = |view: &ClusterView| view.clocks.get(&broker).and_then(clock_problem);
+        if let (None, Some(problem)) = (clock(old), clock(new)) {
+            tracing::warn!("broker {broker} {problem}");
         }
         match (
             old.unreachable.contains(&broker),

@@ -438,7 +438,10 @@ async fn reconnection_error(
     })?;
     let error = core_ports::check(&first, cores, suspect).await.err()?;
     // A broker reports its load only while all its cores respond, and they listen before they do.
-    let is_listening = matches!(health().await?, ControllerResponse::Health(_, _, Some(_)));
+    let is_listening = matches!(
+        health().await?,
+        ControllerResponse::Health(_, _, Some(_), _)
+    );
     is_listening.then_some((peer, error))
 }
 
