@@ -9,8 +9,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::panic::{self, PanicHookInfo};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{OnceLock, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ use crate::failure::Failure;
 const QUEUED_LINES_MAX: usize = 8_192;
 /// The time after which the reader of a stream counts as hung.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The guard is never dropped, because its destructor prints to standard output if the queue is full.
 static QUEUE: OnceLock<(NonBlocking, WorkerGuard)> = OnceLock::new();
@@ -59,11 +59,19 @@ pub fn dropped_lines() -> u64 {
 
 /// Waits for up to two seconds until the queue is empty. Call it before the process exits.
 pub fn drain() {
+    wait_until(|| {
+        WRITTEN_LINES.load(Ordering::Relaxed) + dropped_lines()
+            >= SUBMITTED_LINES.load(Ordering::Relaxed)
+    });
+}
+
+/// Waits for up to [`WAIT_MAX`], and returns whether `is_done` holds.
+fn wait_until(is_done: impl Fn() -> bool) -> bool {
     let deadline = Instant::now() + WAIT_MAX;
-    let finished = || WRITTEN_LINES.load(Ordering::Relaxed) + dropped_lines();
-    while finished() < SUBMITTED_LINES.load(Ordering::Relaxed) && Instant::now() < deadline {
-        thread::sleep(DRAIN_POLL_INTERVAL);
+    while !is_done() && Instant::now() < deadline {
+        thread::sleep(POLL_INTERVAL);
     }
+    is_done()
 }
 
 /// Writes the reason for an exit after the queued lines. It bypasses the queue, which may be full.
@@ -80,10 +88,11 @@ pub fn write_last(line: String) {
 /// Runs `write` on another thread, and waits for up to two seconds. Returns `None` if it is still blocked then, or if
 /// the thread cannot be started.
 pub fn unless_blocked<T: Send + 'static>(write: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    let (sender, result) = mpsc::sync_channel(1);
-    let writer = thread::Builder::new().spawn(move || sender.send(write()).is_ok());
-    writer.ok()?;
-    result.recv_timeout(WAIT_MAX).ok()
+    let writer = thread::Builder::new().spawn(write).ok()?;
+    if !wait_until(|| writer.is_finished()) {
+        return None;
+    }
+    writer.join().ok()
 }
 
 /// An abort may follow a panic, so the message cannot wait in the queue.
