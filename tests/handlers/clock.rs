@@ -189,7 +189,7 @@ fn standalone_broker_postpones_deletions_after_a_lasting_step() {
     let timestamp_ms = clock.now_ms() + TWO_DAYS_MS as u64;
     fixture.publish_json(
         "orders",
-        json!([{ "payload": "new", "timestamp_ms": timestamp_ms }]),
+        json!([{ "payload": "new", "created_at_ms": timestamp_ms }]),
     );
 
     clock.jump(DAY / 2);

@@ -7,7 +7,7 @@
 //! The replicas of a partition get the same core index unless that would load the cores unevenly. Otherwise the replication
 //! links between two brokers would grow with the square of their cores.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -209,12 +209,13 @@ impl<'a> BrokerLoads<'a> {
     ) -> Result<(), DetailedRejection> {
         for PartitionAssignment { replicas, .. } in placed {
             let brokers = replicas.iter().map(|replica| replica.broker);
-            let short = Vec::from_iter(
+            let short = BTreeSet::from_iter(
                 brokers
                     .filter(|id| !self.has_disk_space(*id))
                     .map(BrokerId::get),
             );
             if replicas.len() - short.len() < commit_quorum(replicas.len()) {
+                let short = Vec::from_iter(short);
                 let detail = format!(
                     "cannot create topics or partitions while disk space is low on brokers {short:?}; \
                      free space, delete topics or lower their retention"

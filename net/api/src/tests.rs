@@ -31,6 +31,7 @@ fn response_of_newer_broker_keeps_unknown_fields_and_values() {
 fn response_may_lack_only_optional_fields() {
     let broker = json!({
         "id": 1, "zone": "a", "state": "up", "cores": 2, "replicas": 3, "leader_count": 3, "feature_level_max": 1,
+        "stop_blockers": [],
     });
     let mut body = json!({
         "cluster": "c", "brokers": [broker], "partitions": 3, "leaderless": 0, "under_replicated": 1,
