@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use corelog_api::dead_letters as api;
 use corelog_batch::payload::PayloadRef;
-use corelog_engine::ids::{Offset, PartitionIndex};
+use corelog_engine::ids::PartitionIndex;
 use corelog_engine::share::{DeadLetter, DeadLetterFilter, ERROR_BYTES_MAX, ErrorClass, Settled};
 use serde::Deserialize;
 
@@ -93,11 +93,8 @@ impl DeadLetterQueryString {
 }
 
 fn parse_token(token: &str) -> Option<PagePosition> {
-    let (partition, offset) = token.split_once('-')?;
-    Some(PagePosition {
-        partition: PartitionIndex(partition.parse().ok()?),
-        offset: Offset::from_wire(offset.parse().ok()?)?,
-    })
+    let (partition, offset) = query::parse_position(token, '-')?;
+    Some(PagePosition { partition, offset })
 }
 
 /// The approximate size of an entry in JSON.

@@ -66,15 +66,13 @@ impl PausedQuery {
                 "page_size must be between 1 and {PAGE_SIZE_DEFAULT}, got {size}"
             )));
         }
-        let token = self.page_token.as_deref().unwrap_or("0:0").split_once(':');
-        let start =
-            token.and_then(|(partition, offset)| partition.parse().ok().zip(offset.parse().ok()));
-        let (partition, offset) = start.ok_or_else(|| {
+        let token = self.page_token.as_deref().unwrap_or("0:0");
+        let (partition, offset) = query::parse_position(token, ':').ok_or_else(|| {
             Problem::invalid("page_token must be the next_page_token of a previous page")
         })?;
         Ok(PausedPage {
-            partition: PartitionIndex(partition),
-            offset: Offset(offset),
+            partition,
+            offset,
             size,
         })
     }

@@ -9,6 +9,7 @@ use std::str::FromStr;
 #[cfg(test)]
 use corelog_api::schema::{MessageId, PageSize, QueryHeaders};
 use corelog_batch::headers::{DELIVER_AT, MESSAGE_ID};
+use corelog_engine::ids::{Offset, PartitionIndex};
 use percent_encoding::percent_decode;
 use serde::Deserialize;
 use serde::de::value::MapDeserializer;
@@ -18,6 +19,13 @@ use super::limits::{MESSAGE_HEADERS_MAX, PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT, PAGE
 
 use super::problem::Problem;
 use super::router::{FromTarget, Target};
+
+/// Parses a page token that consists of a partition and an offset of at most 2^63 - 1.
+pub(super) fn parse_position(token: &str, separator: char) -> Option<(PartitionIndex, Offset)> {
+    let (partition, offset) = token.split_once(separator)?;
+    let partition = PartitionIndex(partition.parse().ok()?);
+    Some((partition, Offset::from_wire(offset.parse().ok()?)?))
+}
 
 /// Pagination parameters: `?page_size=N&page_token=NAME`. Entries are sorted by name, and the token
 /// is the last name on the previous page.

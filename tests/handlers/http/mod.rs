@@ -2,6 +2,7 @@
 
 mod console;
 mod errors;
+mod forwarding;
 mod long_polls;
 mod topics;
 mod transactions;
