@@ -12,6 +12,7 @@
 //!    exhaust either for the others. Each remote core has its own limit of pending requests, so a stalled one
 //!    delays only the requests that it serves or relays.
 //! 3. A client's request carries its principal, and the receiver's service layer authorizes it again.
+//! 4. A request or a response that cannot be decoded fails alone. Only a frame without an id closes the connection.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, HashMap};
@@ -61,7 +62,7 @@ pub enum Origin<'a> {
     Client(&'a Principal),
     /// A client that writes on behalf of a mirror.
     Mirror(&'a Principal, &'a MirrorFence),
-    /// The broker itself, for a retry log of this tenant.
+    /// The broker itself, which works for this tenant. The receiver does not authorize the request.
     Broker(TenantId),
 }
 
@@ -153,6 +154,25 @@ impl LeaderConnection {
             // The caller may have been canceled.
             drop(reply.send(result));
         }
+    }
+
+    /// Completes the request to which `frame` responds.
+    ///
+    /// # Errors
+    /// If the frame does not name a request.
+    fn on_response(&self, frame: &[u8]) -> io::Result<()> {
+        match forward::decode_response(frame) {
+            Ok(ForwardedResponse { id, result }) => self.complete(id, result),
+            // The other broker has handled the request, so its outcome is unknown (invariant 4).
+            Err(error) => {
+                let Some(id) = forward::response_id(frame) else {
+                    return Err(io::Error::other(error));
+                };
+                tracing::warn!(%error, "failed to decode the response to a forwarded request");
+                self.complete(id, Err(Rejection::RequestTimedOut));
+            }
+        }
+        Ok(())
     }
 
     fn fail_pending(&self, rejection: Rejection) {
@@ -359,13 +379,9 @@ async fn exchange_frames(
     let receiving = async {
         let mut received = BytesMut::new();
         loop {
-            let decoded = match read_frame(pools, stream, &mut received).await {
-                Ok(frame) => forward::decode_response(&frame).map_err(io::Error::other),
-                Err(error) => Err(error),
-            };
-            match decoded {
-                Ok(ForwardedResponse { id, result }) => connection.complete(id, result),
-                Err(error) => return error,
+            let frame = read_frame(pools, stream, &mut received).await;
+            if let Err(error) = frame.and_then(|frame| connection.on_response(&frame)) {
+                return error;
             }
         }
     };
@@ -403,6 +419,21 @@ mod tests {
             assert_eq!(submit(1, 0), is_sending);
             assert!(submit(2, 9_000));
         }
+    }
+
+    #[test]
+    fn malformed_response_fails_only_its_request() {
+        let (connection, _queue) = LeaderConnection::new(1);
+        let [failed, _other] = [1, 2].map(|id| {
+            let pending = connection.submit(TenantId(1), CoreIndex(0), RequestId(id), Bytes::new());
+            pending.unwrap()
+        });
+        let frame = corelog_engine::encoding::encode(&(RequestId(1), "no result"), 0);
+        connection.on_response(&frame).unwrap();
+        let result = futures_lite::future::block_on(failed).unwrap();
+        assert_eq!(result.unwrap_err(), Rejection::RequestTimedOut);
+        assert!(connection.pending.borrow().contains_key(&RequestId(2)));
+        assert!(connection.on_response(b"text").is_err());
     }
 
     #[test]

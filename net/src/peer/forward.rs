@@ -3,7 +3,8 @@
 //!
 //! A frame consists of its length (4 bytes, little-endian, excluding this field) and a
 //! CBOR-encoded [`ForwardedRequest`] or [`ForwardedResponse`]. Deadlines are sent as remaining
-//! time, because each broker has its own monotonic clock.
+//! time, because each broker has its own monotonic clock. The id comes first in every message, so
+//! that a receiver can fail a request whose other fields it cannot decode.
 
 use bytes::Bytes;
 use corelog_engine::encoding;
@@ -11,7 +12,7 @@ use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::tenant::Principal;
 use corelog_engine::time::Monotonic;
-use minicbor::{Decode, Encode};
+use minicbor::{Decode, Decoder, Encode};
 
 use super::CodecError;
 use super::replication::{FRAME_BYTES_MAX, LENGTH_BYTES};
@@ -87,6 +88,25 @@ pub fn decode_response(frame: &[u8]) -> Result<ForwardedResponse, CodecError> {
     decode(frame)
 }
 
+/// The id in a request frame without its length prefix, even if the rest of the frame is malformed.
+pub fn request_id(frame: &[u8]) -> Option<RequestId> {
+    let mut decoder = Decoder::new(frame);
+    // An enum is an array of the variant's number and its fields.
+    decoder.array().ok()?;
+    decoder.u32().ok()?;
+    first_field(decoder)
+}
+
+/// Like [`request_id`], for a response frame.
+pub fn response_id(frame: &[u8]) -> Option<RequestId> {
+    first_field(Decoder::new(frame))
+}
+
+fn first_field(mut decoder: Decoder<'_>) -> Option<RequestId> {
+    decoder.array().ok()?;
+    decoder.decode().ok()
+}
+
 fn map_deadline(
     mut message: ForwardedRequest,
     convert: impl Fn(Monotonic) -> Monotonic,
@@ -138,6 +158,7 @@ pub(super) mod tests {
     use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
     use corelog_engine::rejection::Rejection;
     use corelog_engine::request::{FoundOffset, Publish};
+    use corelog_engine::share::ShareAction;
 
     use super::*;
 
@@ -184,6 +205,27 @@ pub(super) mod tests {
             let decoded = decode_request(&corrupted, Monotonic(0));
             assert!(decoded.is_err(), "byte {position}: {decoded:?}");
         }
+    }
+
+    #[test]
+    fn malformed_request_keeps_its_id() {
+        let partition = PartitionId {
+            topic: TopicId([7; 16]),
+            partition: PartitionIndex(3),
+        };
+        let list = ShareAction::ListPaused(Offset(u64::MAX), 1);
+        let request = || Box::new(Request::Share(partition, list.clone()));
+        let id = RequestId(u64::MAX);
+        for message in [
+            ForwardedRequest::Request(id, request()),
+            ForwardedRequest::Internal(id, request()),
+            ForwardedRequest::Authenticated(id, request(), Principal::anonymous()),
+        ] {
+            let frame = encode_request(message, Monotonic(0)).unwrap();
+            assert!(decode_request(&frame[LENGTH_BYTES..], Monotonic(0)).is_err());
+            assert_eq!(request_id(&frame[LENGTH_BYTES..]), Some(id));
+        }
+        assert_eq!(request_id(b"text"), None);
     }
 
     #[test]

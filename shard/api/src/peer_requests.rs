@@ -1,6 +1,6 @@
 //! Serves a connection on which another broker forwards requests.
 //!
-//! Invariant: a request that a client caused passes through the service layer, with the client's principal.
+//! Invariant: a request on behalf of a client passes through the service layer, with the client's principal.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -9,11 +9,12 @@ use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 use corelog_engine::ids::CoreIndex;
-use corelog_engine::request::RequestId;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{RequestId, RequestResult};
 use corelog_engine::tenant::Principal;
 use corelog_net::peer::forward::{self, ForwardedRequest, ForwardedResponse};
-use corelog_runtime::channel::bounded;
-use corelog_runtime::{Stream, spawn_local};
+use corelog_runtime::channel::{Sender, bounded};
+use corelog_runtime::{Stream, spawn_local, tenants};
 use futures_lite::FutureExt;
 
 use crate::forwarding::{QUEUED_FRAMES_MAX, with_queued};
@@ -41,6 +42,7 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
     let mut received = BytesMut::new();
     let anonymous = Service::new(shard, Principal::anonymous(), Routing::Broker);
     let close_error = loop {
+        tenants::yield_if_due().await;
         let frame = match read_frame(&shard.pools, stream, &mut received).await {
             Ok(frame) => frame,
             Err(error) => break error,
@@ -64,7 +66,15 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
                 let service = Service::new(shard, principal, Routing::Broker);
                 (id, request, Some(service.with_fence(fence)))
             }
-            Err(error) => break io::Error::other(error),
+            // The connection carries the requests of all tenants, so only this one fails.
+            Err(error) => {
+                let Some(id) = forward::request_id(&frame) else {
+                    break io::Error::other(error);
+                };
+                tracing::warn!(%error, "rejected a forwarded request");
+                respond(&responses, id, Err(Rejection::InvalidRequest)).await;
+                continue;
+            }
         };
         let (local_id, pending) = match service {
             Some(service) => {
@@ -86,12 +96,7 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
         spawn_local(async move {
             let result = pending.await;
             local_ids.borrow_mut().remove(&id);
-            match forward::encode_response(&ForwardedResponse { id, result }) {
-                Ok(frame) => drop(responses.send(frame).await),
-                Err(error) => {
-                    tracing::error!(%error, "failed to encode the response to a forwarded request")
-                }
-            }
+            respond(&responses, id, result).await;
         })
         .detach();
     };
@@ -101,4 +106,17 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
     }
     write_task.cancel().await;
     Err(close_error)
+}
+
+/// Queues the response to a request, unless the connection has closed.
+async fn respond(responses: &Sender<Bytes>, id: RequestId, result: RequestResult) {
+    let frame = forward::encode_response(&ForwardedResponse { id, result }).or_else(|error| {
+        // The response is too large. Without another one, the sender would wait until the connection closes.
+        tracing::error!(%error, "failed to encode the response to a forwarded request");
+        let result = Err(Rejection::RequestTimedOut);
+        forward::encode_response(&ForwardedResponse { id, result })
+    });
+    if let Ok(frame) = frame {
+        drop(responses.send(frame).await);
+    }
 }
