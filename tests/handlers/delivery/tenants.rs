@@ -1,5 +1,7 @@
 //! Quotas and access control for the workers of a share group.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use corelog_harness::wait;
 use corelog_steps::delivery::{LONG_LEASE_MS, receipts};
 use corelog_steps::security::OPERATOR;
@@ -181,4 +183,53 @@ fn revocation_ends_a_waiting_fetch_without_losing_an_attempt() {
                 .contains("corelog_group_lag_seconds{tenant=\"shop\"")
         })
     });
+}
+
+/// A broker that learns of a revocation before the leader does receives leases that it must return.
+#[test]
+fn revocation_returns_the_messages_of_forwarded_fetches() {
+    const MESSAGES: usize = 1_000;
+    const WORKERS: usize = 12;
+    let secured = start(Setup::zones());
+    secured.create_user("shop", "worker", "user");
+    secured.allow("shop", "worker", "read", "topic", "jobs");
+    let messages = json!({ "messages": vec![json!({ "payload": "x" }); MESSAGES] });
+    assert_eq!(post(&secured, "owner", "publish", &messages).0, 200);
+    for round in 0..8 {
+        let group = format!("workers-{round}");
+        let path = format!("/v1/groups/{group}/messages:fetch");
+        let fetch = |broker, user, count: usize| {
+            let body = json!({ "topic": "jobs", "lease_ms": LONG_LEASE_MS, "max_messages": count });
+            let response = secured.request(broker, &secured.user(user), "POST", &path, &body);
+            let body = response.json().unwrap();
+            let messages = body["messages"].as_array().cloned().unwrap_or_default();
+            assert!(messages.iter().all(|message| message["attempt"] == 1));
+            (response.status, messages.len())
+        };
+        secured.allow("shop", "worker", "read", "group", &group);
+        let delivered = AtomicUsize::new(0);
+        let work = |broker| {
+            loop {
+                match fetch(broker, "worker", 1) {
+                    (403, _) => return,
+                    (_, count) => delivered.fetch_add(count, Ordering::Relaxed),
+                };
+            }
+        };
+        std::thread::scope(|scope| {
+            for worker in 0..WORKERS {
+                scope.spawn(move || work(worker % 3));
+            }
+            wait::until("the workers receive messages", || {
+                delivered.load(Ordering::Relaxed) > WORKERS
+            });
+            let filters = json!({ "filters": [{ "resource_type": "group" }] });
+            secured.change("POST", "/v1/tenants/shop/acls:delete", &filters);
+        });
+        let mut delivered = delivered.into_inner();
+        wait::until("all other messages are available", || {
+            delivered += fetch(0, "owner", MESSAGES).1;
+            delivered == MESSAGES
+        });
+    }
 }

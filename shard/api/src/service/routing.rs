@@ -49,6 +49,15 @@ pub enum Routing {
     ClusterWithoutRetries,
 }
 
+/// On whose behalf a request is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Requester {
+    /// The principal. Each retry and the receiving broker authorize the request again.
+    Client,
+    /// The broker, which undoes its own work for the principal.
+    Broker,
+}
+
 impl Service {
     /// Whether this service's routing reaches a replica of `partition`.
     pub fn serves(&self, partition: PartitionId) -> bool {
@@ -123,9 +132,18 @@ impl Service {
     }
 
     /// Enqueues an authorized request once.
-    pub(super) fn send(&self, partition: PartitionId, request: Request) -> PendingResponse {
+    fn send(
+        &self,
+        requester: Requester,
+        partition: PartitionId,
+        request: Request,
+    ) -> PendingResponse {
+        let origin = match requester {
+            Requester::Client => self.origin(),
+            Requester::Broker => Origin::Broker(self.principal.tenant_id),
+        };
         match self.route(partition) {
-            Ok(owner) => self.shard.send_from(self.origin(), owner, request),
+            Ok(owner) => self.shard.send_from(origin, owner, request),
             Err(rejection) => PendingResponse::rejected(rejection),
         }
     }
@@ -160,7 +178,7 @@ impl Service {
             }))
         } else {
             self.authorize_request(&request)?;
-            self.start_sending(partition, request)
+            self.start_sending(Requester::Client, partition, request)
         };
         Ok(sending.response())
     }
@@ -171,10 +189,27 @@ impl Service {
         partition: PartitionId,
         request: Request,
     ) -> impl Future<Output = RequestResult> + use<> {
-        self.start_sending(partition, request).response()
+        self.start_sending(Requester::Client, partition, request)
+            .response()
     }
 
-    fn start_sending(&self, partition: PartitionId, request: Request) -> Sending {
+    /// Like [`Self::send_with_retries`], for a request that must succeed even if the principal has lost its rights.
+    /// It must not contain input from the client.
+    pub(super) fn send_as_broker(
+        &self,
+        partition: PartitionId,
+        request: Request,
+    ) -> impl Future<Output = RequestResult> + use<> {
+        self.start_sending(Requester::Broker, partition, request)
+            .response()
+    }
+
+    fn start_sending(
+        &self,
+        requester: Requester,
+        partition: PartitionId,
+        request: Request,
+    ) -> Sending {
         // A retry log, the object catalog or a transaction coordinator must also load on a standalone broker.
         let may_be_loading = self.routing == Routing::Cluster
             && matches!(
@@ -182,15 +217,16 @@ impl Service {
                 Request::Share(..) | Request::Object(..) | Request::Transaction(..)
             );
         if !may_be_loading && !self.retries() {
-            return Sending::Once(self.send(partition, request));
+            return Sending::Once(self.send(requester, partition, request));
         }
         let retry = Box::new(Retry {
             service: self.clone(),
+            requester,
             partition,
             request: request.clone(),
             deadline: self.shard.now().monotonic.plus_ms(RETRY_TIMEOUT_MS),
         });
-        Sending::Retried(retry, self.send(partition, request))
+        Sending::Retried(retry, self.send(requester, partition, request))
     }
 }
 
@@ -216,6 +252,7 @@ impl Sending {
 /// The state needed to resend a request after a leader change.
 struct Retry {
     service: Service,
+    requester: Requester,
     partition: PartitionId,
     request: Request,
     /// Fixed when the request is first sent, so requests sent together also time out together.
@@ -241,8 +278,12 @@ impl Retry {
                     Err(rejection) if self.should_retry(rejection) => sleep(RETRY_DELAY).await,
                     response => return response,
                 }
-                self.service.authorize_request(&self.request)?;
-                pending = self.service.send(self.partition, self.request.clone());
+                if self.requester == Requester::Client {
+                    self.service.authorize_request(&self.request)?;
+                }
+                pending = self
+                    .service
+                    .send(self.requester, self.partition, self.request.clone());
             }
         };
         if !is_read_only(&self.request) {

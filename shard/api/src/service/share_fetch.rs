@@ -648,7 +648,7 @@ impl ShareFetcher<'_> {
             .counters
             .increment(Counter::LeaseReturned);
         let request = Request::Share(fetched.log, ShareAction::Settle(settlements.collect()));
-        spawn_local(self.service.send_with_retries(fetched.log, request)).detach();
+        spawn_local(self.service.send_as_broker(fetched.log, request)).detach();
     }
 }
 
