@@ -121,6 +121,7 @@ async fn run(setup: CoreSetup) {
                 }
             }
         }
+        corelog_runtime::tenants::yield_if_due().await;
     }
     shard.finish(SHUTDOWN_TIMEOUT).await;
 }

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use corelog_base::fairness::Share;
+use corelog_base::fairness::{Share, TimeSlice};
 
 use crate::clock;
 
@@ -14,8 +14,8 @@ thread_local! {
     static OWNER: Cell<Share> = const { Cell::new(Share::SYSTEM) };
     /// The argument of [`charge_to`] during this poll.
     static PAYER: Cell<Option<Share>> = const { Cell::new(None) };
-    /// The end of the running task's time slice, if it has one.
-    static SLICE_END_NS: Cell<Option<u64>> = const { Cell::new(None) };
+    /// The time slice of the running task, unless it is a background task.
+    static SLICE: Cell<Option<TimeSlice>> = const { Cell::new(None) };
     /// The entries counted in the current poll.
     static ENTRIES: Cell<usize> = const { Cell::new(0) };
 }
@@ -37,28 +37,29 @@ pub fn charge_to(share: Share) {
     PAYER.set(Some(share));
 }
 
-pub(super) fn has_time_slice() -> bool {
-    SLICE_END_NS.get().is_some()
+/// Whether the running task competes with those of other tenants.
+pub(super) fn is_contended() -> bool {
+    SLICE.get().is_some_and(|slice| slice.is_contended)
 }
 
 pub(super) fn is_yield_due() -> bool {
-    SLICE_END_NS
+    SLICE
         .get()
-        .is_some_and(|end_ns| clock::monotonic_ns() >= end_ns)
+        .is_some_and(|slice| clock::monotonic_ns() >= slice.end_ns)
 }
 
 /// Polls a task of `owner`. Returns its new owner, and the share that it passed to [`charge_to`].
 pub(super) fn run_as(
     owner: Share,
-    slice_end_ns: Option<u64>,
+    slice: TimeSlice,
     poll: impl FnOnce() -> bool,
 ) -> (Share, Option<Share>) {
     OWNER.set(owner);
     PAYER.set(None);
     ENTRIES.set(0);
-    SLICE_END_NS.set(slice_end_ns);
+    SLICE.set(Some(slice));
     poll();
-    SLICE_END_NS.set(None);
+    SLICE.set(None);
     (OWNER.replace(Share::SYSTEM), PAYER.get())
 }
 

@@ -359,7 +359,7 @@ impl Stream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let sliced = running_task::has_time_slice().then(|| prefix(slices, SLICED_SEND_BYTES));
+        let sliced = running_task::is_contended().then(|| prefix(slices, SLICED_SEND_BYTES));
         let slices = sliced.as_deref().unwrap_or(slices);
         let slices = slices.get(..PARTS_PER_CALL).unwrap_or(slices);
         if let Some(session) = &self.tls {

@@ -319,14 +319,14 @@ pub(super) fn with_run_queue<T>(access: impl FnOnce(&mut RunQueue<ReadyTask>) ->
 
 /// Runs the next foreground task. Returns `None` at the end of the iteration.
 fn run_foreground() -> Option<()> {
-    let (owner, ready, slice_end_ns) = SCHEDULER.with_borrow_mut(|scheduler| {
+    let (owner, ready, slice) = SCHEDULER.with_borrow_mut(|scheduler| {
         let scheduler = scheduler.as_mut()?;
-        let (ready, slice_end_ns) = scheduler.foreground.pop()?;
-        Some((owner_of(&scheduler.live_tasks, &ready), ready, slice_end_ns))
+        let (ready, slice) = scheduler.foreground.pop()?;
+        Some((owner_of(&scheduler.live_tasks, &ready), ready, slice))
     })?;
     let key = ready.metadata().key;
     let poll = || cost::count_poll(|| ready.run());
-    let (new_owner, payer) = running_task::run_as(owner, slice_end_ns, poll);
+    let (new_owner, payer) = running_task::run_as(owner, slice, poll);
     SCHEDULER.with_borrow_mut(|scheduler| {
         let scheduler = scheduler.as_mut()?;
         if new_owner != owner

@@ -27,7 +27,8 @@ pub fn record_activity(share: Share) -> bool {
     tasks::with_run_queue(|queue| queue.record_activity(share)).unwrap_or(false)
 }
 
-/// Yields if several tenants use this core and the running task has used its time slice.
+/// Yields if the running task has used its time slice. A loop that handles requests calls this for each
+/// of them, because they may all be ready. CPU time counts toward a quota only once the poll has ended.
 pub async fn yield_if_due() {
     if is_yield_due() {
         tasks::yield_now().await;

@@ -6,6 +6,7 @@ mod authorization;
 mod kafka_conformance;
 mod latency;
 mod native_client;
+mod pipelining;
 mod quotas;
 mod schemas;
 mod tls;

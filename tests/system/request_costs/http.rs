@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 
 use super::http_bodies::{Field, Names, Plan, Schemas, has_type};
 use super::http_resources::{PAYLOAD, Resources};
-use super::{ADMIN, Fixture, GROUP, NOBODY, TENANT, TOPIC};
+use super::{ADMIN, Fixture, GROUP, NOBODY, PIPELINED_REQUESTS, TENANT, TOPIC};
 use crate::is_long;
 use crate::security::Setup;
 
@@ -395,6 +395,36 @@ fn largest_requests_cost_what_they_send_or_reserve() {
     target.assert_no_failures();
     target.resources.fixture.read_back();
     sender.send_to_routes(|method| method == "DELETE");
+    target.assert_no_failures();
+}
+
+#[test]
+fn pipelined_requests_yield() {
+    let target = Target::new(Fixture::start());
+    let fixture = &target.resources.fixture;
+    let authorization = fixture.admin().login.unwrap().authorization();
+    let is_read = |method: &str| method == "GET";
+    target.each_route(is_read, |operation| {
+        target.resources.prepare(operation.route, &Value::Null, "");
+        let path = operation.path(Names::Existing, None);
+        let head =
+            format!("GET {path} HTTP/1.1\r\nhost: test\r\nauthorization: {authorization}\r\n");
+        let requests = format!("{head}\r\n").repeat(PIPELINED_REQUESTS - 1)
+            + &head
+            + "connection: close\r\n\r\n";
+        let socket = TcpStream::connect(fixture.secured.broker(0).http_address()).unwrap();
+        let (received, cost) = fixture.measure(|| {
+            std::thread::scope(|scope| {
+                scope.spawn(|| (&socket).write_all(requests.as_bytes()));
+                std::io::copy(&mut &socket, &mut std::io::sink())
+            })
+        });
+        let received = received.map_err(|error| error.to_string());
+        if let Err(failure) = received.and(cost.check_pipelined(head.len())) {
+            let failure = format!("{}: {failure}", operation.route.label);
+            target.failures.borrow_mut().push(failure);
+        }
+    });
     target.assert_no_failures();
 }
 

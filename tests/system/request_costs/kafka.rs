@@ -23,7 +23,7 @@ use corelog_wire::*;
 
 use self::generator::{Extreme, Names, Schema};
 use self::resources::{Resources, first_error, longest_id, padded};
-use super::{ADMIN, BUDGET_BYTES, Cost, Fixture, NOBODY, TOPIC};
+use super::{ADMIN, BUDGET_BYTES, Cost, Fixture, NOBODY, PIPELINED_REQUESTS, TOPIC};
 use crate::is_long;
 use crate::security::Setup;
 
@@ -227,6 +227,23 @@ impl<'a> Client<'a> {
         })
     }
 
+    /// Sends a request many times without waiting for the responses, and checks the work of each poll.
+    fn check_pipelined(&mut self, schema: &Schema, body: &Bytes) -> Result<(), String> {
+        let mut socket = self.take_socket();
+        let mut writer = socket.try_clone().unwrap();
+        let frames = frame(schema, 1, body).repeat(PIPELINED_REQUESTS);
+        let (received, cost) = self.fixture.measure(|| {
+            std::thread::scope(|scope| {
+                scope.spawn(|| writer.write_all(&frames));
+                (0..PIPELINED_REQUESTS)
+                    .try_for_each(|_| read_response(&mut socket, schema).map(drop))
+            })
+        });
+        received.map_err(|error| error.to_string())?;
+        self.socket = Some(socket);
+        cost.check_pipelined(body.len())
+    }
+
     /// Returns the body of the response, or `None` if the broker closed the connection.
     fn send(&mut self, schema: &Schema, body: &Bytes) -> (Option<Bytes>, Cost) {
         let mut socket = self.take_socket();
@@ -248,16 +265,21 @@ impl<'a> Client<'a> {
 }
 
 fn exchange(socket: &mut TcpStream, schema: &Schema, body: &Bytes) -> io::Result<Bytes> {
-    let Schema { api, version, .. } = *schema;
+    let api = schema.api;
     // The frame of a login has a lower limit.
     let client_id_bytes = if matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate) {
         1
     } else {
         STRING_BYTES_MAX
     };
+    socket.write_all(&frame(schema, client_id_bytes, body))?;
+    read_response(socket, schema)
+}
+
+fn frame(schema: &Schema, client_id_bytes: usize, body: &Bytes) -> Vec<u8> {
     let header = RequestHeader {
-        api,
-        version,
+        api: schema.api,
+        version: schema.version,
         correlation_id: 1,
         client_id: Some(padded("", client_id_bytes).into()),
     };
@@ -267,8 +289,12 @@ fn exchange(socket: &mut TcpStream, schema: &Schema, body: &Bytes) -> io::Result
     frame.extend_from_slice(body);
     let length = (frame.len() - 4) as u32;
     frame[..4].copy_from_slice(&length.to_be_bytes());
-    socket.write_all(&frame)?;
+    frame
+}
 
+/// Returns the body of the next response.
+fn read_response(socket: &mut TcpStream, schema: &Schema) -> io::Result<Bytes> {
+    let Schema { api, version, .. } = *schema;
     let mut length = [0; 4];
     socket.read_exact(&mut length)?;
     let mut response = vec![0; u32::from_be_bytes(length) as usize];
@@ -376,6 +402,51 @@ fn forwarded_requests_cost_what_they_send() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     acknowledgments::check_forwarded(fixture);
+}
+
+#[test]
+fn pipelined_requests_yield() {
+    let fixture = &Fixture::start();
+    let mut resources = Resources::create(fixture, wide_partitions());
+    let mut client = Client::new(fixture, 0, fixture.admin());
+    let case = Case {
+        names: Names::Existing,
+        // No array has this path, so each has one entry and no value is large.
+        extreme: Extreme::Entries(Vec::new(), 1),
+    };
+    let mut failures = Vec::new();
+    for schema in schemas() {
+        let api = schema.api;
+        // A login cannot be pipelined, and each new member would wait for the earlier ones to join again.
+        let is_sequential = matches!(
+            api,
+            ApiKey::SaslHandshake | ApiKey::SaslAuthenticate | ApiKey::JoinGroup
+        );
+        if is_sequential || schema.version < api.versions().max {
+            continue;
+        }
+        client.prepare(&mut resources, &schema, &case);
+        let body = schema.request(&resources, case.names, &case.extreme);
+        let failure = client.check_pipelined(&schema, &body).err();
+        failures.extend(failure.map(|failure| format!("{api:?}: {failure}")));
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn pipelined_patterns_yield() {
+    let fixture = &Fixture::start();
+    let schema = &Schema::covering(ApiKey::ConsumerGroupHeartbeat)[0];
+    let request = message!(ConsumerGroupHeartbeatRequest {
+        group_id: "g",
+        member_id: "m",
+        rebalance_timeout_ms: 30_000,
+        subscribed_topic_regex: WireString::from("(?:(?:a?){50}){50}b"),
+        topic_partitions: Vec::new()
+    });
+    let body = request.encode(schema.version).unwrap().into_bytes();
+    let mut client = Client::new(fixture, 0, fixture.admin());
+    client.check_pipelined(schema, &body).unwrap();
 }
 
 #[test]

@@ -48,6 +48,9 @@ const FIXED_WORK: u64 = 200_000;
 /// Disk space that any request may use, for preallocation and new files.
 const FIXED_STORED_BYTES: u64 = 32 << 20;
 
+/// The number of requests that a client sends without waiting for a response.
+pub const PIPELINED_REQUESTS: usize = 64;
+
 /// The memory and the disk space of a log that is in use, which the tenant's `partitions` quota bounds.
 const LOG_BYTES: u64 = 8 << 10;
 const LOG_STORED_BYTES: u64 = 100 << 10;
@@ -78,6 +81,15 @@ impl Cost {
     /// Checks that the cost is proportional to the size of the request.
     pub fn check(self, request_bytes: usize) -> Result<(), String> {
         self.check_charged(request_bytes, 0)
+    }
+
+    /// Checks that no poll did more work for pipelined requests than it may do for one of `request_bytes`.
+    pub fn check_pipelined(self, request_bytes: usize) -> Result<(), String> {
+        let polls = Self {
+            poll_work_max: self.poll_work_max,
+            ..Self::default()
+        };
+        polls.check(request_bytes)
     }
 
     /// Like [`Self::check`], for a request that may also reserve `charged_bytes` from the tenant's budget.

@@ -15,7 +15,7 @@ use crate::time::Monotonic;
 
 pub use self::limit::SharedLimit;
 pub use self::queue::{FairQueue, QueueUsage};
-pub use self::run_queue::RunQueue;
+pub use self::run_queue::{RunQueue, TimeSlice};
 
 /// How long connections that are logging in count as an active tenant, in milliseconds. It is short,
 /// because they usually belong to the tenant that is already active.

@@ -7,6 +7,8 @@
 //! 1. An iteration runs only tasks that were ready at its start, and at least one if there is any.
 //! 2. System tasks run in FIFO order, and cannot reduce the tenants' part of an iteration below half
 //!    unless [`TASKS_PER_ITERATION`] ends it or a tenant with credit was served.
+//! 3. Every task has a time slice and every iteration a time limit, even without contention, because
+//!    the core notices another tenant only between iterations.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -23,6 +25,12 @@ const TASKS_PER_ITERATION: usize = 64;
 /// per I/O operation, and each slice costs at most one system call.
 const SLICE_NS: u64 = 100_000;
 
+/// The time slice of tasks that run in FIFO order, in nanoseconds. It is long enough for many pipelined publishes.
+const FIFO_SLICE_NS: u64 = 1_000_000;
+
+/// An iteration starts no task in FIFO order once it has taken this long, in nanoseconds.
+const FIFO_ITERATION_NS: u64 = 10_000_000;
+
 /// CPU time that a tenant can save, in nanoseconds. It must cover the share that the tenant
 /// misses while all its requests wait for a disk write.
 const CREDIT_NS: u64 = 20_000_000;
@@ -30,6 +38,15 @@ const CREDIT_NS: u64 = 20_000_000;
 /// How long a tenant counts as a user of the core, in milliseconds. Time slices make group commits
 /// smaller, so an occasional request, such as a metrics scrape, must not enable them for long.
 const ACTIVE_MS: u64 = 100;
+
+/// How long a task may run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeSlice {
+    /// The time at which the task should yield, in nanoseconds.
+    pub end_ns: u64,
+    /// Whether the task competes with those of other tenants.
+    pub is_contended: bool,
+}
 
 /// The ready foreground tasks of one core. Times are on the monotonic clock, in nanoseconds.
 #[derive(Debug)]
@@ -117,20 +134,25 @@ impl<T> RunQueue<T> {
         }
     }
 
-    /// The next task of the iteration, and the time at which it should yield, if any. The caller
-    /// runs it and then calls [`Self::finish`].
-    pub fn pop(&mut self) -> Option<(T, Option<u64>)> {
-        let (iteration, now_ns) = (&mut self.iteration, self.now_ns);
+    /// The next task of the iteration, and its time slice. The caller runs it and then calls [`Self::finish`].
+    pub fn pop(&mut self) -> Option<(T, TimeSlice)> {
+        let iteration = &mut self.iteration;
+        let now_ns = self.now_ns;
+        let elapsed_ns = now_ns - iteration.start_ns;
         if iteration.fifo_tasks < TASKS_PER_ITERATION
+            && elapsed_ns < FIFO_ITERATION_NS
             && let Some(task) = self.fifo.pop_front()
         {
             iteration.fifo_tasks += 1;
-            return Some((task, None));
+            let slice = TimeSlice {
+                end_ns: now_ns + FIFO_SLICE_NS,
+                is_contended: false,
+            };
+            return Some((task, slice));
         }
-        let system_ns = now_ns - iteration.start_ns;
         let end_ns = *iteration
             .end_ns
-            .get_or_insert(now_ns + system_ns.max(SLICE_NS));
+            .get_or_insert(now_ns + elapsed_ns.max(SLICE_NS));
         if now_ns >= end_ns || iteration.tenant_tasks == TASKS_PER_ITERATION {
             return None;
         }
@@ -140,7 +162,11 @@ impl<T> RunQueue<T> {
         } else {
             self.tenants.pop()
         };
-        Some((task?, Some(now_ns + SLICE_NS)))
+        let slice = TimeSlice {
+            end_ns: now_ns + SLICE_NS,
+            is_contended: true,
+        };
+        Some((task?, slice))
     }
 
     /// Charges the task that just ran to `share` and, if `counts_for_quota`, to its CPU quota.

@@ -170,13 +170,27 @@ fn iterate(queue: &mut RunQueue<Share>, now_ns: &mut u64) -> Vec<Share> {
 }
 
 #[test]
-fn tasks_of_a_single_tenant_run_in_fifo_order_without_time_slices() {
+fn tasks_of_a_single_tenant_run_in_fifo_order() {
     let (mut queue, mut now_ns) = (RunQueue::default(), 0);
     let tasks = [share(0, 1), Share::SYSTEM].repeat(20);
     tasks.iter().for_each(|task| queue.push(*task));
     for _ in 0..3 {
         assert_eq!(iterate(&mut queue, &mut now_ns), tasks);
         assert_eq!(queue.take_cpu_ns(TenantId(0)), 20 * 30_000);
+    }
+}
+
+#[test]
+fn long_task_of_a_single_tenant_outlasts_its_slice_and_ends_the_iteration() {
+    const TASK_NS: u64 = 30_000_000;
+    let mut queue = RunQueue::default();
+    (0..2).for_each(|_| queue.push(share(1, 1)));
+    for start_ns in [0, TASK_NS] {
+        queue.start_iteration(start_ns, |share| *share);
+        let (share, slice) = queue.pop().unwrap();
+        assert!(!slice.is_contended && slice.end_ns < start_ns + TASK_NS);
+        queue.finish(share, true, start_ns + TASK_NS);
+        assert_eq!(queue.pop(), None);
     }
 }
 

@@ -14,7 +14,7 @@ use corelog_net::auth::LOGIN_BYTES_MAX;
 use corelog_net::http::limits::HEAD_BYTES_MAX;
 use corelog_runtime::clock::monotonic;
 use corelog_runtime::http::HttpStream;
-use corelog_runtime::{Stream, sleep, timeout};
+use corelog_runtime::{Stream, sleep, tenants, timeout};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -87,6 +87,8 @@ pub async fn serve(
         phase.set(Phase::Handler);
         let (phase, stream) = (Rc::clone(&phase), &stream);
         async move {
+            // hyper serves several pipelined requests in one poll.
+            tenants::yield_if_due().await;
             let serve = async |service, request| {
                 serve_request(Rc::clone(shard), &service, stream, slot, permit, request).await
             };

@@ -23,7 +23,7 @@ use super::response_queue::{InFlightRequest, ResponseQueue};
 use super::response_writer::ResponseWriter;
 use super::sasl::Exchange;
 use super::share_sessions::ShareSessions;
-use super::throttle::{ConnectionThrottle, Throttle};
+use super::throttle::{self, ConnectionThrottle, Throttle};
 use super::{dispatch, request_limits};
 use crate::authentication::Session;
 use crate::connection_limit::ConnectionSlot;
@@ -305,7 +305,8 @@ async fn start_request(
     Ok(Started {
         pending,
         entry_reservation,
-        is_barrier: dispatch::is_barrier(api, size.entries),
+        is_barrier: dispatch::is_barrier(api, size.entries)
+            || throttle::is_charged_late(&connection.service, api),
     })
 }
 
@@ -328,6 +329,7 @@ async fn write_loop(
             ..
         } = queue.next().await;
         tenants::assign(share);
+        tenants::yield_if_due().await;
         let action = match pending {
             Pending::Ready(action) => action,
             Pending::Deferred(response) => response.await,

@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 
-use corelog_engine::quota::{GroupSession, Overflow};
+use corelog_engine::quota::{GroupSession, Overflow, Rate};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::time::Monotonic;
 use corelog_runtime::clock;
@@ -114,6 +114,15 @@ impl Throttle {
             }
         }
     }
+}
+
+/// Whether the CPU quota can admit the next request only once this one is complete. The handlers of metadata and
+/// administrative requests run when the earlier responses are sent, so a whole pipeline would be admitted before any of
+/// its time is charged. A commit does its work when it starts.
+pub(super) fn is_charged_late(service: &Service, api: ApiKey) -> bool {
+    kind(Some(api)) == RequestKind::Other
+        && api != ApiKey::OffsetCommit
+        && service.meter().is_limited(Rate::Cpu)
 }
 
 fn kind(api: Option<ApiKey>) -> RequestKind {
