@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::TopicRequest;
+use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::Topic;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
@@ -25,6 +26,9 @@ use super::failover;
 
 /// First version of FindCoordinator with a list of keys (KIP-699).
 const KEY_LIST_FROM: i16 = 4;
+
+/// First version of Metadata whose response may have a null topic name.
+const NULL_NAME_FROM: i16 = 12;
 
 /// The memory of a partition in a Metadata response and its encoding, in bytes.
 const PARTITION_BYTES: usize = 256;
@@ -71,25 +75,23 @@ async fn requested_topics(call: &Call, request: &MetadataRequest) -> Vec<Metadat
     let mut rejections = BTreeMap::new();
     for topic in requested.iter().filter(|_| auto_create) {
         consume_budget().await;
-        let Some(name) = missing_topic(call, topic) else {
+        let Some(name) = missing_topic(call, topic_key(topic)) else {
             continue;
         };
         match create(call, &name).await {
             Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
             Err(rejection) => {
-                rejections.insert(name, rejection);
+                rejections.insert(TopicKey::Name(name), rejection);
             }
         }
     }
     let mut topics = Vec::with_capacity(requested.len());
     for topic in requested {
-        reserve_topic(call, &topic_key(topic)).await;
-        let rejection = topic.name.as_ref().and_then(|name| rejections.get(name));
-        topics.push(match rejection {
-            Some(rejection) => {
-                cluster::metadata_topic_error(topic.name.clone(), Uuid::ZERO, *rejection)
-            }
-            None => describe(call, topic, request.include_topic_authorized_operations),
+        let key = topic_key(topic);
+        reserve_topic(call, &key).await;
+        topics.push(match rejections.get(&key) {
+            Some(rejection) => topic_error(call, &key, *rejection),
+            None => describe(call, &key, request.include_topic_authorized_operations),
         });
     }
     topics
@@ -125,28 +127,32 @@ fn metadata_response(
     response
 }
 
+/// As in Kafka, an id takes precedence over the name (KIP-516). With an id, librdkafka sends a null name and the Java
+/// client an empty one.
 fn topic_key(topic: &MetadataRequestTopic) -> TopicKey {
     match &topic.name {
-        Some(name) => TopicKey::Name(name.clone()),
-        None => TopicKey::new(&WireString::default(), topic.topic_id, true),
+        Some(name) if topic.topic_id == Uuid::ZERO => TopicKey::Name(name.clone()),
+        _ => TopicKey::Id(TopicId(topic.topic_id.0)),
     }
 }
 
-fn describe(
-    call: &Call,
-    requested: &MetadataRequestTopic,
-    with_operations: bool,
-) -> MetadataResponseTopic {
+fn describe(call: &Call, key: &TopicKey, with_operations: bool) -> MetadataResponseTopic {
     let described = call.service.catalog(|catalog| {
-        let topic = match &requested.name {
-            Some(name) => cluster::find_topic(catalog, name)?,
-            None => catalog.topic(&topic_key(requested))?,
+        let topic = match key {
+            TopicKey::Name(name) => cluster::find_topic(catalog, name)?,
+            TopicKey::Id(_) => catalog.topic(key)?,
         };
         Ok(topic_entry(call, catalog, topic, with_operations))
     });
-    described.unwrap_or_else(|rejection| {
-        cluster::metadata_topic_error(requested.name.clone(), requested.topic_id, rejection)
-    })
+    described.unwrap_or_else(|rejection| topic_error(call, key, rejection))
+}
+
+fn topic_error(call: &Call, key: &TopicKey, rejection: Rejection) -> MetadataResponseTopic {
+    let name = match key {
+        TopicKey::Id(_) if call.version >= NULL_NAME_FROM => None,
+        _ => Some(key.name()),
+    };
+    cluster::metadata_topic_error(name, key.id(), rejection)
 }
 
 fn topic_entry(
@@ -159,13 +165,14 @@ fn topic_entry(
     cluster::metadata_topic(catalog, &view, call.addressing, topic, with_operations)
 }
 
-fn missing_topic(call: &Call, requested: &MetadataRequestTopic) -> Option<WireString> {
-    let name = requested.name.as_ref()?;
+fn missing_topic(call: &Call, key: TopicKey) -> Option<WireString> {
+    let TopicKey::Name(name) = key else {
+        return None;
+    };
     let error = call
         .service
-        .catalog(|catalog| catalog.unaudited().topic(name).err())?;
-    (error == Rejection::UnknownTopicOrPartition && check_topic_name(name).is_ok())
-        .then(|| name.clone())
+        .catalog(|catalog| catalog.unaudited().topic(&name).err())?;
+    (error == Rejection::UnknownTopicOrPartition && check_topic_name(&name).is_ok()).then_some(name)
 }
 
 async fn create(call: &Call, name: &str) -> Result<(), Rejection> {

@@ -1,7 +1,7 @@
 //! Partition administration: CreatePartitions, DeleteRecords.
 
 use corelog_engine::operation::DeleteRecords;
-use corelog_engine::rejection::DetailedRejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::partitions::{
     create_partitions_change, create_partitions_result, delete_before_offset, delete_records_result,
@@ -45,6 +45,13 @@ async fn add_partitions(
         .read_for(TopicAccess::Alter, &requested.name, |topic| {
             create_partitions_change(topic, requested, call.addressing, validate_only)
         })?;
+    if requested.assignments.as_ref().is_some_and(Vec::is_empty) {
+        let detail = "the list of replica assignments is empty; list the brokers of each new partition, or send null";
+        return Err(DetailedRejection::new(
+            Rejection::InvalidReplicaAssignment,
+            detail.to_owned(),
+        ));
+    }
     call.service.topics().alter(change).await.map(drop)
 }
 

@@ -1,5 +1,7 @@
 //! Topic administration: CreateTopics, DeleteTopics.
 
+use corelog_engine::ids::TopicId;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::kafka::topics::{create_error, create_result, delete_result, topic_request};
 use corelog_net::kafka::{TopicKey, reject_duplicates};
@@ -69,8 +71,14 @@ pub(super) async fn delete(call: &Call, request: DeleteTopicsRequest) -> DeleteT
 async fn delete_one(call: &Call, name: Option<WireString>, id: Uuid) -> DeletableTopicResult {
     consume_budget().await;
     let key = match &name {
-        Some(name) => TopicKey::Name(name.clone()),
-        None => TopicKey::new(&WireString::default(), id, true),
+        Some(name) if id == Uuid::ZERO => TopicKey::Name(name.clone()),
+        None if id != Uuid::ZERO => TopicKey::Id(TopicId(id.0)),
+        // A name and an id may denote different topics. As in Kafka, an empty name counts as a name.
+        _ => {
+            let detail = "specify either the name or the id of the topic to delete, and leave the other null or zero";
+            let error = DetailedRejection::new(Rejection::InvalidRequest, detail.to_owned());
+            return delete_result(name, id, Err(error));
+        }
     };
     let found = call.service.catalog(|catalog| {
         let topic = catalog.topic(&key);

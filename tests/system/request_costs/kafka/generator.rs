@@ -229,6 +229,10 @@ impl Generator<'_> {
         let is_empty = USUALLY_EMPTY.contains(&field.name)
             && self.api != ApiKey::SyncGroup
             && !self.leads_to_extreme();
+        if is_empty && self.api == ApiKey::CreatePartitions {
+            // An empty list of assignments is invalid.
+            return writer.write_length(None, flexible);
+        }
         writer.write_length(Some(usize::from(!is_empty)), flexible);
         if !is_empty {
             self.value(writer, element, field, siblings);
@@ -267,6 +271,8 @@ impl Generator<'_> {
 
     fn topic_id(&self) -> Uuid {
         match self.names {
+            // The entries of these requests have a name too, which an id would override or contradict.
+            _ if matches!(self.api, ApiKey::Metadata | ApiKey::DeleteTopics) => Uuid::ZERO,
             Names::Existing | Names::Alternating | Names::Partitions => {
                 self.resources.topic_id(self.api, self.topic())
             }
