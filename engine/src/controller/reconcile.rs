@@ -97,6 +97,8 @@ pub(super) struct PartitionReconciler {
     pub(super) caught_up: BTreeMap<LogId, Monotonic>,
     /// The time reserved for the election that completes a move or a repair.
     pub(super) promotion_at: Option<Monotonic>,
+    /// The pause of publishes before an election that changes the voters and keeps the leader.
+    pub(super) pause: Pause,
     /// The requested target of a leadership transfer.
     pub(super) handover_target: Option<LogId>,
     /// Whether an operator or an evacuation waits for the transfer.
@@ -113,6 +115,17 @@ pub(super) struct PartitionReconciler {
 pub(super) struct ReceivedPromise {
     pub(super) promised: Promised,
     since: Monotonic,
+}
+
+/// The progress of a request to the leader to reject new publishes and complete the accepted ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pause {
+    NotRequested,
+    /// The election waits for the leader until this time.
+    Requested {
+        deadline: Monotonic,
+    },
+    Confirmed,
 }
 
 /// A leadership transfer in progress.
@@ -152,6 +165,7 @@ impl PartitionReconciler {
             wants_handover: false,
             caught_up: BTreeMap::new(),
             promotion_at: None,
+            pause: Pause::NotRequested,
             handover_target: None,
             is_handover_urgent: false,
             failed_target: None,
@@ -188,6 +202,9 @@ impl PartitionReconciler {
                 self.reported_missing.insert(log_id, incarnation);
             }
             ReplicaReport::HandoverReady { to, .. } => {
+                if let Pause::Requested { .. } = self.pause {
+                    self.pause = Pause::Confirmed;
+                }
                 // The leader may have paused for the previous target before it learned of the next.
                 if let Some(handover) = &mut self.handover
                     && (handover.to == to || self.failed_target == Some(to))
@@ -236,6 +253,7 @@ impl PartitionReconciler {
             self.wants_handover = false;
             self.caught_up.clear();
             self.promotion_at = None;
+            self.pause = Pause::NotRequested;
             self.handover = None;
             self.handover_target = None;
             self.is_handover_urgent = false;

@@ -22,7 +22,7 @@ use super::decisions::Decisions;
 use super::leader_zones::ZoneMove;
 use super::pools::{Pool, PoolFit};
 use super::promotion_pace::Spacing;
-use super::reconcile::PartitionReconciler;
+use super::reconcile::{PartitionReconciler, Pause};
 use super::relocation::Relocation;
 use super::retry_logs::source_of;
 use super::view::View;
@@ -32,9 +32,15 @@ use crate::metadata::{
     ElectionStarted, MetadataRecord, Partition, Replica, VoterSet, Votes, commit_quorum,
 };
 use crate::mutations::{Rule, holds};
+use crate::partition::protocol::ControlRequest;
+use crate::time::Monotonic;
 
 /// How long a report that a voter is in sync stays valid. The leader repeats it twice a second.
 const IN_SYNC_REPORT_TTL_MS: u64 = 1_000;
+
+/// How long a change of the voters waits for the leader to complete its publishes, in milliseconds. The leader pauses for
+/// longer, so it does not resume just before the election.
+const PAUSE_WAIT_MS: u64 = 1_500;
 
 impl PartitionReconciler {
     /// The voters of the next epoch.
@@ -178,7 +184,7 @@ impl PartitionReconciler {
     }
 
     /// Starts an election that changes the voters, if a change is ready. A leader that leaves the
-    /// set hands over first, so that records that only it has cannot block the election.
+    /// set hands over first, so that records that only it has cannot block the election. One that stays pauses.
     pub(super) fn change_voters<'a>(
         &mut self,
         id: PartitionId,
@@ -187,7 +193,11 @@ impl PartitionReconciler {
         view: &View<'a>,
         out: &mut Decisions<'a>,
     ) -> Option<Requeue> {
-        let voters = self.changed_voters(id, partition, view)?;
+        let Some(voters) = self.changed_voters(id, partition, view) else {
+            // The change may have been withdrawn. The leader then resumes by itself.
+            self.pause = Pause::NotRequested;
+            return None;
+        };
         // Leadership transfers do not wait, and neither does a partition without records.
         let may_wait = leader.initialized && self.handover_target.is_none() && !self.wants_handover;
         if may_wait && let Some(spacing) = self.spacing(partition, &voters, view) {
@@ -201,6 +211,9 @@ impl PartitionReconciler {
             }
         }
         if voters.contains(&leader.log_id) {
+            if let Some(deadline) = self.pause_leader(id, partition, leader, view, out) {
+                return Some(Requeue::At(deadline));
+            }
             return Some(self.start_election_with_backoff(id, partition, view, out));
         }
         if self.handover.is_none() {
@@ -208,6 +221,38 @@ impl PartitionReconciler {
             self.handover_target = Some(successor.log_id);
         }
         None
+    }
+
+    /// Asks the leader to complete its publishes, whose outcome an election would leave unknown. Returns the time until
+    /// which the election waits for that, or `None` if it may start.
+    fn pause_leader(
+        &mut self,
+        id: PartitionId,
+        partition: &Partition,
+        leader: &Replica,
+        view: &View<'_>,
+        out: &mut Decisions<'_>,
+    ) -> Option<Monotonic> {
+        // Without a quorum, only the election lets the partition commit again.
+        if !leader.initialized || !self.may_commit(partition, VoterSet::Elected, view) {
+            return None;
+        }
+        match self.pause {
+            Pause::NotRequested => {
+                let request = ControlRequest::Handover {
+                    epoch: self.epoch,
+                    to: leader.log_id,
+                };
+                out.send_request(leader, id, request);
+                let deadline = view.now.plus_ms(PAUSE_WAIT_MS);
+                self.pause = Pause::Requested { deadline };
+                Some(deadline)
+            }
+            Pause::Requested { deadline } if view.now < deadline => Some(deadline),
+            // The request was lost, or the leader cannot commit. Neither may block a repair.
+            Pause::Requested { .. } => None,
+            Pause::Confirmed => None,
+        }
     }
 
     /// The pace of the election of `voters`. Only the exchange of a voter waits, and only while the partition can commit

@@ -53,6 +53,8 @@ impl ProducerAdmission {
         } else {
             Waiter::InSyncRequest(id)
         };
+        let follows_redirect = !self.rejected.is_empty()
+            && start.is_some_and(|start| self.rejected.follows_redirect(partition, start, cx.now));
         let result = self.admit(&publish, partitions, cx).and_then(|replica| {
             replica.append_as_leader(publish.batches, waiter, deadline, cx)?;
             // A duplicate of a committed batch completes immediately.
@@ -60,7 +62,16 @@ impl ProducerAdmission {
             Ok(())
         });
         match result {
-            Ok(()) => {}
+            Ok(()) => {
+                // Another leader has stored the redirected batch.
+                if follows_redirect && let Some(start) = start {
+                    self.rejected.remove(partition, start.producer.id);
+                }
+            }
+            // The replica has resumed leading between two batches in flight. The producer is about to resend the first.
+            Err(Rejection::OutOfOrderSequence(_)) if follows_redirect => {
+                cx.acknowledge(id, Err(Rejection::NotLeader));
+            }
             Err(gap @ Rejection::OutOfOrderSequence(_)) => {
                 let replica = partitions.expect_open(partition);
                 replica.reject_once_confirmed(id, gap, deadline, cx);
@@ -126,7 +137,8 @@ impl ProducerAdmission {
                 self.rejected.await_resend(id, start, cx.now);
                 return Err(Rejection::NotLeader);
             }
-            if !self.rejected.is_empty() {
+            // More batches may be in flight behind a redirected one.
+            if !self.rejected.is_empty() && !self.rejected.follows_redirect(id, start, cx.now) {
                 self.rejected.remove(id, start.producer.id);
             }
             if is_new {
@@ -196,6 +208,9 @@ impl ProducerAdmission {
         rejection: Rejection,
         now: Monotonic,
     ) {
+        if rejection == Rejection::NotLeader {
+            return self.rejected.record_redirect(id, start, now);
+        }
         // The native client publishes the records of a batch with a moved key again.
         if rejection.is_retriable()
             || matches!(

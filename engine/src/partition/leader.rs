@@ -46,7 +46,7 @@ struct HandoverRequest {
 /// A planned leadership transfer. The leader rejects publishes while it is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Handover {
-    /// The next leader.
+    /// The next leader. That is this replica if the election only changes the voters.
     to: LogId,
     started_at: Monotonic,
     /// The time at which the handover is canceled and publishes resume.
@@ -327,7 +327,7 @@ impl LeaderState {
     }
 
     /// Starts the requested handover once its target responds and is within one append of the log end. Publishes are then
-    /// rejected for at most `handover_ms`.
+    /// rejected for at most `handover_ms`. A leader that is its own target starts at once.
     pub(super) fn poll_handover(&mut self, store: &Store, env: &Environment) {
         let Some(HandoverRequest { to, received_at }) = self.handover_request else {
             return;
@@ -343,7 +343,7 @@ impl LeaderState {
         };
         if now.ms_since(received_at) >= settings.handover_ms {
             self.handover_request = None;
-        } else if self.followers.iter().any(is_ready) {
+        } else if to == store.log.log_id() || self.followers.iter().any(is_ready) {
             self.handover_request = None;
             self.handover = Some(Handover {
                 to,
@@ -420,11 +420,20 @@ impl LeaderState {
         }
         if let Some(Handover { to, started_at, .. }) = self.handover
             && self.is_handing_over(now)
-            && (!has_pending_publishes || now.ms_since(started_at) >= HANDOVER_SETTLE_MS)
         {
-            let mut followers = self.followers.iter();
-            let successor = followers.find(|follower| follower.log_id == to);
-            if successor.is_some_and(|successor| successor.match_offset() == Some(target.end)) {
+            let is_ready = if to == store.log.log_id() {
+                !has_pending_publishes
+            } else {
+                // A publish that still waits although the successor has it depends on a slow disk or a lagging follower.
+                let is_settled =
+                    !has_pending_publishes || now.ms_since(started_at) >= HANDOVER_SETTLE_MS;
+                let mut followers = self.followers.iter();
+                let successor = followers.find(|follower| follower.log_id == to);
+                is_settled
+                    && successor
+                        .is_some_and(|successor| successor.match_offset() == Some(target.end))
+            };
+            if is_ready {
                 reports.push(ReplicaReport::HandoverReady { epoch, to });
             }
         }

@@ -6,6 +6,10 @@
 //! stored ahead of it. The component that rejects a batch therefore records it and rejects later
 //! batches as out of order, so the producer resends them in order.
 //!
+//! librdkafka responds to an out-of-order error by raising its epoch, after which a resent batch is no
+//! longer recognized as a duplicate. A leader change must not cause that, so the batches in flight
+//! behind one that was *redirected* with [`Rejection::NotLeader`] are redirected too.
+//!
 //! Only retriable errors are recorded, because after any other error the producer continues without
 //! the batch. The state is local to the process, and the earlier batch may have gone to another
 //! broker. In a cluster, an unknown producer that does not start at sequence zero is therefore
@@ -38,6 +42,10 @@ pub const REJECTION_TTL_MS: u64 = 120_000;
 /// How long a batch that must be resent is protected from eviction, in milliseconds. Producers that
 /// take turns could otherwise evict each other's entries forever.
 const RESEND_WAIT_MS: u64 = 5_000;
+
+/// How long after a redirect the producer's later batches count as in flight behind it, in milliseconds. After that, the
+/// producer may have abandoned the redirected batch, and must learn of the gap.
+const REDIRECT_MS: u64 = 5_000;
 
 /// Sequences wrap, so half of the sequence space counts as ahead of a given sequence and half as
 /// behind it.
@@ -77,6 +85,8 @@ struct RejectedBatch {
     sequence: Sequence,
     rejected_at: Monotonic,
     protected_until: Monotonic,
+    /// Until when later batches are redirected.
+    redirects_until: Monotonic,
 }
 
 /// The earliest rejected batch of each producer and partition. `P` is the caller's partition key.
@@ -127,8 +137,24 @@ impl<P: Ord + Clone> RejectedBatches<P> {
             sequence: start.sequence,
             rejected_at: now,
             protected_until: protected_until.unwrap_or_default(),
+            redirects_until: Monotonic::default(),
         };
         self.entries.insert(key, rejected);
+    }
+
+    /// Like [`Self::record`], for a batch that was rejected with [`Rejection::NotLeader`].
+    pub fn record_redirect(&mut self, partition: P, start: BatchStart, now: Monotonic) {
+        self.record(partition.clone(), start, now);
+        if let Some(rejected) = self.entries.get_mut(&(partition, start.producer.id)) {
+            rejected.redirects_until = now.plus_ms(REDIRECT_MS);
+        }
+    }
+
+    /// Whether this batch is probably in flight behind one that was redirected.
+    pub fn follows_redirect(&self, partition: P, start: BatchStart, now: Monotonic) -> bool {
+        let rejected = self.entries.get(&(partition.clone(), start.producer.id));
+        rejected.is_some_and(|rejected| now < rejected.redirects_until)
+            && self.has_earlier(partition, start, now)
     }
 
     /// Records a batch that is accepted only when it [is resent](Self::is_resent). Other rejections

@@ -5,6 +5,7 @@ mod descriptions;
 mod groups;
 mod loggers;
 mod many_cores;
+mod moves;
 mod nulls;
 mod producers;
 mod tools;

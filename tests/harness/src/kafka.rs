@@ -115,7 +115,7 @@ impl Connection {
         self
     }
 
-    /// Sends a request that has no response, such as a publish with `acks=0`.
+    /// Sends a request without waiting for its response. A publish with `acks=0` has none.
     ///
     /// # Errors
     /// Fails on a connection error.
@@ -136,14 +136,20 @@ impl Connection {
         if self.half_close {
             self.stream.socket().shutdown(Shutdown::Write)?;
         }
-        let response_frame = self.read_frame()?;
-        let (correlation_id, response) =
-            decode_response::<R>(response_frame, version, DecodeLimits::RESPONSE)
-                .map_err(|error| invalid(format!("{:?} v{version}: {error}", R::API)))?;
+        let (correlation_id, response) = self.receive::<R>(version)?;
         if correlation_id != self.correlation_id {
             return Err(invalid("response has the wrong correlation ID"));
         }
         Ok(response)
+    }
+
+    /// Waits for the next response, and returns it with its correlation ID.
+    ///
+    /// # Errors
+    /// Fails on a connection error, a timeout or a malformed response.
+    pub fn receive<R: Request>(&mut self, version: i16) -> io::Result<(i32, R::Response)> {
+        decode_response::<R>(self.read_frame()?, version, DecodeLimits::RESPONSE)
+            .map_err(|error| invalid(format!("{:?} v{version}: {error}", R::API)))
     }
 
     /// The socket, for sending raw bytes after a login without TLS.

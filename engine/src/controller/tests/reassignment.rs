@@ -7,6 +7,7 @@ use super::world::World;
 use crate::controller::AdminCommand;
 use crate::ids::{BrokerId, PartitionId};
 use crate::metadata::{MetadataRecord, Votes};
+use crate::partition::protocol::ControlRequest;
 use crate::rejection::Rejection;
 
 fn reassign(world: &mut World, partition: PartitionId, target: &[u32]) -> Result<(), Rejection> {
@@ -55,6 +56,19 @@ fn every_assignment_is_reachable_from_every_other_even_while_in_progress() {
             }
         }
     }
+}
+
+#[test]
+fn leader_that_stays_pauses_before_the_voters_change() {
+    let (mut world, id) = three_brokers();
+    let pause = ControlRequest::Handover {
+        epoch: world.partition(id).leader_epoch,
+        to: world.log_on(id, 1),
+    };
+    reassign(&mut world, id, &[1, 2]).unwrap();
+    assert_settles_on(&mut world, id, &[1, 2]);
+    assert_eq!(world.requests, [pause]);
+    assert_eq!(world.leader(id), Some(BrokerId(1)));
 }
 
 #[test]

@@ -320,6 +320,71 @@ fn handover_rejects_publishes_while_successor_catches_up() {
     assert_eq!(cluster.publish(1, 2).unwrap().first_offset, Offset(2));
 }
 
+/// Asks broker 1 to pause for an election that keeps it as the leader.
+fn pause(cluster: &mut Cluster) {
+    let request = ControlRequest::Handover {
+        epoch: LeaderEpoch(0),
+        to: log_of(ORDERS, 1),
+    };
+    cluster.step(1, Event::Control(orders(), request));
+    cluster.run();
+}
+
+#[test]
+fn pause_is_confirmed_once_the_accepted_publishes_are_complete() {
+    let is_confirmed = |cluster: &Cluster| {
+        let mut reports = cluster.controller_reports.iter();
+        reports.any(|(_, _, report)| matches!(report, ReplicaReport::HandoverReady { .. }))
+    };
+    let mut cluster = Cluster::new();
+    cluster.publish(1, 0).unwrap();
+    cluster.stall(2, true);
+    cluster.stall(3, true);
+    let accepted = cluster.send_publish(1, orders(), 1);
+    pause(&mut cluster);
+    assert_eq!(cluster.publish(1, 2).unwrap_err(), Rejection::NotLeader);
+    cluster.advance_ms(700);
+    assert!(!is_confirmed(&cluster));
+    cluster.stall(2, false);
+    cluster.run();
+    assert!(is_confirmed(&cluster));
+    assert_eq!(
+        cluster
+            .published(1, accepted)
+            .unwrap()
+            .unwrap()
+            .first_offset,
+        Offset(1)
+    );
+}
+
+#[test]
+fn batches_behind_a_redirected_one_are_redirected_until_it_may_be_abandoned() {
+    let mut cluster = Cluster::new();
+    cluster.publish(1, 0).unwrap();
+    pause(&mut cluster);
+    assert_eq!(cluster.publish(1, 1).unwrap_err(), Rejection::NotLeader);
+    // The leader resumes.
+    cluster.advance_ms(2_500);
+    for sequence in [2, 3] {
+        assert_eq!(
+            cluster.publish(1, sequence).unwrap_err(),
+            Rejection::NotLeader
+        );
+    }
+    cluster.advance_ms(3_000);
+    let gap = cluster.send_publish(1, orders(), 2);
+    cluster.advance_ms(100);
+    assert!(matches!(
+        cluster.published(1, gap),
+        Some(Err(Rejection::OutOfOrderSequence(_)))
+    ));
+    for sequence in [1, 2, 3] {
+        let published = cluster.publish(1, sequence).unwrap();
+        assert_eq!(published.first_offset, Offset(sequence as u64));
+    }
+}
+
 fn commit() -> GroupAction {
     GroupAction::Commit(Commit {
         fence: None,

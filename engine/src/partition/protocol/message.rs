@@ -314,7 +314,8 @@ pub struct Promised {
 /// A request from the controller to a replica that is not recorded in the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ControlRequest {
-    /// Pause publishes for up to the handover timeout, so that `to` can catch up.
+    /// Pause publishes for up to the handover timeout, so that `to` can catch up. Before an election that
+    /// only changes the voters, `to` is the leader itself.
     #[n(0)]
     Handover {
         /// The leader's epoch.
