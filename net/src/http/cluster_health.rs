@@ -16,7 +16,9 @@ use corelog_engine::metadata::{
 use super::HttpResponse;
 use super::cluster::is_below_factor;
 use super::drives::drive_problem;
-use super::redundancy::{PartitionSample, Redundancy, broker_outage, quorum_problem};
+use super::redundancy::{
+    PartitionSample, Redundancy, broker_outage, quorum_problem, user_topics_first,
+};
 
 /// Maximum number of lossy links that are named.
 const NAMED_LINKS_MAX: usize = 10;
@@ -381,7 +383,7 @@ impl ClusterHealth {
         let growing = BTreeSet::from_iter(missing_replicas(image).into_iter().map(|(id, _)| id));
         let mut outages: BTreeMap<Outage, Affected> = BTreeMap::new();
         let mut under_replicated = Affected::default();
-        for topic in image.topics() {
+        for topic in user_topics_first(image) {
             for (id, partition) in topic.iter() {
                 let replicas = || partition.replicas.iter();
                 let lagging =

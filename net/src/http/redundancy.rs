@@ -29,6 +29,12 @@ pub fn quorum_problem(view: &ClusterView) -> Option<String> {
     })
 }
 
+/// All topics, with those of users first, so that a [`PartitionSample`] has names that an operator knows.
+pub(super) fn user_topics_first(image: &Image) -> impl Iterator<Item = &Topic> {
+    let users = image.topics().filter(|topic| !topic.internal);
+    users.chain(image.topics().filter(|topic| topic.internal))
+}
+
 /// Counts partitions, and keeps the first of them for a message.
 #[derive(Debug, Default)]
 pub(super) struct PartitionSample {
@@ -112,7 +118,7 @@ impl<'a> Redundancy<'a> {
         let reachable = Vec::from_iter(voters.filter(|id| !view.unreachable.contains(id)));
         redundancy.require(&reachable, commit_quorum(view.voters.len()));
         let growing = BTreeSet::from_iter(missing_replicas(image).into_iter().map(|(id, _)| id));
-        for topic in image.topics() {
+        for topic in user_topics_first(image) {
             let is_raised = image.replication_target(topic.id).is_some();
             for (id, partition) in topic.iter() {
                 redundancy.examine(topic, id, partition, is_raised || growing.contains(&id));
