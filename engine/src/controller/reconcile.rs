@@ -550,7 +550,8 @@ impl PartitionReconciler {
             return Requeue::OnEvent;
         }
         if view.now < expires_at {
-            return Requeue::At(expires_at);
+            // A replica may have to move before then, and the scan leaves a scheduled partition alone.
+            return Requeue::At(expires_at.min(view.now.plus_ms(RECHECK_INTERVAL_MS)));
         }
         Requeue::Never
     }

@@ -74,7 +74,10 @@ impl WaitingPlacements {
             }),
             partitions: ids.into_iter().take(WAITING_PARTITIONS_MAX).collect(),
         });
-        summaries.collect()
+        // Space may have become free since the last attempt.
+        summaries
+            .filter(|group| group.shortage.is_none_or(|shortage| shortage.missing_bytes > 0))
+            .collect()
     }
 }
 

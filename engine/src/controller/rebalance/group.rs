@@ -25,6 +25,9 @@ const SCALE_MIN: Vector = [1.0, 64e6, 5e6];
 /// The replicas that a step examines, evenly spaced by size.
 const SAMPLES: usize = 32;
 
+/// A large replica leaves one part in this many of a disk for others.
+const MARGIN_DIVISOR: u64 = 20;
+
 /// See invariant 1.
 const MARGIN: f64 = 1.25;
 
@@ -60,6 +63,8 @@ pub(super) struct Member {
     weights: Vector,
     /// The replicas and bytes that the broker can still receive.
     room: Usage,
+    /// See [`Self::missing_bytes`].
+    margin_bytes_max: u64,
     usage: Usage,
     topics: BTreeMap<TopicId, u32>,
     candidates: Vec<Candidate>,
@@ -74,6 +79,7 @@ impl Member {
             broker,
             weights: [cores, capacity_bytes.max(1) as f64, cores],
             room,
+            margin_bytes_max: capacity_bytes / MARGIN_DIVISOR,
             usage: Usage::default(),
             topics: BTreeMap::new(),
             candidates: Vec::new(),
@@ -95,9 +101,11 @@ impl Member {
         self.room.bytes = self.room.bytes.saturating_sub(bytes);
     }
 
-    /// The space that the broker lacks for this many bytes. Even an empty log needs some.
+    /// The space that the broker lacks for this many bytes. They must leave as much again, up to a part of the disk, so
+    /// that large logs do not take the space that the small ones need.
     pub fn missing_bytes(&self, bytes: u64) -> u64 {
-        bytes.max(1).saturating_sub(self.room.bytes)
+        let needed = bytes.saturating_add(bytes.min(self.margin_bytes_max));
+        needed.max(1).saturating_sub(self.room.bytes)
     }
 
     pub fn usage(&self) -> Usage {
@@ -268,7 +276,7 @@ impl Group {
             let usage = vector(replica.usage);
             let step: Vector = from_fn(|axis| usage[axis] / self.scale[axis]);
             let gain = 2.0 * dot(gap, step) - MARGIN * dot(step.map(|part| part * part), leverage);
-            let fits = replica.usage.bytes < target.room.bytes
+            let fits = target.missing_bytes(replica.usage.bytes) == 0
                 && replica.usage.replicas <= target.room.replicas
                 && !target.shared.contains(&replica.partition);
             (fits && gain > 0.0)

@@ -19,13 +19,13 @@ const LOG_BYTES: u64 = 1_000;
 
 const fn disk(spare_bytes: u64, excess_bytes: u64) -> DiskSpace {
     DiskSpace {
-        capacity_bytes: 1 << 30,
+        capacity_bytes: 10_000,
         spare_bytes,
         excess_bytes,
     }
 }
 
-const EMPTY: DiskSpace = disk(1 << 29, 0);
+const EMPTY: DiskSpace = disk(10_000, 0);
 const LOW: DiskSpace = disk(0, 0);
 const FULL: DiskSpace = disk(0, 1);
 
@@ -128,13 +128,13 @@ fn retry_logs_avoid_the_full_broker_of_their_source() {
 #[test]
 fn moves_that_do_not_fit_are_refused_with_the_missing_bytes() {
     let (mut world, partitions) = four_brokers();
-    // A fifth of the spare space remains for growth, so two logs fit.
-    report(&mut world, EMPTY, disk(3_000, 0));
+    // A fifth of the spare space remains for growth, and a twentieth of the disk for small logs, so two logs fit.
+    report(&mut world, EMPTY, disk(3_750, 0));
     let error = world
         .command(AdminCommand::Decommission(BrokerId(3)))
         .unwrap_err();
     assert!(
-        error.to_string().contains("broker 4 lacks 3600 bytes"),
+        error.to_string().contains("broker 4 lacks 3500 bytes"),
         "{error}"
     );
 
@@ -148,7 +148,7 @@ fn moves_that_do_not_fit_are_refused_with_the_missing_bytes() {
     assert_eq!(results[..2], [Ok(()), Ok(())]);
     let error = results[2].clone().unwrap_err();
     assert!(
-        error.to_string().contains("broker 4 lacks 600 bytes"),
+        error.to_string().contains("broker 4 lacks 500 bytes"),
         "{error}"
     );
 }
@@ -156,7 +156,7 @@ fn moves_that_do_not_fit_are_refused_with_the_missing_bytes() {
 #[test]
 fn replacement_waits_for_space_and_is_reported() {
     let (mut world, _) = four_brokers();
-    report(&mut world, EMPTY, disk(3_000, 0));
+    report(&mut world, EMPTY, disk(3_750, 0));
     world.kill(3, true);
     world.run(20_000);
     assert_eq!(replicas_on(&world, 4), 2);
@@ -168,7 +168,7 @@ fn replacement_waits_for_space_and_is_reported() {
     };
     let shortage = SpaceShortage {
         broker: BrokerId(4),
-        missing_bytes: 3_600,
+        missing_bytes: 3_500,
     };
     let groups = Vec::from_iter(
         waiting(&world)
