@@ -11,8 +11,11 @@ use serde_json::json;
 
 use super::Setup;
 
-/// A pattern that takes long to compile and to match.
-const PATTERN: &str = "(?:(?:a?){50}){50}b";
+/// A pattern that takes long to compile.
+const LARGE_PATTERN: &str = "(?:(?:a?){50}){50}b";
+
+/// A pattern that takes milliseconds to match. A heartbeat that took half a second would earn the allowance for the next.
+const SLOW_PATTERN: &str = "(?:(?:a?){20}){10}b";
 
 /// This many requests fit in one read of the broker.
 const REQUESTS: u64 = 40;
@@ -47,7 +50,7 @@ fn pipelined_heartbeats_wait_for_the_cpu_quota() {
             group_id: "g",
             member_id: index.to_string(),
             rebalance_timeout_ms: 30_000,
-            subscribed_topic_regex: WireString::from(PATTERN),
+            subscribed_topic_regex: WireString::from(SLOW_PATTERN),
             topic_partitions: Vec::new()
         })
     });
@@ -58,7 +61,7 @@ fn pipelined_heartbeats_wait_for_the_cpu_quota() {
 fn pipelined_listings_wait_for_the_cpu_quota() {
     assert_throttled(2, |_| {
         message!(ListTransactionsRequest {
-            transactional_id_pattern: WireString::from(PATTERN)
+            transactional_id_pattern: WireString::from(LARGE_PATTERN)
         })
     });
 }

@@ -412,7 +412,7 @@ fn pipelined_requests_yield() {
     let case = Case {
         names: Names::Existing,
         // No array has this path, so each has one entry and no value is large.
-        extreme: Extreme::Entries(Vec::new(), 1),
+        extreme: Extreme::Entries(vec!["none"], 1),
     };
     let mut failures = Vec::new();
     for schema in schemas() {
