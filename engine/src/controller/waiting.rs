@@ -76,7 +76,11 @@ impl WaitingPlacements {
         });
         // Space may have become free since the last attempt.
         summaries
-            .filter(|group| group.shortage.is_none_or(|shortage| shortage.missing_bytes > 0))
+            .filter(|group| {
+                group
+                    .shortage
+                    .is_none_or(|shortage| shortage.missing_bytes > 0)
+            })
             .collect()
     }
 }

@@ -173,7 +173,11 @@ impl Directory {
         let known = BTreeSet::from_iter(KINDS.iter().map(|row| kind(Path::new(row.0))));
         let mut pending = entries(&self.root);
         // Their files have no fixed names.
-        pending.retain(|path| !path.ends_with("objects") && !path.ends_with("audit"));
+        pending.retain(|path| {
+            !["objects", "audit", "ballast"]
+                .iter()
+                .any(|name| path.ends_with(name))
+        });
         while let Some(path) = pending.pop() {
             if path.is_dir() {
                 pending.extend(entries(&path));

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use corelog_harness::http::Connection;
 use corelog_harness::loop_disk::LoopDisk;
 use corelog_harness::wait;
 
@@ -30,7 +31,9 @@ fn full_broker_starts_votes_and_deletes(
     zones.brokers[1].kill9().unwrap();
     // The change needs the vote of the full broker.
     wait::until("the topic is deleted", || {
-        cli(&[&zones.brokers[0]], "topic delete orders");
+        let http = Connection::open(&zones.brokers[0].http_address());
+        // The request fails until the remaining brokers have a controller.
+        let _ = http.and_then(|mut http| http.request("DELETE", "/v1/topics/orders", b""));
         topics() < topics_before
     });
     release(&disk).unwrap();
