@@ -196,6 +196,7 @@ impl FollowerState {
     pub(super) fn apply(&mut self, store: &mut Store, reporter: &mut Reporter, cx: &mut Context) {
         let (id, mut cached_bytes) = (store.partition, 0);
         let (metadata, epoch) = (store.metadata(cx.env), self.epoch);
+        let lacks_space = store.lacks_space(cx.env);
         while let Some(mut message) = self.queue.pop_front() {
             let matched = &mut self.match_offset;
             let step = next_step(&mut message, matched, self.must_reset, &store.log);
@@ -220,6 +221,7 @@ impl FollowerState {
                     end,
                     rejected_offset,
                     sent_at: message.sent_at,
+                    lacks_space,
                 })
             };
             match (step, check) {

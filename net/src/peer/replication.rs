@@ -97,6 +97,7 @@ enum WireBody {
         end: u64,
         rejected_offset: u64,
         sent_at: u64,
+        lacks_space: bool,
     },
     Stale {
         promised: u32,
@@ -297,6 +298,7 @@ fn split_body(body: PeerBody) -> (WireBody, Vec<Bytes>) {
             end: response.end.0,
             rejected_offset: response.rejected_offset.0,
             sent_at: response.sent_at.0,
+            lacks_space: response.lacks_space,
         },
         PeerBody::StaleEpoch { promised } => WireBody::Stale {
             promised: promised.0,
@@ -410,12 +412,14 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
             end,
             rejected_offset,
             sent_at,
+            lacks_space,
         } => PeerBody::Diverge(Diverge {
             epoch: LeaderEpoch(raw),
             last_epoch: last_epoch.map(LeaderEpoch),
             end: Offset(end),
             rejected_offset: Offset(rejected_offset),
             sent_at: Monotonic(sent_at),
+            lacks_space,
         }),
         WireBody::Stale { promised } => PeerBody::StaleEpoch {
             promised: LeaderEpoch(promised),
@@ -528,6 +532,7 @@ pub(super) mod tests {
                 end: Offset(2),
                 rejected_offset: Offset(3),
                 sent_at: Monotonic(4),
+                lacks_space: true,
             }),
             PeerBody::StaleEpoch {
                 promised: LeaderEpoch(7),

@@ -153,6 +153,7 @@ fn mismatched_append_is_rejected_with_divergence_point() {
         end: Offset(3),
         rejected_offset: Offset(3),
         sent_at: Monotonic(1),
+        lacks_space: false,
     };
     assert_eq!(response, expected);
     assert_eq!(follower.cluster.log(3).0, 3);
@@ -516,6 +517,7 @@ fn arbitrary_message(random: &mut Rng, epoch: u32) -> PeerBody {
             end: offset,
             rejected_offset: before.offset,
             sent_at,
+            lacks_space: false,
         }),
         2 => PeerBody::RepairRequest { offset },
         3 => {

@@ -1,6 +1,6 @@
 //! Followers that have reached the reserve of their disks.
 
-use super::cluster::{Cluster, orders};
+use super::cluster::{Cluster, log_of, orders};
 use crate::disk::DiskLevel;
 use crate::effect::Event;
 use crate::limits::REPLICA_LAG_MS_MAX;
@@ -30,6 +30,23 @@ fn full_follower_falls_out_of_sync_and_catches_up_with_space() {
     cluster.advance_ms(2_000);
     cluster.assert_logs_match();
     assert_eq!(cluster.core(1).health().degraded, []);
+}
+
+#[test]
+fn new_leader_sends_no_backlog_to_a_full_follower() {
+    let mut cluster = Cluster::new();
+    set_level(&mut cluster, 3, DiskLevel::Full);
+    for sequence in 0..5 {
+        cluster.publish(1, sequence).unwrap();
+    }
+    cluster.advance_ms(2 * REPLICA_LAG_MS_MAX);
+    let (end, _) = cluster.log(3);
+    cluster.elect(orders());
+    cluster.run();
+    cluster.assign_leader(orders(), log_of(orders().topic, 2));
+    cluster.advance_ms(2_000);
+    cluster.publish(2, 5).unwrap();
+    assert_eq!(cluster.log(3).0, end);
 }
 
 #[test]

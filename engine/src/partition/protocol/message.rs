@@ -196,6 +196,8 @@ pub struct Diverge {
     pub rejected_offset: Offset,
     /// As in [`Acknowledge`].
     pub sent_at: Monotonic,
+    /// As in [`Acknowledge`]. A new leader starts to send batches after this response.
+    pub lacks_space: bool,
 }
 
 /// Instructs a follower to replace its log with an empty one at the leader's log start.

@@ -143,7 +143,7 @@ pub struct FollowerProgress {
     catch_up_target: Option<CatchUpTarget>,
     sent_high_watermark: Offset,
     has_consumers: bool,
-    /// From the last acknowledgment.
+    /// From the last response.
     lacks_space: bool,
     /// Whether the follower gets no batches, because it lacks space.
     pub is_held_back: bool,
@@ -460,6 +460,7 @@ impl FollowerProgress {
         now: Monotonic,
     ) {
         self.record_response(divergence.sent_at, now);
+        self.lacks_space = divergence.lacks_space;
         if divergence.sent_at < self.stale_before
             || !matches!(self.mode, Mode::Probing | Mode::Streaming)
         {
