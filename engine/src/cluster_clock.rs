@@ -8,8 +8,8 @@
 //! Invariants:
 //! 1. The clocks of a minority of the responding brokers never move the cluster time away from those of the others.
 //! 2. While a majority of the voters does not respond, nothing but the monotonic clock moves the cluster time.
-//! 3. For [`EXPIRY_DELAY_MS`] after a forward step of the system clock, the step makes nothing expire. This protects a
-//!    standalone broker, and a cluster whose time source is wrong.
+//! 3. For [`EXPIRY_DELAY_MS`] after a forward step of the cluster time, the step makes nothing expire, also on a broker that
+//!    starts later. This protects a standalone broker, and a cluster whose time source is or was wrong.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -42,6 +42,12 @@ pub struct ClockReport {
     /// Its cluster time, or `None` while it is starting.
     #[n(1)]
     pub cluster: Option<Wall>,
+    /// See [`Now::expiry_lag_ms`].
+    #[n(2)]
+    pub expiry_lag_ms: u64,
+    /// The milliseconds until that lag ends.
+    #[n(3)]
+    pub lag_remaining_ms: u64,
 }
 
 /// How the system clock of a broker relates to the cluster time.
@@ -61,6 +67,7 @@ struct Reading {
     /// The offset of the steady clock. It is a range because the response was made at some point during the round trip.
     steady: OffsetRange,
     cluster_offset_ms: Option<i64>,
+    before_step: Option<BeforeStep>,
     received_at: Monotonic,
 }
 
@@ -81,6 +88,9 @@ struct BeforeStep {
 #[derive(Debug)]
 pub struct ClusterClock {
     local: BrokerId,
+    created_at: Monotonic,
+    /// The offset at which the clock would have shown the last time of use at the start, if it was earlier.
+    last_use_offset_ms: Option<i64>,
     system_offset_ms: i64,
     steady_offset_ms: i64,
     /// When the system clock began to differ from the steady clock.
@@ -93,10 +103,15 @@ pub struct ClusterClock {
 
 impl ClusterClock {
     /// Creates the clock of broker `local`, given its system clock. It has no time before [`Self::update`].
-    pub fn new(local: BrokerId, system: Now) -> Self {
+    ///
+    /// `last_used` is a time at which the data directory is known to have been in use.
+    pub fn new(local: BrokerId, system: Now, last_used: Wall) -> Self {
         let offset_ms = system.wall.offset_from(system.monotonic);
         Self {
             local,
+            created_at: system.monotonic,
+            last_use_offset_ms: (last_used > system.wall)
+                .then(|| last_used.offset_from(system.monotonic)),
             system_offset_ms: offset_ms,
             steady_offset_ms: offset_ms,
             stepped_at: None,
@@ -112,6 +127,10 @@ impl ClusterClock {
         ClockReport {
             steady: at(self.steady_offset_ms),
             cluster: self.cluster_offset_ms.map(at),
+            expiry_lag_ms: self.status().expiry_lag_ms,
+            lag_remaining_ms: self
+                .before_step
+                .map_or(0, |before| before.until.ms_since(now)),
         }
     }
 
@@ -123,62 +142,98 @@ impl ClusterClock {
         sent_at: Monotonic,
         received_at: Monotonic,
     ) {
+        let cluster_offset_ms = report.cluster.map(|time| time.offset_from(received_at));
+        let before_step = match cluster_offset_ms {
+            Some(offset_ms) if report.expiry_lag_ms > 0 => Some(BeforeStep {
+                offset_ms: offset_ms.saturating_sub_unsigned(report.expiry_lag_ms),
+                until: received_at.plus_ms(report.lag_remaining_ms.min(EXPIRY_DELAY_MS)),
+            }),
+            _ => None,
+        };
         let reading = Reading {
             steady: OffsetRange {
                 earliest_ms: report.steady.offset_from(received_at),
                 latest_ms: report.steady.offset_from(sent_at.min(received_at)),
             },
-            cluster_offset_ms: report.cluster.map(|time| time.offset_from(received_at)),
+            cluster_offset_ms,
+            before_step,
             received_at,
         };
         self.readings.insert(peer, reading);
     }
 
-    /// Recomputes the time from the system clock and the recent responses. `voters` are those of the controller quorum.
-    pub fn update(&mut self, system: Now, voters: &BTreeSet<BrokerId>) {
+    /// Recomputes the time from the system clock and the recent responses.
+    ///
+    /// `voters` are those of the controller quorum, and `members` is the number of all brokers.
+    pub fn update(&mut self, system: Now, voters: &BTreeSet<BrokerId>, members: usize) {
         let now = system.monotonic;
         self.system_offset_ms = system.wall.offset_from(now);
         self.update_steady_clock(now);
+        self.before_step.take_if(|before| before.until <= now);
         self.readings
             .retain(|_, reading| now.ms_since(reading.received_at) < READING_MS_MAX);
+        if self.cluster_offset_ms.is_none() {
+            self.adopt_time_of_peers();
+        }
         let responds = |id: &&BrokerId| **id == self.local || self.readings.contains_key(id);
         let responding = voters.iter().filter(responds).count();
-        let range = (responding >= commit_quorum(voters.len())).then(|| self.majority_range());
-        let mut peers = self.readings.values();
-        // A starting broker cannot tell which of two clocks is right, but a broker that has been running can.
-        let known_ms = self
-            .cluster_offset_ms
-            .or_else(|| peers.find_map(|reading| reading.cluster_offset_ms));
-        let Some(range) = range else {
+        if responding < commit_quorum(voters.len()) {
             // Invariant 2.
-            self.cluster_offset_ms = known_ms;
             return;
-        };
-        let is_narrow = range.latest_ms.abs_diff(range.earliest_ms) <= START_UNCERTAINTY_MS_MAX;
-        let can_start = is_narrow || responding == voters.len();
-        self.cluster_offset_ms = known_ms
-            .or(can_start.then_some(self.steady_offset_ms))
-            .map(|offset_ms| offset_ms.clamp(range.earliest_ms, range.latest_ms));
+        }
+        let range = self.majority_range();
+        if let Some(offset_ms) = self.cluster_offset_ms {
+            return self.move_into(range, offset_ms, now);
+        }
+        // The only voter is a quorum by itself, but the other brokers may know better.
+        if members > 1 && self.readings.is_empty() && now.ms_since(self.created_at) < READING_MS_MAX
+        {
+            return;
+        }
+        if range.latest_ms.abs_diff(range.earliest_ms) <= START_UNCERTAINTY_MS_MAX {
+            let offset_ms = self.steady_offset_ms;
+            self.cluster_offset_ms = Some(offset_ms.clamp(range.earliest_ms, range.latest_ms));
+        } else if responding == voters.len() {
+            // No missing voter could settle the contradiction. The earlier time deletes less.
+            self.cluster_offset_ms = Some(range.earliest_ms);
+        }
+    }
+
+    /// A starting broker cannot tell which of two clocks is right, but a broker that has been running can.
+    fn adopt_time_of_peers(&mut self) {
+        let peers = self.readings.values();
+        self.cluster_offset_ms = peers.clone().find_map(|peer| peer.cluster_offset_ms);
+        self.before_step = peers
+            .filter_map(|peer| peer.before_step)
+            .min_by_key(|before| before.offset_ms);
+    }
+
+    fn move_into(&mut self, range: OffsetRange, old_ms: i64, now: Monotonic) {
+        let new_ms = old_ms.clamp(range.earliest_ms, range.latest_ms);
+        self.cluster_offset_ms = Some(new_ms);
+        // Invariant 3.
+        if beyond_tolerance(new_ms.saturating_sub(old_ms)) > 0 {
+            self.before_step = Some(BeforeStep {
+                offset_ms: self
+                    .before_step
+                    .map_or(old_ms, |before| before.offset_ms.min(old_ms)),
+                until: now.plus_ms(EXPIRY_DELAY_MS),
+            });
+        }
     }
 
     fn update_steady_clock(&mut self, now: Monotonic) {
-        self.before_step.take_if(|before| before.until <= now);
         let system_ms = self.system_offset_ms;
         let is_near = |offset_ms: i64| offset_ms.abs_diff(system_ms) <= CLOCK_TOLERANCE_MS;
-        // A step to the cluster time is the correction of a wrong clock.
-        if let Some(cluster_ms) = self.cluster_offset_ms
-            && !is_near(cluster_ms)
-            && !is_near(self.steady_offset_ms)
-        {
+        // A machine can boot with a clock that is far behind. Records that got its time would expire too early.
+        let has_caught_up = self
+            .last_use_offset_ms
+            .take_if(|last_ms| *last_ms <= system_ms)
+            .is_some();
+        // A step to the cluster time is a correction too.
+        let is_correction = has_caught_up || self.cluster_offset_ms.is_none_or(is_near);
+        if !is_correction && !is_near(self.steady_offset_ms) {
             let stepped_at = *self.stepped_at.get_or_insert(now);
-            if system_ms > cluster_ms {
-                self.before_step = Some(BeforeStep {
-                    offset_ms: self
-                        .before_step
-                        .map_or(cluster_ms, |before| before.offset_ms.min(cluster_ms)),
-                    until: stepped_at.plus_ms(EXPIRY_DELAY_MS),
-                });
-            }
             if now.ms_since(stepped_at) < STEP_HOLD_MS {
                 return;
             }
@@ -275,6 +330,8 @@ mod tests {
     struct Cluster {
         now: Monotonic,
         brokers: Vec<TestBroker>,
+        voters: u32,
+        last_used: Wall,
     }
 
     impl Cluster {
@@ -287,6 +344,8 @@ mod tests {
             Self {
                 now: Monotonic(5_000_000),
                 brokers: errors_ms.iter().map(stopped).collect(),
+                voters: errors_ms.len() as u32,
+                last_used: Wall(0),
             }
         }
 
@@ -303,7 +362,8 @@ mod tests {
         }
 
         fn start(&mut self, index: usize) {
-            let clock = ClusterClock::new(BrokerId(index as u32), self.system(index));
+            let clock =
+                ClusterClock::new(BrokerId(index as u32), self.system(index), self.last_used);
             self.brokers[index].clock = Some(clock);
         }
 
@@ -316,7 +376,6 @@ mod tests {
         }
 
         fn poll(&mut self, index: usize) {
-            let system = self.system(index);
             let Some(mut clock) = self.brokers[index].clock.take() else {
                 return;
             };
@@ -325,9 +384,16 @@ mod tests {
                     clock.observe(id, peer.report(self.now), self.now, self.now);
                 }
             }
-            let voters = (0..self.brokers.len() as u32).map(BrokerId).collect();
-            clock.update(system, &voters);
             self.brokers[index].clock = Some(clock);
+            self.update(index);
+        }
+
+        fn update(&mut self, index: usize) {
+            let system = self.system(index);
+            let voters = (0..self.voters).map(BrokerId).collect();
+            let members = self.brokers.len();
+            let clock = self.brokers[index].clock.as_mut().unwrap();
+            clock.update(system, &voters, members);
         }
 
         /// The errors of the time and of the expiry time that the cores of a broker use.
@@ -434,11 +500,54 @@ mod tests {
             cluster.run_for_ms(STEP_HOLD_MS + 3_000);
             assert_eq!(cluster.errors_ms(0), Some((TWO_DAYS_MS, 0)));
             assert_eq!(cluster.skew_ms(0), 0);
-            cluster.run_for_ms(EXPIRY_DELAY_MS - 2 * STEP_HOLD_MS);
+            cluster.run_for_ms(EXPIRY_DELAY_MS - STEP_HOLD_MS);
             assert_eq!(cluster.errors_ms(0), Some((TWO_DAYS_MS, 0)));
             cluster.run_for_ms(STEP_HOLD_MS);
             assert_eq!(cluster.errors_ms(0), Some((TWO_DAYS_MS, TWO_DAYS_MS)));
         }
+    }
+
+    #[test]
+    fn only_voter_that_restarts_ahead_takes_the_time_of_the_other_broker() {
+        for is_other_restarted in [false, true] {
+            let mut cluster = Cluster::started(&[0, 0]);
+            cluster.voters = 1;
+            cluster.brokers[0].error_ms = TWO_DAYS_MS;
+            cluster.start(0);
+            if is_other_restarted {
+                cluster.start(1);
+            }
+            cluster.update(0);
+            cluster.run_for_ms(1_000);
+            cluster.assert_right();
+            assert_eq!(cluster.skew_ms(0), TWO_DAYS_MS);
+        }
+    }
+
+    #[test]
+    fn correction_by_joining_brokers_expires_nothing_for_a_day() {
+        let mut cluster = Cluster::new(&[-TWO_DAYS_MS, 0, 0]);
+        cluster.voters = 1;
+        for index in [0, 1, 2, 0, 1, 2] {
+            cluster.start(index);
+            cluster.run_for_ms(2 * READING_MS_MAX);
+        }
+        for index in 0..3 {
+            assert_eq!(cluster.errors_ms(index), Some((0, -TWO_DAYS_MS)));
+        }
+        cluster.run_for_ms(EXPIRY_DELAY_MS);
+        cluster.assert_right();
+    }
+
+    #[test]
+    fn correction_of_a_clock_that_started_before_the_last_use_is_adopted_at_once() {
+        let mut cluster = Cluster::new(&[-TWO_DAYS_MS]);
+        cluster.last_used = Wall::at_offset(cluster.now, START_MS - 60_000);
+        cluster.start(0);
+        cluster.run_for_ms(1_000);
+        cluster.brokers[0].error_ms = 0;
+        cluster.run_for_ms(1_000);
+        assert_eq!(cluster.errors_ms(0), Some((0, -TWO_DAYS_MS)));
     }
 
     #[test]
@@ -450,12 +559,14 @@ mod tests {
         let report = |steady| ClockReport {
             steady,
             cluster: Some(steady),
+            expiry_lag_ms: u64::MAX,
+            lag_remaining_ms: u64::MAX,
         };
         let slow = report(Wall(system.wall.0 - 2_000));
         for extreme in [Wall(0), Wall(u64::MAX)] {
             clock.observe(BrokerId(1), slow, sent_at, system.monotonic);
             clock.observe(BrokerId(2), report(extreme), sent_at, system.monotonic);
-            clock.update(system, &(0..3).map(BrokerId).collect());
+            clock.update(system, &(0..3).map(BrokerId).collect(), 3);
             assert_eq!(clock.time().unwrap().offset_ms, START_MS);
         }
     }

@@ -18,6 +18,7 @@ use corelog_engine::drive::{DriveIndex, DriveSettings, DriveState, DriveStatus};
 use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};
 use corelog_engine::metadata::Image;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::time::Wall;
 use futures_util::future::join_all;
 use tokio::sync::{Mutex, watch};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -60,6 +61,19 @@ struct Shared {
 }
 
 impl Drives {
+    /// The latest modification time in the data directories. It is only a hint, so errors are ignored.
+    pub(super) fn last_used(&self) -> Wall {
+        let latest_in = |root: &Path| {
+            let entries = std::fs::read_dir(root)?;
+            let times = entries.filter_map(|entry| entry.ok()?.metadata().ok()?.modified().ok());
+            Ok(times.max())
+        };
+        let working = self.0.list.iter().filter(|drive| !drive.is_failed);
+        let latest = working.filter_map(|drive| drive.run(latest_in).ok()?).max();
+        let elapsed = latest.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        Wall(elapsed.map_or(0, |elapsed| elapsed.as_millis() as u64))
+    }
+
     /// Creates the handle. A drive fails after `timeout_ms` without a response.
     pub fn new(members: &Members, timeout_ms: u64) -> Self {
         let status = |drive: &Drive| DriveStatus {

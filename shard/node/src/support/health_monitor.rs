@@ -72,7 +72,11 @@ impl HealthMonitor {
             local,
             broker,
             loads: watch::Sender::new(BTreeMap::new()),
-            clock: watch::Sender::new(ClusterClock::new(broker, clock::system())),
+            clock: watch::Sender::new(ClusterClock::new(
+                broker,
+                clock::system(),
+                drives.last_used(),
+            )),
             space: SpaceMonitor::new(drives),
             findings: watch::Sender::new(Findings::default()),
             placement: watch::Sender::default(),
@@ -131,12 +135,13 @@ impl HealthMonitor {
     }
 
     fn update_clock(&self, control: &Control) {
-        let members = control.members().into_iter();
+        let members = control.members();
         let voters = members
-            .filter_map(|(id, _, is_voter)| is_voter.then_some(id))
+            .iter()
+            .filter_map(|(id, _, is_voter)| is_voter.then_some(*id))
             .collect();
         self.clock
-            .send_modify(|estimate| estimate.update(clock::system(), &voters));
+            .send_modify(|estimate| estimate.update(clock::system(), &voters, members.len()));
     }
 
     /// The load of the brokers that have reported recently.

@@ -66,7 +66,7 @@ impl World {
         for (peer, report) in reports {
             clock.observe(peer, report, now, now);
         }
-        clock.update(system, &voters);
+        clock.update(system, &voters, voters.len());
         clock.time().is_some()
     }
 

@@ -8,6 +8,7 @@ use corelog_engine::effect::{Effects, Event};
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::invariants::CheckSchedule;
 use corelog_engine::metadata::MetadataRecord;
+use corelog_engine::time::Wall;
 
 use super::broker::{Clock, Component, Core, Incarnation, Listener};
 use super::delivery::is_dead_letter_topic;
@@ -49,7 +50,7 @@ impl World {
         self.record_trace(&[7, id.0.into()], || {
             format!("broker {id} starts, incarnation {incarnation}")
         });
-        let cluster_clock = ClusterClock::new(id, self.broker(id).system_time(now_us));
+        let cluster_clock = ClusterClock::new(id, self.broker(id).system_time(now_us), Wall(0));
         let controller = self.new_controller(id, clock.at(now_us));
         self.broker_mut(id).incarnation = Some(Incarnation {
             number: incarnation,
