@@ -40,8 +40,7 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const STANDALONE_DURABILITY: &str =
     "every acknowledged record is on this machine's stable storage (single broker, no replication)";
 /// The durability guarantee of a cluster.
-const CLUSTER_DURABILITY: &str =
-    "every acknowledged record is on stable storage in two zones, for topics with three replicas";
+const CLUSTER_DURABILITY: &str = "with three replicas, every acknowledged record is on stable storage on two brokers, and in two zones if there are three";
 
 /// Arguments of `dev`.
 #[derive(Args, Debug)]

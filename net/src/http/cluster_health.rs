@@ -26,8 +26,8 @@ const NAMED_LINKS_MAX: usize = 10;
 /// Maximum number of topics listed in one problem.
 const NAMED_TOPICS_MAX: usize = 100;
 
-const FREE_SPACE: &str = "free space: see `corelog cluster drive list`, and run `corelog topic delete` or lower a retention with \
-                          `corelog topic alter`";
+const FREE_SPACE: &str = "free space: find the largest topics with the metric corelog_topic_log_bytes, and run `corelog topic delete` \
+    or lower retention.ms with `corelog topic alter`; retention.bytes does not delete the segment that is being written";
 
 const FREE_INODES: &str = "delete the files of other programs, or run `corelog topic delete`; `df -i` shows the free inodes";
 
@@ -48,7 +48,7 @@ pub fn clock_problem(clock: &ClockStatus) -> Option<String> {
     } else if clock.expiry_lag_ms >= STEP_HOLD_MS {
         let seconds = clock.expiry_lag_ms / 1_000;
         Some(format!(
-            "postpones deletions for up to a day, because its clock has stepped forward by {seconds} s"
+            "postpones deletions for up to a day, because the cluster's clock has stepped forward by {seconds} s"
         ))
     } else {
         None
@@ -281,10 +281,10 @@ impl ClusterHealth {
             if let Some(problem) = clock_problem(clock) {
                 let remedy = match clock.skew_ms {
                     0 => {
-                        "check its time with `timedatectl`; if that is right, a restart of the broker resumes the deletions"
+                        "check its time with `timedatectl`; if that is right, nothing needs to be done"
                     }
                     _ => {
-                        "check its time source with `timedatectl`, and correct the clock before you restart the broker"
+                        "compare the clocks with `timedatectl`, and correct the wrong one; a standalone broker adopts its clock when it restarts"
                     }
                 };
                 self.degrade(format!("broker {id} {problem}"), remedy);

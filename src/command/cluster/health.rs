@@ -45,7 +45,9 @@ fn format_health(health: &ClusterHealth) -> String {
     }
     let survives = match health.survives.known() {
         Some(SurvivedFailure::Zone) => "the loss of any one zone",
-        Some(SurvivedFailure::Broker) => "the loss of any one broker, but not of a zone",
+        Some(SurvivedFailure::Broker) => {
+            "the loss of any one broker, but not of a zone; that needs brokers in three zones (the setting `zone`)"
+        }
         _ => "no further failure: the loss of one broker can stop publishes",
     };
     lines.push(format!("survives {survives}"));
