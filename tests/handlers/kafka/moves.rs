@@ -89,9 +89,11 @@ fn reassign(cluster: &Cluster, brokers: &[i32]) {
     let request = message!(AlterPartitionReassignmentsRequest { topics: [topic] });
     let mut connection = cluster.brokers[0].kafka().unwrap();
     let response = connection.request(&request, 0).unwrap();
+    let result = &response.responses[0].partitions[0];
     assert_eq!(
-        response.responses[0].partitions[0].error_code,
-        ErrorCode::NONE
+        result.error_code,
+        ErrorCode::NONE,
+        "{brokers:?}: {result:?}"
     );
     wait::until("the reassignment is complete", || {
         let topics = connection.metadata().unwrap().topics;

@@ -66,10 +66,10 @@ fn producer_flood_on_many_partitions_leaves_memory_for_other_tenants() {
 fn repeated_request_entries_do_not_multiply_the_response() {
     let secured = two_tenants(Setup::standalone());
     let mut shop = secured.kafka(0, &secured.user("shop"));
-    let topics = [1, 2].map(|id| {
+    let topics = ["orders", ""].map(|name| {
         message!(MetadataRequestTopic {
-            name: WireString::from("orders"),
-            topic_id: Uuid([id; 16])
+            name: WireString::from(name),
+            topic_id: Uuid([1; 16])
         })
     });
     let metadata = message!(MetadataRequest {

@@ -310,7 +310,7 @@ fn plan_respects_pools_cordons_disk_space_and_capacity() {
         }
     ));
     let mut reports = sizes(world, UNIFORM);
-    reports.get_mut(&BrokerId(6)).unwrap().disk.spare_bytes = 700 * MB;
+    reports.get_mut(&BrokerId(6)).unwrap().disk.spare_bytes = 800 * MB;
     let moves = plan(world, &reports).moves;
     assert_eq!(
         Vec::from_iter(moves.iter().map(|planned| (planned.from.0, planned.to.0))),
@@ -674,7 +674,7 @@ fn successors_even_out_bytes_and_load() {
 fn successors_avoid_a_broker_without_space() {
     let (world, _) = &mut two_targets();
     let mut reports = sizes(world, UNIFORM);
-    reports.get_mut(&BrokerId(4)).unwrap().disk.spare_bytes = 400 * MB;
+    reports.get_mut(&BrokerId(4)).unwrap().disk.spare_bytes = 550 * MB;
     world.step(0, ControllerEvent::LogSizes(reports));
     assert!(command(world, AdminCommand::Decommission(BrokerId(3))));
     world.run_until(30_000, |world| counts(world) == [20, 20, 0, 3, 17]);
