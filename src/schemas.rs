@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corelog_api::messages::Message;
-use corelog_api::schemas::{self, RegisteredSchema, SchemaFormat};
+use corelog_api::operations;
+use corelog_api::schemas::{RegisteredSchema, SchemaFormat};
 use corelog_client::admin::{AdminClient, AdminError};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
@@ -94,7 +95,7 @@ pub type Loaded = Result<Option<Codec>, String>;
 impl Codec {
     /// Gets a schema from a broker and parses it. It blocks.
     pub fn load(admin: &AdminClient, topic: &str, id: u32) -> Loaded {
-        let schema = match admin.call(&schemas::get(topic, id)) {
+        let schema = match admin.call(&operations::get_schema(topic, id)) {
             Ok(schema) => schema,
             Err(AdminError::Rejected(problem)) if problem.kind == "no_schema_registry" => {
                 return Ok(None);

@@ -4,12 +4,12 @@ use std::convert::Infallible;
 use std::ops::Deref;
 
 use clap::{Args, Subcommand, ValueEnum};
-use corelog_api::Open;
 use corelog_api::acls::{
-    self, Acl, AclFilter, AclOperation, CreateAclsRequest, DeleteAclsRequest, NewAcl,
-    PatternFilterName, PatternType, Permission, ResourceType,
+    Acl, AclFilter, AclOperation, CreateAclsRequest, DeleteAclsRequest, NewAcl, PatternFilterName,
+    PatternType, Permission, ResourceType,
 };
-use corelog_api::users::{self, Role};
+use corelog_api::users::Role;
+use corelog_api::{Open, operations};
 use corelog_client::admin::AdminClient;
 use serde::Serialize;
 use serde_json::json;
@@ -205,7 +205,7 @@ impl AclArguments {
     /// Warns about users to which the new ACLs do not apply. An ACL may be created before its user.
     fn warn_about_users(&self, brokers: &AdminClient, tenant: &str, output: &Output) {
         for name in self.user.iter().filter(|name| *name != "*") {
-            let reason = match brokers.call(&users::describe(name)) {
+            let reason = match brokers.call(&operations::describe_user(name)) {
                 Err(error) => Failure::from(error).message,
                 Ok(user) if user.tenant != tenant => {
                     format!("user {name} is not in tenant {tenant}")
@@ -224,10 +224,10 @@ impl AclArguments {
         if let Some(tenant) = &self.tenant {
             return Ok(tenant.clone());
         }
-        let own = brokers.call(&users::whoami())?;
+        let own = brokers.call(&operations::whoami())?;
         match self.user.first() {
             Some(user) if own.role == Role::Operator && user != "*" => {
-                Ok(brokers.call(&users::describe(user))?.tenant)
+                Ok(brokers.call(&operations::describe_user(user))?.tenant)
             }
             _ => Ok(own.tenant),
         }
@@ -271,14 +271,14 @@ pub fn run(command: &AclCommand, output: &Output) -> Result<(), Failure> {
             let request = CreateAclsRequest {
                 acls: arguments.new_acls(),
             };
-            brokers.call(&acls::create(&tenant, &request))?;
+            brokers.call(&operations::create_acls(&tenant, &request))?;
             arguments.warn_about_users(&brokers, &tenant, output);
             let created = request.acls.into_iter().map(|acl| Box::new(Acl::from(acl)));
             print(&Vec::from_iter(created), &tenant, output)
         }
         List(_) => {
             let filters = arguments.filters(arguments.deny.then_some(Permission::Deny));
-            let mut acls = brokers.list(acls::list(&tenant))?;
+            let mut acls = brokers.list(operations::list_acls(&tenant))?;
             acls.retain(|acl| filters.iter().any(|filter| is_selected(acl, filter)));
             if acls.is_empty() && !output.is_json() {
                 output.note(&format!("no matching ACLs in tenant {tenant}"));
@@ -288,7 +288,10 @@ pub fn run(command: &AclCommand, output: &Output) -> Result<(), Failure> {
         Delete(_) => {
             // Deleting a denial can grant access, so it must be explicit.
             let filters = arguments.filters(Some(arguments.permission()));
-            let deleted = brokers.list(acls::delete(&tenant, &DeleteAclsRequest { filters }))?;
+            let deleted = brokers.list(operations::delete_acls(
+                &tenant,
+                &DeleteAclsRequest { filters },
+            ))?;
             if deleted.is_empty() {
                 return Err(Failure::new(format!(
                     "no ACL matches; see `corelog acl list --tenant {tenant}`"

@@ -12,7 +12,8 @@ mod recovery;
 mod wait;
 
 use clap::{Args, Subcommand};
-use corelog_api::cluster::{self, BrokerState, Cluster, ClusterChange};
+use corelog_api::cluster::{BrokerState, Cluster, ClusterChange};
+use corelog_api::operations;
 use corelog_client::admin::AdminClient;
 use serde_json::json;
 
@@ -233,7 +234,9 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
         ClusterCommand::Init(arguments) => init::run(arguments, output),
         ClusterCommand::Config(command) => config::run(command, output),
         ClusterCommand::Drive(command) => drive::run(command, output),
-        ClusterCommand::FinalizeUpgrade(connection) => config::finalize_upgrade(connection, output),
+        ClusterCommand::FinalizeUpgrade(connection) => {
+            config::finalize_upgrade(connection, output)
+        }
         ClusterCommand::Health(connection) => health::check(connection, output),
         ClusterCommand::Latency(arguments) => latency::run(arguments, output),
         ClusterCommand::Wait(arguments) => wait::wait(arguments, output),
@@ -356,7 +359,7 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
 
 fn status(brokers: &AdminClient) -> Result<Cluster, Failure> {
     let rank = |status: &Cluster| u8::from(status.controller_id.is_none());
-    Ok(brokers.call_best(&cluster::describe(), rank)?)
+    Ok(brokers.call_best(&operations::describe_cluster(), rank)?)
 }
 
 /// Submits a change to the controller and prints a confirmation.
@@ -365,7 +368,9 @@ fn submit_change(
     change: ClusterChange,
     output: &Output,
 ) -> Result<(), Failure> {
-    connection.discover()?.call(&cluster::change(&change))?;
+    connection
+        .discover()?
+        .call(&operations::change_cluster(&change))?;
     output.result(&json!(change), |_| match &change {
         ClusterChange::Unpin { topic, partition } => {
             format!("partition {partition} of {topic} has no pin now")

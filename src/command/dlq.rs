@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use corelog_api::dead_letters::{
-    self, DeadLetter, DeadLetterQuery, Redrive, RedrivePreview, RedriveRequest, RedriveState,
-    Selection,
+    DeadLetter, DeadLetterQuery, EmptyRequest, Redrive, RedrivePreview, RedriveRequest,
+    RedriveState, Selection,
 };
 use corelog_api::share::ErrorClass;
-use corelog_api::{Operation, Verbatim};
+use corelog_api::{Operation, Verbatim, operations};
 use corelog_client::admin::AdminClient;
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::Consumer;
@@ -201,9 +201,9 @@ pub fn run(command: &DlqCommand, output: &Output) -> Result<(), Failure> {
         DlqCommand::Show(arguments) => show(arguments, output),
         DlqCommand::Redrive(arguments) => redrive(arguments, output),
         DlqCommand::Status(arguments) => status(arguments, output),
-        DlqCommand::Pause(arguments) => control(arguments, dead_letters::pause_redrive, output),
-        DlqCommand::Resume(arguments) => control(arguments, dead_letters::resume_redrive, output),
-        DlqCommand::Cancel(arguments) => control(arguments, dead_letters::cancel_redrive, output),
+        DlqCommand::Pause(arguments) => control(arguments, operations::pause_redrive, output),
+        DlqCommand::Resume(arguments) => control(arguments, operations::resume_redrive, output),
+        DlqCommand::Cancel(arguments) => control(arguments, operations::cancel_redrive, output),
     }
 }
 
@@ -217,7 +217,10 @@ fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Entry>
     let (limit, mut entries) = (arguments.max_records, Vec::new());
     let brokers = connection.discover()?;
     let decoder = SchemaDecoder::new(brokers.clone());
-    for (index, page) in brokers.pages(dead_letters::list(group, &query)).enumerate() {
+    for (index, page) in brokers
+        .pages(operations::list_dead_letters(group, &query))
+        .enumerate()
+    {
         let page = page?;
         if index == 0 {
             note_pending(page.dead_letters_pending, output);
@@ -337,7 +340,7 @@ fn download_payload(
             };
             let page = connection
                 .discover()?
-                .call(&dead_letters::list(group, &query))?;
+                .call(&operations::list_dead_letters(group, &query))?;
             page.dead_letter_topic
         }
     };
@@ -425,11 +428,11 @@ fn redrive(arguments: &RedriveArguments, output: &Output) -> Result<(), Failure>
     };
     let brokers = connection.discover()?;
     if arguments.dry_run {
-        let preview = brokers.call(&dead_letters::preview_redrive(group, request).verbatim())?;
+        let preview = brokers.call(&operations::preview_redrive(group, request).verbatim())?;
         note_pending(Some(preview.dead_letters_pending), output);
         return output.result(&preview, |preview| format_preview(preview));
     }
-    let redrive = brokers.call(&dead_letters::start_redrive(group, request).verbatim())?;
+    let redrive = brokers.call(&operations::create_redrive(group, &request).verbatim())?;
     note_pending(redrive.dead_letters_pending, output);
     let id = &redrive.id;
     if arguments.wait {
@@ -455,18 +458,18 @@ fn status(arguments: &StatusArguments, output: &Output) -> Result<(), Failure> {
     let (brokers, group) = (arguments.connection.discover()?, &arguments.group);
     let redrives = match &arguments.id {
         Some(id) if arguments.wait => return wait(&brokers, group, id, output),
-        Some(id) => vec![brokers.call(&dead_letters::describe_redrive(group, id).verbatim())?],
-        None => brokers.list(dead_letters::list_redrives(group))?,
+        Some(id) => vec![brokers.call(&operations::describe_redrive(group, id).verbatim())?],
+        None => brokers.list(operations::list_redrives(group))?,
     };
     output.list(&redrives, redrive_table)
 }
 
 fn control(
     arguments: &ControlArguments,
-    action: fn(&str, &str) -> Operation<Redrive>,
+    action: fn(&str, &str, &EmptyRequest) -> Operation<Redrive>,
     output: &Output,
 ) -> Result<(), Failure> {
-    let operation = action(&arguments.group, &arguments.id).verbatim();
+    let operation = action(&arguments.group, &arguments.id, &EmptyRequest {}).verbatim();
     let redrive = arguments.connection.discover()?.call(&operation)?;
     output.list(&[redrive], redrive_table)
 }
@@ -476,7 +479,7 @@ fn wait(brokers: &AdminClient, group: &str, id: &str, output: &Output) -> Result
     let (stop, bar) = (stop_on_signal()?, output.progress(None, Unit::Steps));
     let (mut progress, mut changed_at) = (None, None);
     while !stop.is_requested() {
-        let redrive = brokers.call(&dead_letters::describe_redrive(group, id).verbatim())?;
+        let redrive = brokers.call(&operations::describe_redrive(group, id).verbatim())?;
         let state = redrive.state.clone();
         bar.set_position(redrive.progress.redriven);
         bar.set_message(format!("redrive {id} is {state}"));

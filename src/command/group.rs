@@ -4,7 +4,8 @@ mod delivery;
 mod describe;
 
 use clap::{Args, Subcommand};
-use corelog_api::groups::{self, ResetRequest, ResetTarget};
+use corelog_api::groups::{ResetRequest, ResetTarget};
+use corelog_api::operations;
 use corelog_client::core::StartAt;
 use serde::Serialize;
 
@@ -147,7 +148,7 @@ async fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failur
         dry_run: arguments.dry_run,
     };
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    let reset = brokers.call(&groups::reset(&arguments.group, &request))?;
+    let reset = brokers.call(&operations::reset_offsets(&arguments.group, &request))?;
     if !output.is_json() {
         for warning in &reset.warnings {
             output.note(&format!("warning: {warning}"));
@@ -187,7 +188,7 @@ fn reset_target(to: StartAt) -> Result<ResetTarget, Failure> {
 
 async fn delete(arguments: &GroupArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    brokers.call(&groups::delete(&arguments.group))?;
+    brokers.call(&operations::delete_group(&arguments.group))?;
     let deleted = DeletedGroup {
         group: &arguments.group,
         status: "deleted",

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
-use corelog_api::tenants::{self, QuotaChanges, TenantDescription};
+use corelog_api::operations;
+use corelog_api::tenants::{QuotaChanges, Quotas, TenantDescription};
 use corelog_tuning::quantity::parse_count;
 use serde::Serialize;
 use serde_json::json;
@@ -149,8 +150,8 @@ pub fn run(command: &QuotaCommand, output: &Output) -> Result<(), Failure> {
             (&arguments.tenant, &arguments.connection, changes)
         }
     };
-    let operation = tenants::change_quotas(tenant, &QuotaChanges(changes));
-    let quotas = connection.discover()?.call(&operation)?;
+    let operation = operations::change_quotas(tenant, &QuotaChanges(changes));
+    let Quotas(quotas) = connection.discover()?.call(&operation)?;
     output.result(&json!({ "tenant": tenant, "quotas": quotas }), |_| {
         if quotas.is_empty() {
             return format!("tenant {tenant} has no quotas");

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use bytesize::ByteSize;
 use clap::Args;
 use corelog_api::messages::{
-    self, HeaderFilter, Isolation, Message, MessageFilter, MessageTransaction, PartitionError,
-    Position, ReadRequest,
+    HeaderFilter, Isolation, Message, MessageFilter, MessageTransaction, PartitionError, Position,
+    ReadRequest,
 };
+use corelog_api::operations;
 use corelog_api::search::{SearchProgress, SearchRequest, SearchScope};
-use corelog_api::topics;
 use corelog_client::admin::{AdminClient, AdminError};
 use corelog_tools::StopRequest;
 
@@ -231,7 +231,7 @@ impl Searcher<'_> {
             };
             let has_failed = match self
                 .client
-                .call(&messages::read(&arguments.topic, &request))
+                .call(&operations::read_messages(&arguments.topic, &request))
             {
                 Ok(read) => {
                     self.print(&read.messages, &read.errors)?;
@@ -263,7 +263,10 @@ impl Searcher<'_> {
     /// The end of each selected partition.
     fn end_offsets(&self) -> Result<BTreeMap<u32, u64>, Failure> {
         let topic = &self.arguments.topic;
-        let states = self.client.call(&topics::describe(topic))?.partition_states;
+        let states = self
+            .client
+            .call(&operations::describe_topic(topic))?
+            .partition_states;
         let mut selected = self.arguments.partition.clone();
         if selected.is_empty() {
             selected.extend(states.iter().map(|state| state.partition));
@@ -286,7 +289,9 @@ impl Searcher<'_> {
 
     /// Adds new partitions, and passes the offsets that retention has deleted.
     fn refresh(&self, offsets: &mut BTreeMap<u32, u64>) -> Result<(), Failure> {
-        let topic = self.client.call(&topics::describe(&self.arguments.topic))?;
+        let topic = self
+            .client
+            .call(&operations::describe_topic(&self.arguments.topic))?;
         for state in topic.partition_states {
             if let Some(log) = state.log
                 && (self.arguments.partition.is_empty() || offsets.contains_key(&state.partition))

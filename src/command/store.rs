@@ -2,10 +2,10 @@
 
 use clap::{Args, Subcommand};
 use corelog_api::store::{
-    self, AbortRestoreRequest, FindingKind, RestoredTopic, StoreCheckRequest, StoreFinding,
+    AbortRestoreRequest, FindingKind, RestoredTopic, StoreCheckRequest, StoreFinding,
     StoreProgress, StoreRestoreRequest, StoredTopic,
 };
-use corelog_api::{Operation, Verbatim};
+use corelog_api::{Operation, Verbatim, operations};
 use corelog_client::admin::AdminClient;
 use serde::Serialize;
 
@@ -137,7 +137,7 @@ pub fn run(command: &StoreCommand, output: &Output) -> Result<(), Failure> {
 
 fn check(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
     let step = |page_token| {
-        store::check(&StoreCheckRequest {
+        operations::check_store(&StoreCheckRequest {
             topic: arguments.topic.clone(),
             deep: arguments.deep,
             page_token,
@@ -181,7 +181,7 @@ fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure>
         ));
     }
     let step = |page_token| {
-        store::restore(&StoreRestoreRequest {
+        operations::restore_topic(&StoreRestoreRequest {
             cluster_id: source.cluster_id.clone(),
             topic_id: source.topic_id.clone(),
             tenant: tenant.to_owned(),
@@ -204,12 +204,12 @@ fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure>
 
 fn abort_restore(arguments: &AbortArguments, output: &Output) -> Result<(), Failure> {
     let (brokers, id) = (arguments.connection.discover()?, &arguments.id);
-    let topics = brokers.list(store::list_topics())?;
+    let topics = brokers.list(operations::list_stored_topics())?;
     let request = AbortRestoreRequest {
         topic_id: id.clone(),
     };
     // The broker explains why objects are not those of a restore, but accepts an id that has none.
-    brokers.call(&store::abort_restore(&request))?;
+    brokers.call(&operations::abort_restore(&request))?;
     if !topics
         .iter()
         .any(|topic| topic.is_unfinished_restore && topic.topic_id.eq_ignore_ascii_case(id))
@@ -227,7 +227,7 @@ fn stored_topics(
     brokers: &AdminClient,
     output: &Output,
 ) -> Result<Vec<Verbatim<StoredTopic>>, Failure> {
-    let topics = brokers.list(store::list_topics())?;
+    let topics = brokers.list(operations::list_stored_topics())?;
     let errors = topics.iter().filter_map(|topic| topic.error.as_ref());
     errors.for_each(|error| output.note(&format!("a topic cannot be restored: {error}")));
     for topic in topics

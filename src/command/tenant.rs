@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand};
 use corelog_api::tenants::{
-    self, ChangeTenantRequest, CreateTenantRequest, Priority, Tenant, TenantDescription,
+    ChangeTenantRequest, CreateTenantRequest, Priority, Tenant, TenantDescription,
 };
-use corelog_api::{Field, Verbatim, users};
+use corelog_api::{Field, Verbatim, operations};
 use serde_json::json;
 
 use super::http_client::ConnectionArguments;
@@ -90,9 +90,9 @@ impl DescribeArguments {
         let brokers = self.connection.discover()?;
         let tenant = match &self.tenant {
             Some(tenant) => tenant.clone(),
-            None => brokers.call(&users::whoami())?.tenant,
+            None => brokers.call(&operations::whoami())?.tenant,
         };
-        Ok(brokers.call(&tenants::describe(&tenant).verbatim())?)
+        Ok(brokers.call(&operations::describe_tenant(&tenant).verbatim())?)
     }
 }
 
@@ -100,7 +100,7 @@ impl DescribeArguments {
 pub fn run(command: &TenantCommand, output: &Output) -> Result<(), Failure> {
     let (tenant, status) = match command {
         TenantCommand::List(connection) => {
-            let tenants = connection.discover()?.list(tenants::list())?;
+            let tenants = connection.discover()?.list(operations::list_tenants())?;
             return output.list(&tenants, |tenants| {
                 table(tenants.iter().map(|tenant| &**tenant))
             });
@@ -123,7 +123,9 @@ pub fn run(command: &TenantCommand, output: &Output) -> Result<(), Failure> {
                 pool: arguments.pool.clone(),
                 ..CreateTenantRequest::default()
             };
-            connection.discover()?.call(&tenants::create(&request))?;
+            connection
+                .discover()?
+                .call(&operations::create_tenant(&request))?;
             (tenant, "created")
         }
         TenantCommand::Alter(arguments) => {
@@ -136,11 +138,13 @@ pub fn run(command: &TenantCommand, output: &Output) -> Result<(), Failure> {
             }
             connection
                 .discover()?
-                .call(&tenants::change(tenant, &request))?;
+                .call(&operations::change_tenant(tenant, &request))?;
             (tenant, "altered")
         }
         TenantCommand::Delete(NameArguments { tenant, connection }) => {
-            connection.discover()?.call(&tenants::delete(tenant))?;
+            connection
+                .discover()?
+                .call(&operations::delete_tenant(tenant))?;
             (tenant, "deleted")
         }
     };

@@ -3,9 +3,9 @@
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use corelog_api::topics::{
-    self, Compaction, Cutover, HotKey, PartitionerConflict, RemoteLog, ReplicaRole, ReplicaState,
+    Compaction, Cutover, HotKey, PartitionerConflict, RemoteLog, ReplicaRole, ReplicaState,
 };
-use corelog_api::{Open, Verbatim};
+use corelog_api::{Open, Verbatim, operations};
 use corelog_client::core::Isolation;
 use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
 use corelog_client::wire::ErrorCode;
@@ -254,7 +254,9 @@ async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure>
 }
 
 fn usage(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
-    let topics = connection.discover()?.list(topics::list_usage())?;
+    let topics = connection
+        .discover()?
+        .list(operations::list_topic_usage())?;
     output.list(&topics, |topics| {
         let rows = topics.iter().map(|topic| {
             [
@@ -308,7 +310,11 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
     let brokers = arguments.address.discover(&arguments.name.bootstrap).await;
     let details = brokers
         .ok()
-        .and_then(|brokers| brokers.call(&topics::describe(name).verbatim()).ok())
+        .and_then(|brokers| {
+            brokers
+                .call(&operations::describe_topic(name).verbatim())
+                .ok()
+        })
         .filter(|details| details.topic.id == topic.id.to_string());
     let states = details
         .as_ref()

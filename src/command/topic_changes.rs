@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use corelog_api::topics::{self, ChangeTopicRequest, TopicDescription};
+use corelog_api::operations;
+use corelog_api::topics::{ChangeTopicRequest, TopicDescription};
 use corelog_client::admin::AdminClient;
 use serde::Serialize;
 
@@ -118,12 +119,12 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
 
     // Only a warning depends on the description, so a principal that may not read it can still alter the topic.
-    let describe = || brokers.call(&topics::describe(topic));
+    let describe = || brokers.call(&operations::describe_topic(topic));
     let had_unchecked_records =
         !request.settings.is_empty() && describe().is_ok_and(has_unchecked_records);
     let retention = request.settings.get(RETENTION);
     let previous_retention_ms = retention.and_then(|_| retention_ms(&brokers, topic));
-    let changed = brokers.call(&topics::change(topic, &request))?;
+    let changed = brokers.call(&operations::change_topic(topic, &request))?;
     let new_retention_ms = retention.and_then(|value| match value {
         Some(value) => parse_retention(value),
         None => retention_ms(&brokers, topic),
@@ -187,7 +188,7 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
 /// The retention in effect, unless the principal may not read it.
 fn retention_ms(brokers: &AdminClient, topic: &str) -> Option<u64> {
     let settings = brokers
-        .call(&topics::describe_settings(topic))
+        .call(&operations::describe_topic_settings(topic))
         .ok()?
         .settings;
     let setting = settings.iter().find(|setting| setting.name == RETENTION)?;

@@ -1,7 +1,7 @@
 //! `transaction list|describe|abort`.
 
 use clap::{Args, Subcommand};
-use corelog_api::transactions;
+use corelog_api::operations;
 use corelog_client::tokio::Client;
 use corelog_client::transport::OpenTransaction;
 use serde_json::{Value, json};
@@ -129,8 +129,10 @@ async fn select_hanging(
     }
     let (brokers, mut hanging) = (address.discover(bootstrap).await?, Vec::new());
     for candidates in open.chunk_by(|left, right| left.partition == right.partition) {
-        let operation =
-            transactions::list_open(&candidates[0].topic, candidates[0].partition.unsigned_abs());
+        let operation = operations::list_open_transactions(
+            &candidates[0].topic,
+            candidates[0].partition.unsigned_abs(),
+        );
         let listed = brokers.call(&operation)?.transactions;
         let is_hanging = |candidate: &&OpenTransaction| {
             let offset = candidate.first_offset.unsigned_abs();

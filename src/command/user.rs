@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use corelog_api::users::{self, ChangeUserRequest, CreateUserRequest, PermissionQuery, Role, User};
-use corelog_api::{Field, Verbatim, tenants};
+use corelog_api::users::{ChangeUserRequest, CreateUserRequest, PermissionQuery, Role, User};
+use corelog_api::{Field, Verbatim, operations};
 use serde_json::json;
 
 use super::http_client::ConnectionArguments;
@@ -158,7 +158,10 @@ pub fn whoami(arguments: &WhoamiArguments, output: &Output) -> Result<(), Failur
     if arguments.permissions {
         return permissions(arguments, output);
     }
-    let identity = arguments.connection.discover()?.call(&users::whoami())?;
+    let identity = arguments
+        .connection
+        .discover()?
+        .call(&operations::whoami())?;
     output.result(&identity, |identity| {
         format!(
             "{} (role {}, tenant {})",
@@ -173,15 +176,18 @@ fn permissions(arguments: &WhoamiArguments, output: &Output) -> Result<(), Failu
         group: arguments.group.clone(),
     };
     let brokers = arguments.connection.discover()?;
-    output.result(&brokers.call(&users::permissions(&query))?, |allowed| {
-        let mut rows = vec![("cluster", &allowed.cluster), ("tenant", &allowed.tenant)];
-        rows.extend(query.topic.is_some().then_some(("topic", &allowed.topic)));
-        rows.extend(query.group.is_some().then_some(("group", &allowed.group)));
-        let rows = rows
-            .into_iter()
-            .map(|(resource, operations)| [cell(resource), cell(comma_separated(operations))]);
-        Table::new(["RESOURCE", "OPERATIONS"], rows).to_string()
-    })
+    output.result(
+        &brokers.call(&operations::list_permissions(&query))?,
+        |allowed| {
+            let mut rows = vec![("cluster", &allowed.cluster), ("tenant", &allowed.tenant)];
+            rows.extend(query.topic.is_some().then_some(("topic", &allowed.topic)));
+            rows.extend(query.group.is_some().then_some(("group", &allowed.group)));
+            let rows = rows
+                .into_iter()
+                .map(|(resource, operations)| [cell(resource), cell(comma_separated(operations))]);
+            Table::new(["RESOURCE", "OPERATIONS"], rows).to_string()
+        },
+    )
 }
 
 /// Runs the command.
@@ -191,12 +197,12 @@ pub fn run(command: &UserCommand, output: &Output) -> Result<(), Failure> {
         UserCommand::Alter(arguments) => alter(arguments, output),
         UserCommand::List(ListArguments { tenant, connection }) => {
             let brokers = connection.discover()?;
-            let mut users = brokers.list(users::list())?;
+            let mut users = brokers.list(operations::list_users())?;
             if let Some(tenant) = tenant {
                 users.retain(|user| user.tenant == *tenant);
                 if users.is_empty() {
                     // Distinguishes an empty tenant from a misspelled or inaccessible one.
-                    brokers.call(&tenants::describe(tenant))?;
+                    brokers.call(&operations::describe_tenant(tenant))?;
                 }
             }
             output.list(&users, table)
@@ -204,11 +210,13 @@ pub fn run(command: &UserCommand, output: &Output) -> Result<(), Failure> {
         UserCommand::Describe(NameArguments { user, connection }) => {
             let user = connection
                 .discover()?
-                .call(&users::describe(user).verbatim())?;
+                .call(&operations::describe_user(user).verbatim())?;
             output.list(&[user], table)
         }
         UserCommand::Delete(NameArguments { user, connection }) => {
-            connection.discover()?.call(&users::delete(user))?;
+            connection
+                .discover()?
+                .call(&operations::delete_user(user))?;
             output.result(&json!({ "user": user, "status": "deleted" }), |_| {
                 format!("deleted user {user}")
             })
@@ -240,7 +248,9 @@ fn create(
         role: change.role(),
         password,
     };
-    let User { tenant, role, .. } = connection.discover()?.call(&users::create(&request))?;
+    let User { tenant, role, .. } = connection
+        .discover()?
+        .call(&operations::create_user(&request))?;
     profile.map(PrivateFile::commit).transpose()?;
 
     let result = json!({ "user": user, "tenant": tenant, "role": role, "status": "created" });
@@ -270,7 +280,7 @@ fn alter(change: &ChangeArguments, output: &Output) -> Result<(), Failure> {
     }
     connection
         .discover()?
-        .call(&users::change(user, &request))?;
+        .call(&operations::change_user(user, &request))?;
     profile.map(PrivateFile::commit).transpose()?;
     output.result(&json!({ "user": user, "status": "altered" }), |_| {
         format!("altered user {user}{}", change.profile_hint())

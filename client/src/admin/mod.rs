@@ -4,10 +4,10 @@
 //!
 //! ```no_run
 //! use corelog_client::admin::{AdminClient, AdminSettings};
-//! use corelog_client::api::cluster;
+//! use corelog_client::api::operations;
 //!
 //! let admin = AdminClient::new(vec!["127.0.0.1:8080".into()], AdminSettings::default());
-//! for broker in admin.call(&cluster::describe())?.brokers {
+//! for broker in admin.call(&operations::describe_cluster())?.brokers {
 //!     println!("broker {} is {}", broker.id, broker.state);
 //! }
 //! # Ok::<(), corelog_client::admin::AdminError>(())
@@ -23,9 +23,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_api::problem::Problem;
-use corelog_api::search::{SearchPage, SearchRequest, search};
-use corelog_api::trace::{TracePage, TraceRequest, trace};
-use corelog_api::{Body, Listing, Operation, Verbatim, cluster};
+use corelog_api::search::{SearchPage, SearchRequest};
+use corelog_api::trace::{TracePage, TraceRequest};
+use corelog_api::{Body, Listing, Operation, Verbatim, operations};
 use serde::de::DeserializeOwned;
 use ureq::Agent;
 use ureq::http::{Request, StatusCode, header};
@@ -186,9 +186,9 @@ impl AdminClient {
         topic: &str,
         mut request: SearchRequest,
     ) -> impl Iterator<Item = Result<SearchPage, AdminError>> {
-        self.follow_pages(search(topic, &request), move |page| {
+        self.follow_pages(operations::search_messages(topic, &request), move |page| {
             request.cursor = Some(page.next_cursor.clone()?);
-            Some(search(topic, &request))
+            Some(operations::search_messages(topic, &request))
         })
     }
 
@@ -198,9 +198,9 @@ impl AdminClient {
         topic: &str,
         mut request: TraceRequest,
     ) -> impl Iterator<Item = Result<TracePage, AdminError>> {
-        self.follow_pages(trace(topic, &request), move |page| {
+        self.follow_pages(operations::trace_messages(topic, &request), move |page| {
             request.cursor = Some(page.next_cursor.clone()?);
-            Some(trace(topic, &request))
+            Some(operations::trace_messages(topic, &request))
         })
     }
 
@@ -336,7 +336,7 @@ impl AdminClient {
             // The error of the request itself would not show whether the broker has received it.
             if !operation.is_repeatable
                 && let Err(AdminError::Connection { address, error }) =
-                    self.send(address, &cluster::live(), STATUS_TIMEOUT)
+                    self.send(address, &operations::live(), STATUS_TIMEOUT)
             {
                 let cause = FailureCause::Io(error);
                 failures.push(BrokerFailure { address, cause });

@@ -5,10 +5,10 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::thread::JoinHandle;
 
-use corelog_api::{share, users};
 use serde_json::{Value, json};
 
 use super::*;
+use corelog_api::operations;
 
 /// Serves one request for each response, and closes the connection for a null. The thread returns the request lines.
 fn serve(responses: Vec<Value>) -> (String, JoinHandle<Vec<String>>) {
@@ -56,7 +56,10 @@ fn call_skips_a_starting_broker() {
     let (starting, _) = serve(vec![problem(503, "not_ready")]);
     let (ready, _) = serve(vec![user("ada")]);
     let admin = AdminClient::new(vec![starting, ready], AdminSettings::default());
-    assert_eq!(admin.call(&users::describe("ada")).unwrap().name, "ada");
+    assert_eq!(
+        admin.call(&operations::describe_user("ada")).unwrap().name,
+        "ada"
+    );
 }
 
 #[test]
@@ -67,7 +70,7 @@ fn call_retries_only_while_unavailable_or_throttled() {
         problem(404, "unknown_user"),
     ]);
     let admin = AdminClient::new(vec![address], AdminSettings::default());
-    let error = admin.call(&users::describe("ada")).unwrap_err();
+    let error = admin.call(&operations::describe_user("ada")).unwrap_err();
     assert!(matches!(error, AdminError::Rejected(problem) if problem.kind == "unknown_user"));
 }
 
@@ -90,7 +93,10 @@ fn skip_is_repeated_only_if_that_cannot_skip_another_message() {
         let refusing = "127.0.0.1:1".to_owned();
         let addresses = vec![refusing, address.clone(), address];
         let admin = AdminClient::new(addresses, AdminSettings::default());
-        let result = admin.list(share::skip("g", &serde_json::from_str(request).unwrap()));
+        let result = admin.list(operations::skip_key(
+            "g",
+            &serde_json::from_str(request).unwrap(),
+        ));
         assert_eq!(result.is_ok(), is_repeated, "{request} {first_response}");
     }
 }
@@ -105,7 +111,7 @@ fn list_follows_page_tokens() {
         page("c", None),
     ]);
     let admin = AdminClient::new(vec![address], AdminSettings::default());
-    let users = admin.list(users::list()).unwrap();
+    let users = admin.list(operations::list_users()).unwrap();
     assert_eq!(
         Vec::from_iter(users.iter().map(|user| user.name.as_str())),
         ["a", "b", "c"]
@@ -127,7 +133,7 @@ fn credentials_are_not_sent_to_another_host_without_tls() {
     };
     for address in ["192.0.2.1:8080", "localhost:80@site.example"] {
         let admin = AdminClient::new(vec![address.into()], settings.clone());
-        let error = admin.call(&users::whoami()).unwrap_err();
+        let error = admin.call(&operations::whoami()).unwrap_err();
         assert!(matches!(error, AdminError::TlsRequired { .. }), "{error}");
     }
 }

@@ -4,22 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::listing::listing;
 use crate::open::Open;
-use crate::operation::{Operation, tenant_path};
-
-/// Lists the ACLs of a tenant.
-pub fn list(tenant: &str) -> Operation<AclList> {
-    Operation::get(tenant_path(tenant, "/acls"))
-}
-
-/// Creates ACLs.
-pub fn create(tenant: &str, request: &CreateAclsRequest) -> Operation<()> {
-    Operation::post(tenant_path(tenant, "/acls"), request)
-}
-
-/// Deletes the ACLs that match any of the filters, and returns them.
-pub fn delete(tenant: &str, request: &DeleteAclsRequest) -> Operation<AclList> {
-    Operation::post(tenant_path(tenant, "/acls:delete"), request)
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

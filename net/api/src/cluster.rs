@@ -4,44 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::listing::listing;
 use crate::open::Open;
-use crate::operation::Operation;
 #[cfg(feature = "openapi")]
 use crate::schema;
-
-/// Describes the cluster and its brokers.
-pub fn describe() -> Operation<Cluster> {
-    Operation::get("/v1/cluster")
-}
-
-/// Checks the health of the cluster. An unavailable cluster returns the result with status 503.
-pub fn health() -> Operation<ClusterHealth> {
-    Operation::get("/v1/cluster/health")
-}
-
-/// Lists the replicas of all partitions.
-pub fn list_partitions() -> Operation<PlacementList> {
-    Operation::get("/v1/cluster/partitions")
-}
-
-/// Submits a change to the controller.
-pub fn change(change: &ClusterChange) -> Operation<()> {
-    Operation::post("/v1/cluster/changes", change)
-}
-
-/// Checks the liveness of a broker. It needs no credentials.
-pub fn live() -> Operation<Health> {
-    Operation::get("/health/live")
-}
-
-/// Checks the readiness of a broker. It needs no credentials.
-pub fn ready() -> Operation<Health> {
-    Operation::get("/health/ready")
-}
-
-/// Returns the metrics of a broker in the OpenMetrics text format.
-pub fn metrics() -> Operation<Vec<u8>> {
-    Operation::get_bytes("/metrics")
-}
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -6,24 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::field::settings;
 use crate::open::Open;
-use crate::operation::Operation;
 #[cfg(feature = "openapi")]
 use crate::schema;
-
-/// Describes the settings that can change without a restart.
-pub fn describe() -> Operation<ClusterConfig> {
-    Operation::get("/v1/cluster/config")
-}
-
-/// Changes settings of the cluster or of one broker.
-pub fn change(request: &ChangeConfigRequest) -> Operation<ClusterConfig> {
-    Operation::patch("/v1/cluster/config", request)
-}
-
-/// Raises the feature level to that of the brokers. Earlier versions can then no longer start.
-pub fn finalize_upgrade() -> Operation<FinalizedUpgrade> {
-    Operation::new("POST", "/v1/cluster/upgrade:finalize")
-}
 
 /// The body of `PATCH /v1/cluster/config`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

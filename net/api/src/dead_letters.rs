@@ -7,67 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::listing::listing;
 use crate::messages::Message;
 use crate::open::Open;
-use crate::operation::{Operation, group_path, resource_path};
+use crate::parameter::Query;
 #[cfg(feature = "openapi")]
 use crate::schema;
 use crate::share::ErrorClass;
-
-/// Lists dead letters with their history.
-pub fn list(group: &str, query: &DeadLetterQuery) -> Operation<DeadLetterList> {
-    Operation::get(group_path(group, "/dead-letters")).with_query(query)
-}
-
-/// Dead-letters a message for a consumer group.
-pub fn dead_letter(group: &str, request: &DeadLetterRequest) -> Operation<DeadLetterResponse> {
-    Operation::post(group_path(group, "/messages:dead-letter"), request)
-}
-
-/// Starts to deliver dead letters again. Overrides `dry_run`.
-pub fn start_redrive(group: &str, request: RedriveRequest) -> Operation<Redrive> {
-    Operation::post(
-        group_path(group, "/redrives"),
-        &RedriveRequest {
-            dry_run: Some(false),
-            ..request
-        },
-    )
-}
-
-/// Counts the dead letters that a redrive would deliver. Overrides `dry_run`.
-pub fn preview_redrive(group: &str, request: RedriveRequest) -> Operation<RedrivePreview> {
-    Operation::post(
-        group_path(group, "/redrives"),
-        &RedriveRequest {
-            dry_run: Some(true),
-            ..request
-        },
-    )
-}
-
-/// Lists the recent redrives.
-pub fn list_redrives(group: &str) -> Operation<RedriveList> {
-    Operation::get(group_path(group, "/redrives"))
-}
-
-/// Describes the scope and progress of a redrive.
-pub fn describe_redrive(group: &str, id: &str) -> Operation<Redrive> {
-    Operation::get(redrive_path(group, id, ""))
-}
-
-/// Pauses a redrive.
-pub fn pause_redrive(group: &str, id: &str) -> Operation<Redrive> {
-    Operation::post(redrive_path(group, id, ":pause"), &EmptyRequest {})
-}
-
-/// Resumes a redrive.
-pub fn resume_redrive(group: &str, id: &str) -> Operation<Redrive> {
-    Operation::post(redrive_path(group, id, ":resume"), &EmptyRequest {})
-}
-
-/// Cancels a redrive.
-pub fn cancel_redrive(group: &str, id: &str) -> Operation<Redrive> {
-    Operation::post(redrive_path(group, id, ":cancel"), &EmptyRequest {})
-}
 
 /// The fields that [`DeadLetterQuery`] and [`RedriveRequest`] share.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -171,6 +114,8 @@ with_selection! {
         pub page_token: Option<String>,
     }
 }
+
+impl Query for DeadLetterQuery {}
 
 with_selection! {
     /// The body of `POST redrives`.
@@ -386,7 +331,3 @@ pub struct EmptyRequest {}
 
 listing!(DeadLetterList, dead_letters: DeadLetter, next_page_token);
 listing!(RedriveList, redrives: Redrive);
-
-fn redrive_path(group: &str, id: &str, suffix: &str) -> String {
-    resource_path(&group_path(group, "/redrives"), id, suffix)
-}

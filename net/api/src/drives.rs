@@ -3,19 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::open::Open;
-use crate::operation::Operation;
+use crate::parameter::Query;
 #[cfg(feature = "openapi")]
 use crate::schema;
-
-/// Lists the drives with their space and replicas.
-pub fn list(query: &DriveQuery) -> Operation<DriveList> {
-    Operation::get("/v1/cluster/drives").with_query(query)
-}
-
-/// Drains a drive, or moves a replica to one. The replicas move in the background.
-pub fn change(change: &DriveChange) -> Operation<()> {
-    Operation::post("/v1/cluster/drives/changes", change)
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
@@ -26,6 +16,8 @@ pub struct DriveQuery {
     /// Also lists the partitions of this topic on each drive.
     pub topic: Option<String>,
 }
+
+impl Query for DriveQuery {}
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

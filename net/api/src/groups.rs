@@ -9,65 +9,11 @@ use crate::field::settings;
 use crate::listing::listing;
 use crate::messages::Isolation;
 use crate::open::Open;
-use crate::operation::{Operation, group_path};
 use crate::problem::ItemProblem;
 #[cfg(feature = "openapi")]
 use crate::schema;
 use crate::share::{SourcePosition, Stall};
 use crate::verbatim::Verbatim;
-
-/// Lists the groups.
-pub fn list() -> Operation<GroupList<'static>> {
-    Operation::get("/v1/groups")
-}
-
-/// Describes the state, members and lag of a group.
-pub fn describe(group: &str) -> Operation<Group<'static>> {
-    Operation::get(group_path(group, ""))
-}
-
-/// Deletes an empty group.
-pub fn delete(group: &str) -> Operation<()> {
-    Operation::delete(group_path(group, ""))
-}
-
-/// Describes the settings of a group.
-pub fn describe_settings(group: &str) -> Operation<GroupSettingsResponse> {
-    Operation::get(group_path(group, "/settings"))
-}
-
-/// Changes the settings of a group, which need not exist yet.
-pub fn change_settings(
-    group: &str,
-    request: &ChangeGroupSettingsRequest,
-) -> Operation<GroupSettingsResponse> {
-    Operation::patch(group_path(group, "/settings"), request)
-}
-
-/// Commits offsets.
-pub fn commit(group: &str, request: &CommitRequest) -> Operation<CommitResponse<'static>> {
-    Operation::post(group_path(group, "/offsets:commit"), request)
-}
-
-/// Resets a group to an offset or a timestamp.
-pub fn reset(group: &str, request: &ResetRequest) -> Operation<ResetResponse<'static>> {
-    Operation::post(group_path(group, "/offsets:reset"), request)
-}
-
-/// Joins or rejoins a group.
-pub fn join(group: &str, request: &JoinRequest) -> Operation<JoinResponse> {
-    Operation::post(group_path(group, "/members:join"), request)
-}
-
-/// Renews a member's lease.
-pub fn heartbeat(group: &str, request: &HeartbeatRequest) -> Operation<()> {
-    Operation::post(group_path(group, "/members:heartbeat"), request)
-}
-
-/// Leaves a group.
-pub fn leave(group: &str, request: &LeaveRequest) -> Operation<()> {
-    Operation::post(group_path(group, "/members:leave"), request)
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

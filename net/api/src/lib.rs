@@ -1,7 +1,7 @@
 //! The requests and responses of the HTTP API (`docs/http.md`), shared by the broker and its clients.
 //!
-//! Each subject has a module with its types, and with a function for each route that returns an [`Operation`]. This
-//! crate performs no I/O. The admin client of `corelog-client` sends operations.
+//! [`operations`] declares each operation, and has a function for it that returns an [`Operation`]. Each subject has a
+//! module with its types. This crate performs no I/O. The admin client of `corelog-client` sends operations.
 //!
 //! Clients and brokers of different versions work together, because every type follows these rules:
 //!
@@ -27,6 +27,8 @@ mod listing;
 pub mod messages;
 mod open;
 mod operation;
+pub mod operations;
+mod parameter;
 pub mod payloads;
 pub mod performance;
 pub mod problem;
@@ -49,7 +51,10 @@ mod verbatim;
 mod tests;
 
 pub use field::{Field, Text};
-pub use listing::Listing;
+pub use listing::{Listing, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, Page};
 pub use open::Open;
-pub use operation::{Body, Operation, SIGNED_PATH_PREFIX};
+pub use operation::{Body, JSON, OCTET_STREAM, Operation, Raw, SIGNED_PATH_PREFIX, TEXT_PLAIN};
+pub use operations::declaration::{BodyKind, Memory, Priority, Quota, RouteSpec};
+pub use operations::{ROUTES, Route};
+pub use parameter::{InvalidTarget, NAME_BYTES_MAX, Target, percent_decode_strict};
 pub use verbatim::Verbatim;

@@ -1,6 +1,49 @@
-//! Responses that contain a list.
+//! Responses that contain a list, and the parameters that select a page of it.
 
+use serde::{Deserialize, Deserializer};
+
+use crate::parameter::{Query, integer};
 use crate::verbatim::Verbatim;
+
+/// Default number of entries per page of a listing.
+pub const PAGE_SIZE_DEFAULT: usize = 1_000;
+
+/// Maximum number of entries per page of a listing.
+pub const PAGE_SIZE_MAX: usize = 10_000;
+
+/// Pagination parameters: `?page_size=N&page_token=NAME`. Entries are sorted by name, and the token
+/// is the last name on the previous page.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct Page {
+    /// The page starts after this name: the `next_page_token` of the previous page.
+    #[serde(rename = "page_token")]
+    pub after: Option<String>,
+    /// Maximum number of entries per page.
+    #[serde(rename = "page_size", deserialize_with = "page_size")]
+    #[cfg_attr(feature = "openapi", param(inline, value_type = crate::schema::PageSize))]
+    pub size: usize,
+}
+
+impl Default for Page {
+    fn default() -> Self {
+        Self {
+            after: None,
+            size: PAGE_SIZE_DEFAULT,
+        }
+    }
+}
+
+impl Query for Page {
+    fn page_size(&self) -> Option<usize> {
+        Some(self.size)
+    }
+}
+
+fn page_size<'de, D: Deserializer<'de>>(value: D) -> Result<usize, D::Error> {
+    integer(value, "page_size", 1, PAGE_SIZE_MAX)
+}
 
 /// A response with a list, which may be one page of a longer one.
 pub trait Listing {

@@ -8,29 +8,11 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 
 use crate::open::Open;
-use crate::operation::{Operation, group_path, topic_path};
+use crate::parameter::Query;
 use crate::payloads::PayloadLink;
 use crate::problem::ItemProblem;
 #[cfg(feature = "openapi")]
 use crate::schema;
-
-/// Fetches messages for a group.
-pub fn fetch(group: &str, request: &FetchRequest) -> Operation<FetchResponse<'static>> {
-    Operation::post(group_path(group, "/messages:fetch"), request)
-}
-
-/// Reads messages from given offsets, without a group.
-pub fn read(topic: &str, request: &ReadRequest) -> Operation<FetchResponse<'static>> {
-    Operation::post(topic_path(topic, "/messages:read"), request)
-}
-
-/// Reads one message.
-pub fn read_one(topic: &str, partition: u32, offset: u64) -> Operation<Message> {
-    Operation::get(topic_path(
-        topic,
-        &format!("/partitions/{partition}/messages/{offset}"),
-    ))
-}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -326,3 +308,17 @@ pub struct Version {
     pub epoch: u64,
     pub offset: u64,
 }
+
+/// How to read one message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct MessageQuery {
+    /// Whether a message of an open or aborted transaction is returned.
+    #[cfg_attr(feature = "openapi", param(inline))]
+    pub isolation: Isolation,
+    /// Adds the `envelope` to the message.
+    pub envelope: bool,
+}
+
+impl Query for MessageQuery {}

@@ -2,11 +2,18 @@
 
 use std::fmt;
 
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::parameter::{Argument, Encoded, encode_query};
 use crate::verbatim::Verbatim;
+
+/// The media type of most bodies.
+pub const JSON: &str = "application/json";
+/// The media type of a raw payload.
+pub const OCTET_STREAM: &str = "application/octet-stream";
+/// The media type of a raw payload that is text.
+pub const TEXT_PLAIN: &str = "text/plain";
 
 /// An encoded request whose successful response is a `T`.
 pub struct Operation<T> {
@@ -57,16 +64,31 @@ impl<T> Operation<T> {
 
     /// Adds a query parameter, such as `page_token` or `page_size`.
     #[must_use]
-    pub fn with_parameter(self, name: &str, value: &str) -> Self {
-        self.with_query(&[(name, value)])
+    pub fn with_parameter(mut self, name: &str, value: &str) -> Self {
+        append_query(&mut self.target, &encode_query(&[(name, value)]));
+        self
     }
 
-    pub(crate) fn with_query(mut self, parameters: &impl Serialize) -> Self {
-        let Ok(query) = serde_urlencoded::to_string(parameters) else {
-            unreachable!("query parameters must be strings, numbers or enums")
-        };
-        let separator = if self.target.contains('?') { '&' } else { '?' };
-        self.target = format!("{}{separator}{query}", self.target);
+    pub(crate) fn new(method: &'static str, path_template: &str) -> Self
+    where
+        T: ResponseBody,
+    {
+        Self {
+            method,
+            target: path_template.to_owned(),
+            body: None,
+            is_repeatable: true,
+            decode: T::decode,
+        }
+    }
+
+    pub(crate) fn with_argument(mut self, name: &str, argument: impl Argument) -> Self {
+        add_argument(&mut self.target, name, argument.encode());
+        self
+    }
+
+    pub(crate) fn with_body<B: RequestBody>(mut self, request: &B) -> Self {
+        self.body = Some(request.encode());
         self
     }
 
@@ -75,69 +97,22 @@ impl<T> Operation<T> {
         self
     }
 
-    pub(crate) fn with_bytes(mut self, bytes: Vec<u8>) -> Self {
-        let media_type = "application/octet-stream";
-        self.body = Some(Body { media_type, bytes });
-        self
-    }
-
-    fn with_json(mut self, request: &impl Serialize) -> Self {
-        let Ok(bytes) = serde_json::to_vec(request) else {
-            unreachable!("request body must be serializable as JSON")
-        };
-        let media_type = "application/json";
-        self.body = Some(Body { media_type, bytes });
-        self
+    /// The same request, with another type of response.
+    pub(crate) fn with_response<U: ResponseBody>(self) -> Operation<U> {
+        Operation {
+            method: self.method,
+            target: self.target,
+            body: self.body,
+            is_repeatable: self.is_repeatable,
+            decode: U::decode,
+        }
     }
 }
 
 impl<T: DeserializeOwned> Operation<T> {
     /// The same request, with a response that keeps its unknown fields.
     pub fn verbatim(self) -> Operation<Verbatim<T>> {
-        Operation {
-            body: self.body,
-            is_repeatable: self.is_repeatable,
-            ..Operation::new(self.method, self.target)
-        }
-    }
-
-    pub(crate) fn new(method: &'static str, path: impl Into<String>) -> Self {
-        Self {
-            method,
-            target: path.into(),
-            body: None,
-            is_repeatable: true,
-            decode: decode_json,
-        }
-    }
-
-    pub(crate) fn get(path: impl Into<String>) -> Self {
-        Self::new("GET", path)
-    }
-
-    pub(crate) fn post(path: impl Into<String>, request: &impl Serialize) -> Self {
-        Self::new("POST", path).with_json(request)
-    }
-
-    pub(crate) fn patch(path: impl Into<String>, request: &impl Serialize) -> Self {
-        Self::new("PATCH", path).with_json(request)
-    }
-
-    pub(crate) fn delete(path: impl Into<String>) -> Self {
-        Self::new("DELETE", path)
-    }
-}
-
-impl Operation<Vec<u8>> {
-    /// A `GET` whose response is not JSON.
-    pub(crate) fn get_bytes(path: &str) -> Self {
-        Self {
-            method: "GET",
-            target: path.to_owned(),
-            body: None,
-            is_repeatable: true,
-            decode: |body| Ok(body.to_vec()),
-        }
+        self.with_response()
     }
 }
 
@@ -168,25 +143,60 @@ impl<T> fmt::Debug for Operation<T> {
 /// The path of a signed URL, up to its token.
 pub const SIGNED_PATH_PREFIX: &str = "/v1/objects/";
 
-/// A response without content is decoded like `null`, which is the JSON of `()`.
-fn decode_json<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
-    serde_json::from_slice(if body.is_empty() { b"null" } else { body })
+fn add_argument(target: &mut String, name: &str, argument: Encoded) {
+    match argument {
+        Encoded::Segment(segment) => *target = target.replace(&format!("{{{name}}}"), &segment),
+        Encoded::Query(query) => append_query(target, &query),
+    }
 }
 
-/// The path of the resource `name` in `collection`, followed by `suffix`.
-pub(crate) fn resource_path(collection: &str, name: &str, suffix: &str) -> String {
-    let name = utf8_percent_encode(name, NON_ALPHANUMERIC);
-    format!("{collection}/{name}{suffix}")
+fn append_query(target: &mut String, query: &str) {
+    target.push(if target.contains('?') { '&' } else { '?' });
+    target.push_str(query);
 }
 
-pub(crate) fn topic_path(topic: &str, suffix: &str) -> String {
-    resource_path("/v1/topics", topic, suffix)
+/// A body that is sent or received as it is, instead of as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Raw(pub Vec<u8>);
+
+pub(crate) trait RequestBody {
+    fn encode(&self) -> Body;
 }
 
-pub(crate) fn group_path(group: &str, suffix: &str) -> String {
-    resource_path("/v1/groups", group, suffix)
+impl<T: Serialize> RequestBody for T {
+    fn encode(&self) -> Body {
+        let Ok(bytes) = serde_json::to_vec(self) else {
+            unreachable!("request body must be serializable as JSON")
+        };
+        Body {
+            media_type: JSON,
+            bytes,
+        }
+    }
 }
 
-pub(crate) fn tenant_path(tenant: &str, suffix: &str) -> String {
-    resource_path("/v1/tenants", tenant, suffix)
+impl RequestBody for Raw {
+    fn encode(&self) -> Body {
+        Body {
+            media_type: OCTET_STREAM,
+            bytes: self.0.clone(),
+        }
+    }
+}
+
+pub(crate) trait ResponseBody: Sized {
+    fn decode(body: &[u8]) -> serde_json::Result<Self>;
+}
+
+impl<T: DeserializeOwned> ResponseBody for T {
+    /// A response without content is decoded like `null`, which is the JSON of `()`.
+    fn decode(body: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(if body.is_empty() { b"null" } else { body })
+    }
+}
+
+impl ResponseBody for Raw {
+    fn decode(body: &[u8]) -> serde_json::Result<Self> {
+        Ok(Self(body.to_vec()))
+    }
 }

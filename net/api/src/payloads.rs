@@ -1,31 +1,35 @@
 //! Uploads and downloads of large payloads.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::operation::{Operation, topic_path};
+use crate::parameter::{Argument, Encoded, InvalidTarget, Parameter, Target};
 #[cfg(feature = "openapi")]
 use crate::schema;
 
-/// Opens an upload session.
-pub fn create_upload(topic: &str, request: &UploadRequest) -> Operation<UploadSession> {
-    Operation::post(topic_path(topic, "/uploads"), request)
+/// The part of a signed URL after [`SIGNED_PATH_PREFIX`](crate::SIGNED_PATH_PREFIX). It is a credential, so `Debug` omits it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SignedToken(pub String);
+
+impl fmt::Debug for SignedToken {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("SignedToken")
+    }
 }
 
-/// Requests a download URL.
-pub fn create_download(topic: &str, request: &DownloadRequest) -> Operation<DownloadUrl> {
-    Operation::post(topic_path(topic, "/downloads"), request)
+impl Parameter for SignedToken {
+    fn parse(target: &mut Target<'_>, name: &str) -> Result<Self, InvalidTarget> {
+        Ok(Self(target.segment(name).to_owned()))
+    }
 }
 
-/// Uploads to a URL that a broker has signed, given by its path. It needs no credentials.
-pub fn upload(signed_path: &str, payload: Vec<u8>) -> Operation<()> {
-    Operation::new("PUT", signed_path).with_bytes(payload)
-}
-
-/// Downloads from a URL that a broker has signed, given by its path. It needs no credentials.
-pub fn download(signed_path: &str) -> Operation<Vec<u8>> {
-    Operation::get_bytes(signed_path)
+/// A broker verifies the token without percent-decoding it.
+impl Argument for &SignedToken {
+    fn encode(self) -> Encoded {
+        Encoded::Segment(self.0.clone())
+    }
 }
 
 /// The size and digest of the payload to upload.

@@ -5,17 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::operation::Operation;
-
-/// Returns the latency histograms of the requests that this broker has received.
-pub fn latency(query: &LatencyQuery) -> Operation<Latency> {
-    Operation::get("/v1/broker/latency").with_query(query)
-}
-
-/// Returns the hardware of this broker, and the work of each core and drive.
-pub fn resources() -> Operation<Resources> {
-    Operation::get("/v1/broker/resources")
-}
+use crate::parameter::Query;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
@@ -25,6 +15,8 @@ pub struct LatencyQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
 }
+
+impl Query for LatencyQuery {}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -4,31 +4,17 @@ use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
 
+use serde::de::value::MapDeserializer;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
 use crate::field::{Field, Text};
 use crate::open::Open;
-use crate::operation::{Operation, topic_path};
+use crate::parameter::{InvalidTarget, Query, Target, integer, invalid_query};
 use crate::problem::ItemProblem;
 #[cfg(feature = "openapi")]
 use crate::schema;
 use crate::topics::Durability;
-
-/// Publishes messages. The response can report that some of them failed.
-pub fn publish(topic: &str, request: &PublishRequest<'_>) -> Operation<PublishResponse<'static>> {
-    Operation::post(topic_path(topic, "/messages:publish"), request)
-}
-
-/// Publishes one message with a raw payload. [`Operation::with_parameter`] sets its other fields, such as `message_key`.
-pub fn publish_payload(topic: &str, payload: Vec<u8>) -> Operation<PublishResponse<'static>> {
-    Operation::new("POST", topic_path(topic, "/messages:publish")).with_bytes(payload)
-}
-
-/// Allocates a producer id or bumps its epoch.
-pub fn init_producer(request: &ProducerRequest) -> Operation<ProducerResponse> {
-    Operation::post("/v1/producers", request)
-}
 
 /// A publish request.
 ///
@@ -213,4 +199,79 @@ impl<'de: 'a, 'a> Deserialize<'de> for Headers<'a> {
         }
         deserializer.deserialize_any(HeadersVisitor(PhantomData))
     }
+}
+
+/// Message fields supplied in the query string when the body is a raw payload.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct MessageParameters {
+    /// The key of a raw payload.
+    pub message_key: Option<String>,
+    /// The message id of a raw payload.
+    #[cfg_attr(feature = "openapi", param(inline, value_type = schema::MessageId))]
+    pub message_id: Option<String>,
+    /// The destination partition of a raw payload.
+    #[serde(deserialize_with = "partition")]
+    pub partition: Option<u32>,
+    /// The timestamp of a raw payload, in milliseconds since the Unix epoch.
+    #[serde(deserialize_with = "created_at_ms")]
+    pub created_at_ms: Option<u64>,
+    /// How long share groups wait before they deliver a raw payload, in milliseconds.
+    #[serde(deserialize_with = "delay_ms")]
+    pub delay_ms: Option<u64>,
+    /// When share groups deliver a raw payload, in milliseconds since the Unix epoch.
+    #[serde(deserialize_with = "deliver_at_ms")]
+    pub deliver_at_ms: Option<u64>,
+    /// The record headers of a raw payload, each as `header=NAME:VALUE`.
+    #[serde(rename = "header")]
+    #[cfg_attr(feature = "openapi", param(inline, value_type = schema::QueryHeaders))]
+    pub headers: Vec<(String, String)>,
+}
+
+impl MessageParameters {
+    /// Whether no parameter is set.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Query for MessageParameters {
+    fn from_query(target: &mut Target<'_>) -> Result<Self, InvalidTarget> {
+        // A derived deserializer rejects repeated fields, so the headers are extracted first.
+        let mut pairs: Vec<(String, String)> = target.take_query()?;
+        let mut headers = Vec::new();
+        for (_, header) in pairs.extract_if(.., |(name, _)| name == "header") {
+            let (name, value) = header.split_once(':').ok_or_else(|| {
+                invalid_query(format!("header {header:?} must have the form NAME:VALUE"))
+            })?;
+            if headers.len() == MESSAGE_HEADERS_MAX {
+                return Err(invalid_query(format!(
+                    "more than {MESSAGE_HEADERS_MAX} headers"
+                )));
+            }
+            headers.push((name.to_owned(), value.to_owned()));
+        }
+        let pairs = pairs
+            .into_iter()
+            .map(|(name, value)| (name, serde_json::Value::String(value)));
+        let fields = Self::deserialize(MapDeserializer::new(pairs)).map_err(invalid_query)?;
+        Ok(Self { headers, ..fields })
+    }
+}
+
+fn partition<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u32>, D::Error> {
+    integer(value, "partition", 0, u32::MAX).map(Some)
+}
+
+fn created_at_ms<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    integer(value, "created_at_ms", 0, u64::MAX).map(Some)
+}
+
+fn delay_ms<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    integer(value, "delay_ms", 0, u64::MAX).map(Some)
+}
+
+fn deliver_at_ms<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    integer(value, "deliver_at_ms", 0, u64::MAX).map(Some)
 }

@@ -3,17 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::open::Open;
-use crate::operation::Operation;
-
-/// Returns the progress of the current rebalance, or the result of the last one.
-pub fn describe() -> Operation<Rebalance> {
-    Operation::get("/v1/cluster/rebalance")
-}
-
-/// Returns what a rebalance would do.
-pub fn plan() -> Operation<RebalancePlan> {
-    Operation::get("/v1/cluster/rebalance/plan")
-}
 
 /// `cancelled` also suspends automatic rebalancing, until an operator starts the next rebalance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

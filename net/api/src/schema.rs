@@ -3,9 +3,9 @@
 //! The generator of the OpenAPI document in `corelog-net` replaces each placeholder with its definition.
 
 use serde_json::Value;
+use utoipa::PartialSchema;
 use utoipa::openapi::schema::SchemaType;
 use utoipa::openapi::{ObjectBuilder, RefOr, Schema};
-use utoipa::{PartialSchema, ToSchema};
 
 /// The keyword of a placeholder. Its value is the name of the definition.
 pub const PLACEHOLDER: &str = "x-placeholder";
@@ -15,20 +15,28 @@ macro_rules! placeholders {
     ($($name:ident),* $(,)?) => {$(
         pub struct $name;
 
-        impl ToSchema for $name {}
-
-        impl PartialSchema for $name {
-            fn schema() -> RefOr<Schema> {
-                placeholder(stringify!($name))
-            }
-        }
+        placeholder_schema!($name);
     )*};
 }
+
+/// Makes the schema of a type the placeholder with its name.
+macro_rules! placeholder_schema {
+    ($name:ident) => {
+        impl utoipa::ToSchema for $name {}
+
+        impl utoipa::PartialSchema for $name {
+            fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+                $crate::schema::placeholder(stringify!($name))
+            }
+        }
+    };
+}
+pub(crate) use placeholder_schema;
 
 placeholders! {
     Base64, ClusterSettingChanges, GroupSettingChanges, GroupSettings, HeaderName, ItemProblemType, LeaseDuration, MessageId, PageSize,
     PartitionCount, PartitionIndex, PayloadSize, ProblemExtensions, ProblemType, PublishHeaders, QualifiedTopicName,
-    QueryHeaders, QuotaChanges, Quotas, Receipts, SessionTimeout, Sha256, TenantName, TopicName, TopicSettingChanges,
+    QueryHeaders, Receipts, SessionTimeout, Sha256, TenantName, TopicName, TopicSettingChanges,
     TopicSettings, Uint64, UserName, Weight,
 }
 
@@ -37,7 +45,7 @@ pub fn inline<T: PartialSchema>() -> RefOr<Schema> {
     T::schema()
 }
 
-fn placeholder(name: &str) -> RefOr<Schema> {
+pub(crate) fn placeholder(name: &str) -> RefOr<Schema> {
     let keywords = [(PLACEHOLDER.to_owned(), Value::from(name))];
     let object = ObjectBuilder::new().schema_type(SchemaType::AnyValue);
     object

@@ -3,12 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::open::Open;
-use crate::operation::{Operation, topic_path};
-
-/// Looks up the schema id that a message of `topic` starts with.
-pub fn get(topic: &str, id: u32) -> Operation<RegisteredSchema> {
-    Operation::get(topic_path(topic, &format!("/schemas/{id}")))
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -4,12 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::messages::{Isolation, Message, MessageFilter, PartitionError};
 use crate::open::Open;
-use crate::operation::{Operation, topic_path};
-
-/// Reads one page of a search.
-pub fn search(topic: &str, request: &SearchRequest) -> Operation<SearchPage> {
-    Operation::post(topic_path(topic, "/messages:search"), request)
-}
 
 /// The body of a search.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -5,36 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::field::Field;
 use crate::listing::listing;
 use crate::open::Open;
-use crate::operation::{Operation, group_path};
+use crate::parameter::Query;
 use crate::problem::{ItemProblem, Problem};
 #[cfg(feature = "openapi")]
 use crate::schema;
-
-/// Acknowledges leased messages.
-pub fn ack(group: &str, request: &AckRequest) -> Operation<SettleResponse> {
-    Operation::post(group_path(group, "/messages:ack"), request)
-}
-
-/// Reports that leased messages failed.
-pub fn nack(group: &str, request: &NackRequest) -> Operation<SettleResponse> {
-    Operation::post(group_path(group, "/messages:nack"), request)
-}
-
-/// Extends leases.
-pub fn extend(group: &str, request: &ExtendRequest) -> Operation<SettleResponse> {
-    Operation::post(group_path(group, "/messages:extend"), request)
-}
-
-/// Lists the keys that a failed message blocks.
-pub fn paused_keys(group: &str, topic: &str) -> Operation<PausedKeyList> {
-    Operation::get(group_path(group, "/paused-keys")).with_parameter("topic", topic)
-}
-
-/// Gives up the failed message that blocks a key or a partition.
-pub fn skip(group: &str, request: &SkipRequest<'_>) -> Operation<SkipResponse> {
-    Operation::post(group_path(group, "/keys:skip"), request)
-        .repeatable_if(request.offset.is_some())
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -127,6 +101,36 @@ pub enum SettleStatus {
     Rejected,
 }
 
+/// The parameters of a listing of paused keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct PausedQuery {
+    /// The topic.
+    #[cfg_attr(feature = "openapi", param(inline, required = true, value_type = schema::TopicName))]
+    pub topic: String,
+    /// The `next_page_token` of the previous page.
+    #[cfg_attr(feature = "openapi", param(pattern = "^[0-9]{1,9}:[0-9]{1,19}$"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub page_token: Option<String>,
+    /// Maximum number of entries per page.
+    #[cfg_attr(feature = "openapi", param(minimum = 1, maximum = 1000))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub page_size: Option<u32>,
+}
+
+impl PausedQuery {
+    /// The first page of the paused keys of `topic`.
+    pub fn of(topic: &str) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            ..Self::default()
+        }
+    }
+}
+
+impl Query for PausedQuery {}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PausedKeyList {
@@ -185,6 +189,12 @@ pub struct SkipRequest<'a> {
     /// Skips the message only if it has this offset, so that a repeated request cannot skip the next one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
+}
+
+impl SkipRequest<'_> {
+    pub(crate) const fn has_offset(&self) -> bool {
+        self.offset.is_some()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

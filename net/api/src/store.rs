@@ -10,29 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::field::settings;
 use crate::listing::listing;
 use crate::open::Open;
-use crate::operation::Operation;
 #[cfg(feature = "openapi")]
 use crate::schema;
-
-/// Lists the tiered topics of all clusters in the object store.
-pub fn list_topics() -> Operation<StoredTopicList> {
-    Operation::get("/v1/store/topics")
-}
-
-/// Performs the next step of a check.
-pub fn check(request: &StoreCheckRequest) -> Operation<StoreProgress> {
-    Operation::post("/v1/store:check", request)
-}
-
-/// Performs the next step of a restore.
-pub fn restore(request: &StoreRestoreRequest) -> Operation<StoreProgress> {
-    Operation::post("/v1/store:restore", request)
-}
-
-/// Gives up an unfinished restore, and deletes its copies.
-pub fn abort_restore(request: &AbortRestoreRequest) -> Operation<()> {
-    Operation::post("/v1/store/restores:abort", request)
-}
 
 /// The body of `POST /v1/store/restores:abort`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

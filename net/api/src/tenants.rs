@@ -7,45 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::field::{Field, settings};
 use crate::listing::listing;
 use crate::open::Open;
-use crate::operation::{Operation, tenant_path};
 #[cfg(feature = "openapi")]
 use crate::schema;
 use crate::verbatim::Verbatim;
-
-/// Lists the tenants.
-pub fn list() -> Operation<TenantList> {
-    Operation::get("/v1/tenants")
-}
-
-/// Creates a tenant.
-pub fn create(request: &CreateTenantRequest) -> Operation<Tenant> {
-    Operation::post("/v1/tenants", request)
-}
-
-/// Describes a tenant, its quotas and its usage.
-pub fn describe(tenant: &str) -> Operation<TenantDescription> {
-    Operation::get(tenant_path(tenant, ""))
-}
-
-/// Changes the settings of a tenant.
-pub fn change(tenant: &str, request: &ChangeTenantRequest<'_>) -> Operation<Tenant> {
-    Operation::patch(tenant_path(tenant, ""), request)
-}
-
-/// Deletes a tenant that has no topics, with its users and ACLs.
-pub fn delete(tenant: &str) -> Operation<()> {
-    Operation::delete(tenant_path(tenant, ""))
-}
-
-/// Returns the limits of a tenant by quota name.
-pub fn describe_quotas(tenant: &str) -> Operation<BTreeMap<String, u64>> {
-    Operation::get(tenant_path(tenant, "/quotas"))
-}
-
-/// Sets or removes quotas, and returns all limits.
-pub fn change_quotas(tenant: &str, changes: &QuotaChanges) -> Operation<BTreeMap<String, u64>> {
-    Operation::patch(tenant_path(tenant, "/quotas"), changes)
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -74,7 +38,6 @@ pub struct CreateTenantRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(value_type = schema::QuotaChanges))]
     pub quotas: QuotaChanges,
 }
 
@@ -93,13 +56,21 @@ pub struct ChangeTenantRequest<'a> {
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub pool: Field<'a>,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(value_type = schema::QuotaChanges))]
     pub quotas: QuotaChanges,
 }
+
+/// The limits of a tenant by quota name.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Quotas(pub BTreeMap<String, u64>);
 
 /// The body of `PATCH /v1/tenants/{tenant}/quotas`: limits by name. Null removes a limit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct QuotaChanges(#[serde(deserialize_with = "settings")] pub BTreeMap<String, Option<u64>>);
+
+#[cfg(feature = "openapi")]
+schema::placeholder_schema!(Quotas);
+#[cfg(feature = "openapi")]
+schema::placeholder_schema!(QuotaChanges);
 
 /// A tenant's settings and quotas.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -112,7 +83,7 @@ pub struct Tenant {
     #[cfg_attr(feature = "openapi", schema(required))]
     pub pool: Option<String>,
     /// The limits that are set.
-    #[cfg_attr(feature = "openapi", schema(value_type = schema::Quotas))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Quotas))]
     pub quotas: BTreeMap<String, u64>,
 }
 

@@ -7,7 +7,7 @@ use crate::cluster::BrokerState;
 use crate::dead_letters::{DeadLetterQuery, Selection};
 use crate::share::ErrorClass;
 use crate::users::{ChangeUserRequest, Role};
-use crate::{Field, Listing, Operation, cluster, dead_letters, users};
+use crate::{Field, Listing, Operation, operations};
 
 fn decode<T>(operation: &Operation<T>, body: &Value) -> T {
     operation.decode(body.to_string().as_bytes()).unwrap()
@@ -19,7 +19,7 @@ fn response_of_newer_broker_keeps_unknown_fields_and_values() {
         "name": "ada", "tenant": "shop", "role": "auditor", "mechanisms": [], "locked": true,
     });
     let body = json!({ "users": [user], "next_page_token": "ada", "total": 2 });
-    let page = decode(&users::list().verbatim(), &body);
+    let page = decode(&operations::list_users().verbatim(), &body);
     assert_eq!(page.next_page_token(), Some("ada"));
     let users = page.verbatim_items();
     assert_eq!(users[0].role.known(), None);
@@ -38,7 +38,7 @@ fn response_may_lack_only_optional_fields() {
         "feature_level": 1, "voters": [1], "recoveries": [], "changing_leader": 0, "raising_replication": 0,
         "misplaced_replicas": 0, "misplaced_leaders": 0,
     });
-    let status = decode(&cluster::describe(), &body);
+    let status = decode(&operations::describe_cluster(), &body);
     assert_eq!(status.brokers[0].state, BrokerState::Up);
     assert_eq!(status.brokers[0].state.to_string(), "up");
     assert_eq!(status.partitions.under_replicated, 1);
@@ -46,7 +46,11 @@ fn response_may_lack_only_optional_fields() {
     // Every broker sends this field, so its absence must not look like a healthy cluster.
     body.as_object_mut().unwrap().remove("under_replicated");
     let text = body.to_string();
-    assert!(cluster::describe().decode(text.as_bytes()).is_err());
+    assert!(
+        operations::describe_cluster()
+            .decode(text.as_bytes())
+            .is_err()
+    );
 }
 
 #[test]
@@ -74,7 +78,8 @@ fn names_and_parameters_are_encoded() {
         error_class: Some(ErrorClass::LeaseExpired),
         ..Selection::default()
     });
-    let operation = dead_letters::list("x/y", &query).with_parameter("page_token", "1-2");
+    let operation =
+        operations::list_dead_letters("x/y", &query).with_parameter("page_token", "1-2");
     assert_eq!(
         operation.target(),
         "/v1/groups/x%2Fy/dead-letters?topic=a%26b&error_class=lease_expired&page_token=1-2"

@@ -8,54 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::field::settings;
 use crate::listing::listing;
 use crate::open::Open;
-use crate::operation::{Operation, topic_path};
 use crate::problem::ItemProblem;
 #[cfg(feature = "openapi")]
 use crate::schema;
 use crate::verbatim::Verbatim;
-
-/// Lists the topics.
-pub fn list() -> Operation<TopicList<'static>> {
-    Operation::get("/v1/topics")
-}
-
-/// Creates a topic.
-pub fn create(request: &CreateTopicRequest) -> Operation<Topic<'static>> {
-    Operation::post("/v1/topics", request)
-}
-
-/// Describes a topic and its partitions.
-pub fn describe(topic: &str) -> Operation<TopicDescription<'static>> {
-    Operation::get(topic_path(topic, ""))
-}
-
-/// Describes all settings of a topic, including those with default values.
-pub fn describe_settings(topic: &str) -> Operation<TopicSettingList> {
-    Operation::get(topic_path(topic, "/settings"))
-}
-
-/// Lists the sizes of the topics.
-pub fn list_usage() -> Operation<TopicUsageList> {
-    Operation::get("/v1/usage/topics")
-}
-
-/// Changes settings or adds partitions.
-pub fn change(topic: &str, request: &ChangeTopicRequest) -> Operation<Topic<'static>> {
-    Operation::patch(topic_path(topic, ""), request)
-}
-
-/// Deletes a topic and its messages.
-pub fn delete(topic: &str) -> Operation<()> {
-    Operation::delete(topic_path(topic, ""))
-}
-
-/// Deletes the oldest messages of partitions.
-pub fn delete_messages(
-    topic: &str,
-    request: &DeleteMessagesRequest,
-) -> Operation<DeleteMessagesResponse> {
-    Operation::post(topic_path(topic, "/messages:delete"), request)
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -4,14 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::messages::MessageTransaction;
 use crate::open::Open;
-use crate::operation::{Operation, topic_path};
 use crate::search::{SearchProgress, SearchScope};
 use crate::share::{ErrorClass, SourcePosition};
-
-/// Reads one page of a trace.
-pub fn trace(topic: &str, request: &TraceRequest) -> Operation<TracePage> {
-    Operation::post(topic_path(topic, "/messages:trace"), request)
-}
 
 /// The body of a trace. It has a key, a message id, or a partition with an offset.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

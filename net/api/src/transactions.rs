@@ -7,45 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::groups::OffsetEntry;
 use crate::listing::listing;
 use crate::open::Open;
-use crate::operation::{Operation, resource_path, topic_path};
 use crate::publish::PublishMessage;
-
-/// Publishes messages and commits offsets atomically.
-pub fn run(id: &str, request: &TransactionRequest<'_>) -> Operation<TransactionResult<'static>> {
-    let is_empty = request.messages.is_empty() && request.offsets.is_empty();
-    Operation::post(resource_path("/v1/transactions", id, ""), request).repeatable_if(is_empty)
-}
-
-/// Lists the transactional ids.
-pub fn list() -> Operation<TransactionList<'static>> {
-    Operation::get("/v1/transactions")
-}
-
-/// Describes a transactional id and its last transaction.
-pub fn describe(id: &str) -> Operation<Transaction<'static>> {
-    Operation::get(resource_path("/v1/transactions", id, ""))
-}
-
-/// Fences the producer of a transactional id and aborts its transaction.
-pub fn abort(id: &str) -> Operation<()> {
-    Operation::delete(resource_path("/v1/transactions", id, ""))
-}
-
-/// Lists the open transactions of a partition.
-pub fn list_open(topic: &str, partition: u32) -> Operation<OpenTransactionList<'static>> {
-    Operation::get(topic_path(
-        topic,
-        &format!("/partitions/{partition}/transactions"),
-    ))
-}
-
-/// Aborts the hanging transaction that starts at an offset.
-pub fn abort_hanging(topic: &str, partition: u32, offset: u64) -> Operation<()> {
-    Operation::delete(topic_path(
-        topic,
-        &format!("/partitions/{partition}/transactions/{offset}"),
-    ))
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -86,6 +48,13 @@ pub struct TransactionRequest<'a> {
     pub producer_epoch: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u32>,
+}
+
+impl TransactionRequest<'_> {
+    /// Whether the request only fences earlier producers.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.messages.is_empty() && self.offsets.is_empty()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -6,44 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::field::Field;
 use crate::listing::listing;
 use crate::open::Open;
-use crate::operation::{Operation, resource_path};
+use crate::parameter::Query;
 #[cfg(feature = "openapi")]
 use crate::schema;
-
-/// Describes the caller.
-pub fn whoami() -> Operation<Identity> {
-    Operation::get("/v1/whoami")
-}
-
-/// Lists what the caller may do.
-pub fn permissions(query: &PermissionQuery) -> Operation<Permissions> {
-    Operation::get("/v1/whoami/permissions").with_query(query)
-}
-
-/// Lists the users.
-pub fn list() -> Operation<UserList> {
-    Operation::get("/v1/users")
-}
-
-/// Creates a user.
-pub fn create(request: &CreateUserRequest<'_>) -> Operation<User> {
-    Operation::post("/v1/users", request)
-}
-
-/// Describes a user.
-pub fn describe(user: &str) -> Operation<User> {
-    Operation::get(resource_path("/v1/users", user, ""))
-}
-
-/// Changes the role or password of a user.
-pub fn change(user: &str, request: &ChangeUserRequest<'_>) -> Operation<()> {
-    Operation::patch(resource_path("/v1/users", user, ""), request)
-}
-
-/// Deletes a user and its ACLs.
-pub fn delete(user: &str) -> Operation<()> {
-    Operation::delete(resource_path("/v1/users", user, ""))
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -138,6 +103,8 @@ pub struct PermissionQuery {
     /// Also lists the operations on this group, which need not exist.
     pub group: Option<String>,
 }
+
+impl Query for PermissionQuery {}
 
 /// The operations that the caller's role and ACLs allow.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -14,7 +14,6 @@ use super::filter::validate_time;
 use super::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use super::messages::{Content, Message};
 use super::payloads::payload_link;
-use super::router::{FromTarget, Target};
 use super::{HttpResponse, Problem, query};
 
 pub use crate::operations::dead_letters::{
@@ -56,23 +55,12 @@ fn decode_key(text: Option<&str>, base64: Option<&str>) -> Result<Option<Vec<u8>
     }
 }
 
-/// The unparsed query of `GET dead-letters`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DeadLetterQueryString(String);
-
-impl FromTarget for DeadLetterQueryString {
-    fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
-        Ok(Self(target.take_query().to_owned()))
-    }
-}
-
-impl DeadLetterQueryString {
-    /// Parses and validates the query.
+impl DeadLetterQuery {
+    /// Validates the query.
     ///
     /// # Errors
-    /// 400 if `topic` is missing, or a parameter is unknown or invalid.
-    pub fn validate(&self) -> Result<DeadLetterQuery, Problem> {
-        let parameters: api::DeadLetterQuery = query::parse(&self.0)?;
+    /// 400 if a parameter is invalid.
+    pub fn validate(parameters: &api::DeadLetterQuery) -> Result<Self, Problem> {
         let page_size = parameters.page_size.unwrap_or(PAGE_SIZE_DEFAULT);
         if !(1..=PAGE_SIZE_MAX).contains(&page_size) {
             return Err(Problem::invalid(format!(
@@ -84,7 +72,7 @@ impl DeadLetterQueryString {
                 Problem::invalid("page_token must be the next_page_token of the previous page")
             })
         });
-        Ok(DeadLetterQuery {
+        Ok(Self {
             selection: Selection::validate(parameters.selection())?,
             start: start.transpose()?,
             page_size,

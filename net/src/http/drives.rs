@@ -8,15 +8,8 @@ use corelog_engine::drive::DriveState;
 use corelog_engine::health::DriveHealth;
 use corelog_engine::ids::BrokerId;
 
-use super::router::{FromTarget, Target};
-use super::{HttpResponse, Problem, query};
+use super::HttpResponse;
 use crate::peer::drives::{DriveContent, DriveResult};
-
-impl FromTarget for DriveQuery {
-    fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
-        query::parse(target.take_query())
-    }
-}
 
 /// Builds the response to `GET /v1/cluster/drives`.
 pub fn list_response(results: Vec<(BrokerId, DriveResult)>) -> HttpResponse {

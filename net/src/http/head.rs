@@ -2,18 +2,15 @@
 
 use std::mem::replace;
 
+use corelog_api::{BodyKind, Route};
+pub(super) use corelog_api::{JSON, OCTET_STREAM, TEXT_PLAIN};
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 
-use super::limits::{HEAD_BYTES_MAX, HEADERS_MAX, PATH_BYTES_MAX, QUERY_BYTES_MAX};
+use super::limits::{HEAD_BYTES_MAX, HEADERS_MAX, PATH_BYTES_MAX, QUERY_BYTES_MAX, body_bytes_max};
 use super::payloads::payload_too_large;
 use super::problem::Problem;
-use super::route::Route;
 use crate::auth::LOGIN_BYTES_MAX;
-
-pub(super) const JSON: &str = "application/json";
-pub(super) const OCTET_STREAM: &str = "application/octet-stream";
-pub(super) const TEXT_PLAIN: &str = "text/plain";
 
 /// The unparsed request headers that describe the body.
 #[derive(Clone, Copy, Debug, Default)]
@@ -81,7 +78,7 @@ pub fn check_headers<'a>(
 /// charset other than UTF-8, or a compressed body; 417 for an expectation other than
 /// `100-continue`.
 pub fn check_head(head: &RequestHead<'_>, route: &Route) -> Result<(), Problem> {
-    let body_bytes_max = route.body_bytes_max();
+    let body_bytes_max = body_bytes_max(route);
     if let Some(expect) = head.expect
         && !expect.eq_ignore_ascii_case(b"100-continue")
     {
@@ -91,9 +88,10 @@ pub fn check_head(head: &RequestHead<'_>, route: &Route) -> Result<(), Problem> 
             "only the 100-continue expectation is supported",
         ));
     }
-    let is_payload = match route {
-        Route::Publish { .. } => is_raw_payload(head.content_type),
-        route => *route == Route::PutObject,
+    let is_payload = match route.spec().body {
+        Some(BodyKind::Publish) => is_raw_payload(head.content_type),
+        Some(BodyKind::Object) => true,
+        _ => false,
     };
     match head.content_length.unwrap_or(0) {
         length if is_payload && length > PAYLOAD_BYTES_MAX => {
@@ -117,9 +115,9 @@ pub fn check_head(head: &RequestHead<'_>, route: &Route) -> Result<(), Problem> 
     }
     match head.content_type {
         Some(content_type)
-            if !is_payload && !matches_media_type(content_type, route.media_types()) =>
+            if !is_payload && !matches_media_type(content_type, route.spec().media_types()) =>
         {
-            let types = route.media_types().join(" or ");
+            let types = route.spec().media_types().join(" or ");
             Err(unsupported_media_type().with_detail(format!("content-type must be {types}")))
         }
         _ => Ok(()),
@@ -312,7 +310,8 @@ mod tests {
             content_length: Some(200_000_000),
             ..RequestHead::default()
         };
-        for route in [Route::CreateTopic, Route::PutObject] {
+        let put_object = route("PUT", "/v1/objects/token", None).unwrap();
+        for route in [Route::CreateTopic, put_object] {
             let result = check_head(&head, &route);
             assert!(result.is_err_and(|problem| problem.detail().contains("200000000 bytes")));
         }
@@ -324,7 +323,7 @@ mod tests {
             content_length: Some(length),
             ..RequestHead::default()
         };
-        let max = Route::CreateTopic.body_bytes_max() as u64;
+        let max = body_bytes_max(&Route::CreateTopic) as u64;
         assert_eq!(status(with_length(max)), None);
         assert_eq!(status(with_length(max + 1)), Some(413));
         let empty_html_body = RequestHead {

@@ -2,6 +2,9 @@
 //! is allocated.
 
 pub use corelog_api::publish::MESSAGE_HEADERS_MAX;
+use corelog_api::{BodyKind, Route};
+pub use corelog_api::{NAME_BYTES_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
+use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_engine::limits::FRAME_BYTES_MAX;
 
 /// Maximum size of the request line and the headers, in bytes. A broker that requires authentication
@@ -22,9 +25,6 @@ pub const PUBLISH_BODY_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
 /// Maximum body size of all other requests, in bytes.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
-
-/// Maximum length of a name or an id in a path or a body, in bytes. Many have a lower limit of their own.
-pub const NAME_BYTES_MAX: usize = 1_024;
 
 /// Maximum number of entries of a JSON list or object that has no other limit.
 pub const ENTRIES_MAX: usize = 100;
@@ -80,14 +80,18 @@ pub const FILTER_BYTES_MAX: usize = 64 << 10;
 /// Default session timeout of a group member, in milliseconds. Matches Kafka's default.
 pub const LEASE_MS_DEFAULT: u32 = 45_000;
 
-/// Default number of entries per page of a listing.
-pub const PAGE_SIZE_DEFAULT: usize = 1_000;
-
-/// Maximum number of entries per page of a listing.
-pub const PAGE_SIZE_MAX: usize = 10_000;
-
 /// Maximum total size of the names in a page of groups or transactional ids, in bytes.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum length of a problem's `detail`, which may quote the request, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 512;
+
+/// Maximum body size of a request, in bytes, or 0 if its operation has no body.
+pub fn body_bytes_max(route: &Route) -> usize {
+    match route.spec().body {
+        None => 0,
+        Some(BodyKind::Json | BodyKind::Patch) => BODY_BYTES_MAX,
+        Some(BodyKind::Publish | BodyKind::Transaction) => PUBLISH_BODY_BYTES_MAX,
+        Some(BodyKind::Object) => PAYLOAD_BYTES_MAX as usize,
+    }
+}

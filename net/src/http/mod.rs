@@ -63,7 +63,6 @@ mod query;
 mod publish_response;
 mod publish_plan;
 pub mod reset;
-mod route;
 mod router;
 pub mod schemas;
 pub mod topics;
@@ -77,7 +76,8 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 
-pub use corelog_api::{Field, Text};
+pub use corelog_api::publish::MessageParameters;
+pub use corelog_api::{Field, Page, ROUTES, Route, RouteSpec, Text};
 pub use enums::ToEngine;
 pub use filter::Filter;
 pub use head::{
@@ -92,9 +92,8 @@ pub use publish_plan::{
     MessageRejection, PlannedBatch, PlannedMessage, PublishContext, PublishPlan, plan_publish,
 };
 pub use publish_response::publish_response;
-pub use query::{MessageParameters, Page, PageBuilder};
+pub use query::PageBuilder;
 pub use response::{HttpResponse, health_response, metrics_response, options_response};
-pub use route::{ROUTES, Route, RouteSpec};
 pub use router::route;
 
 /// Prefix of the record header names that are reserved for the broker.

@@ -1,6 +1,6 @@
 //! `GET /v1/openapi.json`: the OpenAPI 3.1 description of the HTTP API.
 //!
-//! The document is derived from the route table and the request and response types. Derived schema
+//! The document is derived from the operations and types of `corelog_api`. Derived schema
 //! code is expensive to optimize, so only tests compile it, and the broker serves a checked-in
 //! copy. Regenerate the copy with `CORELOG_UPDATE=1 cargo test -p corelog-net openapi`.
 

@@ -1,9 +1,8 @@
 //! `GET /v1/groups/{group}/paused-keys` and `POST /v1/groups/{group}/keys:skip`.
 
 use base64::Engine as _;
-#[cfg(test)]
-use corelog_api::schema;
 use corelog_api::share as api;
+pub use corelog_api::share::PausedQuery;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::share::{PausedKey, SourcePosition};
 use serde::Deserialize;
@@ -13,30 +12,7 @@ use super::enums::ToApi;
 use super::fetch::validate_offset;
 use super::limits::PAGE_SIZE_DEFAULT;
 use super::publish_plan::decode_field;
-use super::router::{FromTarget, Target};
 use super::{HttpResponse, Problem, query};
-
-/// The parameters of a listing of paused keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-#[serde(default, deny_unknown_fields)]
-pub struct PausedQuery {
-    /// The topic.
-    #[cfg_attr(test, param(inline, required = true, value_type = schema::TopicName))]
-    pub topic: String,
-    /// The `next_page_token` of the previous page.
-    #[cfg_attr(test, param(pattern = "^[0-9]{1,9}:[0-9]{1,19}$"))]
-    page_token: Option<String>,
-    /// Maximum number of entries per page.
-    #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
-    page_size: Option<u32>,
-}
-
-impl FromTarget for PausedQuery {
-    fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
-        query::parse(target.take_query())
-    }
-}
 
 /// The start and the size of a page of paused keys.
 #[derive(Clone, Copy, Debug)]
@@ -49,16 +25,16 @@ pub struct PausedPage {
     pub size: usize,
 }
 
-impl PausedQuery {
+impl PausedPage {
     /// Returns the requested page.
     ///
     /// # Errors
     /// 400 without a topic, or for an invalid token or size.
-    pub fn page(&self) -> Result<PausedPage, Problem> {
-        if self.topic.is_empty() {
+    pub fn new(parameters: &PausedQuery) -> Result<Self, Problem> {
+        if parameters.topic.is_empty() {
             return Err(Problem::invalid("the query parameter topic is required"));
         }
-        let size = self
+        let size = parameters
             .page_size
             .map_or(PAGE_SIZE_DEFAULT, |size| size as usize);
         if !(1..=PAGE_SIZE_DEFAULT).contains(&size) {
@@ -66,11 +42,11 @@ impl PausedQuery {
                 "page_size must be between 1 and {PAGE_SIZE_DEFAULT}, got {size}"
             )));
         }
-        let token = self.page_token.as_deref().unwrap_or("0:0");
+        let token = parameters.page_token.as_deref().unwrap_or("0:0");
         let (partition, offset) = query::parse_position(token, ':').ok_or_else(|| {
             Problem::invalid("page_token must be the next_page_token of a previous page")
         })?;
-        Ok(PausedPage {
+        Ok(Self {
             partition,
             offset,
             size,

@@ -27,13 +27,14 @@
 
 use std::borrow::Cow;
 
+use corelog_api::publish::MessageParameters;
 use corelog_api::publish::{Headers, PublishHeader, PublishMessage, PublishRequest};
 use corelog_api::{Field, Text};
+use corelog_batch::headers::{DELIVER_AT, MESSAGE_ID};
 use corelog_engine::ids::Producer;
 use serde::Deserialize;
 
 use super::problem::Problem;
-use super::query::MessageParameters;
 
 /// A publish request. Strings are borrowed from the request body.
 #[derive(Debug, Deserialize)]
@@ -103,4 +104,25 @@ fn single_message<'a>(
         messages: vec![message],
         ..PublishRequest::default()
     }
+}
+
+/// The bytes that the key, the headers and the id add to the record. For a delay, this is an upper bound.
+pub fn parameter_bytes(parameters: &MessageParameters) -> usize {
+    const GENERATED_ID_BYTES: usize = 32;
+    const TIME_BYTES_MAX: usize = 20;
+    let headers: usize = parameters
+        .headers
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum();
+    let id = MESSAGE_ID.len()
+        + parameters
+            .message_id
+            .as_ref()
+            .map_or(GENERATED_ID_BYTES, String::len);
+    let delay = parameters
+        .delay_ms
+        .or(parameters.deliver_at_ms)
+        .map_or(0, |_| DELIVER_AT.len() + TIME_BYTES_MAX);
+    parameters.message_key.as_ref().map_or(0, String::len) + headers + id + delay
 }

@@ -6,18 +6,14 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::str::FromStr;
 use std::sync::LazyLock;
 
-use corelog_engine::ids::{Offset, PartitionIndex};
+use corelog_api::{InvalidTarget, ROUTES, Route, RouteSpec, Target, percent_decode_strict};
 use corelog_engine::rejection::Rejection;
 
-use super::fetch::validate_offset;
 use super::head::uri_too_long;
-use super::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX, QUERY_BYTES_MAX};
+use super::limits::{PATH_BYTES_MAX, QUERY_BYTES_MAX};
 use super::problem::Problem;
-use super::query::percent_decode_strict;
-use super::route::{ROUTES, Route, RouteSpec};
 
 /// The routes that share a path.
 struct Resource {
@@ -68,8 +64,8 @@ pub fn route(method: &str, path: &str, query: Option<&str>) -> Result<Route, Pro
     };
     let spec = routes.iter().find(|route| route.method == method);
     let spec = spec.ok_or_else(|| method_not_allowed(allow))?;
-    let parameters = matched.params;
-    let mut target = Target { parameters, query };
+    let segments = &|name: &str| matched.params.get(name);
+    let mut target = Target { segments, query };
     let route = (spec.parse)(&mut target)?;
     // Probes and metrics ignore the query, because monitoring systems add their own parameters.
     if !target.query.is_empty() && spec.path.starts_with("/v1/") {
@@ -96,72 +92,9 @@ fn canonical_path(path: &str) -> Result<Cow<'_, str>, Problem> {
     Ok(segments.join("/").into())
 }
 
-/// The path parameters and the query of a matched request, still percent-encoded.
-pub(super) struct Target<'a> {
-    parameters: matchit::Params<'a, 'a>,
-    query: &'a str,
-}
-
-impl<'a> Target<'a> {
-    /// Consumes the query. The router rejects a query that the route does not consume.
-    pub(super) fn take_query(&mut self) -> &'a str {
-        std::mem::take(&mut self.query)
-    }
-
-    fn segment(&self, name: &str) -> &'a str {
-        let segment = self.parameters.get(name);
-        segment.unwrap_or_else(|| unreachable!("the path template has no parameter {name}"))
-    }
-
-    fn number<T: FromStr>(&self, name: &str) -> Result<T, Problem> {
-        let segment = self.segment(name);
-        let number = segment.parse().ok().filter(|_| !segment.starts_with('+'));
-        number.ok_or_else(|| {
-            Problem::invalid(format!(
-                "{name} {segment:?} in the path is not an integer or is out of range"
-            ))
-        })
-    }
-}
-
-/// A field of a [`Route`], parsed from the query or from the path parameter `name`.
-pub(super) trait FromTarget: Sized {
-    fn from_target(target: &mut Target<'_>, name: &str) -> Result<Self, Problem>;
-}
-
-impl FromTarget for corelog_api::performance::LatencyQuery {
-    fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
-        super::query::parse(target.take_query())
-    }
-}
-
-impl FromTarget for String {
-    fn from_target(target: &mut Target<'_>, name: &str) -> Result<Self, Problem> {
-        let value = percent_decode_strict(target.segment(name))?;
-        if value.len() > NAME_BYTES_MAX {
-            return Err(Problem::invalid(format!(
-                "{name} in the path exceeds the limit of {NAME_BYTES_MAX} bytes"
-            )));
-        }
-        Ok(value.into_owned())
-    }
-}
-
-impl FromTarget for u32 {
-    fn from_target(target: &mut Target<'_>, name: &str) -> Result<Self, Problem> {
-        target.number(name)
-    }
-}
-
-impl FromTarget for PartitionIndex {
-    fn from_target(target: &mut Target<'_>, name: &str) -> Result<Self, Problem> {
-        target.number(name).map(Self)
-    }
-}
-
-impl FromTarget for Offset {
-    fn from_target(target: &mut Target<'_>, name: &str) -> Result<Self, Problem> {
-        validate_offset(target.number(name)?)
+impl From<InvalidTarget> for Problem {
+    fn from(InvalidTarget(detail): InvalidTarget) -> Self {
+        Self::invalid(detail)
     }
 }
 

@@ -2,35 +2,15 @@
 //! as a raw payload.
 
 use bytes::Bytes;
-use corelog_api::messages::Isolation;
+pub use corelog_api::messages::MessageQuery;
 use corelog_engine::ids::Offset;
 use corelog_engine::rejection::Rejection;
-use serde::Deserialize;
 
 use super::fetch::{FetchedPartition, retained_ranges};
 use super::head::{OCTET_STREAM, TEXT_PLAIN};
 use super::messages::Message;
 use super::problem::Problem;
 use super::response::HttpResponse;
-use super::router::{FromTarget, Target};
-
-/// The query parameters.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-#[serde(default, deny_unknown_fields)]
-pub struct MessageQuery {
-    /// Whether a message of an open or aborted transaction is returned.
-    #[cfg_attr(test, param(inline))]
-    pub isolation: Isolation,
-    /// Adds the `envelope` to the message.
-    pub envelope: bool,
-}
-
-impl FromTarget for MessageQuery {
-    fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
-        super::query::parse(target.take_query())
-    }
-}
 
 /// The requested representation of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -120,7 +120,7 @@ pub fn describe_tenant_response(tenant: TenantView, usage: &TenantUsage) -> Http
 
 /// Returns 200 with one page of `tenants`, which are ordered by name.
 pub fn list_tenants_response(mut tenants: Vec<TenantView>, page: &Page) -> HttpResponse {
-    let next_page_token = page.select(&mut tenants, |tenant| &tenant.name);
+    let next_page_token = super::query::select(page, &mut tenants, |tenant| &tenant.name);
     HttpResponse::json(
         200,
         &api::TenantList {

@@ -4,19 +4,12 @@ use corelog_api::users as api;
 use corelog_engine::tenant::{Principal, Role, UserDescription};
 
 use super::enums::ToApi;
-use super::router::{FromTarget, Target};
-use super::{HttpResponse, Page, Problem, query};
+use super::{HttpResponse, Page};
 
 pub use corelog_api::users::{
     ChangeUserRequest as ChangeUserBody, CreateUserRequest as CreateUserBody, PermissionQuery,
     Permissions,
 };
-
-impl FromTarget for PermissionQuery {
-    fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
-        query::parse(target.take_query())
-    }
-}
 
 fn user_view(user: UserDescription) -> api::User {
     api::User {
@@ -38,7 +31,7 @@ pub fn user_response(status: u16, user: UserDescription) -> HttpResponse {
 
 /// Returns 200 with one page of `users`, which are ordered by name.
 pub fn list_users_response(mut users: Vec<UserDescription>, page: &Page) -> HttpResponse {
-    let next_page_token = page.select(&mut users, |user| &user.name);
+    let next_page_token = super::query::select(page, &mut users, |user| &user.name);
     let users = users.into_iter().map(user_view).collect();
     HttpResponse::json(
         200,

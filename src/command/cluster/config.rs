@@ -2,7 +2,8 @@
 
 use clap::{Args, Subcommand};
 use corelog_api::cluster::{BrokerState, Cluster};
-use corelog_api::config::{self, ChangeConfigRequest, ConfigEntry, ConfigSource};
+use corelog_api::config::{ChangeConfigRequest, ConfigEntry, ConfigSource};
+use corelog_api::operations;
 use corelog_node::ClusterSetting;
 
 use crate::command::http_client::ConnectionArguments;
@@ -64,7 +65,10 @@ pub(super) fn run(command: &ConfigCommand, output: &Output) -> Result<(), Failur
             changed,
             connection,
         } => {
-            let mut entries = connection.discover()?.call(&config::describe())?.settings;
+            let mut entries = connection
+                .discover()?
+                .call(&operations::describe_config())?
+                .settings;
             if !names.is_empty() {
                 entries = select(&entries, names.iter())?;
             }
@@ -102,7 +106,7 @@ fn change(
         dry_run: target.dry_run,
     };
     let brokers = target.connection.discover()?;
-    let entries = brokers.call(&config::change(&request))?.settings;
+    let entries = brokers.call(&operations::change_config(&request))?.settings;
     if target.dry_run {
         output.note("the change is valid and was not applied; it would result in these values");
     }
@@ -157,7 +161,9 @@ pub(super) fn finalize_upgrade(
     connection: &ConnectionArguments,
     output: &Output,
 ) -> Result<(), Failure> {
-    let finalized = connection.discover()?.call(&config::finalize_upgrade())?;
+    let finalized = connection
+        .discover()?
+        .call(&operations::finalize_upgrade())?;
     output.result(&finalized, |finalized| {
         let (previous, level) = (finalized.previous_feature_level, finalized.feature_level);
         if previous == level {

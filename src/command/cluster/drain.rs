@@ -3,7 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_api::cluster::{self, Cluster, ClusterChange};
+use corelog_api::cluster::{Cluster, ClusterChange};
+use corelog_api::operations;
 use corelog_client::admin::AdminClient;
 
 use super::wait::{find_broker, stop_problem};
@@ -56,7 +57,9 @@ fn check_stoppable(brokers: &AdminClient, id: u32, remedy: &str) -> Result<Clust
 }
 
 fn move_leaders(brokers: &AdminClient, id: u32, output: &Output) -> Result<Cluster, Failure> {
-    brokers.call(&cluster::change(&ClusterChange::Drain { broker: id }))?;
+    brokers.call(&operations::change_cluster(&ClusterChange::Drain {
+        broker: id,
+    }))?;
     let (mut fewest, mut progress_at) = (u32::MAX, Instant::now());
     loop {
         let status = status(brokers)?;

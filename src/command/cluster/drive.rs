@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use corelog_api::cluster::Cluster;
-use corelog_api::drives::{self, Drive, DriveChange, DriveQuery, DriveState, SpaceLevel};
+use corelog_api::drives::{Drive, DriveChange, DriveQuery, DriveState, SpaceLevel};
+use corelog_api::operations;
 use corelog_client::admin::AdminClient;
 use corelog_node::data_directory::format_drive;
 use serde::Serialize;
@@ -105,7 +106,9 @@ pub(super) fn run(command: &DriveCommand, output: &Output) -> Result<(), Failure
                 broker: *broker,
                 topic: topic.clone(),
             };
-            let list = connection.discover()?.call(&drives::list(&query))?;
+            let list = connection
+                .discover()?
+                .call(&operations::list_drives(&query))?;
             for broker in &list.missing_brokers {
                 output.note(&format!("broker {broker} did not report its drives"));
             }
@@ -123,7 +126,7 @@ pub(super) fn run(command: &DriveCommand, output: &Output) -> Result<(), Failure
             target
                 .connection
                 .discover()?
-                .call(&drives::change(&change))?;
+                .call(&operations::change_drive(&change))?;
             output.result(&change, |_| {
                 format!("drive {} may receive replicas", target.drive)
             })
@@ -163,7 +166,7 @@ fn drain(target: &DriveArguments, no_wait: bool, output: &Output) -> Result<(), 
         broker,
         drive: target.drive.clone(),
     };
-    brokers.call(&drives::change(&change))?;
+    brokers.call(&operations::change_drive(&change))?;
     if no_wait {
         return output.result(&change, format_accepted);
     }
@@ -197,7 +200,7 @@ fn move_replica(arguments: &MoveArguments, output: &Output) -> Result<(), Failur
         topic: topic.clone(),
         partition,
     };
-    brokers.call(&drives::change(&change))?;
+    brokers.call(&operations::change_drive(&change))?;
     if arguments.no_wait {
         return output.result(&change, format_accepted);
     }
@@ -233,7 +236,7 @@ fn wait(
     let (mut most, mut least) = (0, u64::MAX);
     let (mut progress_at, mut noted_at) = (Instant::now(), Instant::now());
     loop {
-        let drives = brokers.call(&drives::list(query))?.drives;
+        let drives = brokers.call(&operations::list_drives(query))?.drives;
         let is_moving = drives.iter().any(|drive| drive.incoming_replicas > 0);
         let copied: u64 = drives.iter().map(|drive| drive.incoming_bytes).sum();
         let is_named =

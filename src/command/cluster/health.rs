@@ -1,6 +1,7 @@
 //! `cluster health`: the status of the cluster as an exit code.
 
-use corelog_api::cluster::{self, ClusterHealth, HealthStatus, SurvivedFailure};
+use corelog_api::cluster::{ClusterHealth, HealthStatus, SurvivedFailure};
+use corelog_api::operations;
 
 use super::ConnectionArguments;
 use crate::escape::escape;
@@ -14,7 +15,7 @@ const CODE_DEGRADED: u8 = 3;
 pub(super) fn check(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
     // The controller has the most recent metadata, and an isolated broker the least.
     let health = connection.discover()?.call_best(
-        &cluster::health(),
+        &operations::cluster_health(),
         |health: &ClusterHealth| match health.controller_id {
             Some(controller) if controller == health.broker_id => 0,
             Some(_) => 1,

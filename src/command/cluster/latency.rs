@@ -5,7 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use corelog_api::performance::{self, Histogram, LatencyQuery, PublishLatency, Resources};
+use corelog_api::operations;
+use corelog_api::performance::{Histogram, LatencyQuery, PublishLatency, Resources};
 use corelog_client::admin::{AdminClient, AdminError};
 use serde::Serialize;
 
@@ -111,10 +112,10 @@ fn sample_all(
 }
 
 fn sample(broker: &AdminClient, query: &LatencyQuery) -> Result<(u32, Sample), AdminError> {
-    let latency = broker.call(&performance::latency(query))?;
+    let latency = broker.call(&operations::describe_latency(query))?;
     let resources = match latency.tenant {
         Some(_) => Resources::default(),
-        None => broker.call(&performance::resources())?,
+        None => broker.call(&operations::describe_resources())?,
     };
     let publish = latency.publish;
     Ok((latency.broker_id, Sample { publish, resources }))

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
 use clap::Args;
-use corelog_api::cluster::{self, ClusterChange};
-use corelog_api::rebalance::{self, Rebalance, RebalancePlan, RebalanceState};
+use corelog_api::cluster::ClusterChange;
+use corelog_api::operations;
+use corelog_api::rebalance::{Rebalance, RebalancePlan, RebalanceState};
 use corelog_client::admin::AdminClient;
 use serde::Serialize;
 
@@ -59,18 +60,21 @@ pub(super) fn run(arguments: &RebalanceArguments, output: &Output) -> Result<(),
     }
     if arguments.dry_run {
         note_pins("would remove", &read_pins(&brokers)?, output);
-        return output.result(&brokers.call(&rebalance::plan())?, format_plan);
+        return output.result(&brokers.call(&operations::plan_rebalance())?, format_plan);
     }
     if arguments.cancel {
         return output.result(&cancel(&brokers)?, format_progress);
     }
     if !arguments.status {
         let pins = read_pins(&brokers)?;
-        brokers.call(&cluster::change(&ClusterChange::Rebalance {}))?;
+        brokers.call(&operations::change_cluster(&ClusterChange::Rebalance {}))?;
         note_pins("removed", &pins, output);
     }
     if arguments.status || arguments.no_wait {
-        return output.result(&brokers.call(&rebalance::describe())?, format_progress);
+        return output.result(
+            &brokers.call(&operations::describe_rebalance())?,
+            format_progress,
+        );
     }
     let result = wait(&brokers, output)?;
     if result.state == RebalanceState::Cancelled {
@@ -92,10 +96,12 @@ fn note_pins(action: &str, pins: &[PinnedPartition], output: &Output) {
 }
 
 fn cancel(brokers: &AdminClient) -> Result<Rebalance, Failure> {
-    brokers.call(&cluster::change(&ClusterChange::CancelRebalance {}))?;
+    brokers.call(&operations::change_cluster(
+        &ClusterChange::CancelRebalance {},
+    ))?;
     let cancelled_at = Instant::now();
     loop {
-        let progress = brokers.call(&rebalance::describe())?;
+        let progress = brokers.call(&operations::describe_rebalance())?;
         if progress.copying == 0 || cancelled_at.elapsed() >= CANCEL_TIMEOUT {
             return Ok(progress);
         }
@@ -107,7 +113,7 @@ fn wait(brokers: &AdminClient, output: &Output) -> Result<Rebalance, Failure> {
     let bar = output.progress(Some(1), Unit::Fraction);
     let (mut answered_at, mut noted_at) = (Instant::now(), Instant::now());
     let result = loop {
-        match brokers.call(&rebalance::describe()) {
+        match brokers.call(&operations::describe_rebalance()) {
             Ok(progress) if progress.state == RebalanceState::Running => {
                 answered_at = Instant::now();
                 // The replicas count too, so that the bar also advances for empty logs.
@@ -228,7 +234,7 @@ struct PinnedPartition {
 
 fn read_pins(brokers: &AdminClient) -> Result<Vec<PinnedPartition>, Failure> {
     let mut pins = Vec::new();
-    for topic in brokers.list(cluster::list_partitions())? {
+    for topic in brokers.list(operations::list_partitions())? {
         for (partition, placement) in topic.partitions.iter().enumerate() {
             if placement.pinned {
                 let brokers = placement.replicas.iter().map(|replica| replica.broker);

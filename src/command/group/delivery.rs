@@ -1,9 +1,9 @@
 //! `group paused|skip|settings`.
 
 use clap::Args;
-use corelog_api::groups::{self, ChangeGroupSettingsRequest};
-use corelog_api::share::{self, PausedKey, SkipRequest, SkippedMessage};
-use corelog_api::{Field, Verbatim};
+use corelog_api::groups::ChangeGroupSettingsRequest;
+use corelog_api::share::{PausedKey, PausedQuery, SkipRequest, SkippedMessage};
+use corelog_api::{Field, Verbatim, operations};
 use corelog_client::admin::{AdminClient, AdminError};
 
 use crate::command::http_client::ConnectionArguments;
@@ -64,7 +64,8 @@ pub struct SettingsArguments {
 /// Lists the keys and partitions that wait for a failed or delayed message.
 pub fn paused(arguments: &SubscriptionArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.connection.discover()?;
-    let paused = brokers.list(share::paused_keys(&arguments.group, &arguments.topic))?;
+    let query = PausedQuery::of(&arguments.topic);
+    let paused = brokers.list(operations::list_paused_keys(&arguments.group, &query))?;
     output.list(&paused, |paused| {
         let header = [
             "KEY",
@@ -127,7 +128,7 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
         Some(message) => skip_located(&brokers, group, &request, message)?,
         None => None,
     };
-    let send = || brokers.list(share::skip(group, &request));
+    let send = || brokers.list(operations::skip_key(group, &request));
     let messages = match located {
         Some(messages) => messages,
         None if request.offset.is_some() => send()?,
@@ -151,7 +152,8 @@ fn find_blocking_message(brokers: &AdminClient, arguments: &SkipArguments) -> Op
     }
     let SubscriptionArguments { group, topic, .. } = &arguments.subscription;
     // The listing needs all partitions, but the skip needs only one.
-    let mut paused = brokers.list(share::paused_keys(group, topic)).ok()?;
+    let listing = operations::list_paused_keys(group, &PausedQuery::of(topic));
+    let mut paused = brokers.list(listing).ok()?;
     paused.retain(|entry| {
         let has_key = match (&arguments.key, &arguments.key_base64) {
             (Some(_), _) => entry.message_key.as_ref() == Some(&arguments.key),
@@ -183,7 +185,7 @@ fn skip_located(
         offset: Some(offset),
         ..request.clone()
     };
-    match brokers.list(share::skip(group, &request)) {
+    match brokers.list(operations::skip_key(group, &request)) {
         Err(AdminError::Rejected(problem)) if problem.kind == "unsupported_version" => Ok(None),
         Err(AdminError::Rejected(problem)) if problem.kind == "not_paused" => {
             Err(Failure::new(format!(
@@ -219,9 +221,9 @@ pub fn settings(arguments: &SettingsArguments, output: &Output) -> Result<(), Fa
     let group = &arguments.group;
     let settings = changed_settings(&arguments.configs, &arguments.delete_configs)?;
     let operation = if settings.is_empty() {
-        groups::describe_settings(group)
+        operations::describe_group_settings(group)
     } else {
-        groups::change_settings(group, &ChangeGroupSettingsRequest { settings })
+        operations::change_group_settings(group, &ChangeGroupSettingsRequest { settings })
     };
     let response = arguments
         .connection

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use corelog_api::groups::{self, Group, GroupType, SharePartition, WithheldPartition};
-use corelog_api::{Open, Verbatim};
+use corelog_api::groups::{Group, GroupType, SharePartition, WithheldPartition};
+use corelog_api::{Open, Verbatim, operations};
 use corelog_client::tokio::Client;
 use corelog_client::transport::GroupPosition;
 use corelog_client::wire::WireString;
@@ -166,7 +166,7 @@ pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(),
 
 async fn http_group(arguments: &GroupArguments) -> Result<Verbatim<Group<'static>>, Failure> {
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    let describe = groups::describe(&arguments.group).verbatim();
+    let describe = operations::describe_group(&arguments.group).verbatim();
     let group = brokers.call(&describe)?;
     if group.catch_up_ms.is_some() || group.net_records_per_s.is_some() {
         return Ok(group);

@@ -70,6 +70,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "corelog-batch",
             "corelog-wire",
+            "corelog-api",
             "corelog-engine",
             "corelog-net",
             "corelog-control",

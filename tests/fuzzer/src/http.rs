@@ -12,6 +12,7 @@ use corelog_net::http::deletion::DeleteMessagesBody;
 use corelog_net::http::fetch::{FetchBody, ReadBody};
 use corelog_net::http::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
 use corelog_net::http::group_settings::ChangeGroupSettingsBody;
+use corelog_net::http::limits::body_bytes_max;
 use corelog_net::http::offsets::CommitBody;
 use corelog_net::http::paused::SkipBody;
 use corelog_net::http::payloads::{Direction, DownloadBody, UploadBody, UrlSigner};
@@ -182,8 +183,8 @@ fn routes(bytes: &[u8]) {
     let routed = route(method, path, lines.next());
     check_rejection(&routed);
     if let Ok(route) = routed {
-        record_coverage(route.label());
-        let _ = route.body_bytes_max();
+        record_coverage(route.spec().label);
+        let _ = body_bytes_max(&route);
     }
 }
 

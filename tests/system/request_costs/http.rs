@@ -1,4 +1,4 @@
-//! The cost of HTTP requests. They are derived from the route table and its schemas, so a new route or
+//! The cost of HTTP requests. They are derived from the operations and their schemas, so a new route or
 //! field is covered without a change here.
 
 use std::cell::RefCell;

@@ -11,15 +11,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_client::admin::{AdminClient, AdminSettings, Login};
-use corelog_client::api::groups::{self, ChangeGroupSettingsRequest, CommitRequest, OffsetEntry};
-use corelog_client::api::messages::{self, FetchRequest};
+use corelog_client::api::groups::{ChangeGroupSettingsRequest, CommitRequest, OffsetEntry};
+use corelog_client::api::messages::FetchRequest;
 use corelog_client::api::problem::Problem;
-use corelog_client::api::publish::{self, Headers, PublishHeader, PublishMessage, PublishRequest};
-use corelog_client::api::share::{self, AckRequest, NackClass, NackRequest};
-use corelog_client::api::tenants::{self, CreateTenantRequest, QuotaChanges};
-use corelog_client::api::topics::{self, CreateTopicRequest};
-use corelog_client::api::users::{self, ChangeUserRequest, CreateUserRequest, Role};
-use corelog_client::api::{Field, Operation, Text};
+use corelog_client::api::publish::{Headers, PublishHeader, PublishMessage, PublishRequest};
+use corelog_client::api::share::{AckRequest, NackClass, NackRequest};
+use corelog_client::api::tenants::{CreateTenantRequest, QuotaChanges};
+use corelog_client::api::topics::CreateTopicRequest;
+use corelog_client::api::users::{ChangeUserRequest, CreateUserRequest, Role};
+use corelog_client::api::{Field, Operation, Text, operations};
 use corelog_tools::{Error, StopRequest};
 use serde_json::json;
 
@@ -164,7 +164,7 @@ impl Demo {
                 ("corelog.on_failure", contract),
                 ("corelog.retry.max.attempts", "3"),
             ];
-            topics::create(&CreateTopicRequest {
+            operations::create_topic(&CreateTopicRequest {
                 name: name.into(),
                 partitions: Some(partitions),
                 settings: settings
@@ -181,7 +181,7 @@ impl Demo {
             Some("demo-failures".into()),
         )]
         .into();
-        self.call(&groups::change_settings(
+        self.call(&operations::change_group_settings(
             "demo-ledger",
             &ChangeGroupSettingsRequest { settings },
         ))?;
@@ -192,7 +192,7 @@ impl Demo {
             ("partitions", 10),
             ("stored_bytes", 268_435_456),
         ];
-        self.call(&tenants::create(&CreateTenantRequest {
+        self.call(&operations::create_tenant(&CreateTenantRequest {
             name: "demo-shop".into(),
             quotas: QuotaChanges(
                 quotas
@@ -201,7 +201,7 @@ impl Demo {
             ),
             ..CreateTenantRequest::default()
         }))?;
-        self.call(&users::create(&CreateUserRequest {
+        self.call(&operations::create_user(&CreateUserRequest {
             name: "demo-shop".into(),
             tenant: Some("demo-shop".into()),
             role: Some(Role::Admin),
@@ -211,7 +211,7 @@ impl Demo {
             role: None,
             password: self.password.as_str().into(),
         };
-        self.call(&users::change("demo-shop", &password))?;
+        self.call(&operations::change_user("demo-shop", &password))?;
         self.send(&self.shop, &create_topic("demo-clicks", 4, "dead-letter"))
             .map(drop)
     }
@@ -226,7 +226,7 @@ impl Demo {
             messages,
             ..PublishRequest::default()
         };
-        self.send(client, &publish::publish(topic, &request))
+        self.send(client, &operations::publish(topic, &request))
             .map(drop)
     }
 
@@ -324,7 +324,7 @@ impl Demo {
             ..FetchRequest::default()
         };
         // Retention can pass a committed offset, and the partition then restarts at its log start.
-        let offsets: BTreeMap<u32, u64> = match self.call(&messages::fetch(group, &fetch))? {
+        let offsets: BTreeMap<u32, u64> = match self.call(&operations::fetch(group, &fetch))? {
             Outcome::Done(fetched) => {
                 let next = fetched
                     .next_offsets
@@ -355,7 +355,8 @@ impl Demo {
             offsets: entries.collect(),
             ..CommitRequest::default()
         };
-        self.call(&groups::commit(group, &commit)).map(drop)
+        self.call(&operations::commit_offsets(group, &commit))
+            .map(drop)
     }
 
     /// Works as a share group. A redriven message succeeds, because its attempts continue to count.
@@ -366,7 +367,7 @@ impl Demo {
             lease_ms: Some(30_000),
             ..FetchRequest::default()
         };
-        let Outcome::Done(fetched) = self.call(&messages::fetch(group, &fetch))? else {
+        let Outcome::Done(fetched) = self.call(&operations::fetch(group, &fetch))? else {
             return Ok(());
         };
         let (mut succeeded, mut closed, mut malformed) = (Vec::new(), Vec::new(), Vec::new());
@@ -382,7 +383,7 @@ impl Demo {
             receipts.push(delivery.receipt);
         }
         if !succeeded.is_empty() {
-            self.call(&share::ack(
+            self.call(&operations::ack(
                 group,
                 &AckRequest {
                     receipts: succeeded,
@@ -404,7 +405,7 @@ impl Demo {
                     error: Some(error.into()),
                     delay_ms: None,
                 };
-                self.call(&share::nack(group, &nack))?;
+                self.call(&operations::nack(group, &nack))?;
             }
         }
         Ok(())

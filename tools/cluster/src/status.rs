@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use corelog_client::admin::{AdminClient, AdminSettings, Login};
-use corelog_client::api::cluster::{self, BrokerState, Cluster};
-use corelog_client::api::{Operation, users};
+use corelog_client::api::cluster::{BrokerState, Cluster};
+use corelog_client::api::{Operation, operations};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -22,17 +22,17 @@ pub(crate) fn is_ready(settings: &AdminSettings, address: &str) -> bool {
         login: Login::Anonymous,
         ..settings.clone()
     };
-    probe(&anonymous, address, &cluster::ready()).is_some()
+    probe(&anonymous, address, &operations::ready()).is_some()
 }
 
 /// Whether the broker with the HTTP listener `address` is ready and accepts the login of `settings`.
 pub fn accepts_login(settings: &AdminSettings, address: &str) -> bool {
-    is_ready(settings, address) && probe(settings, address, &users::whoami()).is_some()
+    is_ready(settings, address) && probe(settings, address, &operations::whoami()).is_some()
 }
 
 /// The broker's view of its cluster.
 pub(crate) fn describe(settings: &AdminSettings, address: &str) -> Option<Cluster> {
-    probe(settings, address, &cluster::describe())
+    probe(settings, address, &operations::describe_cluster())
 }
 
 /// Whether the cluster has `broker_count` live brokers and no under-replicated partitions.

@@ -6,9 +6,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use corelog_client::admin::{AdminClient, AdminError, AdminSettings, Login};
+use corelog_client::api::payloads::SignedToken;
 use corelog_client::api::problem::{Problem, Retry};
 use corelog_client::api::topics::CreateTopicRequest;
-use corelog_client::api::{Operation, SIGNED_PATH_PREFIX, groups, payloads, publish, topics};
+use corelog_client::api::{Operation, Raw, SIGNED_PATH_PREFIX, operations};
 use corelog_tools::Error;
 
 /// Longer than any election, so that a request is rarely abandoned.
@@ -201,7 +202,7 @@ impl Api {
         payload: &str,
     ) -> Result<u64, Error> {
         let mut operation =
-            publish::publish_payload(topic, payload.into()).with_parameter("partition", "0");
+            operations::publish_payload(topic, payload.into()).with_parameter("partition", "0");
         if let Some(id) = message_id {
             operation = operation.with_parameter("message_id", &id.to_string());
         }
@@ -214,13 +215,13 @@ impl Api {
 
     /// Uploads `payload` to a signed URL of this broker.
     pub async fn upload(&self, url: &str, payload: &str) -> Reply<()> {
-        let operation = payloads::upload(signed_path(url), payload.into());
+        let operation = operations::put_object(&signed_token(url), &Raw(payload.into()));
         self.anonymous().send(&operation).await
     }
 
     /// Downloads a payload from a signed URL of this broker.
-    pub async fn download(&self, url: &str) -> Reply<Vec<u8>> {
-        let operation = payloads::download(signed_path(url));
+    pub async fn download(&self, url: &str) -> Reply<Raw> {
+        let operation = operations::get_object(&signed_token(url));
         self.anonymous().send(&operation).await
     }
 
@@ -232,18 +233,18 @@ impl Api {
 
     /// Deletes a topic. A failure leaves only a little data behind, so it is ignored.
     pub async fn delete_topic(&self, name: &str) {
-        self.send(&topics::delete(name)).await;
+        self.send(&operations::delete_topic(name)).await;
     }
 
     /// Deletes a group, and ignores a failure.
     pub async fn delete_group(&self, name: &str) {
-        self.send(&groups::delete(name)).await;
+        self.send(&operations::delete_group(name)).await;
     }
 }
 
-fn signed_path(url: &str) -> &str {
-    url.find(SIGNED_PATH_PREFIX)
-        .map_or(url, |start| &url[start..])
+fn signed_token(url: &str) -> SignedToken {
+    let (_, token) = url.split_once(SIGNED_PATH_PREFIX).unwrap_or_default();
+    SignedToken(token.to_owned())
 }
 
 fn failure<T>(operation: &Operation<T>, reply: &Reply<T>) -> String {

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use corelog_client::api::publish::{self, PublishMessage, PublishRequest};
-use corelog_client::api::topics::{self, ReplicaRole};
-use corelog_client::api::{self, messages};
+use corelog_client::api::publish::{PublishMessage, PublishRequest};
+use corelog_client::api::topics::ReplicaRole;
+use corelog_client::api::{self, operations};
 use corelog_client::batch::{BatchBuilder, BatchOptions};
 use corelog_client::transport::wall_ms;
 use corelog_client::wire::{
@@ -65,7 +65,7 @@ impl Round<'_> {
     /// Like [`Round::partitions`], for any topic with as many partitions.
     pub async fn describe(&self, topic: &str, broker: u32) -> Option<Partitions> {
         let api = self.cluster.user(0, broker);
-        let description = api.send(&topics::describe(topic)).await.content?;
+        let description = api.send(&operations::describe_topic(topic)).await.content?;
         let mut sums = Partitions::default();
         for partition in description.partition_states {
             let mut replicas = partition.replicas.iter();
@@ -223,7 +223,7 @@ impl Round<'_> {
         let failover = self.wait_for_failover().await?;
         self.cluster
             .operator(self.victim)
-            .call(&api::cluster::live())
+            .call(&operations::live())
             .await?;
         Ok(format!("while the old leader ran in isolation, {failover}"))
     }
@@ -270,11 +270,11 @@ impl Round<'_> {
             settings: [("demotion_recovery_ms".into(), Some("1000".into()))].into(),
             ..Default::default()
         };
-        operator.call(&api::config::change(&recovery)).await?;
+        operator.call(&operations::change_config(&recovery)).await?;
         let prefix = format!("broker {} is demoted", self.victim);
         // `None` while the health is unknown.
         let demotions = async || {
-            let mut health = operator.send(&api::cluster::health()).await.content?;
+            let mut health = operator.send(&operations::cluster_health()).await.content?;
             health
                 .problems
                 .retain(|problem| problem.starts_with(&prefix));
@@ -286,7 +286,7 @@ impl Round<'_> {
             let problem = wait_for("the health to name the sick broker", named).await?;
             let failover = self.wait_for_failover().await?;
             let has_moved = async || {
-                let status = operator.call(&api::cluster::describe()).await?;
+                let status = operator.call(&operations::describe_cluster()).await?;
                 Ok(status.controller_id.is_some_and(|id| id != self.victim))
             };
             wait_until("another controller", has_moved).await?;
@@ -422,9 +422,9 @@ impl Round<'_> {
             }],
             ..PublishRequest::default()
         };
-        let reply = api.send(&publish::publish(topic, &request)).await;
+        let reply = api.send(&operations::publish(topic, &request)).await;
         reply.require_error("storage_full")?;
-        api.call(&messages::read_one(topic, 0, 0)).await?;
+        api.call(&operations::read_message(topic, 0, 0)).await?;
         let metric = "corelog_admission_rejections_total{reason=\"disk_level\"}";
         self.record_event("publish to a full disk", 1, metric, Rule::Cause);
 

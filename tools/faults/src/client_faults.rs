@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use corelog_client::api::payloads::{self, UploadRequest};
-use corelog_client::api::publish::{self, PublishMessage, PublishRequest};
-use corelog_client::api::{messages, topics};
+use corelog_client::api::operations;
+use corelog_client::api::payloads::UploadRequest;
+use corelog_client::api::publish::{PublishMessage, PublishRequest};
 use corelog_client::core::{ConsumerSettings, FetchError, GroupSettings, StartAt};
 use corelog_client::tokio::Consumer;
 use corelog_client::transport::{ClientError, wall_ms};
@@ -49,7 +49,10 @@ fn object_name(id: &str) -> &str {
 impl Round<'_> {
     pub async fn find_hot_key(&self) -> Result<String, Error> {
         wait_for("the brokers to report the hot key", async || {
-            let topic = self.api.call(&topics::describe(&self.topic)).await?;
+            let topic = self
+                .api
+                .call(&operations::describe_topic(&self.topic))
+                .await?;
             let partitions = topic.partition_states.iter();
             let mut keys = partitions.flat_map(|partition| partition.hot_keys.iter().flatten());
             let hot = keys.find(|key| key.percent > 50);
@@ -204,7 +207,7 @@ impl Round<'_> {
     async fn create_payload_topic(&self) -> Result<String, Error> {
         let name = format!("{}-payloads", self.topic);
         let request = topic_request(&name, 1, &[("corelog.inline.max.bytes", "1024")]);
-        self.api.call(&topics::create(&request)).await?;
+        self.api.call(&operations::create_topic(&request)).await?;
         Ok(name)
     }
 
@@ -215,7 +218,9 @@ impl Round<'_> {
             size: UPLOAD.len() as u64,
             sha256: UPLOAD_SHA256.to_owned(),
         };
-        let session = api.call(&payloads::create_upload(&name, &request)).await?;
+        let session = api
+            .call(&operations::create_upload(&name, &request))
+            .await?;
         let reply = api.upload(&session.url, UPLOAD).await;
         let file = self.cluster.find_object(object_name(&session.upload_id));
         let file = file.ok_or_else(|| Error::new(format!("the upload failed: {reply:?}")))?;
@@ -228,7 +233,7 @@ impl Round<'_> {
                 }],
                 ..PublishRequest::default()
             };
-            publish::publish(&name, &request)
+            operations::publish(&name, &request)
         };
         let tomorrow_ms = wall_ms().cast_unsigned() + 86_400_000;
         let reply = api.retry(&publish_upload(Some(tomorrow_ms))).await?;
@@ -238,7 +243,10 @@ impl Round<'_> {
         let reply = api.retry(&publish_upload(None)).await?;
         reply.require_error("upload_expired")?;
         // A reference to the deleted object would be unreadable.
-        let partitions = api.call(&topics::describe(&name)).await?.partition_states;
+        let partitions = api
+            .call(&operations::describe_topic(&name))
+            .await?
+            .partition_states;
         let logs = partitions.into_iter().filter_map(|partition| partition.log);
         let stored: u64 = logs.map(|log| log.log_end_offset).sum();
         self.observations.borrow_mut().lost += stored;
@@ -263,7 +271,9 @@ impl Round<'_> {
             .publish_payload(&topic, None, &"x".repeat(4_096))
             .await?;
         let last = api.publish_payload(&topic, None, "last").await?;
-        let message = api.call(&messages::read_one(&topic, 0, offset)).await?;
+        let message = api
+            .call(&operations::read_message(&topic, 0, offset))
+            .await?;
         let mut headers = message.headers.iter();
         let header = headers.find(|header| header.name.as_deref() == Some("corelog.object"));
         let id = header.and_then(|header| header.value.as_deref());

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use corelog_client::admin::AdminSettings;
-use corelog_client::api::Operation;
-use corelog_client::api::cluster::{self, BrokerState, ClusterChange};
-use corelog_client::api::tenants::{self, CreateTenantRequest};
-use corelog_client::api::users::{self, CreateUserRequest, Role};
+use corelog_client::api::cluster::{BrokerState, ClusterChange};
+use corelog_client::api::tenants::CreateTenantRequest;
+use corelog_client::api::users::{CreateUserRequest, Role};
+use corelog_client::api::{Operation, operations};
 use corelog_client::tokio::Client;
 use corelog_cluster::{BrokerInfo, LocalClusterOptions, TemporaryCluster, TemporaryDirectory};
 use corelog_tools::{Error, StopRequest};
@@ -57,19 +57,22 @@ pub async fn create_tenant(operator: &Api, name: &str, password: &str) -> Result
         name: name.to_owned(),
         ..CreateTenantRequest::default()
     };
-    operator.call(&tenants::create(&tenant)).await?;
+    operator.call(&operations::create_tenant(&tenant)).await?;
     let user = CreateUserRequest {
         name: name.to_owned(),
         tenant: Some(name.to_owned()),
         role: Some(Role::Admin),
         password: password.into(),
     };
-    operator.call(&users::create(&user)).await.map(drop)
+    operator
+        .call(&operations::create_user(&user))
+        .await
+        .map(drop)
 }
 
 /// Transfers the leadership of a partition. `topic` is qualified with its tenant.
 pub fn move_leader(topic: &str, partition: u32, to: u32) -> Operation<()> {
-    cluster::change(&ClusterChange::MoveLeader {
+    operations::change_cluster(&ClusterChange::MoveLeader {
         topic: topic.to_owned(),
         partition,
         to,
@@ -141,7 +144,10 @@ impl Cluster {
         }
         for id in BROKERS {
             wait_until("the users to reach all brokers", async || {
-                let reply = self.operator(id).send(&users::describe(TENANTS[1])).await;
+                let reply = self
+                    .operator(id)
+                    .send(&operations::describe_user(TENANTS[1]))
+                    .await;
                 Ok(reply.is_success())
             })
             .await?;
@@ -187,7 +193,10 @@ impl Cluster {
 
     pub async fn controller(&self) -> Result<u32, Error> {
         wait_for("a controller", async || {
-            let status = self.operator(1).call(&cluster::describe()).await?;
+            let status = self
+                .operator(1)
+                .call(&operations::describe_cluster())
+                .await?;
             Ok(status.controller_id.filter(|id| BROKERS.contains(id)))
         })
         .await
@@ -202,7 +211,7 @@ impl Cluster {
         for &id in brokers {
             let subject = format!("the metrics of broker {id}");
             let text = wait_for(&subject, async || {
-                let reply = self.operator(id).send(&cluster::metrics()).await;
+                let reply = self.operator(id).send(&operations::metrics()).await;
                 // A broker omits the counters of a core that is starting or slow.
                 Ok(Some(reply.body).filter(|body| body.contains("corelog_core_ready{")))
             });
@@ -253,7 +262,7 @@ impl Cluster {
         wait_for("the broker to exit", async || {
             if let Some(status) = self
                 .operator(broker)
-                .send(&cluster::describe())
+                .send(&operations::describe_cluster())
                 .await
                 .content
             {
@@ -320,7 +329,7 @@ impl Cluster {
             self.needs_restart.set(None);
         }
         for broker in self.wait_until_healthy().await? {
-            let uncordon = cluster::change(&ClusterChange::Uncordon { broker });
+            let uncordon = operations::change_cluster(&ClusterChange::Uncordon { broker });
             self.operator(1).call(&uncordon).await?;
         }
         Ok(())
@@ -332,7 +341,11 @@ impl Cluster {
             self.local.borrow_mut().brokers.check()?;
             let mut cordoned = Vec::new();
             for id in BROKERS {
-                let Some(status) = self.operator(id).send(&cluster::describe()).await.content
+                let Some(status) = self
+                    .operator(id)
+                    .send(&operations::describe_cluster())
+                    .await
+                    .content
                 else {
                     return Ok(None);
                 };

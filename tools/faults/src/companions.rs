@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_canary::Summary;
-use corelog_client::api::{topics, users};
+use corelog_client::api::operations;
 use corelog_cluster::{
     LocalClusterOptions, TemporaryCluster, TemporaryDirectory, find_corelog,
     remove_settings_from_environment,
@@ -120,7 +120,7 @@ impl Companions {
             errors: Rc::default(),
         });
         wait_until("the operator of the mirror's target", async || {
-            let reply = operator.send(&users::whoami()).await;
+            let reply = operator.send(&operations::whoami()).await;
             Ok(reply.is_success())
         })
         .await?;
@@ -150,7 +150,10 @@ impl Companions {
         };
         wait_until("the mirror of the canary's topic", async || {
             companions.check()?;
-            let reply = companions.target_api.send(&topics::describe(CANARY)).await;
+            let reply = companions
+                .target_api
+                .send(&operations::describe_topic(CANARY))
+                .await;
             Ok(reply.is_success())
         })
         .await?;

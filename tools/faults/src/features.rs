@@ -5,14 +5,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use corelog_client::api::Text;
 use corelog_client::api::groups::OffsetEntry;
-use corelog_client::api::messages::{self, FetchRequest, Isolation, Message, Position};
+use corelog_client::api::messages::{FetchRequest, Isolation, Message, Position};
 use corelog_client::api::problem::Problem;
 use corelog_client::api::publish::PublishMessage;
-use corelog_client::api::tenants::{self, QuotaChanges};
-use corelog_client::api::topics::{self, DeleteBefore, DeleteMessagesRequest};
-use corelog_client::api::transactions::{self, TransactionRequest};
+use corelog_client::api::tenants::QuotaChanges;
+use corelog_client::api::topics::{DeleteBefore, DeleteMessagesRequest};
+use corelog_client::api::transactions::TransactionRequest;
+use corelog_client::api::{Text, operations};
 use corelog_tools::Error;
 
 use super::TENANTS;
@@ -56,7 +56,7 @@ impl Features {
             ("ingress_bytes_per_s".to_owned(), Some(100_000)),
             ("partitions".to_owned(), Some(100)),
         ]));
-        let change = tenants::change_quotas(TENANTS[1], &quotas);
+        let change = operations::change_quotas(TENANTS[1], &quotas);
         cluster.operator(1).call(&change).await?;
         let compaction = [
             ("cleanup.policy", "compact"),
@@ -73,7 +73,10 @@ impl Features {
             topic_request(BALANCES, 2, &compaction),
             topic_request(ARCHIVE, 1, &tiering),
         ] {
-            cluster.user(1, 1).call(&topics::create(&topic)).await?;
+            cluster
+                .user(1, 1)
+                .call(&operations::create_topic(&topic))
+                .await?;
         }
         Ok(Self {
             target,
@@ -86,7 +89,7 @@ impl Features {
     /// Creates the jobs of a round. One of them is a dead letter.
     pub async fn prepare(api: Api, number: usize) -> Result<Jobs, Error> {
         let excess = topic_request("excess", 101, &[]);
-        let reply = api.retry(&topics::create(&excess)).await?;
+        let reply = api.retry(&operations::create_topic(&excess)).await?;
         reply.require_error("quota_exceeded")?;
         let tasks = Jobs::create(api, format!("tasks-{number}")).await?;
         tasks.poison().await?;
@@ -139,7 +142,7 @@ impl Features {
                 offset,
             })),
         };
-        let deletion = topics::delete_messages(ARCHIVE, &request);
+        let deletion = operations::delete_messages(ARCHIVE, &request);
         api.call_all(&deletion, |response| response.failed)
             .await
             .map(drop)
@@ -182,7 +185,7 @@ impl Features {
                 .insert(step);
         }
         let reply = api
-            .send(&transactions::run(TRANSACTIONAL_ID, &request))
+            .send(&operations::run_transaction(TRANSACTIONAL_ID, &request))
             .await;
         let is_unknown = reply.status == 0
             || reply
@@ -204,7 +207,7 @@ impl Features {
         if !reply.is_success() && reply.error_type() != "throttled" {
             // An empty transaction ends the earlier one.
             let empty = TransactionRequest::default();
-            api.call(&transactions::run(TRANSACTIONAL_ID, &empty))
+            api.call(&operations::run_transaction(TRANSACTIONAL_ID, &empty))
                 .await?;
         }
         Ok(())
@@ -261,7 +264,9 @@ impl Features {
 
 /// The payload of an archived message, or the error of its download.
 async fn download(api: &Api, offset: u64) -> Result<String, Error> {
-    let message = api.call(&messages::read_one(ARCHIVE, 0, offset)).await?;
+    let message = api
+        .call(&operations::read_message(ARCHIVE, 0, offset))
+        .await?;
     let link = message.payload_ref.ok_or_else(|| {
         Error::new(format!(
             "offset {offset} of {ARCHIVE} has no payload in the object store"
@@ -317,7 +322,7 @@ async fn read_committed(api: &Api, topic: &str) -> Result<Vec<Message>, Error> {
             positions: positions.collect(),
             ..FetchRequest::default()
         };
-        let response = api.call(&messages::fetch("audit", &request)).await?;
+        let response = api.call(&operations::fetch("audit", &request)).await?;
         found.extend(response.messages);
         let before = offsets.clone();
         let next = response.next_offsets.iter();

@@ -2,15 +2,15 @@
 
 use std::cell::{Cell, RefCell};
 
-use corelog_client::api::dead_letters::{self, DeadLetterQuery, RedriveRequest};
+use corelog_client::api::dead_letters::{DeadLetterQuery, RedriveRequest};
 use corelog_client::api::groups::{
-    self, CommitRequest, CommitResponse, HeartbeatRequest, JoinRequest, LeaveRequest, OffsetEntry,
+    CommitRequest, CommitResponse, HeartbeatRequest, JoinRequest, LeaveRequest, OffsetEntry,
 };
-use corelog_client::api::messages::{self, FetchRequest};
+use corelog_client::api::messages::FetchRequest;
 use corelog_client::api::problem::{Problem, Retry};
-use corelog_client::api::publish::{self, PublishMessage, PublishRequest};
-use corelog_client::api::share::{self, AckRequest, NackRequest, SkipRequest};
-use corelog_client::api::{Operation, topics};
+use corelog_client::api::publish::{PublishMessage, PublishRequest};
+use corelog_client::api::share::{AckRequest, NackRequest, PausedQuery, SkipRequest};
+use corelog_client::api::{Operation, operations};
 use corelog_tools::Error;
 
 use super::api::{Api, topic_request, wait_for, wait_until};
@@ -63,7 +63,7 @@ impl Jobs {
             ("corelog.retry.backoff.ms", "20"),
         ];
         let request = topic_request(&topic, 2, &settings);
-        api.call(&topics::create(&request)).await?;
+        api.call(&operations::create_topic(&request)).await?;
         Ok(Self {
             api,
             group: format!("{topic}-workers"),
@@ -88,7 +88,7 @@ impl Jobs {
                     ..PublishMessage::default()
                 }));
         }
-        let operation = publish::publish(&self.topic, &request);
+        let operation = operations::publish(&self.topic, &request);
         self.api
             .call_all(&operation, |response| response.failed)
             .await
@@ -105,7 +105,7 @@ impl Jobs {
         };
         let response = self
             .api
-            .call(&messages::fetch(&self.group, &request))
+            .call(&operations::fetch(&self.group, &request))
             .await?;
         let mut jobs = Vec::new();
         for message in response.messages {
@@ -157,13 +157,13 @@ impl Jobs {
         }
         let receipts = jobs.iter().map(|job| job.receipt.clone()).collect();
         let operation = match settlement {
-            Settlement::Ack => share::ack(&self.group, &AckRequest { receipts }),
+            Settlement::Ack => operations::ack(&self.group, &AckRequest { receipts }),
             Settlement::Nack => {
                 let request = NackRequest {
                     receipts,
                     ..NackRequest::default()
                 };
-                share::nack(&self.group, &request)
+                operations::nack(&self.group, &request)
             }
         };
         let reply = wait_for("a settlement", async || {
@@ -210,7 +210,7 @@ impl Jobs {
         wait_until("the dead letter", async || {
             let reply = self
                 .api
-                .send(&dead_letters::list(&self.group, &query))
+                .send(&operations::list_dead_letters(&self.group, &query))
                 .await;
             let listed = reply.content.map_or(0, |list| list.dead_letters.len());
             self.dead_letters.set(listed as u64);
@@ -220,7 +220,10 @@ impl Jobs {
         wait_for("the paused key", async || {
             let list = self
                 .api
-                .call(&share::paused_keys(&self.group, &self.topic))
+                .call(&operations::list_paused_keys(
+                    &self.group,
+                    &PausedQuery::of(&self.topic),
+                ))
                 .await?;
             let mut paused = list.paused.into_iter();
             let poison =
@@ -242,7 +245,7 @@ impl Jobs {
             ..SkipRequest::default()
         };
         self.api
-            .call(&share::skip(&self.group, &request))
+            .call(&operations::skip_key(&self.group, &request))
             .await
             .map(drop)
     }
@@ -252,7 +255,7 @@ impl Jobs {
             topic: self.topic.clone(),
             ..RedriveRequest::default()
         };
-        let operation = dead_letters::start_redrive(&self.group, request);
+        let operation = operations::create_redrive(&self.group, &request);
         self.api.call(&operation).await.map(drop)
     }
 
@@ -289,7 +292,10 @@ impl Jobs {
     /// Whether the brokers have finished every job. One that has a result is still delivered again if
     /// its acknowledgment came too late, and the ledger must see that attempt.
     async fn is_settled(&self) -> Result<bool, Error> {
-        let group = self.api.call(&groups::describe(&self.group)).await?;
+        let group = self
+            .api
+            .call(&operations::describe_group(&self.group))
+            .await?;
         let partitions = group.partitions.iter();
         let shares = partitions.filter_map(|partition| partition.share.as_ref());
         let finished: u64 = shares.map(|share| share.acked + share.skipped).sum();
@@ -361,7 +367,10 @@ impl FencedGroup {
             member_id: member.map(|member| member.id.clone()),
             ..JoinRequest::default()
         };
-        let joined = self.api.call(&groups::join(&self.name, &request)).await?;
+        let joined = self
+            .api
+            .call(&operations::join_group(&self.name, &request))
+            .await?;
         Ok(Member {
             id: joined.member_id,
             generation: joined.generation,
@@ -374,7 +383,10 @@ impl FencedGroup {
             member_id: Some(member.id.clone()),
             instance_id: None,
         };
-        let _ = self.api.retry(&groups::leave(&self.name, &request)).await;
+        let _ = self
+            .api
+            .retry(&operations::leave_group(&self.name, &request))
+            .await;
     }
 
     /// Whether the coordinator asks this member to rejoin.
@@ -386,7 +398,7 @@ impl FencedGroup {
         };
         let reply = self
             .api
-            .retry(&groups::heartbeat(&self.name, &request))
+            .retry(&operations::heartbeat(&self.name, &request))
             .await?;
         Ok(reply.error_type() == "rebalance_in_progress")
     }
@@ -403,7 +415,7 @@ impl FencedGroup {
             generation: Some(member.generation),
             instance_id: None,
         };
-        groups::commit(&self.name, &request)
+        operations::commit_offsets(&self.name, &request)
     }
 
     /// Commits with each stale identity, and checks the committed offset.
@@ -429,7 +441,7 @@ impl FencedGroup {
 
 /// The offset that a group with one topic has committed for partition 0.
 pub async fn committed_offset(api: &Api, group: &str) -> Result<Option<u64>, Error> {
-    let group = api.call(&groups::describe(group)).await?;
+    let group = api.call(&operations::describe_group(group)).await?;
     let mut partitions = group.partitions.iter();
     let first = partitions.find(|partition| partition.partition == 0);
     Ok(first.and_then(|partition| partition.committed_offset))

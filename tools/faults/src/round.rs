@@ -6,7 +6,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use corelog_analysis::scenario::{GroupSpec, LoadSpec, Scenario, TopicSpec};
-use corelog_client::api::cluster::{self, ClusterChange};
+use corelog_client::api::cluster::ClusterChange;
+use corelog_client::api::operations;
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::{Client, Consumer};
 use corelog_client::wire::FindCoordinatorRequest;
@@ -349,7 +350,7 @@ impl Round<'_> {
         let operator = self.cluster.operator(self.observer);
         // The controller would otherwise spread the leaders again.
         for broker in BROKERS.into_iter().filter(|id| *id != self.victim) {
-            let cordon = cluster::change(&ClusterChange::Cordon { broker });
+            let cordon = operations::change_cluster(&ClusterChange::Cordon { broker });
             operator.call(&cordon).await?;
         }
         self.request_leadership().await;

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use corelog_client::api::cluster::{self, BrokerState, ClusterChange};
-use corelog_client::api::rebalance::{self, RebalanceState};
+use corelog_client::api::cluster::{BrokerState, ClusterChange};
+use corelog_client::api::operations;
+use corelog_client::api::rebalance::RebalanceState;
 use corelog_tools::Error;
 
 use super::api::{wait_for, wait_within};
@@ -27,23 +28,26 @@ impl Round<'_> {
     async fn fill(&self, added: &[u32]) -> Result<String, Error> {
         let operator = self.cluster.operator(self.observer);
         wait_for("the new brokers to join", async || {
-            let plan = operator.send(&rebalance::plan()).await.content;
+            let plan = operator.send(&operations::plan_rebalance()).await.content;
             Ok(plan.filter(|plan| plan.brokers.len() == 2 * added.len()))
         })
         .await?;
         let started_at = Instant::now();
         operator
-            .call(&cluster::change(&ClusterChange::Rebalance {}))
+            .call(&operations::change_cluster(&ClusterChange::Rebalance {}))
             .await?;
         wait_within(MOVE_TIMEOUT, "the rebalance to end", async || {
-            let progress = operator.send(&rebalance::describe()).await.content;
+            let progress = operator
+                .send(&operations::describe_rebalance())
+                .await
+                .content;
             Ok(progress.filter(|progress| progress.state == RebalanceState::Idle))
         })
         .await?;
         let seconds = started_at.elapsed().as_secs_f64();
         let counts = wait_for("the brokers to be within 10% of even", async || {
             let brokers = operator
-                .call(&cluster::describe())
+                .call(&operations::describe_cluster())
                 .await?
                 .brokers
                 .into_iter();
@@ -66,11 +70,16 @@ impl Round<'_> {
         let operator = self.cluster.operator(self.observer);
         for &broker in added {
             operator
-                .call(&cluster::change(&ClusterChange::Decommission { broker }))
+                .call(&operations::change_cluster(&ClusterChange::Decommission {
+                    broker,
+                }))
                 .await?;
         }
         wait_within(MOVE_TIMEOUT, "the decommissions to end", async || {
-            let brokers = operator.call(&cluster::describe()).await?.brokers;
+            let brokers = operator
+                .call(&operations::describe_cluster())
+                .await?
+                .brokers;
             let mut leaving = brokers.iter().filter(|broker| added.contains(&broker.id));
             Ok(leaving
                 .all(|broker| {

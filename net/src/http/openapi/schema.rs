@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 
+use corelog_api::operations::openapi::Components;
 use corelog_api::schema::PLACEHOLDER;
 use corelog_api::{groups, messages, publish, share, topics};
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
@@ -20,7 +21,6 @@ use corelog_engine::tenant::limits::{
 use corelog_engine::transaction::TIMEOUT_MS_MAX;
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
-use utoipa::openapi::RefOr;
 
 use crate::http::json_body::{entries_max, string_bytes_max};
 use crate::http::limits::{
@@ -31,11 +31,9 @@ use crate::http::limits::{
 use crate::http::problem::{HTTP_ERROR_TYPES, RetainedRange};
 use crate::http::redrives::RATE_MAX;
 
-type Schema = RefOr<utoipa::openapi::Schema>;
-
 thread_local! {
     /// The named schemas referenced so far.
-    static COMPONENTS: RefCell<Vec<(String, Schema)>> = RefCell::default();
+    static COMPONENTS: RefCell<Components> = RefCell::default();
 }
 
 /// The schema for a placeholder of `corelog_api::schema`.
@@ -270,8 +268,13 @@ fn require(object: &mut Value, names: &Value) {
 pub fn reference<T: ToSchema>() -> Value {
     let mut schemas = vec![(T::name().into_owned(), T::schema())];
     T::schemas(&mut schemas);
-    COMPONENTS.with_borrow_mut(|components| components.append(&mut schemas));
+    add_components(schemas);
     reference_to(&T::name())
+}
+
+/// Records schemas that the document refers to.
+pub fn add_components(schemas: Components) {
+    COMPONENTS.with_borrow_mut(|components| components.extend(schemas));
 }
 
 /// Returns all referenced schemas by name.

@@ -38,6 +38,11 @@ fn context() -> PublishContext {
     }
 }
 
+/// The shortest valid query for `path`.
+fn required_query(path: &str) -> Option<&'static str> {
+    path.ends_with("/dead-letters").then_some("topic=")
+}
+
 fn json(response: &HttpResponse) -> Value {
     serde_json::from_slice(&response.body).unwrap()
 }

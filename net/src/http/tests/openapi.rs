@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::super::openapi::document::{document, render};
 use super::super::openapi::generators::{forms, items, members};
 use super::super::{ROUTES, route};
+use super::required_query;
 
 fn operations(document: &Value) -> impl Iterator<Item = (&str, &str, &Value)> {
     let paths = document["paths"].as_object().unwrap().iter();
@@ -55,13 +56,14 @@ fn operation_ids_and_media_types_match_routes() {
             .replace("{partition}", "0")
             .replace("{offset}", "0")
             .replace("{schema}", "1");
-        let route = route(&method.to_uppercase(), &path.replace(['{', '}'], ""), None).unwrap();
-        assert_eq!(operation["operationId"], route.label());
+        let path = path.replace(['{', '}'], "");
+        let route = route(&method.to_uppercase(), &path, required_query(&path)).unwrap();
+        assert_eq!(operation["operationId"], route.spec().label);
         let body = &operation["requestBody"];
         let documented = members(&body["content"]).map(|(media_type, _)| media_type);
         let description = body["description"].as_str().unwrap_or_default();
         let synonym = description.split('`').nth(1);
-        let accepted = route.media_types().iter();
+        let accepted = route.spec().media_types().iter();
         assert_eq!(
             documented.chain(synonym).collect::<BTreeSet<_>>(),
             accepted.copied().collect::<BTreeSet<_>>(),

@@ -1,17 +1,15 @@
 //! Checks the operations that clients send, and the types that they decode, against the broker.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
-use corelog_api::{
-    Operation, acls, cluster, config, dead_letters, groups, messages, payloads, publish, share,
-    store, tenants, topics, transactions, users,
-};
+use corelog_api::payloads::SignedToken;
+use corelog_api::share::PausedQuery;
+use corelog_api::{Operation, Raw, operations};
 use corelog_batch::RecordHeaders;
 use corelog_engine::ids::{Offset, PartitionIndex};
 
 use super::super::fetch::fetch_response;
 use super::super::{Message, ROUTES, route};
+use super::required_query;
 
 /// The label of the route that serves `operation`.
 fn label<T>(operation: Operation<T>) -> &'static str {
@@ -22,123 +20,60 @@ fn label<T>(operation: Operation<T>) -> &'static str {
     let route = route(operation.method(), path, query).unwrap();
     match operation.body() {
         Some(body) => assert!(
-            route.media_types().contains(&body.media_type),
+            route.spec().media_types().contains(&body.media_type),
             "{operation:?}"
         ),
-        None => assert!(route.media_types().is_empty(), "{operation:?}"),
+        None => assert!(route.spec().media_types().is_empty(), "{operation:?}"),
     }
-    route.label()
+    route.spec().label
 }
 
 #[test]
-fn every_route_has_an_operation() {
-    let reset = groups::ResetRequest {
-        topic: "t".into(),
-        to: groups::ResetTarget::Latest,
-        isolation: None,
-        partitions: None,
-        dry_run: false,
-    };
-    let labels = BTreeSet::from([
-        label(acls::list("t")),
-        label(acls::create("t", &Default::default())),
-        label(acls::delete("t", &Default::default())),
-        label(cluster::describe()),
-        label(cluster::health()),
-        label(cluster::list_partitions()),
-        label(corelog_api::drives::list(&Default::default())),
-        label(corelog_api::drives::change(
-            &corelog_api::drives::DriveChange::Drain {
-                broker: 1,
-                drive: String::from("/mnt/a"),
-            },
-        )),
-        label(corelog_api::rebalance::describe()),
-        label(corelog_api::rebalance::plan()),
-        label(corelog_api::performance::latency(&Default::default())),
-        label(corelog_api::performance::resources()),
-        label(cluster::change(&cluster::ClusterChange::Cordon {
-            broker: 1,
-        })),
-        label(cluster::live()),
-        label(cluster::ready()),
-        label(cluster::metrics()),
-        label(config::describe()),
-        label(config::change(&Default::default())),
-        label(config::finalize_upgrade()),
-        label(dead_letters::list("g", &Default::default())),
-        label(dead_letters::dead_letter("g", &Default::default())),
-        label(dead_letters::start_redrive("g", Default::default())),
-        label(dead_letters::preview_redrive("g", Default::default())),
-        label(dead_letters::list_redrives("g")),
-        label(dead_letters::describe_redrive("g", "i")),
-        label(dead_letters::pause_redrive("g", "i")),
-        label(dead_letters::resume_redrive("g", "i")),
-        label(dead_letters::cancel_redrive("g", "i")),
-        label(groups::list()),
-        label(groups::describe("g")),
-        label(groups::delete("g")),
-        label(groups::describe_settings("g")),
-        label(groups::change_settings("g", &Default::default())),
-        label(groups::commit("g", &Default::default())),
-        label(groups::reset("g", &reset)),
-        label(groups::join("g", &Default::default())),
-        label(groups::heartbeat("g", &Default::default())),
-        label(groups::leave("g", &Default::default())),
-        label(messages::fetch("g", &Default::default())),
-        label(messages::read("t", &Default::default())),
-        label(messages::read_one("t", 0, 0)),
-        label(corelog_api::schemas::get("t", 1)),
-        label(payloads::create_upload("t", &Default::default())),
-        label(payloads::create_download("t", &Default::default())),
-        label(payloads::upload("/v1/objects/x", Vec::new())),
-        label(payloads::download("/v1/objects/x")),
-        label(publish::publish("t", &Default::default())),
-        label(publish::publish_payload("t", Vec::new())),
-        label(publish::init_producer(&Default::default())),
-        label(corelog_api::search::search("t", &Default::default())),
-        label(corelog_api::trace::trace("t", &Default::default())),
-        label(share::ack("g", &Default::default())),
-        label(share::nack("g", &Default::default())),
-        label(share::extend("g", &Default::default())),
-        label(share::paused_keys("g", "t")),
-        label(share::skip("g", &Default::default())),
-        label(store::list_topics()),
-        label(store::check(&Default::default())),
-        label(store::abort_restore(&Default::default())),
-        label(store::restore(&Default::default())),
-        label(tenants::list()),
-        label(tenants::create(&Default::default())),
-        label(tenants::describe("t")),
-        label(tenants::change("t", &Default::default())),
-        label(tenants::delete("t")),
-        label(tenants::describe_quotas("t")),
-        label(tenants::change_quotas("t", &Default::default())),
-        label(topics::list()),
-        label(topics::create(&Default::default())),
-        label(topics::describe("t")),
-        label(topics::describe_settings("t")),
-        label(topics::list_usage()),
-        label(topics::change("t", &Default::default())),
-        label(topics::delete("t")),
-        label(topics::delete_messages("t", &Default::default())),
-        label(transactions::run("i", &Default::default())),
-        label(transactions::list()),
-        label(transactions::describe("i")),
-        label(transactions::abort("i")),
-        label(transactions::list_open("t", 0)),
-        label(transactions::abort_hanging("t", 0, 0)),
-        label(users::whoami()),
-        label(users::permissions(&Default::default())),
-        label(users::list()),
-        label(users::create(&Default::default())),
-        label(users::describe("u")),
-        label(users::change("u", &Default::default())),
-        label(users::delete("u")),
-    ]);
-    let served = ROUTES.iter().map(|route| route.label);
-    let missing = Vec::from_iter(served.filter(|label| !labels.contains(label)));
-    assert_eq!(missing, ["get_openapi"]);
+fn each_form_of_request_reaches_its_route() {
+    let token = SignedToken("a-b.c".into());
+    let upload = operations::put_object(&token, &Raw::default());
+    assert_eq!(upload.target(), "/v1/objects/a-b.c");
+    assert_eq!(label(upload), "put_object");
+    assert_eq!(label(operations::list_topics()), "list_topics");
+    assert_eq!(label(operations::finalize_upgrade()), "finalize_upgrade");
+    assert_eq!(
+        label(operations::read_message("{offset}", 0, 0)),
+        "read_message"
+    );
+    let change = operations::change_topic("t", &Default::default());
+    assert_eq!(label(change), "change_topic");
+    let paused = operations::list_paused_keys("g", &PausedQuery::of("t"));
+    assert_eq!(label(paused), "list_paused_keys");
+    assert_eq!(
+        label(operations::publish_payload("t", Vec::new())),
+        "publish"
+    );
+    assert_eq!(
+        label(operations::preview_redrive("g", Default::default())),
+        "create_redrive"
+    );
+}
+
+/// A client would send the placeholder of a parameter that `call` omits.
+#[test]
+fn every_path_parameter_is_declared() {
+    for spec in ROUTES {
+        let segments = spec.path.split('{').skip(1);
+        let names = Vec::from_iter(segments.map(|rest| rest.split('}').next().unwrap()));
+        let mut path = spec.path.to_owned();
+        for name in &names {
+            path = path.replace(&format!("{{{name}}}"), "1");
+        }
+        let parsed = route(spec.method, &path, required_query(&path)).unwrap();
+        assert_eq!(parsed.spec().label, spec.label);
+        let fields = format!("{parsed:?}");
+        for name in names {
+            assert!(
+                fields.contains(&format!(" {name}: ")),
+                "{fields} lacks {name}"
+            );
+        }
+    }
 }
 
 #[test]
@@ -158,7 +93,7 @@ fn encoded_message_decodes_to_the_shared_type() {
         transaction: None,
     };
     let response = fetch_response(&[message], &[]);
-    let decoded = messages::read("t", &Default::default())
+    let decoded = operations::read_messages("t", &Default::default())
         .decode(&response.body)
         .unwrap();
     assert_eq!(

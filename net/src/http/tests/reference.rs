@@ -3,12 +3,13 @@
 use super::super::acls::{CreateAclsBody, DeleteAclsBody};
 use super::super::cluster::ClusterChange;
 use super::super::config::ChangeConfigRequest;
-use super::super::dead_letters::DeadLetterBody;
+use super::super::dead_letters::{DeadLetterBody, DeadLetterQuery};
 use super::super::deletion::DeleteMessagesBody;
 use super::super::drives::DriveChange;
 use super::super::fetch::{FetchBody, ReadBody};
 use super::super::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
 use super::super::group_settings::ChangeGroupSettingsBody;
+use super::super::limits::body_bytes_max;
 use super::super::offsets::CommitBody;
 use super::super::paused::SkipBody;
 use super::super::payloads::{DownloadBody, UploadBody};
@@ -79,7 +80,7 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         }
         Route::CreateUpload { .. } => parse_body::<UploadBody>(body)?.validate().map(drop),
         Route::CreateDownload { .. } => parse_body::<DownloadBody>(body).map(drop),
-        Route::PutObject => Ok(()),
+        Route::PutObject { .. } => Ok(()),
         Route::Fetch { .. } => parse_body::<FetchBody>(body)?.validate().map(drop),
         Route::TraceMessages { .. } => parse_body::<TraceBody>(body)?.validate().map(drop),
         Route::SearchMessages { .. } => parse_body::<SearchBody>(body)?.validate().map(drop),
@@ -100,7 +101,7 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         }
         Route::Heartbeat { .. } => parse_body::<HeartbeatBody>(body)?.fence().map(drop),
         Route::LeaveGroup { .. } => parse_body::<LeaveBody>(body)?.member().map(drop),
-        Route::ListDeadLetters { query, .. } => query.validate().map(drop),
+        Route::ListDeadLetters { query, .. } => DeadLetterQuery::validate(query).map(drop),
         Route::DeadLetter { .. } => parse_body::<DeadLetterBody>(body)?.validate().map(drop),
         Route::CreateRedrive { .. } => parse_body::<RedriveBody>(body)?.validate().map(drop),
         Route::CreateTenant => parse_body::<CreateTenantBody>(body)?.settings().map(drop),
@@ -121,7 +122,11 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
             .map(drop),
         Route::InitProducer => parse_body::<ProducerBody>(body)?.producer().map(drop),
         _ => {
-            assert!(body.is_empty(), "{} does not accept a body", route.label());
+            assert!(
+                body.is_empty(),
+                "{} does not accept a body",
+                route.spec().label
+            );
             Ok(())
         }
     }
@@ -136,9 +141,9 @@ fn every_route_has_a_valid_example() {
             None => (url.as_str(), None),
         };
         let route = route(&method, path, query).unwrap();
-        assert!(body.len() <= route.body_bytes_max());
+        assert!(body.len() <= body_bytes_max(&route));
         validate_body(&route, &body).unwrap_or_else(|problem| panic!("{body}: {problem:?}"));
-        labels.insert(route.label());
+        labels.insert(route.spec().label);
     }
     assert_eq!(
         labels.len(),

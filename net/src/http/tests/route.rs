@@ -1,12 +1,14 @@
 //! Tests for request routing.
 
-use corelog_engine::ids::{Offset, PartitionIndex};
+use corelog_api::payloads::SignedToken;
 use proptest::prelude::*;
 
 use super::super::limits::{
     BODY_BYTES_MAX, PAGE_SIZE_DEFAULT, PATH_BYTES_MAX, PUBLISH_BODY_BYTES_MAX, QUERY_BYTES_MAX,
+    body_bytes_max,
 };
 use super::super::{MessageParameters, Page, ROUTES, Route, route};
+use super::required_query;
 
 fn first_page() -> Page {
     Page {
@@ -20,7 +22,11 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
     let group = || "billing".to_owned();
     vec![
         ("POST", "/v1/topics", Route::CreateTopic),
-        ("GET", "/v1/topics", Route::ListTopics(first_page())),
+        (
+            "GET",
+            "/v1/topics",
+            Route::ListTopics { page: first_page() },
+        ),
         (
             "GET",
             "/v1/topics/orders",
@@ -54,8 +60,8 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
             "/v1/topics/orders/partitions/2/messages/17",
             Route::ReadMessage {
                 topic: topic(),
-                partition: PartitionIndex(2),
-                offset: Offset(17),
+                partition: 2,
+                offset: 17,
                 query: Default::default(),
             },
         ),
@@ -182,7 +188,11 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
             "/v1/groups/billing/settings",
             Route::ChangeGroupSettings { group: group() },
         ),
-        ("GET", "/v1/groups", Route::ListGroups(first_page())),
+        (
+            "GET",
+            "/v1/groups",
+            Route::ListGroups { page: first_page() },
+        ),
         (
             "GET",
             "/v1/groups/billing",
@@ -198,19 +208,27 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
         (
             "GET",
             "/v1/whoami/permissions",
-            Route::ListPermissions(Default::default()),
+            Route::ListPermissions {
+                query: Default::default(),
+            },
         ),
         (
             "GET",
             "/v1/usage/topics",
-            Route::ListTopicUsage(first_page()),
+            Route::ListTopicUsage { page: first_page() },
         ),
         (
             "GET",
             "/v1/topics/orders/settings",
             Route::DescribeTopicSettings { topic: topic() },
         ),
-        ("GET", "/v1/tenants", Route::ListTenants(Page::default())),
+        (
+            "GET",
+            "/v1/tenants",
+            Route::ListTenants {
+                page: Page::default(),
+            },
+        ),
         ("POST", "/v1/tenants", Route::CreateTenant),
         (
             "GET",
@@ -252,7 +270,13 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
             "/v1/tenants/a/acls:delete",
             Route::DeleteAcls { tenant: "a".into() },
         ),
-        ("GET", "/v1/users", Route::ListUsers(Page::default())),
+        (
+            "GET",
+            "/v1/users",
+            Route::ListUsers {
+                page: Page::default(),
+            },
+        ),
         ("POST", "/v1/users", Route::CreateUser),
         (
             "GET",
@@ -279,12 +303,24 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
             "/v1/topics/orders/downloads",
             Route::CreateDownload { topic: topic() },
         ),
-        ("PUT", "/v1/objects/token", Route::PutObject),
-        ("GET", "/v1/objects/token", Route::GetObject),
+        (
+            "PUT",
+            "/v1/objects/token",
+            Route::PutObject {
+                token: SignedToken("token".into()),
+            },
+        ),
+        (
+            "GET",
+            "/v1/objects/token",
+            Route::GetObject {
+                token: SignedToken("token".into()),
+            },
+        ),
         (
             "GET",
             "/v1/store/topics",
-            Route::ListStoredTopics(first_page()),
+            Route::ListStoredTopics { page: first_page() },
         ),
         ("POST", "/v1/store:check", Route::CheckStore),
         ("POST", "/v1/store/restores:abort", Route::AbortRestore),
@@ -292,7 +328,7 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
         (
             "GET",
             "/v1/transactions",
-            Route::ListTransactions(first_page()),
+            Route::ListTransactions { page: first_page() },
         ),
         (
             "POST",
@@ -320,7 +356,7 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
             "/v1/topics/orders/partitions/2/transactions",
             Route::ListOpenTransactions {
                 topic: topic(),
-                partition: PartitionIndex(2),
+                partition: 2,
             },
         ),
         (
@@ -328,8 +364,8 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
             "/v1/topics/orders/partitions/2/transactions/17",
             Route::AbortHangingTransaction {
                 topic: topic(),
-                partition: PartitionIndex(2),
-                offset: Offset(17),
+                partition: 2,
+                offset: 17,
             },
         ),
         ("GET", "/v1/cluster", Route::DescribeCluster),
@@ -337,7 +373,7 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
         (
             "GET",
             "/v1/cluster/partitions",
-            Route::ListPartitions(first_page()),
+            Route::ListPartitions { page: first_page() },
         ),
         (
             "POST",
@@ -358,7 +394,9 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
         (
             "GET",
             "/v1/cluster/drives",
-            Route::ListDrives(Default::default()),
+            Route::ListDrives {
+                query: Default::default(),
+            },
         ),
         (
             "GET",
@@ -374,7 +412,9 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
         (
             "GET",
             "/v1/broker/latency",
-            Route::DescribeLatency(Default::default()),
+            Route::DescribeLatency {
+                query: Default::default(),
+            },
         ),
         ("GET", "/v1/broker/resources", Route::DescribeResources),
         ("GET", "/v1/cluster/config", Route::DescribeConfig),
@@ -394,13 +434,13 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
 #[test]
 fn routes_match_only_their_path_and_method() {
     for (method, path, expected) in all_routes() {
-        assert_eq!(route(method, path, None).unwrap(), expected);
+        assert_eq!(route(method, path, required_query(path)).unwrap(), expected);
         let with_slash = route(method, &format!("{path}/"), None).unwrap_err();
         assert_eq!(with_slash.status(), 404, "{path}/");
         for other in [
             "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "TRACE", "get",
         ] {
-            match route(other, path, None) {
+            match route(other, path, required_query(path)) {
                 Ok(found) => assert!(all_routes().contains(&(
                     if other == "HEAD" { "GET" } else { other },
                     path,
@@ -432,21 +472,26 @@ fn path_table_lists_supported_methods() {
         };
         assert_eq!(allow.contains("GET"), allow.contains("HEAD"));
         for method in allow.split(", ") {
-            let found = route(method, &path, None);
-            served.push(found.unwrap_or_else(|_| panic!("{method} {path}")).label());
+            let found = route(method, &path, required_query(&path));
+            served.push(
+                found
+                    .unwrap_or_else(|_| panic!("{method} {path}"))
+                    .spec()
+                    .label,
+            );
         }
         let rejected = route("TRACE", &path, None).unwrap_err().into_response();
         assert_eq!(rejected.allow, Some(allow));
     }
     let served: std::collections::BTreeSet<_> = served.into_iter().collect();
-    assert_eq!(served.len(), all_routes().len() + 1, "{served:?}");
+    assert_eq!(served.len(), ROUTES.len() + 1, "{served:?}");
 }
 
 #[test]
 fn labels_are_distinct() {
     let labels: std::collections::BTreeSet<_> = all_routes()
         .iter()
-        .map(|(_, _, route)| route.label())
+        .map(|(_, _, route)| route.spec().label)
         .collect();
     assert_eq!(labels.len(), all_routes().len());
 }
@@ -514,10 +559,12 @@ fn long_paths_and_queries_are_414() {
 fn query_parameters_are_validated_per_route() {
     assert_eq!(
         route("GET", "/v1/topics", Some("page_token=a%2Bb+c&page_size=10")).unwrap(),
-        Route::ListTopics(Page {
-            after: Some("a+b c".into()),
-            size: 10
-        })
+        Route::ListTopics {
+            page: Page {
+                after: Some("a+b c".into()),
+                size: 10
+            }
+        }
     );
     for query in [
         "page_size=0",
@@ -540,7 +587,7 @@ fn query_parameters_are_validated_per_route() {
     );
     assert_eq!(
         route("GET", "/v1/topics", Some("")).unwrap(),
-        Route::ListTopics(first_page())
+        Route::ListTopics { page: first_page() }
     );
 }
 
@@ -601,9 +648,9 @@ fn query_errors_name_the_parameter() {
 #[test]
 fn body_limit_depends_on_route() {
     let publish = route("POST", "/v1/topics/t/messages:publish", None).unwrap();
-    assert_eq!(publish.body_bytes_max(), PUBLISH_BODY_BYTES_MAX);
-    assert_eq!(Route::CreateTopic.body_bytes_max(), BODY_BYTES_MAX);
-    assert_eq!(Route::Live.body_bytes_max(), 0);
+    assert_eq!(body_bytes_max(&publish), PUBLISH_BODY_BYTES_MAX);
+    assert_eq!(body_bytes_max(&Route::CreateTopic), BODY_BYTES_MAX);
+    assert_eq!(body_bytes_max(&Route::Live), 0);
 }
 
 proptest! {

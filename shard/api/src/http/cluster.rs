@@ -10,7 +10,7 @@ use corelog_net::http::{HttpResponse, Page, Problem};
 use super::context::RequestContext;
 
 /// `GET /v1/cluster`.
-pub(super) fn describe(context: &RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn describe_cluster(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let settings = context.shard.settings();
     let view = context.shard.cluster_view();
     Ok(context
@@ -20,7 +20,10 @@ pub(super) fn describe(context: &RequestContext) -> Result<HttpResponse, Problem
 }
 
 /// `GET /v1/cluster/partitions`.
-pub(super) fn partitions(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+pub(super) async fn list_partitions(
+    context: &RequestContext,
+    page: &Page,
+) -> Result<HttpResponse, Problem> {
     let view = context.shard.cluster_view();
     Ok(context
         .service
@@ -42,7 +45,7 @@ pub(super) async fn plan_rebalance(context: &RequestContext) -> Result<HttpRespo
 }
 
 /// `GET /v1/cluster/health`.
-pub(super) fn health(context: &RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn cluster_health(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let (broker, view) = (
         context.shard.settings().broker,
         context.shard.cluster_view(),
@@ -55,7 +58,7 @@ pub(super) fn health(context: &RequestContext) -> Result<HttpResponse, Problem> 
 
 /// `POST /v1/cluster/changes`. Responds once the change is committed to the metadata. The resulting
 /// work continues in the background.
-pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn change_cluster(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     // The variants of a change are buffered while they are parsed, which multiplies their size.
     context.service.require_operator()?;
     let body = context.read_json().await?;

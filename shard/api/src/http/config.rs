@@ -9,7 +9,7 @@ use corelog_net::http::{HttpResponse, Problem};
 use super::context::RequestContext;
 
 /// `GET /v1/cluster/config`.
-pub(super) fn describe(context: &RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn describe_config(context: &RequestContext) -> Result<HttpResponse, Problem> {
     describe_after(context, &ClusterConfigChange::default())
 }
 
@@ -33,7 +33,7 @@ fn describe_after(
 }
 
 /// `PATCH /v1/cluster/config`.
-pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn change_config(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     context.service.require_operator()?;
     let body = context.read_json().await?;
     let request: ChangeConfigRequest = body.parse()?;
@@ -50,7 +50,7 @@ pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse,
     if request.dry_run {
         describe_after(context, &change)
     } else {
-        describe(context)
+        describe_config(context).await
     }
 }
 

@@ -1,5 +1,6 @@
 //! Dead letters and redrives, under `/v1/groups/{group}/`.
 
+use corelog_api::dead_letters as api;
 use corelog_batch::payload::PayloadRef;
 use corelog_engine::share::RedriveState;
 use corelog_net::http::dead_letters::{
@@ -16,15 +17,16 @@ use super::payloads;
 use crate::service::RedriveCounts;
 
 /// Returns a page of dead letters.
-pub(super) async fn list(
+pub(super) async fn list_dead_letters(
     context: &mut RequestContext,
     group: &str,
-    query: &DeadLetterQuery,
+    parameters: &api::DeadLetterQuery,
 ) -> Result<HttpResponse, Problem> {
+    let query = DeadLetterQuery::validate(parameters)?;
     let (mut page, reservation) = context
         .service
         .dead_letters()
-        .list(group, query, entry_json_bytes)
+        .list(group, &query, entry_json_bytes)
         .await?;
     let mut urls = context.service.payloads().download_urls();
     for entry in &mut page.entries {
@@ -43,7 +45,7 @@ pub(super) async fn list(
 }
 
 /// Dead-letters a message for a consumer group.
-pub(super) async fn create(
+pub(super) async fn dead_letter(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -124,8 +126,31 @@ pub(super) async fn describe_redrive(
     Ok(redrive_response(200, group, described.await?))
 }
 
-/// Pauses, resumes or cancels a redrive.
-pub(super) async fn change_redrive(
+pub(super) async fn pause_redrive(
+    context: &mut RequestContext,
+    group: &str,
+    id: &str,
+) -> Result<HttpResponse, Problem> {
+    change_redrive(context, group, id, RedriveState::Paused).await
+}
+
+pub(super) async fn resume_redrive(
+    context: &mut RequestContext,
+    group: &str,
+    id: &str,
+) -> Result<HttpResponse, Problem> {
+    change_redrive(context, group, id, RedriveState::Running).await
+}
+
+pub(super) async fn cancel_redrive(
+    context: &mut RequestContext,
+    group: &str,
+    id: &str,
+) -> Result<HttpResponse, Problem> {
+    change_redrive(context, group, id, RedriveState::Canceled).await
+}
+
+async fn change_redrive(
     context: &mut RequestContext,
     group: &str,
     id: &str,

@@ -3,13 +3,11 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use corelog_api::{Memory, Priority, match_route};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::share::RedriveState;
-use corelog_net::http::limits::{ENTRY_BYTES, PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT};
-use corelog_net::http::share::{AckBody, ExtendBody, NackBody};
+use corelog_net::http::limits::{ENTRY_BYTES, PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT, body_bytes_max};
 use corelog_net::http::{
-    HttpResponse, Problem, RequestHead, Route, check_head, check_headers, malformed_request,
-    openapi_response, options_response, route,
+    HttpResponse, Problem, RequestHead, Route, check_head, check_headers, malformed_request, route,
 };
 use corelog_runtime::Stream;
 use futures_util::future::LocalBoxFuture;
@@ -23,11 +21,7 @@ use hyper::{Request, Response, StatusCode, Version};
 
 use super::body::{BodyLimits, ResponseBody};
 use super::context::{RequestContext, UNPAGED_BYTES_MAX};
-use super::{
-    cluster, config, dead_letters, drives, fetch, groups, health, messages, metrics, offsets,
-    payloads, performance, producers, publish, schemas, search, share, store, tenants, throttle,
-    topics, trace, transactions, users,
-};
+use super::{handlers, throttle};
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::quotas::ConnectionPermit;
@@ -65,7 +59,7 @@ pub(super) async fn serve_request(
                 shard.reject_connection();
                 let detail = "the broker has reached connections_per_core_max; retry later";
                 let problem = Problem::rejected(Rejection::Overloaded).with_detail(detail);
-                (route.label(), problem.into_response(), None, true)
+                (route.spec().label, problem.into_response(), None, true)
             }
             Ok((route, mut context)) => {
                 let result = match throttle::admit(service, permit, &route, &mut context).await {
@@ -91,7 +85,7 @@ pub(super) async fn serve_request(
                     let detail = (problem.status() != 400).then(|| problem.detail());
                     tracing::debug!(
                         request = ?id,
-                        route = route.label(),
+                        route = route.spec().label,
                         status = problem.status(),
                         kind = problem.kind(),
                         detail,
@@ -105,7 +99,7 @@ pub(super) async fn serve_request(
                 response_stream = context.response_stream.take();
                 let reservation = context.take_reservation(api_response.body.len());
                 (
-                    route.label(),
+                    route.spec().label,
                     api_response,
                     reservation,
                     context.has_unread_body || context.closes_connection,
@@ -159,7 +153,7 @@ fn parse_head(
     let uri = &parts.uri;
     let route = route(parts.method.as_str(), uri.path(), uri.query())
         .map_err(|problem| (NO_ROUTE, problem))?;
-    let bytes_max = route.body_bytes_max();
+    let bytes_max = body_bytes_max(&route);
     let header = |name: HeaderName| parts.headers.get(name).map(HeaderValue::as_bytes);
     let content_length = header(CONTENT_LENGTH)
         .filter(|_| !parts.headers.contains_key(TRANSFER_ENCODING))
@@ -171,7 +165,7 @@ fn parse_head(
         content_length,
         expect: header(EXPECT),
     };
-    check_head(&head, &route).map_err(|problem| (route.label(), problem))?;
+    check_head(&head, &route).map_err(|problem| (route.spec().label, problem))?;
     let rules = BodyLimits {
         content_length,
         bytes_max,
@@ -189,11 +183,9 @@ fn parse_head(
         body: (bytes_max > 0).then_some((body, rules)),
         closes_connection: false,
         body_reservation: None,
-        expansion_pool: match route {
-            Route::Fetch { .. } | Route::ReadMessages { .. } | Route::SearchMessages { .. } => {
-                Pool::Expansions
-            }
-            _ => Pool::Descriptions,
+        expansion_pool: match route.spec().memory {
+            Memory::Records => Pool::Expansions,
+            Memory::Entries | Memory::Page | Memory::Unpaged => Pool::Descriptions,
         },
         expansion_reservation: Cell::new(None),
         response_reservation: None,
@@ -212,137 +204,33 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         context.reserve_listing(bytes_max).await?;
     }
     // The requests of publishers and consumers are awaited in place, which saves an allocation.
-    let handler = match route {
-        Route::CreateTopic => boxed(|| topics::create(context)),
-        Route::ListTopics(page) => boxed(|| topics::list(context, page)),
-        Route::DescribeTopic { topic } => boxed(|| topics::describe(context, topic)),
-        Route::DescribeTopicSettings { topic } => return topics::settings(context, topic),
-        Route::ListTopicUsage(page) => boxed(|| topics::usage(context, page)),
-        Route::ChangeTopic { topic } => boxed(|| topics::change(context, topic)),
-        Route::DeleteTopic { topic } => boxed(|| topics::delete(context, topic)),
-        Route::Publish { topic, parameters } => {
-            return publish::publish(context, topic, parameters).await;
-        }
-        Route::CreateUpload { topic } => boxed(|| payloads::create_upload(context, topic)),
-        Route::CreateDownload { topic } => boxed(|| payloads::create_download(context, topic)),
-        Route::PutObject => boxed(|| payloads::put(context)),
-        Route::GetObject => boxed(|| payloads::get(context)),
-        Route::DeleteMessages { topic } => boxed(|| messages::delete(context, topic)),
-        Route::ReadMessage {
-            topic,
-            partition,
-            offset,
-            query,
-        } => boxed(|| messages::read(context, topic, *partition, *offset, *query)),
-        Route::ReadMessages { topic } => boxed(|| fetch::read_positions(context, topic)),
-        Route::TraceMessages { topic } => boxed(|| trace::trace(context, topic)),
-        Route::SearchMessages { topic } => boxed(|| search::search(context, topic)),
-        Route::GetSchema { topic, schema } => boxed(|| schemas::get(context, topic, *schema)),
-        Route::InitProducer => boxed(|| producers::init(context)),
-        Route::RunTransaction { transactional_id } => {
-            boxed(|| transactions::run(context, transactional_id))
-        }
-        Route::ListTransactions(page) => boxed(|| transactions::list(context, page)),
-        Route::DescribeTransaction { transactional_id } => {
-            boxed(|| transactions::describe(context, transactional_id))
-        }
-        Route::AbortTransaction { transactional_id } => {
-            boxed(|| transactions::abort(context, transactional_id))
-        }
-        Route::ListOpenTransactions { topic, partition } => {
-            boxed(|| transactions::list_open(context, topic, *partition))
-        }
-        Route::AbortHangingTransaction {
-            topic,
-            partition,
-            offset,
-        } => boxed(|| transactions::abort_hanging(context, topic, *partition, *offset)),
-        Route::Fetch { group } => return fetch::fetch(context, group).await,
-        Route::Ack { group } => return share::settle(context, group, AckBody::validate).await,
-        Route::Nack { group } => return share::settle(context, group, NackBody::validate).await,
-        Route::Extend { group } => {
-            return share::settle(context, group, ExtendBody::validate).await;
-        }
-        Route::ListPausedKeys { group, query } => {
-            boxed(|| share::list_paused(context, group, query))
-        }
-        Route::SkipKey { group } => boxed(|| share::skip(context, group)),
-        Route::CommitOffsets { group } => return offsets::commit(context, group).await,
-        Route::ResetOffsets { group } => boxed(|| offsets::reset(context, group)),
-        Route::JoinGroup { group } => boxed(|| groups::join(context, group)),
-        Route::Heartbeat { group } => return groups::heartbeat(context, group).await,
-        Route::LeaveGroup { group } => boxed(|| groups::leave(context, group)),
-        Route::ListGroups(page) => boxed(|| groups::list(context, page)),
-        Route::DescribeGroup { group } => boxed(|| groups::describe(context, group)),
-        Route::DescribeGroupSettings { group } => return groups::settings(context, group),
-        Route::ChangeGroupSettings { group } => boxed(|| groups::change_settings(context, group)),
-        Route::DeleteGroup { group } => boxed(|| groups::delete(context, group)),
-        Route::DeadLetter { group } => boxed(|| dead_letters::create(context, group)),
-        Route::ListDeadLetters { group, query } => {
-            let query = query.validate()?;
-            boxed(|| async move { dead_letters::list(context, group, &query).await })
-        }
-        Route::CreateRedrive { group } => boxed(|| dead_letters::create_redrive(context, group)),
-        Route::ListRedrives { group } => boxed(|| dead_letters::list_redrives(context, group)),
-        Route::DescribeRedrive { group, id } => {
-            boxed(|| dead_letters::describe_redrive(context, group, id))
-        }
-        Route::PauseRedrive { group, id } => {
-            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Paused))
-        }
-        Route::ResumeRedrive { group, id } => {
-            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Running))
-        }
-        Route::CancelRedrive { group, id } => {
-            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Canceled))
-        }
-        Route::WhoAmI => return users::whoami(context),
-        Route::ListPermissions(query) => return users::permissions(context, query),
-        Route::ListTenants(page) => boxed(|| tenants::list(context, page)),
-        Route::CreateTenant => boxed(|| tenants::create(context)),
-        Route::DescribeTenant { tenant } => return tenants::describe(context, tenant),
-        Route::ChangeTenant { tenant } => boxed(|| tenants::change(context, tenant)),
-        Route::DeleteTenant { tenant } => boxed(|| tenants::delete(context, tenant)),
-        Route::DescribeQuotas { tenant } => return tenants::describe_quotas(context, tenant),
-        Route::ChangeQuotas { tenant } => boxed(|| tenants::change_quotas(context, tenant)),
-        Route::ListAcls { tenant } => boxed(|| tenants::list_acls(context, tenant)),
-        Route::CreateAcls { tenant } => boxed(|| tenants::create_acls(context, tenant)),
-        Route::DeleteAcls { tenant } => boxed(|| tenants::delete_acls(context, tenant)),
-        Route::ListUsers(page) => boxed(|| users::list(context, page)),
-        Route::CreateUser => boxed(|| users::create(context)),
-        Route::DescribeUser { user } => return users::describe(context, user),
-        Route::ChangeUser { user } => boxed(|| users::change(context, user)),
-        Route::DeleteUser { user } => boxed(|| users::delete(context, user)),
-        Route::DescribeCluster => return cluster::describe(context),
-        Route::ListPartitions(page) => return cluster::partitions(context, page),
-        Route::DescribeLatency(query) => boxed(|| performance::latency(context, query)),
-        Route::DescribeResources => boxed(|| performance::resources(context)),
-        Route::DescribeRebalance => boxed(|| cluster::describe_rebalance(context)),
-        Route::PlanRebalance => boxed(|| cluster::plan_rebalance(context)),
-        Route::ListDrives(query) => boxed(|| drives::list(context, query)),
-        Route::ChangeDrive => boxed(|| drives::change(context)),
-        Route::ClusterHealth => return cluster::health(context),
-        Route::DescribeConfig => return config::describe(context),
-        Route::ChangeConfig => boxed(|| config::change(context)),
-        Route::FinalizeUpgrade => boxed(|| config::finalize_upgrade(context)),
-        Route::ChangeCluster => boxed(|| cluster::change(context)),
-        Route::ListStoredTopics(page) => boxed(|| store::list(context, page)),
-        Route::CheckStore => boxed(|| store::check(context)),
-        Route::AbortRestore => boxed(|| store::abort_restore(context)),
-        Route::RestoreTopic => boxed(|| store::restore(context)),
-        Route::OpenApi => return Ok(openapi_response()),
-        Route::Options { allow } => return Ok(options_response(allow)),
-        Route::Live => return Ok(health::live()),
-        Route::Ready => {
-            boxed(|| async { Ok(health::ready(&context.shard, &context.service).await) })
-        }
-        Route::Metrics => boxed(|| metrics::metrics(&context.shard, &context.service)),
-    };
-    handler.await
+    match route {
+        Route::Publish { topic, parameters } => handlers::publish(context, topic, parameters).await,
+        Route::Fetch { group } => handlers::fetch(context, group).await,
+        Route::Ack { group } => handlers::ack(context, group).await,
+        Route::Nack { group } => handlers::nack(context, group).await,
+        Route::Extend { group } => handlers::extend(context, group).await,
+        Route::CommitOffsets { group } => handlers::commit_offsets(context, group).await,
+        Route::Heartbeat { group } => handlers::heartbeat(context, group).await,
+        _ => boxed_handler(route, context).await,
+    }
+}
+
+/// Starts the handler that has the name of the operation. This does not compile if an operation has none.
+fn boxed_handler<'a>(
+    route: &'a Route,
+    context: &'a mut RequestContext,
+) -> LocalBoxFuture<'a, Result<HttpResponse, Problem>> {
+    macro_rules! call {
+        ($handler:ident($($parameter:ident)*)) => {
+            boxed(move || handlers::$handler(context, $($parameter),*))
+        };
+    }
+    match_route!(route, call)
 }
 
 /// Puts a handler on the heap, so that it enlarges neither the future of every request nor
-/// the stack frame of [`handle`].
+/// the stack frame of [`boxed_handler`].
 #[inline(never)]
 fn boxed<'a, F: Future + 'a>(handler: impl FnOnce() -> F) -> LocalBoxFuture<'a, F::Output> {
     Box::pin(handler())
@@ -350,22 +238,12 @@ fn boxed<'a, F: Future + 'a>(handler: impl FnOnce() -> F) -> LocalBoxFuture<'a, 
 
 /// The memory that a route needs at most to read state whose size is unknown beforehand.
 fn listing_bytes_max(route: &Route) -> Option<usize> {
-    match route {
-        Route::ListTopics(page)
-        | Route::ListGroups(page)
-        | Route::ListTransactions(page)
-        | Route::ListUsers(page)
-        | Route::ListTenants(page)
-        | Route::ListPartitions(page)
-        | Route::ListStoredTopics(page) => Some(page_bytes_max(page.size)),
-        Route::ListOpenTransactions { .. }
-        | Route::ListPausedKeys { .. }
-        | Route::ListRedrives { .. } => Some(page_bytes_max(PAGE_SIZE_DEFAULT)),
-        Route::DescribeGroup { .. }
-        | Route::DescribeTransaction { .. }
-        | Route::DescribeLatency(_)
-        | Route::ListAcls { .. } => Some(UNPAGED_BYTES_MAX),
-        _ => None,
+    match route.spec().memory {
+        Memory::Entries | Memory::Records => None,
+        Memory::Page => Some(page_bytes_max(
+            route.page_size().unwrap_or(PAGE_SIZE_DEFAULT),
+        )),
+        Memory::Unpaged => Some(UNPAGED_BYTES_MAX),
     }
 }
 
@@ -376,22 +254,7 @@ const fn page_bytes_max(size: usize) -> usize {
 
 /// Whether the route is served even when connections or memory are exhausted.
 fn is_admin(route: &Route) -> bool {
-    !matches!(
-        route,
-        Route::Publish { .. }
-            | Route::RunTransaction { .. }
-            | Route::CreateUpload { .. }
-            | Route::PutObject
-            | Route::GetObject
-            | Route::GetSchema { .. }
-            | Route::Fetch { .. }
-            | Route::ReadMessage { .. }
-            | Route::SearchMessages { .. }
-            | Route::ReadMessages { .. }
-            | Route::TraceMessages { .. }
-            | Route::ListDeadLetters { .. }
-            | Route::JoinGroup { .. }
-    )
+    route.spec().priority == Priority::Admin
 }
 
 /// Whether the headers announce a body.

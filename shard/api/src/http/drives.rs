@@ -8,7 +8,7 @@ use corelog_net::peer::drives::DriveCommand;
 use super::context::RequestContext;
 
 /// `GET /v1/cluster/drives`.
-pub(super) async fn list(
+pub(super) async fn list_drives(
     context: &RequestContext,
     query: &DriveQuery,
 ) -> Result<HttpResponse, Problem> {
@@ -25,7 +25,7 @@ pub(super) async fn list(
 }
 
 /// `POST /v1/cluster/drives/changes`.
-pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn change_drive(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     // The variants of a change are buffered while they are parsed, which multiplies their size.
     context.service.require_operator()?;
     let body = context.read_json().await?;

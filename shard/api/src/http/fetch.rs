@@ -73,7 +73,7 @@ pub(super) async fn fetch(
     let request = context.parse(FetchBody::validate).await?;
     reserve_request(context, &request).await?;
     if let Some(lease_ms) = request.lease_ms {
-        return share::fetch(context, group, &request, lease_ms).await;
+        return share::fetch_leased(context, group, &request, lease_ms).await;
     }
     // A fetch with positions may not involve the coordinator, which checks the type otherwise.
     if share::is_share_group(&context.service, group) {
@@ -177,7 +177,7 @@ pub(super) async fn fetch(
 }
 
 /// Reads only the partitions for which the request gives a position. No group is involved.
-pub(super) async fn read_positions(
+pub(super) async fn read_messages(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {

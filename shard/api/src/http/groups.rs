@@ -31,7 +31,7 @@ const CLIENT_ID_LENGTH_MAX: usize = 200;
 const DECODED_FACTOR: usize = 16;
 
 /// Joins or rejoins the group and responds with the member's assignment.
-pub(super) async fn join(
+pub(super) async fn join_group(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -164,7 +164,7 @@ pub(super) async fn heartbeat(
 }
 
 /// Removes the member from the group.
-pub(super) async fn leave(
+pub(super) async fn leave_group(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -178,7 +178,10 @@ pub(super) async fn leave(
 }
 
 /// Lists one page of groups in name order.
-pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+pub(super) async fn list_groups(
+    context: &RequestContext,
+    page: &Page,
+) -> Result<HttpResponse, Problem> {
     let mut builder = PageBuilder::new(page.size, GroupEntry::bytes);
     let visit = async |listing: GroupListing| {
         let topics = context.service.groups().listed_topics(&listing);
@@ -193,7 +196,7 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
 }
 
 /// Describes the group's state, members and lag.
-pub(super) async fn describe(
+pub(super) async fn describe_group(
     context: &RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -235,13 +238,19 @@ async fn withheld_partitions(
 }
 
 /// Removes an empty group with its offsets, subscriptions and settings.
-pub(super) async fn delete(context: &RequestContext, group: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn delete_group(
+    context: &RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
     context.service.groups().delete(group).await?;
     Ok(HttpResponse::no_content())
 }
 
 /// Returns the group's explicit settings.
-pub(super) fn settings(context: &RequestContext, group: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn describe_group_settings(
+    context: &RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
     Ok(group_settings_response(
         group,
         &context.service.group_settings().explicit(group)?,
@@ -249,7 +258,7 @@ pub(super) fn settings(context: &RequestContext, group: &str) -> Result<HttpResp
 }
 
 /// Changes the group's settings and returns them.
-pub(super) async fn change_settings(
+pub(super) async fn change_group_settings(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -260,5 +269,5 @@ pub(super) async fn change_settings(
         .group_settings()
         .alter(group, values, false, false)
         .await?;
-    settings(context, group)
+    describe_group_settings(context, group).await
 }

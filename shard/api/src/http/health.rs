@@ -6,8 +6,9 @@ use std::rc::Rc;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::time::Monotonic;
 use corelog_net::http::redundancy::quorum_problem;
-use corelog_net::http::{HttpResponse, health_response};
+use corelog_net::http::{HttpResponse, Problem, health_response};
 
+use super::context::RequestContext;
 use crate::mesh::CoreReport;
 use crate::semaphore::Semaphore;
 use crate::service::Service;
@@ -24,12 +25,16 @@ thread_local! {
 }
 
 /// Always 200: responding at all shows that the process is live.
-pub(super) fn live() -> HttpResponse {
-    health_response(Ok(()))
+pub(super) async fn live(_: &RequestContext) -> Result<HttpResponse, Problem> {
+    Ok(health_response(Ok(())))
 }
 
 /// 200 while the broker has a controller, all logs are open and the disk is not full.
-pub(super) async fn ready(shard: &Shard, service: &Service) -> HttpResponse {
+pub(super) async fn ready(context: &RequestContext) -> Result<HttpResponse, Problem> {
+    Ok(readiness(&context.shard, &context.service).await)
+}
+
+async fn readiness(shard: &Shard, service: &Service) -> HttpResponse {
     if shard.lacks_operator() {
         return health_response(Err(
             "the cluster has no operator; set initial_operator_password_file",

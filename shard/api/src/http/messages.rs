@@ -1,6 +1,6 @@
 //! `/v1/topics/{topic}/messages:delete`, and reading a single message by partition and offset.
 
-use corelog_engine::ids::{Offset, PartitionIndex};
+use corelog_engine::ids::Offset;
 use corelog_engine::operation::DeleteRecords;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::http::deletion::{DeleteMessagesBody, delete_messages_response};
@@ -13,7 +13,7 @@ use super::fetch::read_one;
 use super::payloads;
 
 /// Deletes the messages below the given offset in each partition.
-pub(super) async fn delete(
+pub(super) async fn delete_messages(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -34,18 +34,16 @@ pub(super) async fn delete(
 }
 
 /// Returns one message as JSON or as its raw payload, depending on the `Accept` header.
-pub(super) async fn read(
+pub(super) async fn read_message(
     context: &mut RequestContext,
     topic: &str,
-    partition: PartitionIndex,
-    offset: Offset,
-    query: MessageQuery,
+    &partition: &u32,
+    &offset: &u64,
+    &query: &MessageQuery,
 ) -> Result<HttpResponse, Problem> {
+    let offset = Offset(offset);
     let format = MessageFormat::negotiate(context.header(ACCEPT))?;
-    let id = context
-        .service
-        .partitions()
-        .require(topic, partition.get())?;
+    let id = context.service.partitions().require(topic, partition)?;
     let mut read = read_one(context, topic, id, offset, query).await;
     let message = read
         .messages

@@ -44,10 +44,9 @@ use self::latency::LatencyMetrics;
 use self::logs::{LogMetrics, collect_log_metrics};
 use self::scheduling::SchedulingMetrics;
 use self::tenants::TenantMetrics;
+use super::context::RequestContext;
 use super::context::offload_if_large;
 use crate::mesh::CoreReport;
-use crate::service::Service;
-use crate::shard::Shard;
 use crate::tls::files::FileStatus;
 
 /// The values of one scrape.
@@ -77,7 +76,9 @@ struct Snapshot {
 }
 
 /// Collects and encodes the metrics of all cores.
-pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResponse, Problem> {
+pub(super) async fn metrics(context: &RequestContext) -> Result<HttpResponse, Problem> {
+    let shard = &context.shard;
+    let service = &context.service;
     // The first call rejects other principals than operators and monitors before the cores do any work.
     let recoveries = service
         .cluster()

@@ -29,6 +29,7 @@ mod dispatch;
 mod drives;
 mod fetch;
 mod groups;
+mod handlers;
 mod health;
 mod lag;
 mod messages;

@@ -22,7 +22,7 @@ use super::context::{RequestContext, entry_work, offload_if_large};
 use super::share;
 
 /// Commits the group's offsets.
-pub(super) async fn commit(
+pub(super) async fn commit_offsets(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -65,7 +65,7 @@ pub(super) async fn commit(
 
 /// Resets the group's offsets to an offset or a timestamp. For a consumer group, this is atomic
 /// across the requested partitions.
-pub(super) async fn reset(
+pub(super) async fn reset_offsets(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {

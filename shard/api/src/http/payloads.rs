@@ -1,6 +1,7 @@
 //! Upload sessions, download URLs, and the streamed bodies of large payloads.
 
 use bytes::Bytes;
+use corelog_api::payloads::SignedToken;
 use corelog_batch::payload::PayloadRef;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::http::payloads::{
@@ -94,7 +95,10 @@ pub(super) async fn create_download(
 }
 
 /// Stores the body of a request to a signed URL.
-pub(super) async fn put(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn put_object(
+    context: &mut RequestContext,
+    _: &SignedToken,
+) -> Result<HttpResponse, Problem> {
     let grant = context.service.grant().ok_or_else(invalid_url)?;
     let mut upload = context
         .service
@@ -107,7 +111,10 @@ pub(super) async fn put(context: &mut RequestContext) -> Result<HttpResponse, Pr
 }
 
 /// Sends the payload of a signed URL.
-pub(super) async fn get(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn get_object(
+    context: &mut RequestContext,
+    _: &SignedToken,
+) -> Result<HttpResponse, Problem> {
     let grant = context.service.grant().ok_or_else(invalid_url)?;
     let mut download = context
         .service

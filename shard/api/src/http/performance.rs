@@ -6,7 +6,7 @@ use corelog_net::operations::performance::LatencyQuery;
 use super::context::RequestContext;
 
 /// `GET /v1/broker/latency`.
-pub(super) async fn latency(
+pub(super) async fn describe_latency(
     context: &RequestContext,
     query: &LatencyQuery,
 ) -> Result<HttpResponse, Problem> {
@@ -16,7 +16,7 @@ pub(super) async fn latency(
 }
 
 /// `GET /v1/broker/resources`.
-pub(super) async fn resources(context: &RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn describe_resources(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let resources = context.service.performance().resources().await?;
     Ok(HttpResponse::json(200, &resources))
 }

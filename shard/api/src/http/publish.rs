@@ -13,6 +13,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::Published;
 use corelog_engine::time::Wall;
 use corelog_net::http::publish::PublishBody;
+use corelog_net::http::publish::parameter_bytes;
 use corelog_net::http::{
     HttpResponse, JsonBody, MessageParameters, PlannedBatch, Problem, PublishContext,
     is_raw_payload, plan_publish, publish_response,
@@ -337,7 +338,7 @@ pub(super) fn raw_bytes_max(
     parameters: &MessageParameters,
 ) -> Option<usize> {
     is_raw_payload(context.header(CONTENT_TYPE)).then_some(())?;
-    let capacity = INLINE_BYTES_MAX.saturating_sub(parameters.record_bytes());
+    let capacity = INLINE_BYTES_MAX.saturating_sub(parameter_bytes(parameters));
     Some(
         context
             .service

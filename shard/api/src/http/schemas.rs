@@ -7,10 +7,10 @@ use corelog_net::http::{HttpResponse, Problem};
 use super::context::{RequestContext, offload_if_large};
 
 /// Returns a schema with its references.
-pub(super) async fn get(
+pub(super) async fn get_schema(
     context: &RequestContext,
     topic: &str,
-    id: u32,
+    &id: &u32,
 ) -> Result<HttpResponse, Problem> {
     let schema = context.service.topics().schema(topic, id).await;
     let schema = schema.map_err(|error| schema_problem(id, error))?;

@@ -53,7 +53,7 @@ pub(super) struct Found {
     pub reservation: Reservation,
 }
 
-pub(super) async fn search(
+pub(super) async fn search_messages(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {

@@ -15,7 +15,7 @@ use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_
 use corelog_net::http::paused::{
     PausedPage, PausedQuery, SkipBody, SkipTarget, paused_response, skip_response,
 };
-use corelog_net::http::share::{SettleRequest, settle_response};
+use corelog_net::http::share::{AckBody, ExtendBody, NackBody, SettleRequest, settle_response};
 use corelog_net::http::{HttpResponse, Problem};
 use corelog_runtime::tenants::consume_budget;
 use futures_lite::future::or;
@@ -39,7 +39,7 @@ struct Source<'a> {
 }
 
 /// Leases messages, and subscribes the group to the topics if necessary.
-pub(super) async fn fetch(
+pub(super) async fn fetch_leased(
     context: &mut RequestContext,
     group: &str,
     request: &FetchRequest,
@@ -193,8 +193,29 @@ async fn decode(
     decoded
 }
 
+pub(super) async fn ack(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    settle(context, group, AckBody::validate).await
+}
+
+pub(super) async fn nack(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    settle(context, group, NackBody::validate).await
+}
+
+pub(super) async fn extend(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    settle(context, group, ExtendBody::validate).await
+}
+
 /// Acknowledges, fails or extends deliveries.
-pub(super) async fn settle<B: DeserializeOwned + 'static>(
+async fn settle<B: DeserializeOwned + 'static>(
     context: &mut RequestContext,
     group: &str,
     validate: fn(B) -> Result<SettleRequest, Problem>,
@@ -228,7 +249,7 @@ pub(super) async fn settle<B: DeserializeOwned + 'static>(
 }
 
 /// Lists one page of blocked keys, ordered by partition and by the offset of the failed message.
-pub(super) async fn list_paused(
+pub(super) async fn list_paused_keys(
     context: &RequestContext,
     group: &str,
     query: &PausedQuery,
@@ -237,7 +258,7 @@ pub(super) async fn list_paused(
         mut partition,
         mut offset,
         size,
-    } = query.page()?;
+    } = PausedPage::new(query)?;
     let service = &context.service;
     service.require_group(GroupAccess::Describe, group)?;
     let (topic, partitions) = find_subscription(service, group, &query.topic).await?;
@@ -303,7 +324,7 @@ async fn add_delivery_times(
 }
 
 /// Gives up the failed message that blocks a key or a partition.
-pub(super) async fn skip(
+pub(super) async fn skip_key(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {

@@ -9,7 +9,10 @@ use crate::service::store::{
 };
 
 /// `GET /v1/store/topics`.
-pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+pub(super) async fn list_stored_topics(
+    context: &RequestContext,
+    page: &Page,
+) -> Result<HttpResponse, Problem> {
     let after = page.after.as_deref().unwrap_or_default();
     let listed = context
         .service
@@ -24,7 +27,7 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
 }
 
 /// `POST /v1/store:check`.
-pub(super) async fn check(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn check_store(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body: CheckBody = context.read_json().await?.parse()?;
     let options = CheckOptions {
         topic: body.topic,
@@ -39,7 +42,7 @@ pub(super) async fn check(context: &mut RequestContext) -> Result<HttpResponse, 
 }
 
 /// `POST /v1/store:restore`.
-pub(super) async fn restore(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn restore_topic(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body: RestoreBody = context.read_json().await?.parse()?;
     let options = RestoreOptions {
         cluster_id: body.cluster_id,

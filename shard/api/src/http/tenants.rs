@@ -11,7 +11,10 @@ use corelog_net::http::{HttpResponse, Page, Problem};
 use super::context::{RequestContext, UNPAGED_BYTES_MAX, entry_work, offload_if_large};
 
 /// `GET /v1/tenants`.
-pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+pub(super) async fn list_tenants(
+    context: &RequestContext,
+    page: &Page,
+) -> Result<HttpResponse, Problem> {
     let tenants = context.service.tenants().list(tenant_view)?;
     let (work, page) = (entry_work(tenants.len()), page.clone());
     let encode = move || list_tenants_response(tenants, &page);
@@ -19,7 +22,7 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
 }
 
 /// `POST /v1/tenants`.
-pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn create_tenant(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let requested: CreateTenantBody = body.parse()?;
     let (tenant, settings) = (requested.name(), requested.settings()?);
@@ -29,7 +32,10 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
 }
 
 /// `GET /v1/tenants/{tenant}`.
-pub(super) fn describe(context: &RequestContext, tenant: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn describe_tenant(
+    context: &RequestContext,
+    tenant: &str,
+) -> Result<HttpResponse, Problem> {
     let service = &context.service;
     let (id, view) = service
         .tenants()
@@ -38,7 +44,7 @@ pub(super) fn describe(context: &RequestContext, tenant: &str) -> Result<HttpRes
 }
 
 /// `PATCH /v1/tenants/{tenant}`.
-pub(super) async fn change(
+pub(super) async fn change_tenant(
     context: &mut RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -54,7 +60,7 @@ pub(super) async fn change(
 }
 
 /// `DELETE /v1/tenants/{tenant}`.
-pub(super) async fn delete(
+pub(super) async fn delete_tenant(
     context: &RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -63,7 +69,7 @@ pub(super) async fn delete(
 }
 
 /// `GET /v1/tenants/{tenant}/quotas`.
-pub(super) fn describe_quotas(
+pub(super) async fn describe_quotas(
     context: &RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -83,7 +89,7 @@ pub(super) async fn change_quotas(
         .tenants()
         .alter(tenant, patch, false)
         .await?;
-    describe_quotas(context, tenant)
+    describe_quotas(context, tenant).await
 }
 
 /// `GET /v1/tenants/{tenant}/acls`.

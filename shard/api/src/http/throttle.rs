@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use corelog_api::Quota;
 use corelog_engine::quota::Overflow;
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::Route;
@@ -22,39 +23,16 @@ pub(super) async fn admit<'a>(
     route: &Route,
     context: &mut RequestContext,
 ) -> Result<Option<(RequestPermit, Prepayment<'a>)>, Rejection> {
-    let kind = service.quota_kind(match route {
+    let kind = service.quota_kind(match route.spec().quota {
         // A request without a body only fences, which a tenant at its storage quota must be able to do.
-        Route::RunTransaction { .. } if !context.has_unread_body => RequestKind::InitProducer,
-        Route::Publish { .. } | Route::RunTransaction { .. } => RequestKind::Publish,
-        Route::Fetch { .. }
-        | Route::ReadMessage { .. }
-        | Route::ReadMessages { .. }
-        | Route::SearchMessages { .. }
-        | Route::TraceMessages { .. }
-        | Route::ListDeadLetters { .. } => RequestKind::Fetch,
-        Route::InitProducer => RequestKind::InitProducer,
-        Route::JoinGroup { .. } | Route::Heartbeat { .. } | Route::LeaveGroup { .. } => {
-            RequestKind::Essential
-        }
-        // A tenant that has reached a quota must be able to inspect and reduce its usage.
-        Route::DeleteTopic { .. }
-        | Route::DeleteMessages { .. }
-        | Route::DeleteGroup { .. }
-        | Route::DescribeTenant { .. }
-        | Route::Live
-        | Route::Ready => RequestKind::Exempt,
-        // A scrape must not fail because the tenant `default` has reached a quota.
-        Route::Metrics
-        | Route::ClusterHealth
-        | Route::DescribeLatency(_)
-        | Route::DescribeResources
-            if service.sees_all_tenants() =>
-        {
-            RequestKind::Exempt
-        }
-        // A rejected settlement would cause a redelivery, and thus more load.
-        Route::Ack { .. } | Route::Nack { .. } | Route::Extend { .. } => RequestKind::Exempt,
-        _ => RequestKind::Other,
+        Quota::Transaction if !context.has_unread_body => RequestKind::InitProducer,
+        Quota::Publish | Quota::Transaction => RequestKind::Publish,
+        Quota::Fetch => RequestKind::Fetch,
+        Quota::ProducerId => RequestKind::InitProducer,
+        Quota::Essential => RequestKind::Essential,
+        Quota::Exempt => RequestKind::Exempt,
+        Quota::Monitoring if service.sees_all_tenants() => RequestKind::Exempt,
+        Quota::Monitoring | Quota::Cpu => RequestKind::Other,
     });
     let (meter, is_exempt) = (service.meter(), kind == RequestKind::Exempt);
     if is_exempt && (service.is_operator() || service.principal().version.is_none()) {
@@ -77,7 +55,7 @@ pub(super) async fn admit<'a>(
         Route::Publish { topic, parameters } => {
             publish::raw_bytes_max(context, topic, parameters).is_some_and(|max| bytes > max as u64)
         }
-        route => *route == Route::PutObject,
+        route => matches!(route, Route::PutObject { .. }),
     };
     let bytes = if is_streamed { 0 } else { bytes };
     let deadline = clock::monotonic().plus_ms(DELAY_MS_MAX);

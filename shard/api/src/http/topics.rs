@@ -40,7 +40,7 @@ const USAGE_PAGE_PARTITIONS: usize = 5_000;
 const PARTITION_ENTRIES: usize = 6;
 
 /// `POST /v1/topics`.
-pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn create_topic(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let requested: CreateTopicBody = body.parse()?;
     let partitions = match requested.partitions.map(i32::try_from) {
@@ -65,7 +65,7 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
 }
 
 /// `PATCH /v1/topics/{topic}`.
-pub(super) async fn change(
+pub(super) async fn change_topic(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -95,7 +95,10 @@ pub(super) async fn change(
 }
 
 /// `GET /v1/topics`. Internal topics are not listed.
-pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+pub(super) async fn list_topics(
+    context: &RequestContext,
+    page: &Page,
+) -> Result<HttpResponse, Problem> {
     let (mut topics, mut settings_bytes, mut has_more) = (Vec::new(), 0, false);
     let visit = |topic: &Topic| {
         if topic.internal {
@@ -118,7 +121,10 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
 }
 
 /// `GET /v1/usage/topics`. Internal topics are not listed.
-pub(super) async fn usage(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+pub(super) async fn list_topic_usage(
+    context: &RequestContext,
+    page: &Page,
+) -> Result<HttpResponse, Problem> {
     let size = page.size.min(USAGE_PAGE_TOPICS);
     let (mut topics, mut partition_count, mut has_more) = (Vec::new(), 0, false);
     let visit = |topic: &Topic| {
@@ -151,7 +157,10 @@ pub(super) async fn usage(context: &RequestContext, page: &Page) -> Result<HttpR
 }
 
 /// `GET /v1/topics/{topic}/settings`.
-pub(super) fn settings(context: &RequestContext, topic: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn describe_topic_settings(
+    context: &RequestContext,
+    topic: &str,
+) -> Result<HttpResponse, Problem> {
     let topics = context.service.topics();
     let described = topics.read_for(TopicAccess::DescribeConfigs, topic, |topic| {
         topic.settings.describe(topic.partitioner)
@@ -160,7 +169,7 @@ pub(super) fn settings(context: &RequestContext, topic: &str) -> Result<HttpResp
 }
 
 /// `GET /v1/topics/{topic}`.
-pub(super) async fn describe(
+pub(super) async fn describe_topic(
     context: &RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -260,7 +269,10 @@ fn replica_states(
 }
 
 /// `DELETE /v1/topics/{topic}`.
-pub(super) async fn delete(context: &RequestContext, topic: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn delete_topic(
+    context: &RequestContext,
+    topic: &str,
+) -> Result<HttpResponse, Problem> {
     let (id, tag) = context
         .service
         .topics()

@@ -7,7 +7,7 @@ use corelog_net::http::{HttpResponse, Problem};
 use super::context::{RequestContext, offload_if_large};
 use super::search::{Found, read_page};
 
-pub(super) async fn trace(
+pub(super) async fn trace_messages(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, Producer, TopicId};
+use corelog_engine::ids::{Offset, PartitionId, Producer, TopicId};
 use corelog_engine::metadata::slots::KeyRouting;
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::partition::query::DescribeOpenTransactions;
@@ -72,7 +72,10 @@ impl Drop for AbortGuard {
 }
 
 /// `POST /v1/transactions/{transactional_id}`.
-pub(super) async fn run(context: &mut RequestContext, id: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn run_transaction(
+    context: &mut RequestContext,
+    id: &str,
+) -> Result<HttpResponse, Problem> {
     let mut prepared = prepare(context, id).await.map_err(aborted)?;
     let (service, request) = (&context.service, &prepared.request);
     let producer = service
@@ -296,7 +299,10 @@ fn is_caused_by_handover(rejection: Rejection, follows_gap: bool) -> bool {
 }
 
 /// `GET /v1/transactions`.
-pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+pub(super) async fn list_transactions(
+    context: &RequestContext,
+    page: &Page,
+) -> Result<HttpResponse, Problem> {
     let mut builder =
         PageBuilder::new(page.size, |listed: &TransactionDescription| listed.id.len());
     let visit = async |listed: TransactionDescription| builder.offer(listed.id.clone(), listed);
@@ -314,7 +320,10 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
 }
 
 /// `GET /v1/transactions/{transactional_id}`.
-pub(super) async fn describe(context: &RequestContext, id: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn describe_transaction(
+    context: &RequestContext,
+    id: &str,
+) -> Result<HttpResponse, Problem> {
     let description = context.service.transactions().describe(id).await?;
     let (service, count) = (&context.service, description.participants.len());
     context.reserve_entries(count).await?;
@@ -341,7 +350,10 @@ pub(super) async fn describe(context: &RequestContext, id: &str) -> Result<HttpR
 }
 
 /// `DELETE /v1/transactions/{transactional_id}`.
-pub(super) async fn abort(context: &RequestContext, id: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn abort_transaction(
+    context: &RequestContext,
+    id: &str,
+) -> Result<HttpResponse, Problem> {
     let service = &context.service;
     service.require_transaction(TransactionAccess::Write, id)?;
     let timeout_ms = service.transactions().describe(id).await?.timeout_ms;
@@ -353,29 +365,27 @@ pub(super) async fn abort(context: &RequestContext, id: &str) -> Result<HttpResp
 }
 
 /// `GET /v1/topics/{topic}/partitions/{partition}/transactions`.
-pub(super) async fn list_open(
+pub(super) async fn list_open_transactions(
     context: &RequestContext,
     topic: &str,
-    partition: PartitionIndex,
+    &partition: &u32,
 ) -> Result<HttpResponse, Problem> {
-    let partition = context
-        .service
-        .partitions()
-        .require(topic, partition.get())?;
+    let partition = context.service.partitions().require(topic, partition)?;
     let open = open_transactions(&context.service, partition).await?;
     Ok(open_transactions_response(&open))
 }
 
 /// `DELETE /v1/topics/{topic}/partitions/{partition}/transactions/{offset}`.
-pub(super) async fn abort_hanging(
+pub(super) async fn abort_hanging_transaction(
     context: &RequestContext,
     topic: &str,
-    partition: PartitionIndex,
-    offset: Offset,
+    &partition: &u32,
+    &offset: &u64,
 ) -> Result<HttpResponse, Problem> {
+    let offset = Offset(offset);
     let service = &context.service;
     service.require_abort_permission()?;
-    let partition = service.partitions().require(topic, partition.get())?;
+    let partition = service.partitions().require(topic, partition)?;
     let open = open_transactions(service, partition).await?;
     match open
         .into_iter()

@@ -10,13 +10,13 @@ use corelog_net::http::{Field, HttpResponse, Page, Problem, ToEngine};
 use super::context::{RequestContext, entry_work, offload_if_large};
 
 /// `GET /v1/whoami`.
-pub(super) fn whoami(context: &RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn whoami(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let service = &context.service;
     Ok(whoami_response(service.principal(), service.role()?))
 }
 
 /// `GET /v1/whoami/permissions`. The result does not depend on which resources exist.
-pub(super) fn permissions(
+pub(super) async fn list_permissions(
     context: &RequestContext,
     query: &PermissionQuery,
 ) -> Result<HttpResponse, Problem> {
@@ -54,7 +54,10 @@ pub(super) fn permissions(
 }
 
 /// `GET /v1/users`.
-pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+pub(super) async fn list_users(
+    context: &RequestContext,
+    page: &Page,
+) -> Result<HttpResponse, Problem> {
     let after = page.after.as_deref().unwrap_or_default();
     let users = context.service.users().list_after(after, page.size + 1)?;
     let (work, page) = (entry_work(users.len()), page.clone());
@@ -63,7 +66,7 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
 }
 
 /// `POST /v1/users`.
-pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+pub(super) async fn create_user(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let requested: CreateUserBody = body.parse()?;
     let (service, name) = (&context.service, &requested.name);
@@ -80,12 +83,15 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
 }
 
 /// `GET /v1/users/{user}`.
-pub(super) fn describe(context: &RequestContext, user: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn describe_user(
+    context: &RequestContext,
+    user: &str,
+) -> Result<HttpResponse, Problem> {
     Ok(user_response(200, context.service.users().describe(user)?))
 }
 
 /// `PATCH /v1/users/{user}`.
-pub(super) async fn change(
+pub(super) async fn change_user(
     context: &mut RequestContext,
     user: &str,
 ) -> Result<HttpResponse, Problem> {
@@ -107,7 +113,10 @@ pub(super) async fn change(
 }
 
 /// `DELETE /v1/users/{user}`.
-pub(super) async fn delete(context: &RequestContext, user: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn delete_user(
+    context: &RequestContext,
+    user: &str,
+) -> Result<HttpResponse, Problem> {
     context.service.users().delete(user).await?;
     Ok(HttpResponse::no_content())
 }

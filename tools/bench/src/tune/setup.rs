@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::thread::available_parallelism;
 
 use clap::Args;
-use corelog_api::tenants;
+use corelog_api::operations;
 use corelog_cli::connection::Bootstrap;
 use corelog_cli::failure::Failure;
 use corelog_cli::http_client::HttpAddress;
@@ -70,7 +70,10 @@ impl SetupArguments {
 
     fn inspect(&self) -> Result<ExistingCluster, Failure> {
         let admin = runtime()?.block_on(self.address.discover(&self.bootstrap))?;
-        let pool = admin.call(&tenants::describe(OPERATOR_TENANT))?.tenant.pool;
+        let pool = admin
+            .call(&operations::describe_tenant(OPERATOR_TENANT))?
+            .tenant
+            .pool;
         let (addresses, client) = (
             self.bootstrap.addresses()?,
             self.bootstrap.client_settings()?,

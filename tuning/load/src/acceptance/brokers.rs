@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use corelog_analysis::acceptance::{BrokerUsage, Busiest, Host, Stage};
 use corelog_client::admin::AdminClient;
-use corelog_client::api::cluster::{self, BrokerState};
-use corelog_client::api::drives::{self, DriveQuery, DriveState};
-use corelog_client::api::performance::{self, DriveUsage, LatencyQuery, PublishLatency, Resources};
+use corelog_client::api::cluster::BrokerState;
+use corelog_client::api::drives::{DriveQuery, DriveState};
+use corelog_client::api::operations;
+use corelog_client::api::performance::{DriveUsage, LatencyQuery, PublishLatency, Resources};
 use corelog_tools::Error;
 use corelog_tuning::calibration::Machine;
 use corelog_tuning::quantity::Unit;
@@ -34,7 +35,7 @@ struct Counters {
 
 fn stopped_peers(broker: &AdminClient) -> BTreeSet<u32> {
     let peers = broker
-        .call(&cluster::describe())
+        .call(&operations::describe_cluster())
         .map(|cluster| cluster.brokers)
         .unwrap_or_default();
     let states = [
@@ -52,9 +53,9 @@ impl Snapshot {
     /// Asks all brokers at once, and blocks until each has responded or timed out.
     pub fn take(admin: &AdminClient) -> Self {
         let ask = |broker: AdminClient| {
-            let resources = broker.call(&performance::resources()).ok()?;
+            let resources = broker.call(&operations::describe_resources()).ok()?;
             let latency = broker
-                .call(&performance::latency(&LatencyQuery::default()))
+                .call(&operations::describe_latency(&LatencyQuery::default()))
                 .ok()?
                 .publish;
             let stopped_peers = stopped_peers(&broker);
@@ -206,7 +207,7 @@ pub fn check_space(admin: &AdminClient, needed: &BTreeMap<u32, f64>) -> Result<(
 }
 
 fn spare_bytes(admin: &AdminClient) -> Result<BTreeMap<u32, f64>, Error> {
-    let list = admin.call(&drives::list(&DriveQuery::default())).map_err(|error| {
+    let list = admin.call(&operations::list_drives(&DriveQuery::default())).map_err(|error| {
         Error::new(format!("failed to read the brokers' disk space: {error}; log in as an operator, or pass --skip-space-check"))
     })?;
     let mut spare = BTreeMap::new();

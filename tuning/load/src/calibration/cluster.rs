@@ -1,9 +1,9 @@
 //! A cluster that the calibration has not started, and observes through its HTTP API.
 
 use corelog_client::admin::{AdminClient, AdminError};
-use corelog_client::api::cluster::{self, BrokerState};
-use corelog_client::api::performance::{self, Resources};
-use corelog_client::api::topics;
+use corelog_client::api::cluster::BrokerState;
+use corelog_client::api::operations;
+use corelog_client::api::performance::Resources;
 use corelog_client::transport::ClientSettings;
 use corelog_tools::Error;
 use corelog_tuning::calibration::{Brokers, Machine};
@@ -40,7 +40,7 @@ impl ExistingCluster {
         admin: AdminClient,
         pool: Option<&str>,
     ) -> Result<Self, Error> {
-        let described = admin.call(&cluster::describe());
+        let described = admin.call(&operations::describe_cluster());
         let described =
             described.map_err(|error| Error::new(format!("cannot list the brokers: {error}")))?;
         let (mut http_addresses, mut cores) = (Vec::new(), 0);
@@ -104,7 +104,7 @@ impl ExistingCluster {
 
     /// Deletes a topic if it exists. The admin client retries while the cluster is unavailable.
     pub(super) fn delete_topic(&self, topic: &str) -> Result<(), Error> {
-        match self.admin.call(&topics::delete(topic)) {
+        match self.admin.call(&operations::delete_topic(topic)) {
             Ok(()) => Ok(()),
             Err(AdminError::Rejected(problem)) if problem.status == 404 => Ok(()),
             Err(error) => Err(Error::new(format!(
@@ -116,7 +116,9 @@ impl ExistingCluster {
 
 fn sample(admin: &AdminClient, addresses: &[String]) -> Result<Vec<Resources>, Error> {
     let sample = |address: &String| {
-        let resources = admin.for_broker(address).call(&performance::resources());
+        let resources = admin
+            .for_broker(address)
+            .call(&operations::describe_resources());
         resources.map_err(|error| {
             Error::new(format!(
                 "cannot read the resources of the broker at {address}: {error}"
