@@ -11,13 +11,14 @@ use super::body::BASE64;
 use super::enums::{ToApi, ToEngine};
 use super::fetch::{member_fence, validate_offset};
 use super::filter::validate_time;
-use super::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
+use super::limits::PAGE_SIZE_MAX;
 use super::messages::{Content, Message};
 use super::payloads::payload_link;
-use super::{HttpResponse, Problem, query};
+use super::{HttpResponse, Problem};
+use crate::operations::{PagePosition, PositionPage};
 
 pub use crate::operations::dead_letters::{
-    DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, PagePosition, Selection,
+    DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, Selection,
 };
 
 impl Selection {
@@ -61,28 +62,12 @@ impl DeadLetterQuery {
     /// # Errors
     /// 400 if a parameter is invalid.
     pub fn validate(parameters: &api::DeadLetterQuery) -> Result<Self, Problem> {
-        let page_size = parameters.page_size.unwrap_or(PAGE_SIZE_DEFAULT);
-        if !(1..=PAGE_SIZE_MAX).contains(&page_size) {
-            return Err(Problem::invalid(format!(
-                "page_size must be between 1 and {PAGE_SIZE_MAX}, got {page_size}"
-            )));
-        }
-        let start = parameters.page_token.as_deref().map(|token| {
-            parse_token(token).ok_or_else(|| {
-                Problem::invalid("page_token must be the next_page_token of the previous page")
-            })
-        });
+        let token = parameters.page_token.as_deref();
         Ok(Self {
+            page: PositionPage::parse(token, parameters.page_size, PAGE_SIZE_MAX)?,
             selection: Selection::validate(parameters.selection())?,
-            start: start.transpose()?,
-            page_size,
         })
     }
-}
-
-fn parse_token(token: &str) -> Option<PagePosition> {
-    let (partition, offset) = query::parse_position(token, '-')?;
-    Some(PagePosition { partition, offset })
 }
 
 /// The approximate size of an entry in JSON.
@@ -164,9 +149,7 @@ pub fn dead_letters_response(topic: &str, page: DeadLetterPage) -> HttpResponse 
             .into_iter()
             .map(|entry| dead_letter_view(topic, entry))
             .collect(),
-        next_page_token: page
-            .next
-            .map(|PagePosition { partition, offset }| format!("{partition}-{offset}")),
+        next_page_token: page.next.map(PagePosition::token),
     };
     HttpResponse::json(200, &list)
 }

@@ -33,6 +33,7 @@ use serde::Deserialize;
 use super::enums::ToApi;
 use super::fetch::member_fence;
 use super::limits::LEASE_MS_DEFAULT;
+use super::page::Listed;
 use super::paused::source_position;
 use super::problem::{Problem, item_problem};
 use super::response::HttpResponse;
@@ -522,9 +523,9 @@ impl GroupEntry {
 }
 
 /// Returns 200 with one page of groups in name order, and `next_page_token` if more follow.
-pub fn list_groups_response(groups: &[GroupEntry], has_more: bool) -> HttpResponse {
-    let last = groups.last().filter(|_| has_more);
+pub fn list_groups_response(groups: &Listed<GroupEntry>) -> HttpResponse {
     let listed = groups
+        .entries
         .iter()
         .map(|GroupEntry { listing, topics }| api::GroupSummary {
             group: listing.group.as_str().into(),
@@ -535,7 +536,9 @@ pub fn list_groups_response(groups: &[GroupEntry], has_more: bool) -> HttpRespon
         });
     let listing = api::GroupList {
         groups: listed.collect(),
-        next_page_token: last.map(|entry| entry.listing.group.as_str().into()),
+        next_page_token: groups
+            .next_token(|entry| &entry.listing.group)
+            .map(Into::into),
     };
     HttpResponse::json(200, &listing)
 }

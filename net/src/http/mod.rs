@@ -59,7 +59,7 @@ mod openapi;
 mod problem;
 pub mod producers;
 pub mod publish;
-mod query;
+mod page;
 mod publish_response;
 mod publish_plan;
 pub mod reset;
@@ -87,12 +87,12 @@ pub use head::{
 pub use json_body::{JsonBody, parse_body};
 pub use messages::{BatchReadError, Message, MessageReader, NextBatch, PendingBatch, Scanned};
 pub use openapi::openapi_response;
+pub use page::{Listed, PageBuilder};
 pub use problem::{PROBLEM_CONTENT_TYPE, Problem, RetainedRange};
 pub use publish_plan::{
     MessageRejection, PlannedBatch, PlannedMessage, PublishContext, PublishPlan, plan_publish,
 };
 pub use publish_response::publish_response;
-pub use query::PageBuilder;
 pub use response::{HttpResponse, health_response, metrics_response, options_response};
 pub use router::route;
 

@@ -12,46 +12,19 @@ use super::enums::ToApi;
 use super::fetch::validate_offset;
 use super::limits::PAGE_SIZE_DEFAULT;
 use super::publish_plan::decode_field;
-use super::{HttpResponse, Problem, query};
+use super::{HttpResponse, Problem};
+use crate::operations::{PagePosition, PositionPage};
 
-/// The start and the size of a page of paused keys.
-#[derive(Clone, Copy, Debug)]
-pub struct PausedPage {
-    /// The first partition.
-    pub partition: PartitionIndex,
-    /// The first offset in that partition.
-    pub offset: Offset,
-    /// Maximum number of keys.
-    pub size: usize,
-}
-
-impl PausedPage {
-    /// Returns the requested page.
-    ///
-    /// # Errors
-    /// 400 without a topic, or for an invalid token or size.
-    pub fn new(parameters: &PausedQuery) -> Result<Self, Problem> {
-        if parameters.topic.is_empty() {
-            return Err(Problem::invalid("the query parameter topic is required"));
-        }
-        let size = parameters
-            .page_size
-            .map_or(PAGE_SIZE_DEFAULT, |size| size as usize);
-        if !(1..=PAGE_SIZE_DEFAULT).contains(&size) {
-            return Err(Problem::invalid(format!(
-                "page_size must be between 1 and {PAGE_SIZE_DEFAULT}, got {size}"
-            )));
-        }
-        let token = parameters.page_token.as_deref().unwrap_or("0:0");
-        let (partition, offset) = query::parse_position(token, ':').ok_or_else(|| {
-            Problem::invalid("page_token must be the next_page_token of a previous page")
-        })?;
-        Ok(Self {
-            partition,
-            offset,
-            size,
-        })
+/// Returns the requested page of paused keys.
+///
+/// # Errors
+/// 400 without a topic, or for an invalid token or size.
+pub fn paused_page(query: &PausedQuery) -> Result<PositionPage, Problem> {
+    if query.topic.is_empty() {
+        return Err(Problem::invalid("the query parameter topic is required"));
     }
+    let size = query.page_size.map(|size| size as usize);
+    PositionPage::parse(query.page_token.as_deref(), size, PAGE_SIZE_DEFAULT)
 }
 
 pub(super) fn source_position(position: SourcePosition) -> api::SourcePosition {
@@ -81,14 +54,15 @@ pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> 
             waits_for: paused.waits_for.map(source_position),
         }
     });
-    let next_page_token = entries
-        .get(size)
-        .map(|(partition, paused)| format!("{partition}:{}", paused.offset));
+    let next = entries.get(size).map(|(partition, paused)| PagePosition {
+        partition: *partition,
+        offset: paused.offset,
+    });
     HttpResponse::json(
         200,
         &api::PausedKeyList {
             paused: paused.collect(),
-            next_page_token,
+            next_page_token: next.map(PagePosition::token),
         },
     )
 }

@@ -6,7 +6,7 @@ use corelog_engine::health::ClusterView;
 use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::{Image, Topic, qualified_name};
 
-use super::{HttpResponse, Page};
+use super::{HttpResponse, Listed, Page};
 
 /// A page ends with the topic that brings it to this many partitions.
 const PAGE_PARTITIONS: usize = 5_000;
@@ -55,10 +55,13 @@ pub fn placement_response(image: &Image, view: &ClusterView, page: &Page) -> Htt
         partitions += topic.partitions.len();
         topics.push(topic_placement(image, view, name.to_string(), topic));
     }
-    let last = topics.last().filter(|_| topics.len() < remaining.len());
+    let listed = Listed {
+        has_more: topics.len() < remaining.len(),
+        entries: topics,
+    };
     let list = api::PlacementList {
-        next_page_token: last.map(|topic| topic.name.clone()),
-        topics,
+        next_page_token: listed.next_token(|topic| &topic.name),
+        topics: listed.entries,
     };
     HttpResponse::json(200, &list)
 }

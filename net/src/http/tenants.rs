@@ -6,7 +6,7 @@ use corelog_engine::tenant::{Quota, Tenant, TenantPatch};
 use serde::Deserialize;
 
 use super::enums::{ToApi, ToEngine};
-use super::{HttpResponse, Page, Problem};
+use super::{HttpResponse, Listed, Page, Problem};
 
 pub use corelog_api::tenants::Tenant as TenantView;
 
@@ -119,13 +119,11 @@ pub fn describe_tenant_response(tenant: TenantView, usage: &TenantUsage) -> Http
 }
 
 /// Returns 200 with one page of `tenants`, which are ordered by name.
-pub fn list_tenants_response(mut tenants: Vec<TenantView>, page: &Page) -> HttpResponse {
-    let next_page_token = super::query::select(page, &mut tenants, |tenant| &tenant.name);
-    HttpResponse::json(
-        200,
-        &api::TenantList {
-            tenants,
-            next_page_token,
-        },
-    )
+pub fn list_tenants_response(tenants: Vec<TenantView>, page: &Page) -> HttpResponse {
+    let listed = Listed::select(tenants, page, |tenant| &tenant.name);
+    let list = api::TenantList {
+        next_page_token: listed.next_token(|tenant| &tenant.name),
+        tenants: listed.entries,
+    };
+    HttpResponse::json(200, &list)
 }

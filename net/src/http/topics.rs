@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use super::body::BASE64;
 use super::enums::ToApi;
+use super::page::Listed;
 use super::partitioner::PlacementView;
 use super::problem::{Problem, item_problem};
 use super::response::HttpResponse;
@@ -182,11 +183,10 @@ pub fn describe_topic_response(
 }
 
 /// Returns 200 with one page of topics in name order, and `next_page_token` if more follow.
-pub fn list_topics_response(topics: &[TopicInfo], has_more: bool) -> HttpResponse {
-    let last = topics.last().filter(|_| has_more);
+pub fn list_topics_response(topics: &Listed<TopicInfo>) -> HttpResponse {
     let listing = api::TopicList {
-        topics: topics.iter().map(topic_view).collect(),
-        next_page_token: last.map(|topic_info| topic_info.name.as_str().into()),
+        topics: topics.entries.iter().map(topic_view).collect(),
+        next_page_token: topics.next_token(|topic| &topic.name).map(Into::into),
     };
     HttpResponse::json(200, &listing)
 }
@@ -230,11 +230,10 @@ pub fn topic_usage(
 }
 
 /// Returns 200 with one page of sizes in name order, and `next_page_token` if more follow.
-pub fn topic_usage_response(topics: Vec<TopicUsage>, has_more: bool) -> HttpResponse {
-    let last = topics.last().filter(|_| has_more);
+pub fn topic_usage_response(topics: Listed<TopicUsage>) -> HttpResponse {
     let listing = api::TopicUsageList {
-        next_page_token: last.map(|usage| usage.name.clone()),
-        topics,
+        next_page_token: topics.next_token(|usage| &usage.name),
+        topics: topics.entries,
     };
     HttpResponse::json(200, &listing)
 }
@@ -396,9 +395,13 @@ mod tests {
 
     #[test]
     fn listing_returns_next_page_token() {
-        let body = json(&list_topics_response(&[topic_info()], true));
+        let listed = |has_more| Listed {
+            entries: vec![topic_info()],
+            has_more,
+        };
+        let body = json(&list_topics_response(&listed(true)));
         assert_eq!(body["next_page_token"], "orders");
-        let body = json(&list_topics_response(&[topic_info()], false));
+        let body = json(&list_topics_response(&listed(false)));
         assert_eq!(body["next_page_token"], Value::Null);
         assert_eq!(body["topics"][0]["name"], "orders");
     }

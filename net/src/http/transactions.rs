@@ -16,6 +16,7 @@ use serde::Deserialize;
 use super::enums::ToApi;
 use super::limits::TOPICS_MAX;
 use super::offsets::{CommitBody, CommitRequest};
+use super::page::Listed;
 use super::problem::Problem;
 use super::publish_plan::{Entry, PublishContext, PublishPlan, plan_messages};
 use super::response::HttpResponse;
@@ -217,16 +218,11 @@ fn summary(description: &TransactionDescription) -> api::TransactionSummary<'_> 
     }
 }
 
-/// Returns 200 with one page of the transactional ids, which must be sorted.
-pub fn list_transactions_response(
-    transactions: &[TransactionDescription],
-    has_more: bool,
-) -> HttpResponse {
-    let last = transactions.last().filter(|_| has_more);
-    let next_page_token = last.map(|transaction| transaction.id.clone());
+/// Returns 200 with one page of the transactional ids.
+pub fn list_transactions_response(transactions: &Listed<TransactionDescription>) -> HttpResponse {
     let list = api::TransactionList {
-        transactions: transactions.iter().map(summary).collect(),
-        next_page_token,
+        transactions: transactions.entries.iter().map(summary).collect(),
+        next_page_token: transactions.next_token(|transaction| &transaction.id),
     };
     HttpResponse::json(200, &list)
 }

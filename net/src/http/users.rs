@@ -4,7 +4,7 @@ use corelog_api::users as api;
 use corelog_engine::tenant::{Principal, Role, UserDescription};
 
 use super::enums::ToApi;
-use super::{HttpResponse, Page};
+use super::{HttpResponse, Listed, Page};
 
 pub use corelog_api::users::{
     ChangeUserRequest as ChangeUserBody, CreateUserRequest as CreateUserBody, PermissionQuery,
@@ -30,16 +30,13 @@ pub fn user_response(status: u16, user: UserDescription) -> HttpResponse {
 }
 
 /// Returns 200 with one page of `users`, which are ordered by name.
-pub fn list_users_response(mut users: Vec<UserDescription>, page: &Page) -> HttpResponse {
-    let next_page_token = super::query::select(page, &mut users, |user| &user.name);
-    let users = users.into_iter().map(user_view).collect();
-    HttpResponse::json(
-        200,
-        &api::UserList {
-            users,
-            next_page_token,
-        },
-    )
+pub fn list_users_response(users: Vec<UserDescription>, page: &Page) -> HttpResponse {
+    let listed = Listed::select(users, page, |user| &user.name);
+    let list = api::UserList {
+        next_page_token: listed.next_token(|user| &user.name),
+        users: listed.entries.into_iter().map(user_view).collect(),
+    };
+    HttpResponse::json(200, &list)
 }
 
 /// Returns 200 with the caller's identity.

@@ -4,6 +4,8 @@ use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::request::MemberFence;
 use corelog_engine::share::{DeadLetter, DeadLetterFilter, Redrive, RedriveProgress, RedriveState};
 
+use super::{PagePosition, PositionPage};
+
 /// The dead letters of a group that a request refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selection {
@@ -15,24 +17,13 @@ pub struct Selection {
     pub filter: DeadLetterFilter,
 }
 
-/// A position in the dead-letter topic. Positions are ordered by partition, then by offset.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PagePosition {
-    /// The partition of the dead-letter topic.
-    pub partition: PartitionIndex,
-    /// The offset in that partition.
-    pub offset: Offset,
-}
-
 /// A validated request for a page of dead letters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetterQuery {
     /// The dead letters to list.
     pub selection: Selection,
-    /// Where the page starts, unless it is the first.
-    pub start: Option<PagePosition>,
-    /// Maximum number of dead letters.
-    pub page_size: usize,
+    /// The page, by position in the dead-letter topic.
+    pub page: PositionPage,
 }
 
 /// One page of dead letters.

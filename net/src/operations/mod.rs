@@ -4,9 +4,12 @@
 
 pub mod dead_letters;
 pub mod groups;
+mod page;
 pub mod payloads;
 pub mod trace;
 pub mod transactions;
 pub mod schemas;
 
 pub use corelog_api::performance;
+
+pub use page::{PagePosition, PositionPage};

@@ -383,7 +383,7 @@ fn route_samples() -> Vec<Vec<u8>> {
         "POST\n/v1/groups/g/offsets:reset",
         "POST\n/v1/groups/g/members:join",
         "GET\n/v1/groups\npage_size=1",
-        "GET\n/v1/groups/g/dead-letters\ntopic=a&from_ms=1&page_token=0-1",
+        "GET\n/v1/groups/g/dead-letters\ntopic=a&from_ms=1&page_token=0:1",
         "GET\n/health/ready",
         "GET\n/metrics",
         "PUT\n/v1/nothing/at/all/there",

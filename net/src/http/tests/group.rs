@@ -11,6 +11,7 @@ use corelog_wire::consumer_protocol::{
 };
 use serde_json::{Value, json};
 
+use super::super::Listed;
 use super::super::group::{
     GroupEntry, HeartbeatBody, JoinBody, JoiningClient, LeaveBody, LogStats, PartitionLag,
     assign_as_leader, describe_group_response, join_response, list_groups_response,
@@ -307,10 +308,10 @@ fn listing_returns_next_page_token() {
         topics: None,
     };
     let topics = Some(vec!["orders".into()]);
-    let body = json(&list_groups_response(
-        &[GroupEntry { listing, topics }],
-        true,
-    ));
+    let body = json(&list_groups_response(&Listed {
+        entries: vec![GroupEntry { listing, topics }],
+        has_more: true,
+    }));
     assert_eq!(
         body,
         json!({"groups": [{"group": "billing", "type": "classic", "state": "Empty", "protocol_type": "consumer", "topics": ["orders"]}], "next_page_token": "billing"})

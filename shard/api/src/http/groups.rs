@@ -189,9 +189,9 @@ pub(super) async fn list_groups(
     };
     let after = page.after.as_deref().unwrap_or_default();
     context.service.groups().list(after, visit).await?;
-    let (has_more, listed) = (builder.has_more(), builder.into_entries());
-    let work = entry_work(listed.len());
-    let encode = move || list_groups_response(&listed, has_more);
+    let listed = builder.finish();
+    let work = entry_work(listed.entries.len());
+    let encode = move || list_groups_response(&listed);
     Ok(offload_if_large(&context.service, work, encode).await)
 }
 

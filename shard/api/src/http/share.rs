@@ -13,10 +13,11 @@ use corelog_engine::share::{
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
 use corelog_net::http::paused::{
-    PausedPage, PausedQuery, SkipBody, SkipTarget, paused_response, skip_response,
+    PausedQuery, SkipBody, SkipTarget, paused_page, paused_response, skip_response,
 };
 use corelog_net::http::share::{AckBody, ExtendBody, NackBody, SettleRequest, settle_response};
 use corelog_net::http::{HttpResponse, Problem};
+use corelog_net::operations::{PagePosition, PositionPage};
 use corelog_runtime::tenants::consume_budget;
 use futures_lite::future::or;
 use serde::de::DeserializeOwned;
@@ -254,11 +255,11 @@ pub(super) async fn list_paused_keys(
     group: &str,
     query: &PausedQuery,
 ) -> Result<HttpResponse, Problem> {
-    let PausedPage {
+    let PositionPage { start, size } = paused_page(query)?;
+    let PagePosition {
         mut partition,
         mut offset,
-        size,
-    } = PausedPage::new(query)?;
+    } = start.unwrap_or_default();
     let service = &context.service;
     service.require_group(GroupAccess::Describe, group)?;
     let (topic, partitions) = find_subscription(service, group, &query.topic).await?;

@@ -20,7 +20,7 @@ use corelog_net::http::topics::{
     alter_topic_response, create_topic_response, describe_topic_response, expected_tag,
     list_topics_response, topic_settings_response, topic_usage, topic_usage_response,
 };
-use corelog_net::http::{HttpResponse, Page, Problem};
+use corelog_net::http::{HttpResponse, Listed, Page, Problem};
 use corelog_runtime::tenants::collect_yielding;
 use futures_lite::future::zip;
 use hyper::header::IF_MATCH;
@@ -99,7 +99,9 @@ pub(super) async fn list_topics(
     context: &RequestContext,
     page: &Page,
 ) -> Result<HttpResponse, Problem> {
-    let (mut topics, mut settings_bytes, mut has_more) = (Vec::new(), 0, false);
+    let mut topics = Vec::new();
+    let mut settings_bytes = 0;
+    let mut has_more = false;
     let visit = |topic: &Topic| {
         if topic.internal {
             return ControlFlow::Continue(());
@@ -116,7 +118,11 @@ pub(super) async fn list_topics(
     let after = page.after.as_deref().unwrap_or_default();
     context.service.topics().visit(after, visit).await?;
     let work = settings_bytes + entry_work(topics.len());
-    let encode = move || list_topics_response(&topics, has_more);
+    let listed = Listed {
+        entries: topics,
+        has_more,
+    };
+    let encode = move || list_topics_response(&listed);
     Ok(offload_if_large(&context.service, work, encode).await)
 }
 
@@ -126,7 +132,9 @@ pub(super) async fn list_topic_usage(
     page: &Page,
 ) -> Result<HttpResponse, Problem> {
     let size = page.size.min(USAGE_PAGE_TOPICS);
-    let (mut topics, mut partition_count, mut has_more) = (Vec::new(), 0, false);
+    let mut topics = Vec::new();
+    let mut partition_count = 0;
+    let mut has_more = false;
     let visit = |topic: &Topic| {
         if topic.internal {
             return ControlFlow::Continue(());
@@ -153,7 +161,10 @@ pub(super) async fn list_topic_usage(
     let usages = topics
         .into_iter()
         .map(|(name, id, count)| topic_usage(name, id, described.by_ref().take(count as usize)));
-    Ok(topic_usage_response(usages.collect(), has_more))
+    Ok(topic_usage_response(Listed {
+        entries: usages.collect(),
+        has_more,
+    }))
 }
 
 /// `GET /v1/topics/{topic}/settings`.

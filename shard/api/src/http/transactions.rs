@@ -313,9 +313,9 @@ pub(super) async fn list_transactions(
         .transactions()
         .visit(filter, after, visit)
         .await?;
-    let (has_more, listed) = (builder.has_more(), builder.into_entries());
-    let work = entry_work(listed.len());
-    let encode = move || list_transactions_response(&listed, has_more);
+    let listed = builder.finish();
+    let work = entry_work(listed.entries.len());
+    let encode = move || list_transactions_response(&listed);
     Ok(offload_if_large(&context.service, work, encode).await)
 }
 

@@ -21,9 +21,9 @@ use corelog_engine::share::{
     FindRedriven, Message, RedriveCandidate, Settled, Stall, SubscriptionKind,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
+use corelog_net::operations::PagePosition;
 use corelog_net::operations::dead_letters::{
-    DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, PagePosition,
-    RedriveRequest, Selection,
+    DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, RedriveRequest, Selection,
 };
 use corelog_net::operations::groups::is_assigned;
 use corelog_runtime::tenants::consume_budget;
@@ -123,15 +123,15 @@ impl DeadLetters<'_> {
         encoded_bytes: fn(&DeadLetterEntry) -> usize,
     ) -> Result<(DeadLetterPage, Reservation), DetailedRejection> {
         let scope = self
-            .scope(group, &query.selection, query.start.is_none())
+            .scope(group, &query.selection, query.page.start.is_none())
             .await?;
-        let start = query.start.unwrap_or_default();
+        let start = query.page.start.unwrap_or_default();
         Ok(self
             .read_page(
                 &scope,
                 &|dead_letter| dead_letter.matches(&query.selection.filter),
                 start,
-                query.page_size,
+                query.page.size,
                 encoded_bytes,
             )
             .await?)

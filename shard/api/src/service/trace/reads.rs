@@ -12,7 +12,8 @@ use corelog_engine::request::{FetchPartition, Request, Response};
 use corelog_engine::share::{DeadLetter, DeadLetterFilter, Message, SharePartition};
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::trace::Coverage;
-use corelog_net::operations::dead_letters::{DeadLetterEntry, PagePosition, Selection};
+use corelog_net::operations::PagePosition;
+use corelog_net::operations::dead_letters::{DeadLetterEntry, Selection};
 use corelog_runtime::timeout;
 
 use super::Tracer;
