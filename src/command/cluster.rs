@@ -234,9 +234,7 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
         ClusterCommand::Init(arguments) => init::run(arguments, output),
         ClusterCommand::Config(command) => config::run(command, output),
         ClusterCommand::Drive(command) => drive::run(command, output),
-        ClusterCommand::FinalizeUpgrade(connection) => {
-            config::finalize_upgrade(connection, output)
-        }
+        ClusterCommand::FinalizeUpgrade(connection) => config::finalize_upgrade(connection, output),
         ClusterCommand::Health(connection) => health::check(connection, output),
         ClusterCommand::Latency(arguments) => latency::run(arguments, output),
         ClusterCommand::Wait(arguments) => wait::wait(arguments, output),

@@ -5,7 +5,6 @@ use corelog_api::dead_letters as api;
 use corelog_batch::payload::PayloadRef;
 use corelog_engine::ids::PartitionIndex;
 use corelog_engine::share::{DeadLetter, DeadLetterFilter, ERROR_BYTES_MAX, ErrorClass, Settled};
-use serde::Deserialize;
 
 use super::body::BASE64;
 use super::enums::{ToApi, ToEngine};
@@ -154,33 +153,25 @@ pub fn dead_letters_response(topic: &str, page: DeadLetterPage) -> HttpResponse 
     HttpResponse::json(200, &list)
 }
 
-/// An [`api::DeadLetterRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct DeadLetterBody(api::DeadLetterRequest);
-
-impl DeadLetterBody {
-    /// Validates the body.
-    ///
-    /// # Errors
-    /// 400 if the offset or the error text is too large, or the member is incomplete.
-    pub fn validate(self) -> Result<DeadLetterRequest, Problem> {
-        let Self(body) = self;
-        let error = body.error.unwrap_or_default();
-        if error.len() > ERROR_BYTES_MAX {
-            return Err(Problem::invalid(format!(
-                "error must be at most {ERROR_BYTES_MAX} bytes long, got {}",
-                error.len()
-            )));
-        }
-        Ok(DeadLetterRequest {
-            topic: body.topic,
-            partition: PartitionIndex(body.partition),
-            offset: validate_offset(body.offset)?,
-            error,
-            fence: member_fence(body.member_id, body.generation, body.instance_id)?,
-        })
+/// Validates the body.
+///
+/// # Errors
+/// 400 if the offset or the error text is too large, or the member is incomplete.
+pub fn validate_dead_letter(body: api::DeadLetterRequest) -> Result<DeadLetterRequest, Problem> {
+    let error = body.error.unwrap_or_default();
+    if error.len() > ERROR_BYTES_MAX {
+        return Err(Problem::invalid(format!(
+            "error must be at most {ERROR_BYTES_MAX} bytes long, got {}",
+            error.len()
+        )));
     }
+    Ok(DeadLetterRequest {
+        topic: body.topic,
+        partition: PartitionIndex(body.partition),
+        offset: validate_offset(body.offset)?,
+        error,
+        fence: member_fence(body.member_id, body.generation, body.instance_id)?,
+    })
 }
 
 /// Builds the response to `messages:dead-letter`.

@@ -6,41 +6,34 @@ use std::collections::BTreeMap;
 use corelog_api::topics as api;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
-use serde::Deserialize;
 
 use super::fetch::validate_offset;
 use super::problem::{Problem, all_rejected, item_problem};
 use super::response::HttpResponse;
 
-/// An [`api::DeleteMessagesRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct DeleteMessagesBody(api::DeleteMessagesRequest);
-
-impl DeleteMessagesBody {
-    /// Returns the first offset to retain in each partition.
-    ///
-    /// # Errors
-    /// 400 if the list is empty, a partition is duplicated, or an offset exceeds `i64::MAX`.
-    pub fn validate(self) -> Result<BTreeMap<PartitionIndex, Offset>, Problem> {
-        let Self(body) = self;
-        let mut offsets = BTreeMap::new();
-        for entry in body.offsets {
-            let partition = PartitionIndex(entry.partition);
-            if offsets
-                .insert(partition, validate_offset(entry.offset)?)
-                .is_some()
-            {
-                return Err(Problem::invalid(format!(
-                    "duplicate partition {partition} in offsets"
-                )));
-            }
+/// Returns the first offset to retain in each partition.
+///
+/// # Errors
+/// 400 if the list is empty, a partition is duplicated, or an offset exceeds `i64::MAX`.
+pub fn validate_deletion(
+    body: api::DeleteMessagesRequest,
+) -> Result<BTreeMap<PartitionIndex, Offset>, Problem> {
+    let mut offsets = BTreeMap::new();
+    for entry in body.offsets {
+        let partition = PartitionIndex(entry.partition);
+        if offsets
+            .insert(partition, validate_offset(entry.offset)?)
+            .is_some()
+        {
+            return Err(Problem::invalid(format!(
+                "duplicate partition {partition} in offsets"
+            )));
         }
-        if offsets.is_empty() {
-            return Err(Problem::invalid("offsets must not be empty"));
-        }
-        Ok(offsets)
     }
+    if offsets.is_empty() {
+        return Err(Problem::invalid("offsets must not be empty"));
+    }
+    Ok(offsets)
 }
 
 /// Returns 200 with the new log start offset of each partition and the `failed` count. If all
@@ -78,7 +71,7 @@ mod tests {
 
     #[test]
     fn body_requires_one_valid_offset_per_partition() {
-        let parse = |body: &str| parse_body::<DeleteMessagesBody>(body.as_bytes())?.validate();
+        let parse = |body: &str| validate_deletion(parse_body(body.as_bytes())?);
         let offsets = parse(r#"{"offsets":[{"partition":1,"offset":7}]}"#).unwrap();
         assert_eq!(offsets[&PartitionIndex(1)], Offset(7));
         for rejected in [

@@ -26,7 +26,7 @@ use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::MemberFence;
 use corelog_engine::share::WorkerId;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::enums::ToEngine;
 use super::filter::Filter;
@@ -43,42 +43,29 @@ pub use corelog_api::messages::FetchFrom;
 /// The approximate size of an entry of `next_offsets` without its topic, in bytes.
 const POSITION_JSON_BYTES: usize = 160;
 
-/// An [`api::FetchRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct FetchBody(api::FetchRequest);
-
-/// An [`api::ReadRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct ReadBody(api::ReadRequest);
-
-impl ReadBody {
-    /// Converts the body to a fetch of `topic`.
-    ///
-    /// # Errors
-    ///
-    /// 400 if there is no position, and as in [`FetchBody::validate`].
-    pub fn validate(self, topic: &str) -> Result<FetchRequest, Problem> {
-        let Self(body) = self;
-        if body.positions.is_empty() {
-            return Err(Problem::invalid("positions must not be empty"));
-        }
-        let fetch = api::FetchRequest {
-            topic: Some(topic.to_owned()),
-            positions: body.positions,
-            max_messages: body.max_messages,
-            max_bytes: body.max_bytes,
-            max_wait_ms: body.max_wait_ms,
-            isolation: body.isolation,
-            envelope: body.envelope,
-            ..api::FetchRequest::default()
-        };
-        Ok(FetchRequest {
-            filter: body.filter.map(Filter::new).transpose()?.map(Arc::new),
-            ..FetchBody(fetch).validate()?
-        })
+/// Converts the body to a fetch of `topic`.
+///
+/// # Errors
+///
+/// 400 if there is no position, and as in [`validate_fetch`].
+pub fn validate_read(body: api::ReadRequest, topic: &str) -> Result<FetchRequest, Problem> {
+    if body.positions.is_empty() {
+        return Err(Problem::invalid("positions must not be empty"));
     }
+    let fetch = api::FetchRequest {
+        topic: Some(topic.to_owned()),
+        positions: body.positions,
+        max_messages: body.max_messages,
+        max_bytes: body.max_bytes,
+        max_wait_ms: body.max_wait_ms,
+        isolation: body.isolation,
+        envelope: body.envelope,
+        ..api::FetchRequest::default()
+    };
+    Ok(FetchRequest {
+        filter: body.filter.map(Filter::new).transpose()?.map(Arc::new),
+        ..validate_fetch(fetch)?
+    })
 }
 
 /// A partition by the name of its topic, which the partitions of a topic share.
@@ -140,96 +127,93 @@ impl FetchRequest {
     }
 }
 
-impl FetchBody {
-    /// Performs the validation that does not depend on broker state.
-    ///
-    /// # Errors
-    ///
-    /// 400 if neither a topic nor a member is given, a position is duplicated or refers to a topic
-    /// that is not requested, or a number is out of range.
-    pub fn validate(self) -> Result<FetchRequest, Problem> {
-        let Self(body) = self;
-        let fence = member_fence(body.member_id, body.generation, body.instance_id)?;
-        let topics = match (body.topic, body.topics) {
-            (Some(_), Some(_)) => {
-                return Err(Problem::invalid("topic and topics are mutually exclusive"));
-            }
-            (Some(topic), None) => BTreeSet::from([topic]),
-            (None, Some(topics)) => topics.into_iter().collect(),
-            (None, None) => BTreeSet::new(),
-        };
-        if topics.is_empty() && fence.is_none() {
-            return Err(Problem::invalid(
-                "specify a topic, or the member_id and generation from members:join",
-            ));
+/// Performs the validation that does not depend on broker state.
+///
+/// # Errors
+///
+/// 400 if neither a topic nor a member is given, a position is duplicated or refers to a topic
+/// that is not requested, or a number is out of range.
+pub fn validate_fetch(body: api::FetchRequest) -> Result<FetchRequest, Problem> {
+    let fence = member_fence(body.member_id, body.generation, body.instance_id)?;
+    let topics = match (body.topic, body.topics) {
+        (Some(_), Some(_)) => {
+            return Err(Problem::invalid("topic and topics are mutually exclusive"));
         }
-        if body.lease_ms.is_some() && (fence.is_some() || !body.positions.is_empty()) {
-            return Err(Problem::invalid(
-                "a fetch with lease_ms takes neither positions nor a member_id",
-            ));
-        }
-        if body.lease_ms.is_some() && body.isolation.is_some() {
-            return Err(Problem::invalid(
-                "a fetch with lease_ms takes no isolation; set share.isolation.level on the group",
-            ));
-        }
-        let has_envelopes = body.envelope.unwrap_or(false);
-        // A share group encodes its deliveries again, so their batches are not the stored ones.
-        if body.lease_ms.is_some() && has_envelopes {
-            return Err(Problem::invalid(
-                "a fetch with lease_ms has no envelopes; read the message by partition and offset with ?envelope=true",
-            ));
-        }
-        let worker = body.worker_id.as_deref().and_then(WorkerId::of_member);
-        if body.worker_id.is_some() && (worker.is_none() || body.lease_ms.is_none()) {
-            return Err(Problem::invalid(
-                "worker_id must not be empty, and requires lease_ms",
-            ));
-        }
-        let only_topic = topics.first().filter(|_| topics.len() == 1);
-        let default_topic = only_topic.map(|name| shared_name(name)).transpose()?;
-        let mut positions = BTreeMap::new();
-        for position in body.positions {
-            let topic = resolve_topic(position.topic, default_topic.as_ref())?;
-            if !topics.is_empty() && !topics.contains(&*topic) {
-                return Err(Problem::invalid(format!(
-                    "positions contains topic {topic}, which is not being fetched"
-                )));
-            }
-            let offset = validate_offset(position.offset)?;
-            let key = (topic, PartitionIndex(position.partition));
-            if positions.contains_key(&key) {
-                let (topic, partition) = key;
-                return Err(Problem::invalid(format!(
-                    "duplicate partition {partition} of topic {topic} in positions"
-                )));
-            }
-            positions.insert(key, offset);
-        }
-        let messages_max = body.max_messages.unwrap_or(FETCH_MESSAGES_DEFAULT);
-        let bytes_max = body.max_bytes.unwrap_or(FETCH_BYTES_DEFAULT);
-        let wait_ms = body.max_wait_ms.unwrap_or(0);
-        check_response_limits(messages_max, bytes_max)?;
-        if wait_ms > FETCH_WAIT_MS_MAX {
+        (Some(topic), None) => BTreeSet::from([topic]),
+        (None, Some(topics)) => topics.into_iter().collect(),
+        (None, None) => BTreeSet::new(),
+    };
+    if topics.is_empty() && fence.is_none() {
+        return Err(Problem::invalid(
+            "specify a topic, or the member_id and generation from members:join",
+        ));
+    }
+    if body.lease_ms.is_some() && (fence.is_some() || !body.positions.is_empty()) {
+        return Err(Problem::invalid(
+            "a fetch with lease_ms takes neither positions nor a member_id",
+        ));
+    }
+    if body.lease_ms.is_some() && body.isolation.is_some() {
+        return Err(Problem::invalid(
+            "a fetch with lease_ms takes no isolation; set share.isolation.level on the group",
+        ));
+    }
+    let has_envelopes = body.envelope.unwrap_or(false);
+    // A share group encodes its deliveries again, so their batches are not the stored ones.
+    if body.lease_ms.is_some() && has_envelopes {
+        return Err(Problem::invalid(
+            "a fetch with lease_ms has no envelopes; read the message by partition and offset with ?envelope=true",
+        ));
+    }
+    let worker = body.worker_id.as_deref().and_then(WorkerId::of_member);
+    if body.worker_id.is_some() && (worker.is_none() || body.lease_ms.is_none()) {
+        return Err(Problem::invalid(
+            "worker_id must not be empty, and requires lease_ms",
+        ));
+    }
+    let only_topic = topics.first().filter(|_| topics.len() == 1);
+    let default_topic = only_topic.map(|name| shared_name(name)).transpose()?;
+    let mut positions = BTreeMap::new();
+    for position in body.positions {
+        let topic = resolve_topic(position.topic, default_topic.as_ref())?;
+        if !topics.is_empty() && !topics.contains(&*topic) {
             return Err(Problem::invalid(format!(
-                "max_wait_ms must be between 0 and {FETCH_WAIT_MS_MAX}, got {wait_ms}"
+                "positions contains topic {topic}, which is not being fetched"
             )));
         }
-        Ok(FetchRequest {
-            topics,
-            positions,
-            from: body.from,
-            isolation: body.isolation.unwrap_or_default().to_engine(),
-            fence,
-            messages_max: messages_max as usize,
-            bytes_max,
-            wait_ms,
-            lease_ms: body.lease_ms.map(validate_lease).transpose()?,
-            worker,
-            filter: None,
-            has_envelopes,
-        })
+        let offset = validate_offset(position.offset)?;
+        let key = (topic, PartitionIndex(position.partition));
+        if positions.contains_key(&key) {
+            let (topic, partition) = key;
+            return Err(Problem::invalid(format!(
+                "duplicate partition {partition} of topic {topic} in positions"
+            )));
+        }
+        positions.insert(key, offset);
     }
+    let messages_max = body.max_messages.unwrap_or(FETCH_MESSAGES_DEFAULT);
+    let bytes_max = body.max_bytes.unwrap_or(FETCH_BYTES_DEFAULT);
+    let wait_ms = body.max_wait_ms.unwrap_or(0);
+    check_response_limits(messages_max, bytes_max)?;
+    if wait_ms > FETCH_WAIT_MS_MAX {
+        return Err(Problem::invalid(format!(
+            "max_wait_ms must be between 0 and {FETCH_WAIT_MS_MAX}, got {wait_ms}"
+        )));
+    }
+    Ok(FetchRequest {
+        topics,
+        positions,
+        from: body.from,
+        isolation: body.isolation.unwrap_or_default().to_engine(),
+        fence,
+        messages_max: messages_max as usize,
+        bytes_max,
+        wait_ms,
+        lease_ms: body.lease_ms.map(validate_lease).transpose()?,
+        worker,
+        filter: None,
+        has_envelopes,
+    })
 }
 
 /// Validates `max_messages` and `max_bytes`.

@@ -28,7 +28,6 @@ use corelog_wire::consumer_protocol::{
     Assignment, Assignor, Subscriber, decode_assignment, decode_subscription, decode_user_data,
     encode_assignment, encode_subscription,
 };
-use serde::Deserialize;
 
 use super::enums::ToApi;
 use super::fetch::member_fence;
@@ -43,11 +42,6 @@ pub use corelog_api::groups::WithheldPartition as WithheldView;
 /// The protocol type of consumer groups.
 pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
-/// An [`api::JoinRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct JoinBody(api::JoinRequest);
-
 /// Connection details of a joining client, shown in group descriptions, and the id to assign if it
 /// is a new member.
 #[derive(Clone, Debug)]
@@ -60,60 +54,49 @@ pub struct JoiningClient {
     pub client_host: String,
 }
 
-impl JoinBody {
-    /// Applies the session timeout of the group's settings, unless the body has its own.
-    #[must_use]
-    pub fn or_session_timeout(self, session_timeout_ms: Option<u32>) -> Self {
-        let Self(mut body) = self;
-        body.session_timeout_ms = body.session_timeout_ms.or(session_timeout_ms);
-        Self(body)
+/// Converts the body to a join request. The rebalance timeout defaults to the session timeout.
+///
+/// # Errors
+///
+/// 400 if there are no topics, a topic name is empty or too long, the instance id is empty, or a
+/// timeout is out of range.
+pub fn validate_join(body: api::JoinRequest, client: JoiningClient) -> Result<Join, Problem> {
+    let topics: BTreeSet<String> = body.topics.into_iter().collect();
+    if topics.is_empty() {
+        return Err(Problem::invalid("topics must not be empty"));
     }
-
-    /// Converts the body to a join request. The rebalance timeout defaults to the session timeout.
-    ///
-    /// # Errors
-    ///
-    /// 400 if there are no topics, a topic name is empty or too long, the instance id is empty, or a
-    /// timeout is out of range.
-    pub fn validate(self, client: JoiningClient) -> Result<Join, Problem> {
-        let Self(body) = self;
-        let topics: BTreeSet<String> = body.topics.into_iter().collect();
-        if topics.is_empty() {
-            return Err(Problem::invalid("topics must not be empty"));
-        }
-        if topics
-            .iter()
-            .any(|topic| topic.is_empty() || topic.len() > TOPIC_NAME_BYTES_MAX)
-        {
-            return Err(Rejection::InvalidTopic.into());
-        }
-        if body.instance_id.as_ref().is_some_and(String::is_empty) {
-            return Err(Problem::invalid("instance_id must not be empty"));
-        }
-        let session_timeout_ms = body.session_timeout_ms.unwrap_or(LEASE_MS_DEFAULT);
-        let rebalance_timeout_ms = body.rebalance_timeout_ms.unwrap_or(session_timeout_ms);
-        for timeout_ms in [session_timeout_ms, rebalance_timeout_ms] {
-            if !SESSION_TIMEOUT_MS.contains(&timeout_ms) {
-                return Err(Rejection::InvalidSessionTimeout.into());
-            }
-        }
-        let subscription = encode_subscription(topics.iter().map(String::as_str))
-            .map_err(|_| Rejection::InvalidTopic)?;
-        Ok(Join {
-            member_id: body.member_id.unwrap_or_default(),
-            new_member_id: client.new_member_id,
-            instance_id: body.instance_id,
-            member_id_required: false,
-            session_timeout_ms,
-            rebalance_timeout_ms,
-            protocol_type: CONSUMER_PROTOCOL_TYPE.to_owned(),
-            protocols: Assignor::ALL
-                .map(|assignor| (assignor.name().to_owned(), subscription.clone()))
-                .to_vec(),
-            client_id: client.client_id,
-            client_host: client.client_host,
-        })
+    if topics
+        .iter()
+        .any(|topic| topic.is_empty() || topic.len() > TOPIC_NAME_BYTES_MAX)
+    {
+        return Err(Rejection::InvalidTopic.into());
     }
+    if body.instance_id.as_ref().is_some_and(String::is_empty) {
+        return Err(Problem::invalid("instance_id must not be empty"));
+    }
+    let session_timeout_ms = body.session_timeout_ms.unwrap_or(LEASE_MS_DEFAULT);
+    let rebalance_timeout_ms = body.rebalance_timeout_ms.unwrap_or(session_timeout_ms);
+    for timeout_ms in [session_timeout_ms, rebalance_timeout_ms] {
+        if !SESSION_TIMEOUT_MS.contains(&timeout_ms) {
+            return Err(Rejection::InvalidSessionTimeout.into());
+        }
+    }
+    let subscription = encode_subscription(topics.iter().map(String::as_str))
+        .map_err(|_| Rejection::InvalidTopic)?;
+    Ok(Join {
+        member_id: body.member_id.unwrap_or_default(),
+        new_member_id: client.new_member_id,
+        instance_id: body.instance_id,
+        member_id_required: false,
+        session_timeout_ms,
+        rebalance_timeout_ms,
+        protocol_type: CONSUMER_PROTOCOL_TYPE.to_owned(),
+        protocols: Assignor::ALL
+            .map(|assignor| (assignor.name().to_owned(), subscription.clone()))
+            .to_vec(),
+        client_id: client.client_id,
+        client_host: client.client_host,
+    })
 }
 
 /// The topics whose partition counts [`assign_as_leader`] needs.
@@ -208,50 +191,34 @@ pub fn join_response(joined: &Joined, assignment: &Assignment, lease_ms: u32) ->
     )
 }
 
-/// An [`api::HeartbeatRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct HeartbeatBody(api::HeartbeatRequest);
-
-impl HeartbeatBody {
-    /// Returns the identity of the member whose lease is renewed.
-    ///
-    /// # Errors
-    ///
-    /// 400 for an empty member id.
-    pub fn fence(self) -> Result<MemberFence, Problem> {
-        let Self(body) = self;
-        member_fence(
-            Some(body.member_id),
-            Some(body.generation),
-            body.instance_id,
-        )?
-        .ok_or_else(|| Problem::invalid("member_id must not be empty"))
-    }
+/// Returns the identity of the member whose lease is renewed.
+///
+/// # Errors
+///
+/// 400 for an empty member id.
+pub fn validate_heartbeat(body: api::HeartbeatRequest) -> Result<MemberFence, Problem> {
+    member_fence(
+        Some(body.member_id),
+        Some(body.generation),
+        body.instance_id,
+    )?
+    .ok_or_else(|| Problem::invalid("member_id must not be empty"))
 }
 
-/// An [`api::LeaveRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct LeaveBody(api::LeaveRequest);
-
-impl LeaveBody {
-    /// Returns the member to remove.
-    ///
-    /// # Errors
-    ///
-    /// 400 if neither id is given.
-    pub fn member(self) -> Result<LeavingMember, Problem> {
-        let Self(body) = self;
-        let member = LeavingMember {
-            member_id: body.member_id.unwrap_or_default(),
-            instance_id: body.instance_id,
-        };
-        if member.member_id.is_empty() && member.instance_id.is_none() {
-            return Err(Problem::invalid("member_id or instance_id is required"));
-        }
-        Ok(member)
+/// Returns the member to remove.
+///
+/// # Errors
+///
+/// 400 if neither id is given.
+pub fn validate_leave(body: api::LeaveRequest) -> Result<LeavingMember, Problem> {
+    let member = LeavingMember {
+        member_id: body.member_id.unwrap_or_default(),
+        instance_id: body.instance_id,
+    };
+    if member.member_id.is_empty() && member.instance_id.is_none() {
+        return Err(Problem::invalid("member_id or instance_id is required"));
     }
+    Ok(member)
 }
 
 /// A group's lag on one partition.

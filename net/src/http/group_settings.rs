@@ -5,7 +5,7 @@ use corelog_engine::metadata::GroupConfig;
 
 use super::response::HttpResponse;
 
-pub use corelog_api::groups::ChangeGroupSettingsRequest as ChangeGroupSettingsBody;
+pub use corelog_api::groups::ChangeGroupSettingsRequest;
 
 /// The response to both methods.
 pub fn group_settings_response(group: &str, config: &GroupConfig) -> HttpResponse {

@@ -8,16 +8,10 @@ use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::OFFSET_METADATA_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::MemberFence;
-use serde::Deserialize;
 
 use super::fetch::{member_fence, resolve_topic, shared_name, validate_offset};
 use super::problem::{Problem, all_rejected, item_problem};
 use super::response::HttpResponse;
-
-/// An [`api::CommitRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct CommitBody(pub(super) api::CommitRequest);
 
 /// A validated commit request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,47 +36,41 @@ pub struct TopicPartitionOffset {
     pub metadata: String,
 }
 
-impl CommitBody {
-    /// Performs the validation that does not depend on broker state.
-    ///
-    /// # Errors
-    ///
-    /// 400 for an empty commit, an entry without a topic, a duplicate partition or an incomplete
-    /// member identity; 413 for metadata longer than `OFFSET_METADATA_BYTES_MAX`.
-    pub fn validate(self) -> Result<CommitRequest, Problem> {
-        let Self(body) = self;
-        let fence = member_fence(body.member_id, body.generation, body.instance_id)?;
-        let default_topic = body.topic.as_deref().map(shared_name).transpose()?;
-        if body.offsets.is_empty() {
-            return Err(Problem::invalid("offsets must not be empty"));
-        }
-        let mut seen = BTreeSet::new();
-        let mut offsets = Vec::with_capacity(body.offsets.len());
-        for entry in body.offsets {
-            let topic = resolve_topic(entry.topic, default_topic.as_ref())?;
-            let metadata = entry.metadata.unwrap_or_default();
-            if metadata.len() > OFFSET_METADATA_BYTES_MAX {
-                let detail =
-                    format!("metadata exceeds the limit of {OFFSET_METADATA_BYTES_MAX} bytes");
-                return Err(
-                    Problem::rejected(Rejection::OffsetMetadataTooLarge).with_detail(detail)
-                );
-            }
-            if !seen.insert((topic.clone(), entry.partition)) {
-                return Err(Problem::invalid(format!(
-                    "duplicate partition {} of topic {topic} in offsets",
-                    entry.partition
-                )));
-            }
-            offsets.push(TopicPartitionOffset {
-                topic,
-                partition: PartitionIndex(entry.partition),
-                offset: validate_offset(entry.offset)?,
-                metadata,
-            });
-        }
-        Ok(CommitRequest { fence, offsets })
+/// Performs the validation that does not depend on broker state.
+///
+/// # Errors
+///
+/// 400 for an empty commit, an entry without a topic, a duplicate partition or an incomplete
+/// member identity; 413 for metadata longer than `OFFSET_METADATA_BYTES_MAX`.
+pub fn validate_commit(body: api::CommitRequest) -> Result<CommitRequest, Problem> {
+    let fence = member_fence(body.member_id, body.generation, body.instance_id)?;
+    let default_topic = body.topic.as_deref().map(shared_name).transpose()?;
+    if body.offsets.is_empty() {
+        return Err(Problem::invalid("offsets must not be empty"));
     }
+    let mut seen = BTreeSet::new();
+    let mut offsets = Vec::with_capacity(body.offsets.len());
+    for entry in body.offsets {
+        let topic = resolve_topic(entry.topic, default_topic.as_ref())?;
+        let metadata = entry.metadata.unwrap_or_default();
+        if metadata.len() > OFFSET_METADATA_BYTES_MAX {
+            let detail = format!("metadata exceeds the limit of {OFFSET_METADATA_BYTES_MAX} bytes");
+            return Err(Problem::rejected(Rejection::OffsetMetadataTooLarge).with_detail(detail));
+        }
+        if !seen.insert((topic.clone(), entry.partition)) {
+            return Err(Problem::invalid(format!(
+                "duplicate partition {} of topic {topic} in offsets",
+                entry.partition
+            )));
+        }
+        offsets.push(TopicPartitionOffset {
+            topic,
+            partition: PartitionIndex(entry.partition),
+            offset: validate_offset(entry.offset)?,
+            metadata,
+        });
+    }
+    Ok(CommitRequest { fence, offsets })
 }
 
 /// Returns 200 with a `stored` or `rejected` entry per offset and the `failed` count. If all
@@ -131,7 +119,7 @@ mod tests {
     use super::*;
 
     fn validate(body: &str) -> Result<CommitRequest, Problem> {
-        parse_body::<CommitBody>(body.as_bytes())?.validate()
+        validate_commit(parse_body(body.as_bytes())?)
     }
 
     #[test]

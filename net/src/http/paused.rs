@@ -5,7 +5,6 @@ use corelog_api::share as api;
 pub use corelog_api::share::PausedQuery;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::share::{PausedKey, SourcePosition};
-use serde::Deserialize;
 
 use super::body::BASE64;
 use super::enums::ToApi;
@@ -67,12 +66,7 @@ pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> 
     )
 }
 
-/// An [`api::SkipRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct SkipBody<'a>(#[serde(borrow)] api::SkipRequest<'a>);
-
-/// The message that a [`SkipBody`] gives up.
+/// The message that an [`api::SkipRequest`] gives up.
 #[derive(Debug)]
 pub struct SkipTarget {
     /// The partition.
@@ -83,43 +77,28 @@ pub struct SkipTarget {
     pub offset: Option<Offset>,
 }
 
-impl SkipBody<'_> {
-    /// The topic.
-    pub fn topic(&self) -> &str {
-        let Self(body) = self;
-        &body.topic
-    }
-
-    /// Whether the request names a partition.
-    pub fn has_partition(&self) -> bool {
-        let Self(body) = self;
-        body.partition.is_some()
-    }
-
-    /// Returns the partition and the key, in a topic with this many partitions.
-    ///
-    /// # Errors
-    /// 400 if the key is malformed, or neither a key nor a partition is given.
-    pub fn target(&self, partitions: u32) -> Result<SkipTarget, Problem> {
-        let Self(body) = self;
-        let key = decode_field(&body.message_key, &body.message_key_base64, "message_key")
-            .map_err(Problem::invalid)?;
-        let by_key = || {
-            Some(corelog_batch::partition_for_key(
-                key.as_deref()?,
-                partitions.try_into().ok()?,
-            ))
-        };
-        let partition = body
-            .partition
-            .or_else(by_key)
-            .ok_or_else(|| Problem::invalid("message_key or partition is required"))?;
-        Ok(SkipTarget {
-            partition,
-            key: key.as_deref().map(<[u8]>::to_vec),
-            offset: body.offset.map(validate_offset).transpose()?,
-        })
-    }
+/// Returns the partition and the key, in a topic with this many partitions.
+///
+/// # Errors
+/// 400 if the key is malformed, or neither a key nor a partition is given.
+pub fn skip_target(body: &api::SkipRequest<'_>, partitions: u32) -> Result<SkipTarget, Problem> {
+    let key = decode_field(&body.message_key, &body.message_key_base64, "message_key")
+        .map_err(Problem::invalid)?;
+    let by_key = || {
+        Some(corelog_batch::partition_for_key(
+            key.as_deref()?,
+            partitions.try_into().ok()?,
+        ))
+    };
+    let partition = body
+        .partition
+        .or_else(by_key)
+        .ok_or_else(|| Problem::invalid("message_key or partition is required"))?;
+    Ok(SkipTarget {
+        partition,
+        key: key.as_deref().map(<[u8]>::to_vec),
+        offset: body.offset.map(validate_offset).transpose()?,
+    })
 }
 
 /// Returns 200 with the position of the skipped message.

@@ -13,15 +13,12 @@ use corelog_batch::payload::{ObjectId, PayloadRef, hex, parse_hex};
 use corelog_engine::ids::TenantId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use ring::hmac;
-use serde::Deserialize;
 
 use super::{HttpResponse, Problem};
 
 pub use crate::operations::payloads::{Direction, Grant, payload_too_large};
 pub use corelog_api::SIGNED_PATH_PREFIX;
-pub use corelog_api::payloads::{
-    DownloadRequest as DownloadBody, DownloadUrl, PayloadLink, UploadSession,
-};
+pub use corelog_api::payloads::{DownloadRequest, DownloadUrl, PayloadLink, UploadSession};
 
 /// The size of an encoded [`Grant`] without its signature.
 const GRANT_BYTES: usize = 1 + 4 + 16 + 8 + 32 + 8;
@@ -97,23 +94,14 @@ pub fn invalid_url() -> Problem {
     )
 }
 
-/// An [`api::UploadRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct UploadBody(api::UploadRequest);
-
-impl UploadBody {
-    /// Returns the size and the digest.
-    ///
-    /// # Errors
-    /// 400 unless the digest has 64 hex digits.
-    pub fn validate(&self) -> Result<(u64, [u8; 32]), Problem> {
-        let Self(body) = self;
-        let sha256 = parse_hex(&body.sha256).ok_or_else(|| {
-            Problem::invalid("sha256 must be 64 hex digits, as printed by sha256sum")
-        })?;
-        Ok((body.size, sha256))
-    }
+/// Returns the size and the digest.
+///
+/// # Errors
+/// 400 unless the digest has 64 hex digits.
+pub fn validate_upload(body: &api::UploadRequest) -> Result<(u64, [u8; 32]), Problem> {
+    let sha256 = parse_hex(&body.sha256)
+        .ok_or_else(|| Problem::invalid("sha256 must be 64 hex digits, as printed by sha256sum"))?;
+    Ok((body.size, sha256))
 }
 
 /// Parses the value of a `corelog.object` header.

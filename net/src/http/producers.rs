@@ -2,26 +2,17 @@
 
 use corelog_api::publish as api;
 use corelog_engine::ids::{Producer, ProducerEpoch, ProducerId};
-use serde::Deserialize;
 
 use super::problem::Problem;
 use super::response::HttpResponse;
 
-/// An [`api::ProducerRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct ProducerBody(api::ProducerRequest);
-
-impl ProducerBody {
-    /// Returns the producer whose epoch is to be bumped, if any.
-    ///
-    /// # Errors
-    ///
-    /// 400 if only one of the two fields is present, or a value is out of range.
-    pub fn producer(&self) -> Result<Option<Producer>, Problem> {
-        let Self(body) = self;
-        producer(body.producer_id, body.producer_epoch)
-    }
+/// Returns the producer whose epoch is to be bumped, if any.
+///
+/// # Errors
+///
+/// 400 if only one of the two fields is present, or a value is out of range.
+pub fn validate_producer(body: &api::ProducerRequest) -> Result<Option<Producer>, Problem> {
+    producer(body.producer_id, body.producer_epoch)
 }
 
 /// Validates that the id and epoch are either both absent or both in range.
@@ -66,7 +57,7 @@ mod tests {
 
     #[test]
     fn producer_id_and_epoch_must_be_given_together() {
-        let parse = |body: &str| parse_body::<ProducerBody>(body.as_bytes())?.producer();
+        let parse = |body: &str| validate_producer(&parse_body(body.as_bytes())?);
         assert_eq!(parse("{}").unwrap(), None);
         assert_eq!(
             parse(r#"{"producer_id":7,"producer_epoch":2}"#).unwrap(),

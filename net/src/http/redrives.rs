@@ -9,7 +9,6 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
     DeadLetterFilter, REDRIVE_KEY_BYTES_MAX, RedriveId, RedriveProgress, TENANT_REDRIVE_RATE_MAX,
 };
-use serde::Deserialize;
 
 use super::body::BASE64;
 use super::dead_letters::Selection;
@@ -17,43 +16,35 @@ use super::enums::ToApi;
 use super::{HttpResponse, Problem};
 
 pub use crate::operations::dead_letters::{RedriveDescription, RedriveRequest};
-pub use corelog_api::dead_letters::{EmptyRequest as EmptyBody, RedrivePreview, RedriveScope};
+pub use corelog_api::dead_letters::{EmptyRequest, RedrivePreview, RedriveScope};
 
 const RATE_DEFAULT: u32 = 100;
 pub(super) const RATE_MAX: u64 = TENANT_REDRIVE_RATE_MAX as u64;
 
-/// An [`api::RedriveRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct RedriveBody(api::RedriveRequest);
-
-impl RedriveBody {
-    /// Validates the body.
-    ///
-    /// # Errors
-    /// 400 if the rate or a filter is invalid.
-    pub fn validate(self) -> Result<RedriveRequest, Problem> {
-        let Self(body) = self;
-        let rate_per_s = body.rate_per_s.unwrap_or(RATE_DEFAULT);
-        if !(1..=RATE_MAX).contains(&rate_per_s.into()) {
-            return Err(Problem::invalid(format!(
-                "rate_per_s must be between 1 and {RATE_MAX}, got {rate_per_s}"
-            )));
-        }
-        let selection = Selection::validate(body.selection())?;
-        let key_bytes = selection.filter.key.as_ref().map_or(0, |key| key.len());
-        if key_bytes > REDRIVE_KEY_BYTES_MAX {
-            return Err(Problem::invalid(format!(
-                "the key has {key_bytes} bytes, and the limit is {REDRIVE_KEY_BYTES_MAX}; filter by offset instead"
-            )));
-        }
-        Ok(RedriveRequest {
-            selection,
-            rate_per_s,
-            dry_run: body.dry_run.unwrap_or_default(),
-            shadow_group: body.shadow_group,
-        })
+/// Validates the body.
+///
+/// # Errors
+/// 400 if the rate or a filter is invalid.
+pub fn validate_redrive(body: api::RedriveRequest) -> Result<RedriveRequest, Problem> {
+    let rate_per_s = body.rate_per_s.unwrap_or(RATE_DEFAULT);
+    if !(1..=RATE_MAX).contains(&rate_per_s.into()) {
+        return Err(Problem::invalid(format!(
+            "rate_per_s must be between 1 and {RATE_MAX}, got {rate_per_s}"
+        )));
     }
+    let selection = Selection::validate(body.selection())?;
+    let key_bytes = selection.filter.key.as_ref().map_or(0, |key| key.len());
+    if key_bytes > REDRIVE_KEY_BYTES_MAX {
+        return Err(Problem::invalid(format!(
+            "the key has {key_bytes} bytes, and the limit is {REDRIVE_KEY_BYTES_MAX}; filter by offset instead"
+        )));
+    }
+    Ok(RedriveRequest {
+        selection,
+        rate_per_s,
+        dry_run: body.dry_run.unwrap_or_default(),
+        shadow_group: body.shadow_group,
+    })
 }
 
 /// Parses the id in a path.

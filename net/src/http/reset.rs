@@ -7,7 +7,6 @@ use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::metadata::{Isolation, OffsetQuery};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FoundOffset, GroupDescription, PartitionDescription};
-use serde::Deserialize;
 
 use super::enums::ToEngine;
 use super::fetch::validate_offset;
@@ -18,11 +17,6 @@ pub use corelog_api::groups::{ResetOffset, ResetTarget};
 
 /// A consumer counts as running for this many milliseconds after it has used the offsets. It is the longest wait of a fetch.
 const RUNNING_CONSUMER_MS: u64 = 300_000;
-
-/// An [`api::ResetRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct ResetBody(api::ResetRequest);
 
 /// A validated reset request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,31 +33,28 @@ pub struct ResetRequest {
     pub dry_run: bool,
 }
 
-impl ResetBody {
-    /// Performs the validation that does not depend on broker state.
-    ///
-    /// # Errors
-    ///
-    /// 400 for an empty partition list or an out-of-range offset.
-    pub fn validate(self) -> Result<ResetRequest, Problem> {
-        let Self(body) = self;
-        if let ResetTarget::Offset(offset) = body.to {
-            validate_offset(offset)?;
-        }
-        if body.partitions.as_ref().is_some_and(Vec::is_empty) {
-            return Err(Problem::invalid(
-                "partitions must not be empty; omit it to reset all partitions",
-            ));
-        }
-        let partitions = body.partitions;
-        Ok(ResetRequest {
-            topic: body.topic,
-            target: body.to,
-            isolation: body.isolation.unwrap_or_default().to_engine(),
-            partitions: partitions.map(|all| all.into_iter().map(PartitionIndex).collect()),
-            dry_run: body.dry_run,
-        })
+/// Performs the validation that does not depend on broker state.
+///
+/// # Errors
+///
+/// 400 for an empty partition list or an out-of-range offset.
+pub fn validate_reset(body: api::ResetRequest) -> Result<ResetRequest, Problem> {
+    if let ResetTarget::Offset(offset) = body.to {
+        validate_offset(offset)?;
     }
+    if body.partitions.as_ref().is_some_and(Vec::is_empty) {
+        return Err(Problem::invalid(
+            "partitions must not be empty; omit it to reset all partitions",
+        ));
+    }
+    let partitions = body.partitions;
+    Ok(ResetRequest {
+        topic: body.topic,
+        target: body.to,
+        isolation: body.isolation.unwrap_or_default().to_engine(),
+        partitions: partitions.map(|all| all.into_iter().map(PartitionIndex).collect()),
+        dry_run: body.dry_run,
+    })
 }
 
 /// Returns the offset lookup to run on each partition, or `None` if the partition description
@@ -198,7 +189,7 @@ mod tests {
     use super::*;
 
     fn validate(body: &str) -> Result<ResetRequest, Problem> {
-        parse_body::<ResetBody>(body.as_bytes())?.validate()
+        validate_reset(parse_body(body.as_bytes())?)
     }
 
     fn description(log_start_offset: u64, high_watermark: u64) -> PartitionDescription {

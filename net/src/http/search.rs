@@ -19,7 +19,6 @@ use corelog_engine::metadata::{Isolation, KeyPartitions, OffsetQuery, Topic};
 use corelog_engine::rejection::Rejection;
 use minicbor::{Decode, Encode};
 use ring::digest::{SHA256, digest};
-use serde::Deserialize;
 
 use super::enums::ToEngine;
 use super::fetch::check_response_limits;
@@ -33,11 +32,6 @@ const RETRY_MS_MAX: u64 = 20_000;
 
 /// A page as the broker encodes it.
 pub type SearchPage = api::SearchPage<Vec<Message>>;
-
-/// An [`api::SearchRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct SearchBody(pub api::SearchRequest);
 
 /// A validated request for one page.
 #[derive(Clone, Debug)]
@@ -107,57 +101,54 @@ impl Cursor {
     }
 }
 
-impl SearchBody {
-    /// Performs the validation that does not depend on the topic.
-    ///
-    /// # Errors
-    /// 400 if a field is out of range or contradicts another, or if the cursor is not from the same search.
-    pub fn validate(self) -> Result<Search, Problem> {
-        let Self(body) = self;
-        let messages_max = body.max_messages.unwrap_or(SEARCH_MESSAGES_DEFAULT);
-        let bytes_max = body.max_bytes.unwrap_or(FETCH_BYTES_DEFAULT);
-        check_response_limits(messages_max, bytes_max)?;
-        let reads_all = body.all_partitions.unwrap_or(false);
-        if let Some(partitions) = &body.partitions
-            && (partitions.is_empty() || reads_all)
-        {
-            return Err(Problem::invalid(
-                "partitions must not be empty, and cannot be combined with all_partitions",
-            ));
-        }
-        let fingerprint = fingerprint(&body);
-        let filter = Filter::new(body.filter.unwrap_or_default())?;
-        let stop_ms = match (body.max_lateness_ms, filter.to_ms) {
-            (Some(lateness_ms), Some(to_ms)) => Some(to_ms.saturating_add(lateness_ms)),
-            (Some(_), None) => return Err(Problem::invalid("max_lateness_ms requires to_ms")),
-            (None, _) => None,
-        };
-        let cursor = match &body.cursor {
-            Some(text) => Cursor::parse(text)
-                .filter(|cursor| cursor.fingerprint == fingerprint)
-                .ok_or_else(|| {
-                    Problem::invalid(
-                        "the cursor is not from this search; repeat the previous request with its next_cursor",
-                    )
-                })?,
-            None => Cursor {
-                fingerprint,
-                ..Cursor::default()
-            },
-        };
-        Ok(Search {
-            filter: Arc::new(filter),
-            offset: None,
-            partitions: body.partitions.map(BTreeSet::from_iter),
-            reads_all,
-            stop_ms,
-            isolation: body.isolation.unwrap_or_default().to_engine(),
-            has_envelopes: body.envelope.unwrap_or(false),
-            messages_max: messages_max as usize,
-            bytes_max,
-            cursor,
-        })
+/// Performs the validation that does not depend on the topic.
+///
+/// # Errors
+/// 400 if a field is out of range or contradicts another, or if the cursor is not from the same search.
+pub fn validate_search(body: api::SearchRequest) -> Result<Search, Problem> {
+    let messages_max = body.max_messages.unwrap_or(SEARCH_MESSAGES_DEFAULT);
+    let bytes_max = body.max_bytes.unwrap_or(FETCH_BYTES_DEFAULT);
+    check_response_limits(messages_max, bytes_max)?;
+    let reads_all = body.all_partitions.unwrap_or(false);
+    if let Some(partitions) = &body.partitions
+        && (partitions.is_empty() || reads_all)
+    {
+        return Err(Problem::invalid(
+            "partitions must not be empty, and cannot be combined with all_partitions",
+        ));
     }
+    let fingerprint = fingerprint(&body);
+    let filter = Filter::new(body.filter.unwrap_or_default())?;
+    let stop_ms = match (body.max_lateness_ms, filter.to_ms) {
+        (Some(lateness_ms), Some(to_ms)) => Some(to_ms.saturating_add(lateness_ms)),
+        (Some(_), None) => return Err(Problem::invalid("max_lateness_ms requires to_ms")),
+        (None, _) => None,
+    };
+    let cursor = match &body.cursor {
+        Some(text) => Cursor::parse(text)
+            .filter(|cursor| cursor.fingerprint == fingerprint)
+            .ok_or_else(|| {
+                Problem::invalid(
+                    "the cursor is not from this search; repeat the previous request with its next_cursor",
+                )
+            })?,
+        None => Cursor {
+            fingerprint,
+            ..Cursor::default()
+        },
+    };
+    Ok(Search {
+        filter: Arc::new(filter),
+        offset: None,
+        partitions: body.partitions.map(BTreeSet::from_iter),
+        reads_all,
+        stop_ms,
+        isolation: body.isolation.unwrap_or_default().to_engine(),
+        has_envelopes: body.envelope.unwrap_or(false),
+        messages_max: messages_max as usize,
+        bytes_max,
+        cursor,
+    })
 }
 
 fn fingerprint(body: &api::SearchRequest) -> [u8; 8] {
@@ -462,9 +453,7 @@ mod tests {
 
     #[test]
     fn unreadable_offsets_are_retried_and_then_reported() {
-        let search = SearchBody(api::SearchRequest::default())
-            .validate()
-            .unwrap();
+        let search = validate_search(api::SearchRequest::default()).unwrap();
         let mut scan = Scan {
             search: &search,
             topic: TopicId([1; 16]),

@@ -10,7 +10,6 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
     Contract, ERROR_BYTES_MAX, ErrorClass, Failure, LeasedRange, Outcome, Settled,
 };
-use serde::Deserialize;
 
 use super::problem::{Problem, all_rejected, item_problem};
 use super::{HttpResponse, Message};
@@ -69,73 +68,49 @@ impl SettleRequest {
     }
 }
 
-/// An [`api::AckRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct AckBody(api::AckRequest);
-
-impl AckBody {
-    /// Decodes the receipts.
-    ///
-    /// # Errors
-    /// 400 without receipts.
-    pub fn validate(self) -> Result<SettleRequest, Problem> {
-        let Self(body) = self;
-        SettleRequest::new(&body.receipts, Outcome::Ack)
-    }
+/// Decodes the receipts.
+///
+/// # Errors
+/// 400 without receipts.
+pub fn validate_ack(body: api::AckRequest) -> Result<SettleRequest, Problem> {
+    SettleRequest::new(&body.receipts, Outcome::Ack)
 }
 
-/// An [`api::NackRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct NackBody(api::NackRequest);
-
-impl NackBody {
-    /// Decodes the receipts. A long error text, such as a stack trace, is truncated.
-    ///
-    /// # Errors
-    /// 400 without receipts, or if the delay is too long.
-    pub fn validate(self) -> Result<SettleRequest, Problem> {
-        let Self(body) = self;
-        let mut error = body.error.unwrap_or_default();
-        error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
-        let class = match body.error_class {
-            Some(api::NackClass::Permanent) => ErrorClass::Permanent,
-            Some(api::NackClass::Transient) | None => ErrorClass::Transient,
-        };
-        let delay_ms = body.delay_ms;
-        if let Some(delay_ms) = delay_ms.filter(|delay_ms| *delay_ms > DELAY_MS_MAX) {
-            let detail = format!("delay_ms must be at most {DELAY_MS_MAX}, got {delay_ms}");
-            return Err(Problem::rejected(Rejection::InvalidDelay).with_detail(detail));
-        }
-        SettleRequest::new(
-            &body.receipts,
-            Outcome::Nack(Failure {
-                class,
-                error,
-                delay_ms,
-            }),
-        )
+/// Decodes the receipts. A long error text, such as a stack trace, is truncated.
+///
+/// # Errors
+/// 400 without receipts, or if the delay is too long.
+pub fn validate_nack(body: api::NackRequest) -> Result<SettleRequest, Problem> {
+    let mut error = body.error.unwrap_or_default();
+    error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+    let class = match body.error_class {
+        Some(api::NackClass::Permanent) => ErrorClass::Permanent,
+        Some(api::NackClass::Transient) | None => ErrorClass::Transient,
+    };
+    let delay_ms = body.delay_ms;
+    if let Some(delay_ms) = delay_ms.filter(|delay_ms| *delay_ms > DELAY_MS_MAX) {
+        let detail = format!("delay_ms must be at most {DELAY_MS_MAX}, got {delay_ms}");
+        return Err(Problem::rejected(Rejection::InvalidDelay).with_detail(detail));
     }
+    SettleRequest::new(
+        &body.receipts,
+        Outcome::Nack(Failure {
+            class,
+            error,
+            delay_ms,
+        }),
+    )
 }
 
-/// An [`api::ExtendRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct ExtendBody(api::ExtendRequest);
-
-impl ExtendBody {
-    /// Decodes the receipts.
-    ///
-    /// # Errors
-    /// 400 without receipts, or if the duration is out of range.
-    pub fn validate(self) -> Result<SettleRequest, Problem> {
-        let Self(body) = self;
-        SettleRequest::new(
-            &body.receipts,
-            Outcome::Extend(validate_lease(body.lease_ms)?),
-        )
-    }
+/// Decodes the receipts.
+///
+/// # Errors
+/// 400 without receipts, or if the duration is out of range.
+pub fn validate_extend(body: api::ExtendRequest) -> Result<SettleRequest, Problem> {
+    SettleRequest::new(
+        &body.receipts,
+        Outcome::Extend(validate_lease(body.lease_ms)?),
+    )
 }
 
 pub(super) fn validate_lease(lease_ms: u64) -> Result<u32, Problem> {

@@ -1,6 +1,6 @@
 //! The bodies of `/v1/store`, which need no conversion.
 
 pub use corelog_api::store::{
-    AbortRestoreRequest, FindingKind, RestoredTopic, StoreCheckRequest as CheckBody, StoreFinding,
-    StoreProgress, StoreRestoreRequest as RestoreBody, StoredTopic, StoredTopicList,
+    AbortRestoreRequest, FindingKind, RestoredTopic, StoreCheckRequest, StoreFinding,
+    StoreProgress, StoreRestoreRequest, StoredTopic, StoredTopicList,
 };

@@ -3,82 +3,49 @@
 use corelog_api::{Field, tenants as api};
 use corelog_engine::quota::TenantUsage;
 use corelog_engine::tenant::{Quota, Tenant, TenantPatch};
-use serde::Deserialize;
 
 use super::enums::{ToApi, ToEngine};
 use super::{HttpResponse, Listed, Page, Problem};
 
 pub use corelog_api::tenants::Tenant as TenantView;
 
-/// An [`api::CreateTenantRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct CreateTenantBody(api::CreateTenantRequest);
-
-impl CreateTenantBody {
-    /// The name of the new tenant.
-    pub fn name(&self) -> &str {
-        let Self(body) = self;
-        &body.name
-    }
-
-    /// The settings of the new tenant.
-    ///
-    /// # Errors
-    /// 400 for an unknown quota.
-    pub fn settings(&self) -> Result<TenantPatch, Problem> {
-        let Self(body) = self;
-        Ok(TenantPatch {
-            weight: body.weight,
-            priority: body.priority.map(ToEngine::to_engine),
-            pool: body.pool.clone(),
-            ..quota_patch(&body.quotas)?
-        })
-    }
+/// The settings of the new tenant.
+///
+/// # Errors
+/// 400 for an unknown quota.
+pub fn validate_new_tenant(body: &api::CreateTenantRequest) -> Result<TenantPatch, Problem> {
+    Ok(TenantPatch {
+        weight: body.weight,
+        priority: body.priority.map(ToEngine::to_engine),
+        pool: body.pool.clone(),
+        ..validate_quotas(&body.quotas)?
+    })
 }
 
-/// An [`api::ChangeTenantRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct ChangeTenantBody<'a>(#[serde(borrow)] api::ChangeTenantRequest<'a>);
-
-impl ChangeTenantBody<'_> {
-    /// The requested changes.
-    ///
-    /// # Errors
-    /// 400 for an unknown quota.
-    pub fn patch(&self) -> Result<TenantPatch, Problem> {
-        let Self(body) = self;
-        Ok(TenantPatch {
-            weight: body.weight,
-            priority: body.priority.map(ToEngine::to_engine),
-            pool: match &body.pool {
-                Field::Absent => None,
-                Field::Null => Some(String::new()),
-                Field::Text(pool) => Some(pool.0.to_string()),
-            },
-            ..quota_patch(&body.quotas)?
-        })
-    }
+/// The requested changes.
+///
+/// # Errors
+/// 400 for an unknown quota.
+pub fn validate_tenant_change(body: &api::ChangeTenantRequest<'_>) -> Result<TenantPatch, Problem> {
+    Ok(TenantPatch {
+        weight: body.weight,
+        priority: body.priority.map(ToEngine::to_engine),
+        pool: match &body.pool {
+            Field::Absent => None,
+            Field::Null => Some(String::new()),
+            Field::Text(pool) => Some(pool.0.to_string()),
+        },
+        ..validate_quotas(&body.quotas)?
+    })
 }
 
-/// An [`api::QuotaChanges`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct QuotasBody(api::QuotaChanges);
-
-impl QuotasBody {
-    /// The requested changes.
-    ///
-    /// # Errors
-    /// 400 for an unknown quota.
-    pub fn patch(&self) -> Result<TenantPatch, Problem> {
-        let Self(body) = self;
-        quota_patch(body)
-    }
-}
-
-fn quota_patch(api::QuotaChanges(limits): &api::QuotaChanges) -> Result<TenantPatch, Problem> {
+/// The requested changes.
+///
+/// # Errors
+/// 400 for an unknown quota.
+pub fn validate_quotas(
+    api::QuotaChanges(limits): &api::QuotaChanges,
+) -> Result<TenantPatch, Problem> {
     let mut patch = TenantPatch::default();
     for (name, limit) in limits {
         let quota = Quota::named(name).ok_or_else(|| {

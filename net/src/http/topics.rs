@@ -23,8 +23,7 @@ use super::response::HttpResponse;
 use super::slots::SlotsView;
 
 pub use corelog_api::topics::{
-    ChangeTopicRequest as ChangeTopicBody, CreateTopicRequest as CreateTopicBody, ReplicaRole,
-    ReplicaState, TopicUsage,
+    ChangeTopicRequest, CreateTopicRequest, ReplicaRole, ReplicaState, TopicUsage,
 };
 
 /// Returns the tag required by the `if-match` header, or `None` if the request is unconditional. If
@@ -267,9 +266,9 @@ mod tests {
 
     #[test]
     fn only_the_name_is_required() {
-        let body: CreateTopicBody = parse_body(br#"{"name":"orders"}"#).unwrap();
+        let body: CreateTopicRequest = parse_body(br#"{"name":"orders"}"#).unwrap();
         assert_eq!((body.name.as_str(), body.partitions), ("orders", None));
-        let body: CreateTopicBody =
+        let body: CreateTopicRequest =
             parse_body(br#"{"name":"orders","partitions":8,"settings":{"retention.ms":"1000"}}"#)
                 .unwrap();
         assert_eq!(body.partitions, Some(8));
@@ -291,7 +290,7 @@ mod tests {
             r#"{"name":"a","settings":{"a":"1","a":"2"}}"#,
             &format!("{{\"name\":\"a\",\"settings\":{{{}}}}}", many.join(",")),
         ] {
-            let problem = parse_body::<CreateTopicBody>(rejected.as_bytes()).unwrap_err();
+            let problem = parse_body::<CreateTopicRequest>(rejected.as_bytes()).unwrap_err();
             assert_eq!(problem.status(), 400, "{rejected}");
         }
     }
@@ -354,18 +353,18 @@ mod tests {
 
     #[test]
     fn patch_fields_are_optional_and_null_resets_setting() {
-        let body: ChangeTopicBody =
+        let body: ChangeTopicRequest =
             parse_body(br#"{"settings":{"a":null,"b":"1"},"partitions":3}"#).unwrap();
         assert_eq!(body.settings["a"], None);
         assert_eq!(body.settings["b"].as_deref(), Some("1"));
         assert_eq!((body.partitions, body.validate_only), (Some(3), false));
-        assert!(parse_body::<ChangeTopicBody>(b"{}").is_ok());
+        assert!(parse_body::<ChangeTopicRequest>(b"{}").is_ok());
         for rejected in [
             r#"{"settings":null}"#,
             r#"{"name":"b"}"#,
             r#"{"settings":{"a":1}}"#,
         ] {
-            assert!(parse_body::<ChangeTopicBody>(rejected.as_bytes()).is_err());
+            assert!(parse_body::<ChangeTopicRequest>(rejected.as_bytes()).is_err());
         }
     }
 

@@ -10,13 +10,12 @@ use corelog_engine::ids::{PartitionId, PartitionIndex};
 use corelog_engine::metadata::Topic;
 use corelog_engine::share::SourcePosition;
 use corelog_engine::trace::{Event, Remedy, Subject, Verdict};
-use serde::Deserialize;
 
 use super::body::BASE64;
 use super::enums::{ToApi, ToEngine};
 use super::fetch::validate_offset;
 use super::messages::Message;
-use super::search::{Search, SearchBody, SearchPage};
+use super::search::{Search, SearchPage, validate_search};
 use super::{HttpResponse, Problem};
 use crate::operations::trace::{GroupVerdicts, Trace, TraceQuery};
 
@@ -25,11 +24,6 @@ const PAGE_MESSAGES_MAX: u32 = 50;
 
 /// A longer key is left out of commands, which would repeat it for each group.
 const COMMAND_KEY_BYTES_MAX: usize = 512;
-
-/// An [`api::TraceRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct TraceBody(api::TraceRequest);
 
 /// A validated request for one page.
 #[derive(Debug)]
@@ -40,50 +34,47 @@ pub struct TraceRequest {
     is_first_page: bool,
 }
 
-impl TraceBody {
-    /// Performs the validation that does not depend on the topic.
-    ///
-    /// # Errors
-    /// 400 unless the body selects messages in exactly one way, or if it is not a valid search.
-    pub fn validate(self) -> Result<TraceRequest, Problem> {
-        let Self(body) = self;
-        let texts = [
-            &body.message_key,
-            &body.message_key_base64,
-            &body.message_id,
-        ];
-        if texts.into_iter().flatten().count() + usize::from(body.offset.is_some()) != 1 {
-            return Err(Problem::invalid(
-                "specify exactly one of message_key, message_key_base64, message_id and offset",
-            ));
-        }
-        if body.offset.is_some() && body.partition.is_none() {
-            return Err(Problem::invalid("offset requires partition"));
-        }
-        let is_first_page = body.cursor.is_none();
-        let search = SearchBody(SearchRequest {
-            filter: Some(MessageFilter {
-                message_key: body.message_key,
-                message_key_base64: body.message_key_base64,
-                message_id: body.message_id,
-                from_ms: body.from_ms,
-                to_ms: body.to_ms,
-                ..MessageFilter::default()
-            }),
-            partitions: body.partition.map(|partition| vec![partition]),
-            all_partitions: body.all_partitions,
-            max_messages: Some(PAGE_MESSAGES_MAX),
-            cursor: body.cursor,
-            ..SearchRequest::default()
-        });
-        let mut search = search.validate()?;
-        search.offset = body.offset.map(validate_offset).transpose()?;
-        Ok(TraceRequest {
-            search,
-            group: body.group,
-            is_first_page,
-        })
+/// Performs the validation that does not depend on the topic.
+///
+/// # Errors
+/// 400 unless the body selects messages in exactly one way, or if it is not a valid search.
+pub fn validate_trace(body: api::TraceRequest) -> Result<TraceRequest, Problem> {
+    let texts = [
+        &body.message_key,
+        &body.message_key_base64,
+        &body.message_id,
+    ];
+    if texts.into_iter().flatten().count() + usize::from(body.offset.is_some()) != 1 {
+        return Err(Problem::invalid(
+            "specify exactly one of message_key, message_key_base64, message_id and offset",
+        ));
     }
+    if body.offset.is_some() && body.partition.is_none() {
+        return Err(Problem::invalid("offset requires partition"));
+    }
+    let is_first_page = body.cursor.is_none();
+    let search = SearchRequest {
+        filter: Some(MessageFilter {
+            message_key: body.message_key,
+            message_key_base64: body.message_key_base64,
+            message_id: body.message_id,
+            from_ms: body.from_ms,
+            to_ms: body.to_ms,
+            ..MessageFilter::default()
+        }),
+        partitions: body.partition.map(|partition| vec![partition]),
+        all_partitions: body.all_partitions,
+        max_messages: Some(PAGE_MESSAGES_MAX),
+        cursor: body.cursor,
+        ..SearchRequest::default()
+    };
+    let mut search = validate_search(search)?;
+    search.offset = body.offset.map(validate_offset).transpose()?;
+    Ok(TraceRequest {
+        search,
+        group: body.group,
+        is_first_page,
+    })
 }
 
 impl TraceRequest {

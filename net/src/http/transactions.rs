@@ -11,11 +11,10 @@ use corelog_batch::stamp_transactional;
 use corelog_engine::ids::{Offset, Producer};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::transaction::{OpenTransaction, TIMEOUT_MS_MAX, TransactionDescription};
-use serde::Deserialize;
 
 use super::enums::ToApi;
 use super::limits::TOPICS_MAX;
-use super::offsets::{CommitBody, CommitRequest};
+use super::offsets::{CommitRequest, validate_commit};
 use super::page::Listed;
 use super::problem::Problem;
 use super::publish_plan::{Entry, PublishContext, PublishPlan, plan_messages};
@@ -26,11 +25,6 @@ pub use corelog_api::transactions::TransactionPartition;
 
 /// Kafka's default transaction timeout, in milliseconds.
 const TIMEOUT_MS_DEFAULT: u32 = 60_000;
-
-/// An [`api::TransactionRequest`] that awaits validation.
-#[derive(Debug, Deserialize)]
-#[serde(transparent)]
-pub struct TransactionBody<'a>(#[serde(borrow)] api::TransactionRequest<'a>);
 
 /// A validated transaction, without its messages.
 #[derive(Debug)]
@@ -45,83 +39,81 @@ pub struct TransactionRequest {
     pub timeout_ms: u32,
 }
 
-impl TransactionBody<'_> {
-    /// Performs the validation that does not depend on broker state.
-    ///
-    /// # Errors
-    ///
-    /// 400 for a message without a topic, too many topics, an invalid timeout or producer, offsets without a
-    /// group, or any error of [`CommitBody::validate`].
-    pub fn validate(self) -> Result<TransactionRequest, Problem> {
-        let Self(body) = self;
-        let mut topics = BTreeSet::new();
-        for (index, message) in body.messages.iter().enumerate() {
-            let missing = || Problem::invalid(format!("message {index}: topic is required"));
-            topics.insert(message.topic.as_ref().ok_or_else(missing)?.0.as_ref());
-        }
-        if topics.len() > TOPICS_MAX {
-            return Err(Problem::invalid(format!(
-                "a transaction can publish to at most {TOPICS_MAX} topics"
-            )));
-        }
-        let timeout_ms = body.timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
-        if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
-            return Err(Rejection::InvalidTransactionTimeout.into());
-        }
-        let has_member =
-            body.member_id.is_some() || body.generation.is_some() || body.instance_id.is_some();
-        let commit = corelog_api::groups::CommitRequest {
-            topic: None,
-            offsets: body.offsets,
-            member_id: body.member_id,
-            generation: body.generation,
-            instance_id: body.instance_id,
-        };
-        let commit = match body.group {
-            Some(group) if group.is_empty() => return Err(Rejection::InvalidGroupId.into()),
-            Some(group) => Some((group, CommitBody(commit).validate()?)),
-            None if commit.offsets.is_empty() && !has_member => None,
-            None => return Err(Problem::invalid("offsets and a member require a group")),
-        };
-        Ok(TransactionRequest {
-            topics: topics.into_iter().map(str::to_owned).collect(),
-            commit,
-            current: super::producers::producer(body.producer_id, body.producer_epoch)?,
-            timeout_ms,
-        })
+/// Performs the validation that does not depend on broker state.
+///
+/// # Errors
+///
+/// 400 for a message without a topic, too many topics, an invalid timeout or producer, offsets without a
+/// group, or any error of [`validate_commit`].
+pub fn validate_transaction(
+    body: api::TransactionRequest<'_>,
+) -> Result<TransactionRequest, Problem> {
+    let mut topics = BTreeSet::new();
+    for (index, message) in body.messages.iter().enumerate() {
+        let missing = || Problem::invalid(format!("message {index}: topic is required"));
+        topics.insert(message.topic.as_ref().ok_or_else(missing)?.0.as_ref());
     }
+    if topics.len() > TOPICS_MAX {
+        return Err(Problem::invalid(format!(
+            "a transaction can publish to at most {TOPICS_MAX} topics"
+        )));
+    }
+    let timeout_ms = body.timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
+    if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
+        return Err(Rejection::InvalidTransactionTimeout.into());
+    }
+    let has_member =
+        body.member_id.is_some() || body.generation.is_some() || body.instance_id.is_some();
+    let commit = corelog_api::groups::CommitRequest {
+        topic: None,
+        offsets: body.offsets,
+        member_id: body.member_id,
+        generation: body.generation,
+        instance_id: body.instance_id,
+    };
+    let commit = match body.group {
+        Some(group) if group.is_empty() => return Err(Rejection::InvalidGroupId.into()),
+        Some(group) => Some((group, validate_commit(commit)?)),
+        None if commit.offsets.is_empty() && !has_member => None,
+        None => return Err(Problem::invalid("offsets and a member require a group")),
+    };
+    Ok(TransactionRequest {
+        topics: topics.into_iter().map(str::to_owned).collect(),
+        commit,
+        current: super::producers::producer(body.producer_id, body.producer_epoch)?,
+        timeout_ms,
+    })
+}
 
-    /// Builds the batches, which have no producer until [`assign_producer`]. `contexts` has an entry for each
-    /// of the validated `topics`.
-    ///
-    /// # Errors
-    ///
-    /// The error of the first message that is malformed or rejected.
-    pub fn plan(
-        &self,
-        topics: &[String],
-        contexts: &[PublishContext],
-    ) -> Result<PublishPlan, Problem> {
-        let Self(body) = self;
-        let messages = body.messages.iter().map(|message| {
-            let name = message.topic.as_ref().map_or("", |name| name.0.as_ref());
-            let topic = topics.partition_point(|topic| topic.as_str() < name);
-            Entry {
-                message,
-                raw_payload: None,
-                topic,
-                context: &contexts[topic],
-            }
-        });
-        let plan = plan_messages(messages, None)?;
-        for (index, message) in plan.messages.iter().enumerate() {
-            if let Some(error) = &message.rejection {
-                let detail = format!("message {index}: {}", error.detail);
-                return Err(Problem::rejected(error.rejection).with_detail(detail));
-            }
+/// Builds the batches, which have no producer until [`assign_producer`]. `contexts` has an entry for each
+/// of the validated `topics`.
+///
+/// # Errors
+///
+/// The error of the first message that is malformed or rejected.
+pub fn plan_transaction(
+    body: &api::TransactionRequest<'_>,
+    topics: &[String],
+    contexts: &[PublishContext],
+) -> Result<PublishPlan, Problem> {
+    let messages = body.messages.iter().map(|message| {
+        let name = message.topic.as_ref().map_or("", |name| name.0.as_ref());
+        let topic = topics.partition_point(|topic| topic.as_str() < name);
+        Entry {
+            message,
+            raw_payload: None,
+            topic,
+            context: &contexts[topic],
         }
-        Ok(plan)
+    });
+    let plan = plan_messages(messages, None)?;
+    for (index, message) in plan.messages.iter().enumerate() {
+        if let Some(error) = &message.rejection {
+            let detail = format!("message {index}: {}", error.detail);
+            return Err(Problem::rejected(error.rejection).with_detail(detail));
+        }
     }
+    Ok(plan)
 }
 
 /// Makes the batches the first ones of `producer`, in its transaction.

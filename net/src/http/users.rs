@@ -6,10 +6,7 @@ use corelog_engine::tenant::{Principal, Role, UserDescription};
 use super::enums::ToApi;
 use super::{HttpResponse, Listed, Page};
 
-pub use corelog_api::users::{
-    ChangeUserRequest as ChangeUserBody, CreateUserRequest as CreateUserBody, PermissionQuery,
-    Permissions,
-};
+pub use corelog_api::users::{ChangeUserRequest, CreateUserRequest, PermissionQuery, Permissions};
 
 fn user_view(user: UserDescription) -> api::User {
     api::User {

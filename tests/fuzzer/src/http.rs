@@ -6,29 +6,29 @@ use std::num::NonZeroU32;
 use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::metadata::TopicTag;
 use corelog_engine::time::Wall;
-use corelog_net::http::acls::{CreateAclsBody, DeleteAclsBody};
-use corelog_net::http::dead_letters::DeadLetterBody;
-use corelog_net::http::deletion::DeleteMessagesBody;
-use corelog_net::http::fetch::{FetchBody, ReadBody};
-use corelog_net::http::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
-use corelog_net::http::group_settings::ChangeGroupSettingsBody;
+use corelog_net::http::acls::{requested_acls, requested_filters};
+use corelog_net::http::dead_letters::validate_dead_letter;
+use corelog_net::http::deletion::validate_deletion;
+use corelog_net::http::fetch::{validate_fetch, validate_read};
+use corelog_net::http::group::{JoiningClient, validate_heartbeat, validate_join, validate_leave};
+use corelog_net::http::group_settings::ChangeGroupSettingsRequest;
 use corelog_net::http::limits::body_bytes_max;
-use corelog_net::http::offsets::CommitBody;
-use corelog_net::http::paused::SkipBody;
-use corelog_net::http::payloads::{Direction, DownloadBody, UploadBody, UrlSigner};
-use corelog_net::http::producers::ProducerBody;
+use corelog_net::http::offsets::validate_commit;
+use corelog_net::http::paused::skip_target;
+use corelog_net::http::payloads::{Direction, DownloadRequest, UrlSigner, validate_upload};
+use corelog_net::http::producers::validate_producer;
 use corelog_net::http::publish::PublishBody;
-use corelog_net::http::redrives::RedriveBody;
-use corelog_net::http::reset::ResetBody;
-use corelog_net::http::search::SearchBody;
-use corelog_net::http::share::{AckBody, ExtendBody, NackBody};
+use corelog_net::http::redrives::validate_redrive;
+use corelog_net::http::reset::validate_reset;
+use corelog_net::http::search::validate_search;
+use corelog_net::http::share::{validate_ack, validate_extend, validate_nack};
 use corelog_net::http::single_message::MessageFormat;
-use corelog_net::http::store::{CheckBody, RestoreBody};
-use corelog_net::http::tenants::{ChangeTenantBody, CreateTenantBody, QuotasBody};
-use corelog_net::http::topics::{ChangeTopicBody, CreateTopicBody, expected_tag};
-use corelog_net::http::trace::TraceBody;
-use corelog_net::http::transactions::TransactionBody;
-use corelog_net::http::users::{ChangeUserBody, CreateUserBody};
+use corelog_net::http::store::{StoreCheckRequest, StoreRestoreRequest};
+use corelog_net::http::tenants::{validate_new_tenant, validate_quotas, validate_tenant_change};
+use corelog_net::http::topics::{ChangeTopicRequest, CreateTopicRequest, expected_tag};
+use corelog_net::http::trace::validate_trace;
+use corelog_net::http::transactions::validate_transaction;
+use corelog_net::http::users::{ChangeUserRequest, CreateUserRequest};
 use corelog_net::http::{
     Problem, PublishContext, RequestHead, check_head, parse_body, plan_publish, route,
 };
@@ -218,44 +218,42 @@ fn bodies(bytes: &[u8]) {
     record_coverage(kind % 12);
     match kind % 12 {
         0 => publish(body),
-        1 => check_rejection(&parse_body::<FetchBody>(body).and_then(FetchBody::validate)),
-        2 => check_rejection(&parse_body::<CommitBody>(body).and_then(CommitBody::validate)),
-        3 => check_rejection(&parse_body::<ResetBody>(body).and_then(ResetBody::validate)),
+        1 => check_rejection(&parse_body(body).and_then(validate_fetch)),
+        2 => check_rejection(&parse_body(body).and_then(validate_commit)),
+        3 => check_rejection(&parse_body(body).and_then(validate_reset)),
         4 => {
             let client = || JoiningClient {
                 new_member_id: "http-1".to_owned(),
                 client_id: "curl".to_owned(),
                 client_host: "127.0.0.1".to_owned(),
             };
-            check_rejection(&parse_body::<JoinBody>(body).and_then(|join| join.validate(client())));
+            check_rejection(&parse_body(body).and_then(|join| validate_join(join, client())));
         }
-        5 => check_rejection(&parse_body::<HeartbeatBody>(body).and_then(HeartbeatBody::fence)),
-        6 => check_rejection(&parse_body::<LeaveBody>(body).and_then(LeaveBody::member)),
+        5 => check_rejection(&parse_body(body).and_then(validate_heartbeat)),
+        6 => check_rejection(&parse_body(body).and_then(validate_leave)),
         7 => {
-            let parsed = parse_body::<ProducerBody>(body);
-            check_rejection(&parsed.and_then(|body| body.producer()));
+            check_rejection(&parse_body(body).and_then(|body| validate_producer(&body)));
         }
-        8 => check_rejection(&parse_body::<CreateTopicBody>(body)),
-        9 => check_rejection(&parse_body::<ChangeTopicBody>(body)),
+        8 => check_rejection(&parse_body::<CreateTopicRequest>(body)),
+        9 => check_rejection(&parse_body::<ChangeTopicRequest>(body)),
         11 => registry_change(body),
         _ => {
-            let parsed = parse_body::<DeleteMessagesBody>(body);
-            check_rejection(&parsed.and_then(DeleteMessagesBody::validate));
+            check_rejection(&parse_body(body).and_then(validate_deletion));
         }
     }
 }
 
 fn registry_change(body: &[u8]) {
-    check_rejection(&parse_body::<CreateTenantBody>(body).and_then(|body| body.settings()));
-    check_rejection(&parse_body::<ChangeTenantBody>(body).and_then(|body| body.patch()));
-    check_rejection(&parse_body::<QuotasBody>(body).and_then(|body| body.patch()));
-    check_rejection(&parse_body::<ChangeGroupSettingsBody>(body));
-    check_rejection(&parse_body::<CheckBody>(body));
-    check_rejection(&parse_body::<RestoreBody>(body));
-    check_rejection(&parse_body::<CreateUserBody>(body));
-    check_rejection(&parse_body::<ChangeUserBody>(body));
-    check_rejection(&parse_body::<DeleteAclsBody>(body).map(DeleteAclsBody::into_filters));
-    for acl in parse_body(body).map_or(Vec::new(), CreateAclsBody::into_acls) {
+    check_rejection(&parse_body(body).and_then(|body| validate_new_tenant(&body)));
+    check_rejection(&parse_body(body).and_then(|body| validate_tenant_change(&body)));
+    check_rejection(&parse_body(body).and_then(|body| validate_quotas(&body)));
+    check_rejection(&parse_body::<ChangeGroupSettingsRequest>(body));
+    check_rejection(&parse_body::<StoreCheckRequest>(body));
+    check_rejection(&parse_body::<StoreRestoreRequest>(body));
+    check_rejection(&parse_body::<CreateUserRequest>(body));
+    check_rejection(&parse_body::<ChangeUserRequest>(body));
+    check_rejection(&parse_body(body).map(requested_filters));
+    for acl in parse_body(body).map_or(Vec::new(), requested_acls) {
         check_rejection(&acl.validate().map_err(Problem::from));
     }
 }
@@ -276,18 +274,18 @@ const OPERATION_SAMPLES: [&str; 11] = [
 
 /// Validates the input as each body of reads, searches, share groups, transactions and payloads.
 fn message_operations(body: &[u8]) {
-    check_rejection(&parse_body::<ReadBody>(body).and_then(|read| read.validate("a")));
-    check_rejection(&parse_body(body).and_then(SearchBody::validate));
-    check_rejection(&parse_body(body).and_then(TraceBody::validate));
-    check_rejection(&parse_body(body).and_then(AckBody::validate));
-    check_rejection(&parse_body(body).and_then(NackBody::validate));
-    check_rejection(&parse_body(body).and_then(ExtendBody::validate));
-    check_rejection(&parse_body(body).and_then(DeadLetterBody::validate));
-    check_rejection(&parse_body(body).and_then(RedriveBody::validate));
-    check_rejection(&parse_body(body).and_then(TransactionBody::validate));
-    check_rejection(&parse_body::<SkipBody<'_>>(body).and_then(|skip| skip.target(3)));
-    check_rejection(&parse_body::<UploadBody>(body).and_then(|upload| upload.validate()));
-    check_rejection(&parse_body::<DownloadBody>(body));
+    check_rejection(&parse_body(body).and_then(|read| validate_read(read, "a")));
+    check_rejection(&parse_body(body).and_then(validate_search));
+    check_rejection(&parse_body(body).and_then(validate_trace));
+    check_rejection(&parse_body(body).and_then(validate_ack));
+    check_rejection(&parse_body(body).and_then(validate_nack));
+    check_rejection(&parse_body(body).and_then(validate_extend));
+    check_rejection(&parse_body(body).and_then(validate_dead_letter));
+    check_rejection(&parse_body(body).and_then(validate_redrive));
+    check_rejection(&parse_body(body).and_then(validate_transaction));
+    check_rejection(&parse_body(body).and_then(|skip| skip_target(&skip, 3)));
+    check_rejection(&parse_body(body).and_then(|upload| validate_upload(&upload)));
+    check_rejection(&parse_body::<DownloadRequest>(body));
 }
 
 /// Every message must be rejected or appear in exactly one batch, and every batch must be valid.

@@ -7,16 +7,16 @@ use corelog_engine::rejection::Rejection;
 use serde_json::json;
 
 use super::super::fetch::{
-    FetchBody, FetchRequest, FetchStart, FetchedPartition, TopicPartition, fetch_response,
-    plan_fetch,
+    FetchRequest, FetchStart, FetchedPartition, TopicPartition, fetch_response, plan_fetch,
+    validate_fetch,
 };
 use super::super::limits::{FETCH_BYTES_MAX, TOPICS_MAX};
-use super::super::offsets::CommitBody;
+use super::super::offsets::validate_commit;
 use super::super::{Problem, parse_body};
 use super::json;
 
 fn validate(body: &str) -> Result<FetchRequest, Problem> {
-    parse_body::<FetchBody>(body.as_bytes())?.validate()
+    validate_fetch(parse_body(body.as_bytes())?)
 }
 
 fn topic_partition(topic: &str, partition: u32) -> TopicPartition {
@@ -196,7 +196,7 @@ fn next_offsets_are_valid_positions_and_commits_unless_duplicated() {
         let offsets = &json(&response)["next_offsets"];
         let fetch = json!({"topic": "orders", "positions": offsets}).to_string();
         let commit = json!({"offsets": offsets}).to_string();
-        let commit = parse_body(commit.as_bytes()).and_then(CommitBody::validate);
+        let commit = parse_body(commit.as_bytes()).and_then(validate_commit);
         [validate(&fetch).err(), commit.err()]
     };
     assert_eq!(pass_back([0, 1]), [None, None]);

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::super::Listed;
 use super::super::group::{
-    GroupEntry, HeartbeatBody, JoinBody, JoiningClient, LeaveBody, LogStats, PartitionLag,
-    assign_as_leader, describe_group_response, join_response, list_groups_response,
+    GroupEntry, JoiningClient, LogStats, PartitionLag, assign_as_leader, describe_group_response,
+    join_response, list_groups_response, validate_heartbeat, validate_join, validate_leave,
 };
 use super::super::{Problem, parse_body};
 use super::json;
@@ -25,7 +25,7 @@ fn join(body: &str) -> Result<Join, Problem> {
         client_id: "curl".into(),
         client_host: "127.0.0.1".into(),
     };
-    parse_body::<JoinBody>(body.as_bytes())?.validate(client)
+    validate_join(parse_body(body.as_bytes())?, client)
 }
 
 fn joined(leader: &str, protocol: &str, metadata: &[&[u8]]) -> Joined {
@@ -156,7 +156,7 @@ fn join_response_includes_generation_assignment_and_lease() {
 
 #[test]
 fn heartbeat_and_leave_require_member_identity() {
-    let heartbeat = |body: &str| parse_body::<HeartbeatBody>(body.as_bytes())?.fence();
+    let heartbeat = |body: &str| validate_heartbeat(parse_body(body.as_bytes())?);
     let fence = heartbeat(r#"{"member_id":"m","generation":4}"#).unwrap();
     assert_eq!(
         (fence.member_id.as_str(), fence.generation),
@@ -169,7 +169,7 @@ fn heartbeat_and_leave_require_member_identity() {
     ] {
         assert_eq!(heartbeat(rejected).unwrap_err().status(), 400, "{rejected}");
     }
-    let leave = |body: &str| parse_body::<LeaveBody>(body.as_bytes())?.member();
+    let leave = |body: &str| validate_leave(parse_body(body.as_bytes())?);
     assert_eq!(leave(r#"{"member_id":"m"}"#).unwrap().member_id, "m");
     assert_eq!(
         leave(r#"{"instance_id":"i"}"#)

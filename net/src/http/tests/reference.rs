@@ -1,30 +1,30 @@
 //! Checks the examples in `docs/http.md` against the implementation.
 
-use super::super::acls::{CreateAclsBody, DeleteAclsBody};
+use super::super::acls::{requested_acls, requested_filters};
 use super::super::cluster::ClusterChange;
 use super::super::config::ChangeConfigRequest;
-use super::super::dead_letters::{DeadLetterBody, DeadLetterQuery};
-use super::super::deletion::DeleteMessagesBody;
+use super::super::dead_letters::{DeadLetterQuery, validate_dead_letter};
+use super::super::deletion::validate_deletion;
 use super::super::drives::DriveChange;
-use super::super::fetch::{FetchBody, ReadBody};
-use super::super::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
-use super::super::group_settings::ChangeGroupSettingsBody;
+use super::super::fetch::{validate_fetch, validate_read};
+use super::super::group::{JoiningClient, validate_heartbeat, validate_join, validate_leave};
+use super::super::group_settings::ChangeGroupSettingsRequest;
 use super::super::limits::body_bytes_max;
-use super::super::offsets::CommitBody;
-use super::super::paused::SkipBody;
-use super::super::payloads::{DownloadBody, UploadBody};
-use super::super::producers::ProducerBody;
+use super::super::offsets::validate_commit;
+use super::super::paused::skip_target;
+use super::super::payloads::{DownloadRequest, validate_upload};
+use super::super::producers::validate_producer;
 use super::super::publish::PublishBody;
-use super::super::redrives::RedriveBody;
-use super::super::reset::ResetBody;
-use super::super::search::SearchBody;
-use super::super::share::{AckBody, ExtendBody, NackBody};
-use super::super::store::{AbortRestoreRequest, CheckBody, RestoreBody};
-use super::super::tenants::{ChangeTenantBody, CreateTenantBody, QuotasBody};
-use super::super::topics::{ChangeTopicBody, CreateTopicBody};
-use super::super::trace::TraceBody;
-use super::super::transactions::TransactionBody;
-use super::super::users::{ChangeUserBody, CreateUserBody};
+use super::super::redrives::validate_redrive;
+use super::super::reset::validate_reset;
+use super::super::search::validate_search;
+use super::super::share::{validate_ack, validate_extend, validate_nack};
+use super::super::store::{AbortRestoreRequest, StoreCheckRequest, StoreRestoreRequest};
+use super::super::tenants::{validate_new_tenant, validate_quotas, validate_tenant_change};
+use super::super::topics::{ChangeTopicRequest, CreateTopicRequest};
+use super::super::trace::validate_trace;
+use super::super::transactions::validate_transaction;
+use super::super::users::{ChangeUserRequest, CreateUserRequest};
 use super::super::{Problem, ROUTES, Route, parse_body, plan_publish, route};
 use super::context;
 
@@ -58,12 +58,12 @@ fn examples() -> Vec<(String, String, String)> {
 fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
     let body = body.as_bytes();
     match route {
-        Route::CreateTopic => parse_body::<CreateTopicBody>(body).map(drop),
-        Route::ChangeTopic { .. } => parse_body::<ChangeTopicBody>(body).map(drop),
-        Route::ChangeGroupSettings { .. } => parse_body::<ChangeGroupSettingsBody>(body).map(drop),
-        Route::DeleteMessages { .. } => {
-            parse_body::<DeleteMessagesBody>(body)?.validate().map(drop)
+        Route::CreateTopic => parse_body::<CreateTopicRequest>(body).map(drop),
+        Route::ChangeTopic { .. } => parse_body::<ChangeTopicRequest>(body).map(drop),
+        Route::ChangeGroupSettings { .. } => {
+            parse_body::<ChangeGroupSettingsRequest>(body).map(drop)
         }
+        Route::DeleteMessages { .. } => validate_deletion(parse_body(body)?).map(drop),
         Route::Publish { parameters, .. } => {
             let body = if parameters.is_empty() {
                 parse_body(body)?
@@ -78,49 +78,47 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
             );
             Ok(())
         }
-        Route::CreateUpload { .. } => parse_body::<UploadBody>(body)?.validate().map(drop),
-        Route::CreateDownload { .. } => parse_body::<DownloadBody>(body).map(drop),
+        Route::CreateUpload { .. } => validate_upload(&parse_body(body)?).map(drop),
+        Route::CreateDownload { .. } => parse_body::<DownloadRequest>(body).map(drop),
         Route::PutObject { .. } => Ok(()),
-        Route::Fetch { .. } => parse_body::<FetchBody>(body)?.validate().map(drop),
-        Route::TraceMessages { .. } => parse_body::<TraceBody>(body)?.validate().map(drop),
-        Route::SearchMessages { .. } => parse_body::<SearchBody>(body)?.validate().map(drop),
-        Route::ReadMessages { topic } => parse_body::<ReadBody>(body)?.validate(topic).map(drop),
-        Route::Ack { .. } => parse_body::<AckBody>(body)?.validate().map(drop),
-        Route::Nack { .. } => parse_body::<NackBody>(body)?.validate().map(drop),
-        Route::Extend { .. } => parse_body::<ExtendBody>(body)?.validate().map(drop),
-        Route::SkipKey { .. } => parse_body::<SkipBody<'_>>(body)?.target(1).map(drop),
-        Route::CommitOffsets { .. } => parse_body::<CommitBody>(body)?.validate().map(drop),
-        Route::ResetOffsets { .. } => parse_body::<ResetBody>(body)?.validate().map(drop),
+        Route::Fetch { .. } => validate_fetch(parse_body(body)?).map(drop),
+        Route::TraceMessages { .. } => validate_trace(parse_body(body)?).map(drop),
+        Route::SearchMessages { .. } => validate_search(parse_body(body)?).map(drop),
+        Route::ReadMessages { topic } => validate_read(parse_body(body)?, topic).map(drop),
+        Route::Ack { .. } => validate_ack(parse_body(body)?).map(drop),
+        Route::Nack { .. } => validate_nack(parse_body(body)?).map(drop),
+        Route::Extend { .. } => validate_extend(parse_body(body)?).map(drop),
+        Route::SkipKey { .. } => skip_target(&parse_body(body)?, 1).map(drop),
+        Route::CommitOffsets { .. } => validate_commit(parse_body(body)?).map(drop),
+        Route::ResetOffsets { .. } => validate_reset(parse_body(body)?).map(drop),
         Route::JoinGroup { .. } => {
             let client = JoiningClient {
                 new_member_id: "m".into(),
                 client_id: String::new(),
                 client_host: String::new(),
             };
-            parse_body::<JoinBody>(body)?.validate(client).map(drop)
+            validate_join(parse_body(body)?, client).map(drop)
         }
-        Route::Heartbeat { .. } => parse_body::<HeartbeatBody>(body)?.fence().map(drop),
-        Route::LeaveGroup { .. } => parse_body::<LeaveBody>(body)?.member().map(drop),
+        Route::Heartbeat { .. } => validate_heartbeat(parse_body(body)?).map(drop),
+        Route::LeaveGroup { .. } => validate_leave(parse_body(body)?).map(drop),
         Route::ListDeadLetters { query, .. } => DeadLetterQuery::validate(query).map(drop),
-        Route::DeadLetter { .. } => parse_body::<DeadLetterBody>(body)?.validate().map(drop),
-        Route::CreateRedrive { .. } => parse_body::<RedriveBody>(body)?.validate().map(drop),
-        Route::CreateTenant => parse_body::<CreateTenantBody>(body)?.settings().map(drop),
-        Route::ChangeTenant { .. } => parse_body::<ChangeTenantBody>(body)?.patch().map(drop),
-        Route::ChangeQuotas { .. } => parse_body::<QuotasBody>(body)?.patch().map(drop),
-        Route::CreateAcls { .. } => parse_body::<CreateAclsBody>(body).map(drop),
-        Route::DeleteAcls { .. } => parse_body::<DeleteAclsBody>(body).map(drop),
-        Route::CreateUser => parse_body::<CreateUserBody>(body).map(drop),
-        Route::ChangeUser { .. } => parse_body::<ChangeUserBody>(body).map(drop),
-        Route::CheckStore => parse_body::<CheckBody>(body).map(drop),
+        Route::DeadLetter { .. } => validate_dead_letter(parse_body(body)?).map(drop),
+        Route::CreateRedrive { .. } => validate_redrive(parse_body(body)?).map(drop),
+        Route::CreateTenant => validate_new_tenant(&parse_body(body)?).map(drop),
+        Route::ChangeTenant { .. } => validate_tenant_change(&parse_body(body)?).map(drop),
+        Route::ChangeQuotas { .. } => validate_quotas(&parse_body(body)?).map(drop),
+        Route::CreateAcls { .. } => parse_body(body).map(requested_acls).map(drop),
+        Route::DeleteAcls { .. } => parse_body(body).map(requested_filters).map(drop),
+        Route::CreateUser => parse_body::<CreateUserRequest>(body).map(drop),
+        Route::ChangeUser { .. } => parse_body::<ChangeUserRequest>(body).map(drop),
+        Route::CheckStore => parse_body::<StoreCheckRequest>(body).map(drop),
         Route::AbortRestore => parse_body::<AbortRestoreRequest>(body).map(drop),
-        Route::RestoreTopic => parse_body::<RestoreBody>(body).map(drop),
+        Route::RestoreTopic => parse_body::<StoreRestoreRequest>(body).map(drop),
         Route::ChangeConfig => parse_body::<ChangeConfigRequest>(body).map(drop),
         Route::ChangeDrive => parse_body::<DriveChange>(body).map(drop),
         Route::ChangeCluster => parse_body::<ClusterChange>(body).map(drop),
-        Route::RunTransaction { .. } => parse_body::<TransactionBody<'_>>(body)?
-            .validate()
-            .map(drop),
-        Route::InitProducer => parse_body::<ProducerBody>(body)?.producer().map(drop),
+        Route::RunTransaction { .. } => validate_transaction(parse_body(body)?).map(drop),
+        Route::InitProducer => validate_producer(&parse_body(body)?).map(drop),
         _ => {
             assert!(
                 body.is_empty(),

@@ -4,11 +4,12 @@ use corelog_api::dead_letters as api;
 use corelog_batch::payload::PayloadRef;
 use corelog_engine::share::RedriveState;
 use corelog_net::http::dead_letters::{
-    DeadLetterBody, DeadLetterQuery, dead_letter_response, dead_letters_response, entry_json_bytes,
+    DeadLetterQuery, dead_letter_response, dead_letters_response, entry_json_bytes,
+    validate_dead_letter,
 };
 use corelog_net::http::redrives::{
-    EmptyBody, RedriveBody, RedrivePreview, parse_redrive_id, redrive_response, redrive_scope,
-    redrives_response,
+    EmptyRequest, RedrivePreview, parse_redrive_id, redrive_response, redrive_scope,
+    redrives_response, validate_redrive,
 };
 use corelog_net::http::{HttpResponse, Problem};
 
@@ -49,11 +50,7 @@ pub(super) async fn dead_letter(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let request = context
-        .read_json()
-        .await?
-        .parse::<DeadLetterBody>()?
-        .validate()?;
+    let request = validate_dead_letter(context.read_json().await?.parse()?)?;
     Ok(dead_letter_response(
         context
             .service
@@ -68,11 +65,7 @@ pub(super) async fn create_redrive(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let request = context
-        .read_json()
-        .await?
-        .parse::<RedriveBody>()?
-        .validate()?;
+    let request = validate_redrive(context.read_json().await?.parse()?)?;
     let service = &context.service;
     Ok(if request.dry_run {
         preview_response(
@@ -156,7 +149,7 @@ async fn change_redrive(
     id: &str,
     state: RedriveState,
 ) -> Result<HttpResponse, Problem> {
-    context.read_json().await?.parse::<EmptyBody>()?;
+    context.read_json().await?.parse::<EmptyRequest>()?;
     let changed = context
         .service
         .redrives()

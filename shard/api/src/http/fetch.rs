@@ -17,8 +17,8 @@ use corelog_engine::request::{
 use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
 use corelog_net::http::fetch::{
-    FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, ReadBody,
-    TopicPartition, fetch_response, plan_fetch, shared_name,
+    FetchFrom, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, TopicPartition,
+    fetch_response, plan_fetch, shared_name, validate_fetch, validate_read,
 };
 use corelog_net::http::group::decode_partition_counts;
 use corelog_net::http::limits::{PARTITIONS_MAX, SCAN_BYTES_MAX};
@@ -70,7 +70,7 @@ pub(super) async fn fetch(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let request = context.parse(FetchBody::validate).await?;
+    let request = context.parse(validate_fetch).await?;
     reserve_request(context, &request).await?;
     if let Some(lease_ms) = request.lease_ms {
         return share::fetch_leased(context, group, &request, lease_ms).await;
@@ -187,7 +187,7 @@ pub(super) async fn read_messages(
         .read_for(TopicAccess::Read, topic, |_| ())?;
     let name = topic.to_owned();
     let request = context
-        .parse(move |body: ReadBody| body.validate(&name))
+        .parse(move |body| validate_read(body, &name))
         .await?;
     reserve_request(context, &request).await?;
     let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);

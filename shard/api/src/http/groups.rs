@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corelog_api::groups::JoinRequest;
 use corelog_engine::group::GroupProgress;
 use corelog_engine::metadata::Topic;
 use corelog_engine::operation::{Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupListing, GroupState, Joined, LeavingMember, MemberFence, Sync};
 use corelog_net::http::group::{
-    GroupEntry, HeartbeatBody, JoinBody, JoiningClient, LeaveBody, WithheldView, assign_as_leader,
-    describe_group_response, join_response, list_groups_response, subscribed_topics, withheld_view,
+    GroupEntry, JoiningClient, WithheldView, assign_as_leader, describe_group_response,
+    join_response, list_groups_response, subscribed_topics, validate_heartbeat, validate_join,
+    validate_leave, withheld_view,
 };
-use corelog_net::http::group_settings::{ChangeGroupSettingsBody, group_settings_response};
+use corelog_net::http::group_settings::{ChangeGroupSettingsRequest, group_settings_response};
 use corelog_net::http::limits::ENTRY_BYTES;
 use corelog_net::http::{HttpResponse, Page, PageBuilder, Problem};
 use corelog_runtime::tenants::consume_budget;
@@ -41,10 +43,10 @@ pub(super) async fn join_group(
         client_id: client_id(context),
         client_host: context.client.to_string(),
     };
-    let mut join = body
-        .parse::<JoinBody>()?
-        .or_session_timeout(context.service.group_settings().session_timeout_ms(group))
-        .validate(client)?;
+    let mut request: JoinRequest = body.parse()?;
+    let group_timeout_ms = context.service.group_settings().session_timeout_ms(group);
+    request.session_timeout_ms = request.session_timeout_ms.or(group_timeout_ms);
+    let mut join = validate_join(request, client)?;
     let lease_ms = join.session_timeout_ms;
     let rebalance_ms = u64::from(join.rebalance_timeout_ms);
     let deadline = context.shard.now().monotonic.plus_ms(rebalance_ms);
@@ -154,7 +156,7 @@ pub(super) async fn heartbeat(
     group: &str,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let fence = body.parse::<HeartbeatBody>()?.fence()?;
+    let fence = validate_heartbeat(body.parse()?)?;
     context
         .service
         .groups()
@@ -169,7 +171,7 @@ pub(super) async fn leave_group(
     group: &str,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let member = body.parse::<LeaveBody>()?.member()?;
+    let member = validate_leave(body.parse()?)?;
     let left = context.service.groups().call(group, Leave(vec![member]));
     for outcome in left.await? {
         outcome?;
@@ -263,7 +265,7 @@ pub(super) async fn change_group_settings(
     group: &str,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let values = Vec::from_iter(body.parse::<ChangeGroupSettingsBody>()?.settings);
+    let values = Vec::from_iter(body.parse::<ChangeGroupSettingsRequest>()?.settings);
     context
         .service
         .group_settings()

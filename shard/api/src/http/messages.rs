@@ -3,7 +3,7 @@
 use corelog_engine::ids::Offset;
 use corelog_engine::operation::DeleteRecords;
 use corelog_engine::tenant::TopicAccess;
-use corelog_net::http::deletion::{DeleteMessagesBody, delete_messages_response};
+use corelog_net::http::deletion::{delete_messages_response, validate_deletion};
 use corelog_net::http::single_message::{MessageFormat, MessageQuery, message_response};
 use corelog_net::http::{HttpResponse, Message, Problem};
 use hyper::header::ACCEPT;
@@ -21,7 +21,7 @@ pub(super) async fn delete_messages(
         .service
         .topics()
         .read_for(TopicAccess::Delete, topic, |topic| topic.id)?;
-    let requested = context.parse(DeleteMessagesBody::validate).await?;
+    let requested = context.parse(validate_deletion).await?;
     let service = &context.service;
     let deletions = requested.iter().map(|(index, before)| {
         let partition = service.partitions().find(id, index.get())?;

@@ -10,10 +10,10 @@ use corelog_engine::request::{
     Commit, FindOffset, FoundOffset, OffsetFetch, OffsetToCommit, PartitionDescription,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
-use corelog_net::http::offsets::{CommitBody, commit_response};
+use corelog_net::http::offsets::{commit_response, validate_commit};
 use corelog_net::http::reset::{
-    ResetBody, ResetOffset, ResetRequest, check_consumers, lease_warning, offset_query,
-    reset_out_of_range, reset_response, resolve_target,
+    ResetOffset, ResetRequest, check_consumers, lease_warning, offset_query, reset_out_of_range,
+    reset_response, resolve_target, validate_reset,
 };
 use corelog_net::http::{HttpResponse, Problem, RetainedRange};
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
@@ -27,7 +27,7 @@ pub(super) async fn commit_offsets(
     group: &str,
 ) -> Result<HttpResponse, Problem> {
     context.service.require_group(GroupAccess::Read, group)?;
-    let request = context.parse(CommitBody::validate).await?;
+    let request = context.parse(validate_commit).await?;
     context
         .reserve_offsets(group, request.offsets.len())
         .await?;
@@ -69,7 +69,7 @@ pub(super) async fn reset_offsets(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let request = context.parse(ResetBody::validate).await?;
+    let request = context.parse(validate_reset).await?;
     let partitions = partitions_to_reset(context, &request).await?;
     context.reserve_offsets(group, partitions.len()).await?;
     let described = context.service.groups().call(group, DescribeGroup).await?;

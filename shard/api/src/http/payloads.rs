@@ -5,8 +5,8 @@ use corelog_api::payloads::SignedToken;
 use corelog_batch::payload::PayloadRef;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::http::payloads::{
-    DownloadBody, DownloadUrl, UploadBody, UploadSession, download_response, invalid_url,
-    parse_object, payload_link,
+    DownloadRequest, DownloadUrl, UploadSession, download_response, invalid_url, parse_object,
+    payload_link, validate_upload,
 };
 use corelog_net::http::{HttpResponse, Message, Problem};
 use corelog_runtime::channel::bounded;
@@ -57,11 +57,7 @@ pub(super) async fn create_upload(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    let (size, sha256) = context
-        .read_json()
-        .await?
-        .parse::<UploadBody>()?
-        .validate()?;
+    let (size, sha256) = validate_upload(&context.read_json().await?.parse()?)?;
     let opened = context
         .service
         .payloads()
@@ -80,7 +76,7 @@ pub(super) async fn create_download(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body: DownloadBody = context.read_json().await?.parse()?;
+    let body: DownloadRequest = context.read_json().await?.parse()?;
     let reference = parse_object(body.object.as_bytes())?;
     let located = context
         .service

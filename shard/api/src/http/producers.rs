@@ -1,6 +1,6 @@
 //! `POST /v1/producers`.
 
-use corelog_net::http::producers::{ProducerBody, producer_response};
+use corelog_net::http::producers::{producer_response, validate_producer};
 use corelog_net::http::{HttpResponse, Problem};
 
 use super::context::RequestContext;
@@ -8,7 +8,7 @@ use super::context::RequestContext;
 /// Allocates a producer id, or bumps the epoch of the given producer.
 pub(super) async fn init_producer(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let previous = body.parse::<ProducerBody>()?.producer()?;
+    let previous = validate_producer(&body.parse()?)?;
     let granted = context.service.publisher().init_producer(previous).await;
     Ok(producer_response(granted?))
 }

@@ -13,7 +13,7 @@ use corelog_engine::metadata::{Isolation, OffsetQuery};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FetchPartition, FindOffset};
 use corelog_engine::tenant::TopicAccess;
-use corelog_net::http::search::{Scan, Search, SearchBody, SearchPage, Step};
+use corelog_net::http::search::{Scan, Search, SearchPage, Step, validate_search};
 use corelog_net::http::{HttpResponse, MessageReader, Problem};
 use corelog_runtime::sleep;
 use corelog_runtime::tenants::consume_budget;
@@ -59,7 +59,7 @@ pub(super) async fn search_messages(
 ) -> Result<HttpResponse, Problem> {
     let topics = context.service.topics();
     topics.read_for(TopicAccess::Read, topic, |_| ())?;
-    let search = context.parse(SearchBody::validate).await?;
+    let search = context.parse(validate_search).await?;
     context.reserve_entries(search.entries()).await?;
     context.body_reservation = None;
     let Found {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corelog_api::share::SkipRequest;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::OffsetQuery;
 use corelog_engine::rejection::Rejection;
@@ -13,9 +14,11 @@ use corelog_engine::share::{
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
 use corelog_net::http::paused::{
-    PausedQuery, SkipBody, SkipTarget, paused_page, paused_response, skip_response,
+    PausedQuery, SkipTarget, paused_page, paused_response, skip_response, skip_target,
 };
-use corelog_net::http::share::{AckBody, ExtendBody, NackBody, SettleRequest, settle_response};
+use corelog_net::http::share::{
+    SettleRequest, settle_response, validate_ack, validate_extend, validate_nack,
+};
 use corelog_net::http::{HttpResponse, Problem};
 use corelog_net::operations::{PagePosition, PositionPage};
 use corelog_runtime::tenants::consume_budget;
@@ -198,21 +201,21 @@ pub(super) async fn ack(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    settle(context, group, AckBody::validate).await
+    settle(context, group, validate_ack).await
 }
 
 pub(super) async fn nack(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    settle(context, group, NackBody::validate).await
+    settle(context, group, validate_nack).await
 }
 
 pub(super) async fn extend(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    settle(context, group, ExtendBody::validate).await
+    settle(context, group, validate_extend).await
 }
 
 /// Acknowledges, fails or extends deliveries.
@@ -330,17 +333,17 @@ pub(super) async fn skip_key(
     group: &str,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let body = body.parse::<SkipBody<'_>>()?;
+    let body: SkipRequest<'_> = body.parse()?;
     let service = &context.service;
     service.require_group(GroupAccess::Read, group)?;
-    let (topic, partitions) = find_subscription(service, group, body.topic()).await?;
+    let (topic, partitions) = find_subscription(service, group, &body.topic).await?;
     let SkipTarget {
         partition: index,
         key,
         offset,
-    } = body.target(partitions)?;
-    let by_key = key.as_deref().filter(|_| !body.has_partition());
-    let candidates = service.topics().read(body.topic(), |topic| {
+    } = skip_target(&body, partitions)?;
+    let by_key = key.as_deref().filter(|_| body.partition.is_none());
+    let candidates = service.topics().read(&body.topic, |topic| {
         let owner = topic.key_routing()?.table.partition_of(by_key?);
         let map = topic.slot_map.as_ref();
         Some(map.map_or_else(|| vec![owner], |map| map.lineage(owner)))
@@ -348,7 +351,7 @@ pub(super) async fn skip_key(
     for index in candidates.unwrap_or_else(|| vec![index]) {
         let log = PartitionId {
             topic,
-            ..service.partitions().require(body.topic(), index)?
+            ..service.partitions().require(&body.topic, index)?
         };
         let key = key.clone().map(Into::into);
         let skipped = service.share_groups().call(log, Skip { key, offset });

@@ -1,6 +1,6 @@
 //! `/v1/store`: checks of the object store, and restores from it.
 
-use corelog_net::http::store::{self as json, CheckBody, RestoreBody};
+use corelog_net::http::store::{self as json, StoreCheckRequest, StoreRestoreRequest};
 use corelog_net::http::{HttpResponse, Page, Problem};
 
 use super::context::RequestContext;
@@ -28,7 +28,7 @@ pub(super) async fn list_stored_topics(
 
 /// `POST /v1/store:check`.
 pub(super) async fn check_store(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
-    let body: CheckBody = context.read_json().await?.parse()?;
+    let body: StoreCheckRequest = context.read_json().await?.parse()?;
     let options = CheckOptions {
         topic: body.topic,
         is_deep: body.deep,
@@ -43,7 +43,7 @@ pub(super) async fn check_store(context: &mut RequestContext) -> Result<HttpResp
 
 /// `POST /v1/store:restore`.
 pub(super) async fn restore_topic(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
-    let body: RestoreBody = context.read_json().await?.parse()?;
+    let body: StoreRestoreRequest = context.read_json().await?.parse()?;
     let options = RestoreOptions {
         cluster_id: body.cluster_id,
         topic_id: body.topic_id,

@@ -1,10 +1,11 @@
 //! `/v1/tenants`: tenants, their quotas and their ACLs.
 
+use corelog_api::tenants::CreateTenantRequest;
 use corelog_engine::tenant::{Acl, AclFilter};
-use corelog_net::http::acls::{CreateAclsBody, DeleteAclsBody, acls_response};
+use corelog_net::http::acls::{acls_response, requested_acls, requested_filters};
 use corelog_net::http::tenants::{
-    ChangeTenantBody, CreateTenantBody, QuotasBody, describe_tenant_response,
-    list_tenants_response, tenant_view,
+    describe_tenant_response, list_tenants_response, tenant_view, validate_new_tenant,
+    validate_quotas, validate_tenant_change,
 };
 use corelog_net::http::{HttpResponse, Page, Problem};
 
@@ -24,8 +25,9 @@ pub(super) async fn list_tenants(
 /// `POST /v1/tenants`.
 pub(super) async fn create_tenant(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let requested: CreateTenantBody = body.parse()?;
-    let (tenant, settings) = (requested.name(), requested.settings()?);
+    let requested: CreateTenantRequest = body.parse()?;
+    let tenant = &requested.name;
+    let settings = validate_new_tenant(&requested)?;
     context.service.tenants().create(tenant, settings).await?;
     let view = context.service.tenants().read(Some(tenant), tenant_view)?;
     Ok(HttpResponse::json(201, &view))
@@ -49,7 +51,7 @@ pub(super) async fn change_tenant(
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let patch = body.parse::<ChangeTenantBody>()?.patch()?;
+    let patch = validate_tenant_change(&body.parse()?)?;
     context
         .service
         .tenants()
@@ -83,7 +85,7 @@ pub(super) async fn change_quotas(
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let patch = body.parse::<QuotasBody>()?.patch()?;
+    let patch = validate_quotas(&body.parse()?)?;
     context
         .service
         .tenants()
@@ -110,7 +112,7 @@ pub(super) async fn create_acls(
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let acls = body.parse::<CreateAclsBody>()?.into_acls();
+    let acls = requested_acls(body.parse()?);
     context
         .service
         .tenants()
@@ -125,7 +127,7 @@ pub(super) async fn delete_acls(
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let filters = body.parse::<DeleteAclsBody>()?.into_filters();
+    let filters = requested_filters(body.parse()?);
     context.reserve_listing(UNPAGED_BYTES_MAX).await?;
     let deleted = context
         .service

@@ -16,7 +16,7 @@ use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::http::partitioner::{add_latest_conflict, placement_view};
 use corelog_net::http::slots::slots_view;
 use corelog_net::http::topics::{
-    ChangeTopicBody, CreateTopicBody, PartitionState, ReplicaRole, ReplicaState, TopicInfo,
+    ChangeTopicRequest, CreateTopicRequest, PartitionState, ReplicaRole, ReplicaState, TopicInfo,
     alter_topic_response, create_topic_response, describe_topic_response, expected_tag,
     list_topics_response, topic_settings_response, topic_usage, topic_usage_response,
 };
@@ -42,7 +42,7 @@ const PARTITION_ENTRIES: usize = 6;
 /// `POST /v1/topics`.
 pub(super) async fn create_topic(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let requested: CreateTopicBody = body.parse()?;
+    let requested: CreateTopicRequest = body.parse()?;
     let partitions = match requested.partitions.map(i32::try_from) {
         None => -1,
         Some(Ok(partitions)) => partitions,
@@ -70,7 +70,7 @@ pub(super) async fn change_topic(
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let requested: ChangeTopicBody = body.parse()?;
+    let requested: ChangeTopicRequest = body.parse()?;
     let access = if requested.partitions.is_some() || !requested.move_slots.is_empty() {
         TopicAccess::Alter
     } else {

@@ -1,7 +1,7 @@
 //! `POST /v1/topics/{topic}/messages:trace`.
 
 use corelog_engine::tenant::TopicAccess;
-use corelog_net::http::trace::{TraceBody, subject, trace_response};
+use corelog_net::http::trace::{subject, trace_response, validate_trace};
 use corelog_net::http::{HttpResponse, Problem};
 
 use super::context::{RequestContext, offload_if_large};
@@ -15,7 +15,7 @@ pub(super) async fn trace_messages(
     service
         .topics()
         .read_for(TopicAccess::Read, topic, |_| ())?;
-    let request = context.parse(TraceBody::validate).await?;
+    let request = context.parse(validate_trace).await?;
     let has_dead_letters = service.topics().receives_dead_letters(topic);
     let query = service
         .topics()

@@ -20,9 +20,10 @@ use corelog_engine::transaction::{
 };
 use corelog_net::http::offsets::CommitRequest;
 use corelog_net::http::transactions::{
-    TransactionBody, TransactionPartition, TransactionRequest, aborted, assign_producer,
+    TransactionPartition, TransactionRequest, aborted, assign_producer,
     describe_transaction_response, list_transactions_response, no_open_transaction, not_hanging,
-    open_transactions_response, outcome_unknown, transaction_response,
+    open_transactions_response, outcome_unknown, plan_transaction, transaction_response,
+    validate_transaction,
 };
 use corelog_net::http::{HttpResponse, Page, PageBuilder, Problem, PublishPlan};
 use corelog_net::operations::transactions::TransactionOwner;
@@ -118,7 +119,7 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     }
     // The body is parsed twice, because the settings of its topics are available only on this thread.
     let text = body.clone();
-    let validate = move || text.parse::<TransactionBody<'_>>()?.validate();
+    let validate = move || validate_transaction(text.parse()?);
     let request = offload_if_large(service, work, validate).await?;
     let now = context.shard.now();
     context.shard.last_needed_at.set(now.monotonic);
@@ -131,7 +132,7 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
         .map(|context| context.routing.clone())
         .collect();
     let names = request.topics.clone();
-    let plan = move || body.parse::<TransactionBody<'_>>()?.plan(&names, &contexts);
+    let plan = move || plan_transaction(&body.parse()?, &names, &contexts);
     let plan = offload_if_large(service, work, plan).await?;
     let commit = match &request.commit {
         Some((group, offsets)) => {

@@ -2,7 +2,7 @@
 
 use corelog_engine::tenant::{Action, GroupAccess, Role, TenantAccess, TopicAccess, UserPatch};
 use corelog_net::http::users::{
-    ChangeUserBody, CreateUserBody, PermissionQuery, Permissions, list_users_response,
+    ChangeUserRequest, CreateUserRequest, PermissionQuery, Permissions, list_users_response,
     user_response, whoami_response,
 };
 use corelog_net::http::{Field, HttpResponse, Page, Problem, ToEngine};
@@ -68,7 +68,7 @@ pub(super) async fn list_users(
 /// `POST /v1/users`.
 pub(super) async fn create_user(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let requested: CreateUserBody = body.parse()?;
+    let requested: CreateUserRequest = body.parse()?;
     let (service, name) = (&context.service, &requested.name);
     let credentials = match &requested.password {
         Field::Text(password) => service.users().hash_password(name, &password.0).await?,
@@ -96,7 +96,7 @@ pub(super) async fn change_user(
     user: &str,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
-    let requested: ChangeUserBody = body.parse()?;
+    let requested: ChangeUserRequest = body.parse()?;
     let service = &context.service;
     let mut patch = UserPatch {
         role: requested.role.map(ToEngine::to_engine),
