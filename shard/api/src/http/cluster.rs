@@ -9,7 +9,6 @@ use corelog_net::http::{HttpResponse, Page, Problem};
 
 use super::context::RequestContext;
 
-/// `GET /v1/cluster`.
 pub(super) async fn describe_cluster(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let settings = context.shard.settings();
     let view = context.shard.cluster_view();
@@ -19,7 +18,6 @@ pub(super) async fn describe_cluster(context: &RequestContext) -> Result<HttpRes
         .describe(|image| cluster_response(image, &settings.cluster, &view))?)
 }
 
-/// `GET /v1/cluster/partitions`.
 pub(super) async fn list_partitions(
     context: &RequestContext,
     page: &Page,
@@ -31,20 +29,17 @@ pub(super) async fn list_partitions(
         .describe(|image| placement_response(image, &view, page))?)
 }
 
-/// `GET /v1/cluster/rebalance`.
 pub(super) async fn describe_rebalance(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let progress = context.service.cluster().describe_rebalance().await?;
     Ok(progress_response(&progress))
 }
 
-/// `GET /v1/cluster/rebalance/plan`.
 pub(super) async fn plan_rebalance(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let cluster = context.service.cluster();
     let plan = cluster.plan_rebalance().await?;
     Ok(cluster.describe(|image| plan_response(&plan, image))?)
 }
 
-/// `GET /v1/cluster/health`.
 pub(super) async fn cluster_health(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let (broker, view) = (
         context.shard.settings().broker,
@@ -56,7 +51,7 @@ pub(super) async fn cluster_health(context: &RequestContext) -> Result<HttpRespo
         .describe(|image| ClusterHealth::evaluate(broker, image, &view).response())?)
 }
 
-/// `POST /v1/cluster/changes`. Responds once the change is committed to the metadata. The resulting
+/// Responds once the change is committed to the metadata. The resulting
 /// work continues in the background.
 pub(super) async fn change_cluster(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     // The variants of a change are buffered while they are parsed, which multiplies their size.

@@ -8,7 +8,6 @@ use corelog_net::http::{HttpResponse, Problem};
 
 use super::context::RequestContext;
 
-/// `GET /v1/cluster/config`.
 pub(super) async fn describe_config(context: &RequestContext) -> Result<HttpResponse, Problem> {
     describe_after(context, &ClusterConfigChange::default())
 }
@@ -32,7 +31,6 @@ fn describe_after(
     })?
 }
 
-/// `PATCH /v1/cluster/config`.
 pub(super) async fn change_config(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     context.service.require_operator()?;
     let body = context.read_json().await?;
@@ -54,7 +52,6 @@ pub(super) async fn change_config(context: &mut RequestContext) -> Result<HttpRe
     }
 }
 
-/// `POST /v1/cluster/upgrade:finalize`.
 pub(super) async fn finalize_upgrade(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let (previous, current) = context.service.cluster().finalize_upgrade().await?;
     let finalized = FinalizedUpgrade {

@@ -7,7 +7,6 @@ use corelog_net::peer::drives::DriveCommand;
 
 use super::context::RequestContext;
 
-/// `GET /v1/cluster/drives`.
 pub(super) async fn list_drives(
     context: &RequestContext,
     query: &DriveQuery,
@@ -24,7 +23,6 @@ pub(super) async fn list_drives(
     Ok(list_response(drives))
 }
 
-/// `POST /v1/cluster/drives/changes`.
 pub(super) async fn change_drive(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     // The variants of a change are buffered while they are parsed, which multiplies their size.
     context.service.require_operator()?;

@@ -5,7 +5,6 @@ use corelog_net::operations::performance::LatencyQuery;
 
 use super::context::RequestContext;
 
-/// `GET /v1/broker/latency`.
 pub(super) async fn describe_latency(
     context: &RequestContext,
     query: &LatencyQuery,
@@ -15,7 +14,6 @@ pub(super) async fn describe_latency(
     Ok(HttpResponse::json(200, &latency))
 }
 
-/// `GET /v1/broker/resources`.
 pub(super) async fn describe_resources(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let resources = context.service.performance().resources().await?;
     Ok(HttpResponse::json(200, &resources))

@@ -8,7 +8,6 @@ use crate::service::store::{
     CheckOptions, Finding, FindingKind, Progress, RestoreOptions, StoredContents, StoredTopic,
 };
 
-/// `GET /v1/store/topics`.
 pub(super) async fn list_stored_topics(
     context: &RequestContext,
     page: &Page,
@@ -26,7 +25,6 @@ pub(super) async fn list_stored_topics(
     Ok(HttpResponse::json(200, &list))
 }
 
-/// `POST /v1/store:check`.
 pub(super) async fn check_store(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body: StoreCheckRequest = context.read_json().await?.parse()?;
     let options = CheckOptions {
@@ -41,7 +39,6 @@ pub(super) async fn check_store(context: &mut RequestContext) -> Result<HttpResp
     Ok(progress_response(progress))
 }
 
-/// `POST /v1/store:restore`.
 pub(super) async fn restore_topic(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body: StoreRestoreRequest = context.read_json().await?.parse()?;
     let options = RestoreOptions {
@@ -61,7 +58,6 @@ pub(super) async fn restore_topic(context: &mut RequestContext) -> Result<HttpRe
     Ok(progress_response(progress))
 }
 
-/// `POST /v1/store/restores:abort`.
 pub(super) async fn abort_restore(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body: json::AbortRestoreRequest = context.read_json().await?.parse()?;
     context

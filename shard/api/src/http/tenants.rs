@@ -11,7 +11,6 @@ use corelog_net::http::{HttpResponse, Page, Problem};
 
 use super::context::{RequestContext, UNPAGED_BYTES_MAX, entry_work, offload_if_large};
 
-/// `GET /v1/tenants`.
 pub(super) async fn list_tenants(
     context: &RequestContext,
     page: &Page,
@@ -22,7 +21,6 @@ pub(super) async fn list_tenants(
     Ok(offload_if_large(&context.service, work, encode).await)
 }
 
-/// `POST /v1/tenants`.
 pub(super) async fn create_tenant(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let requested: CreateTenantRequest = body.parse()?;
@@ -33,7 +31,6 @@ pub(super) async fn create_tenant(context: &mut RequestContext) -> Result<HttpRe
     Ok(HttpResponse::json(201, &view))
 }
 
-/// `GET /v1/tenants/{tenant}`.
 pub(super) async fn describe_tenant(
     context: &RequestContext,
     tenant: &str,
@@ -45,7 +42,6 @@ pub(super) async fn describe_tenant(
     Ok(describe_tenant_response(view, &service.tenants().usage(id)))
 }
 
-/// `PATCH /v1/tenants/{tenant}`.
 pub(super) async fn change_tenant(
     context: &mut RequestContext,
     tenant: &str,
@@ -61,7 +57,6 @@ pub(super) async fn change_tenant(
     Ok(HttpResponse::json(200, &view))
 }
 
-/// `DELETE /v1/tenants/{tenant}`.
 pub(super) async fn delete_tenant(
     context: &RequestContext,
     tenant: &str,
@@ -70,7 +65,6 @@ pub(super) async fn delete_tenant(
     Ok(HttpResponse::no_content())
 }
 
-/// `GET /v1/tenants/{tenant}/quotas`.
 pub(super) async fn describe_quotas(
     context: &RequestContext,
     tenant: &str,
@@ -79,7 +73,6 @@ pub(super) async fn describe_quotas(
     Ok(HttpResponse::json(200, &view.quotas))
 }
 
-/// `PATCH /v1/tenants/{tenant}/quotas`.
 pub(super) async fn change_quotas(
     context: &mut RequestContext,
     tenant: &str,
@@ -94,7 +87,6 @@ pub(super) async fn change_quotas(
     describe_quotas(context, tenant).await
 }
 
-/// `GET /v1/tenants/{tenant}/acls`.
 pub(super) async fn list_acls(
     context: &RequestContext,
     tenant: &str,
@@ -106,7 +98,6 @@ pub(super) async fn list_acls(
     Ok(encode_acls(context, acls).await)
 }
 
-/// `POST /v1/tenants/{tenant}/acls`.
 pub(super) async fn create_acls(
     context: &mut RequestContext,
     tenant: &str,
@@ -121,7 +112,6 @@ pub(super) async fn create_acls(
     Ok(HttpResponse::no_content())
 }
 
-/// `POST /v1/tenants/{tenant}/acls:delete`.
 pub(super) async fn delete_acls(
     context: &mut RequestContext,
     tenant: &str,

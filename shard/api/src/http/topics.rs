@@ -39,7 +39,6 @@ const USAGE_PAGE_PARTITIONS: usize = 5_000;
 /// A partition with its replicas and hot keys counts as this many entries.
 const PARTITION_ENTRIES: usize = 6;
 
-/// `POST /v1/topics`.
 pub(super) async fn create_topic(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let requested: CreateTopicRequest = body.parse()?;
@@ -64,7 +63,6 @@ pub(super) async fn create_topic(context: &mut RequestContext) -> Result<HttpRes
     )))
 }
 
-/// `PATCH /v1/topics/{topic}`.
 pub(super) async fn change_topic(
     context: &mut RequestContext,
     topic: &str,
@@ -94,7 +92,7 @@ pub(super) async fn change_topic(
     Ok(alter_topic_response(&info, requested.validate_only))
 }
 
-/// `GET /v1/topics`. Internal topics are not listed.
+/// Internal topics are not listed.
 pub(super) async fn list_topics(
     context: &RequestContext,
     page: &Page,
@@ -126,7 +124,7 @@ pub(super) async fn list_topics(
     Ok(offload_if_large(&context.service, work, encode).await)
 }
 
-/// `GET /v1/usage/topics`. Internal topics are not listed.
+/// Internal topics are not listed.
 pub(super) async fn list_topic_usage(
     context: &RequestContext,
     page: &Page,
@@ -167,7 +165,6 @@ pub(super) async fn list_topic_usage(
     }))
 }
 
-/// `GET /v1/topics/{topic}/settings`.
 pub(super) async fn describe_topic_settings(
     context: &RequestContext,
     topic: &str,
@@ -179,7 +176,6 @@ pub(super) async fn describe_topic_settings(
     Ok(topic_settings_response(described))
 }
 
-/// `GET /v1/topics/{topic}`.
 pub(super) async fn describe_topic(
     context: &RequestContext,
     topic: &str,
@@ -279,7 +275,6 @@ fn replica_states(
     partition.replicas.iter().map(state).collect()
 }
 
-/// `DELETE /v1/topics/{topic}`.
 pub(super) async fn delete_topic(
     context: &RequestContext,
     topic: &str,

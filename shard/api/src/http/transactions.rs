@@ -72,7 +72,6 @@ impl Drop for AbortGuard {
     }
 }
 
-/// `POST /v1/transactions/{transactional_id}`.
 pub(super) async fn run_transaction(
     context: &mut RequestContext,
     id: &str,
@@ -299,7 +298,6 @@ fn is_caused_by_handover(rejection: Rejection, follows_gap: bool) -> bool {
     }
 }
 
-/// `GET /v1/transactions`.
 pub(super) async fn list_transactions(
     context: &RequestContext,
     page: &Page,
@@ -320,7 +318,6 @@ pub(super) async fn list_transactions(
     Ok(offload_if_large(&context.service, work, encode).await)
 }
 
-/// `GET /v1/transactions/{transactional_id}`.
 pub(super) async fn describe_transaction(
     context: &RequestContext,
     id: &str,
@@ -350,7 +347,6 @@ pub(super) async fn describe_transaction(
     Ok(offload_if_large(service, entry_work(count), encode).await)
 }
 
-/// `DELETE /v1/transactions/{transactional_id}`.
 pub(super) async fn abort_transaction(
     context: &RequestContext,
     id: &str,
@@ -365,7 +361,6 @@ pub(super) async fn abort_transaction(
     Ok(HttpResponse::no_content())
 }
 
-/// `GET /v1/topics/{topic}/partitions/{partition}/transactions`.
 pub(super) async fn list_open_transactions(
     context: &RequestContext,
     topic: &str,
@@ -376,7 +371,6 @@ pub(super) async fn list_open_transactions(
     Ok(open_transactions_response(&open))
 }
 
-/// `DELETE /v1/topics/{topic}/partitions/{partition}/transactions/{offset}`.
 pub(super) async fn abort_hanging_transaction(
     context: &RequestContext,
     topic: &str,

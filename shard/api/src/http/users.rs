@@ -9,13 +9,12 @@ use corelog_net::http::{Field, HttpResponse, Page, Problem, ToEngine};
 
 use super::context::{RequestContext, entry_work, offload_if_large};
 
-/// `GET /v1/whoami`.
 pub(super) async fn whoami(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let service = &context.service;
     Ok(whoami_response(service.principal(), service.role()?))
 }
 
-/// `GET /v1/whoami/permissions`. The result does not depend on which resources exist.
+/// The result does not depend on which resources exist.
 pub(super) async fn list_permissions(
     context: &RequestContext,
     query: &PermissionQuery,
@@ -53,7 +52,6 @@ pub(super) async fn list_permissions(
     Ok(HttpResponse::json(200, &permissions))
 }
 
-/// `GET /v1/users`.
 pub(super) async fn list_users(
     context: &RequestContext,
     page: &Page,
@@ -65,7 +63,6 @@ pub(super) async fn list_users(
     Ok(offload_if_large(&context.service, work, encode).await)
 }
 
-/// `POST /v1/users`.
 pub(super) async fn create_user(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let requested: CreateUserRequest = body.parse()?;
@@ -82,7 +79,6 @@ pub(super) async fn create_user(context: &mut RequestContext) -> Result<HttpResp
     Ok(user_response(201, service.users().describe(name)?))
 }
 
-/// `GET /v1/users/{user}`.
 pub(super) async fn describe_user(
     context: &RequestContext,
     user: &str,
@@ -90,7 +86,6 @@ pub(super) async fn describe_user(
     Ok(user_response(200, context.service.users().describe(user)?))
 }
 
-/// `PATCH /v1/users/{user}`.
 pub(super) async fn change_user(
     context: &mut RequestContext,
     user: &str,
@@ -112,7 +107,6 @@ pub(super) async fn change_user(
     Ok(HttpResponse::no_content())
 }
 
-/// `DELETE /v1/users/{user}`.
 pub(super) async fn delete_user(
     context: &RequestContext,
     user: &str,
