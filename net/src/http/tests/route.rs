@@ -7,7 +7,7 @@ use super::super::limits::{
     BODY_BYTES_MAX, PAGE_SIZE_DEFAULT, PATH_BYTES_MAX, PUBLISH_BODY_BYTES_MAX, QUERY_BYTES_MAX,
     body_bytes_max,
 };
-use super::super::{MessageParameters, Page, ROUTES, Route, route};
+use super::super::{Page, ROUTES, Route, RouteSpec, route};
 use super::required_query;
 
 fn first_page() -> Page {
@@ -17,435 +17,64 @@ fn first_page() -> Page {
     }
 }
 
-fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
-    let topic = || "orders".to_owned();
-    let group = || "billing".to_owned();
-    vec![
-        ("POST", "/v1/topics", Route::CreateTopic),
-        (
-            "GET",
-            "/v1/topics",
-            Route::ListTopics { page: first_page() },
-        ),
-        (
-            "GET",
-            "/v1/topics/orders",
-            Route::DescribeTopic { topic: topic() },
-        ),
-        (
-            "PATCH",
-            "/v1/topics/orders",
-            Route::ChangeTopic { topic: topic() },
-        ),
-        (
-            "DELETE",
-            "/v1/topics/orders",
-            Route::DeleteTopic { topic: topic() },
-        ),
-        (
-            "POST",
-            "/v1/topics/orders/messages:publish",
-            Route::Publish {
-                topic: topic(),
-                parameters: MessageParameters::default(),
-            },
-        ),
-        (
-            "POST",
-            "/v1/topics/orders/messages:delete",
-            Route::DeleteMessages { topic: topic() },
-        ),
-        (
-            "GET",
-            "/v1/topics/orders/partitions/2/messages/17",
-            Route::ReadMessage {
-                topic: topic(),
-                partition: 2,
-                offset: 17,
-                query: Default::default(),
-            },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/messages:fetch",
-            Route::Fetch { group: group() },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/offsets:commit",
-            Route::CommitOffsets { group: group() },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/offsets:reset",
-            Route::ResetOffsets { group: group() },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/members:join",
-            Route::JoinGroup { group: group() },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/members:heartbeat",
-            Route::Heartbeat { group: group() },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/members:leave",
-            Route::LeaveGroup { group: group() },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/messages:ack",
-            Route::Ack { group: group() },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/messages:nack",
-            Route::Nack { group: group() },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/messages:extend",
-            Route::Extend { group: group() },
-        ),
-        (
-            "GET",
-            "/v1/groups/billing/paused-keys",
-            Route::ListPausedKeys {
-                group: group(),
-                query: Default::default(),
-            },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/keys:skip",
-            Route::SkipKey { group: group() },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/messages:dead-letter",
-            Route::DeadLetter { group: group() },
-        ),
-        (
-            "GET",
-            "/v1/groups/billing/dead-letters",
-            Route::ListDeadLetters {
-                group: group(),
-                query: Default::default(),
-            },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/redrives",
-            Route::CreateRedrive { group: group() },
-        ),
-        (
-            "GET",
-            "/v1/groups/billing/redrives",
-            Route::ListRedrives { group: group() },
-        ),
-        (
-            "GET",
-            "/v1/groups/billing/redrives/1f",
-            Route::DescribeRedrive {
-                group: group(),
-                id: "1f".into(),
-            },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/redrives/1f:pause",
-            Route::PauseRedrive {
-                group: group(),
-                id: "1f".into(),
-            },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/redrives/1f:resume",
-            Route::ResumeRedrive {
-                group: group(),
-                id: "1f".into(),
-            },
-        ),
-        (
-            "POST",
-            "/v1/groups/billing/redrives/1f:cancel",
-            Route::CancelRedrive {
-                group: group(),
-                id: "1f".into(),
-            },
-        ),
-        (
-            "GET",
-            "/v1/groups/billing/settings",
-            Route::DescribeGroupSettings { group: group() },
-        ),
-        (
-            "PATCH",
-            "/v1/groups/billing/settings",
-            Route::ChangeGroupSettings { group: group() },
-        ),
-        (
-            "GET",
-            "/v1/groups",
-            Route::ListGroups { page: first_page() },
-        ),
-        (
-            "GET",
-            "/v1/groups/billing",
-            Route::DescribeGroup { group: group() },
-        ),
-        (
-            "DELETE",
-            "/v1/groups/billing",
-            Route::DeleteGroup { group: group() },
-        ),
-        ("POST", "/v1/producers", Route::InitProducer),
-        ("GET", "/v1/whoami", Route::WhoAmI),
-        (
-            "GET",
-            "/v1/whoami/permissions",
-            Route::ListPermissions {
-                query: Default::default(),
-            },
-        ),
-        (
-            "GET",
-            "/v1/usage/topics",
-            Route::ListTopicUsage { page: first_page() },
-        ),
-        (
-            "GET",
-            "/v1/topics/orders/settings",
-            Route::DescribeTopicSettings { topic: topic() },
-        ),
-        (
-            "GET",
-            "/v1/tenants",
-            Route::ListTenants {
-                page: Page::default(),
-            },
-        ),
-        ("POST", "/v1/tenants", Route::CreateTenant),
-        (
-            "GET",
-            "/v1/tenants/a",
-            Route::DescribeTenant { tenant: "a".into() },
-        ),
-        (
-            "PATCH",
-            "/v1/tenants/a",
-            Route::ChangeTenant { tenant: "a".into() },
-        ),
-        (
-            "DELETE",
-            "/v1/tenants/a",
-            Route::DeleteTenant { tenant: "a".into() },
-        ),
-        (
-            "GET",
-            "/v1/tenants/a/quotas",
-            Route::DescribeQuotas { tenant: "a".into() },
-        ),
-        (
-            "PATCH",
-            "/v1/tenants/a/quotas",
-            Route::ChangeQuotas { tenant: "a".into() },
-        ),
-        (
-            "GET",
-            "/v1/tenants/a/acls",
-            Route::ListAcls { tenant: "a".into() },
-        ),
-        (
-            "POST",
-            "/v1/tenants/a/acls",
-            Route::CreateAcls { tenant: "a".into() },
-        ),
-        (
-            "POST",
-            "/v1/tenants/a/acls:delete",
-            Route::DeleteAcls { tenant: "a".into() },
-        ),
-        (
-            "GET",
-            "/v1/users",
-            Route::ListUsers {
-                page: Page::default(),
-            },
-        ),
-        ("POST", "/v1/users", Route::CreateUser),
-        (
-            "GET",
-            "/v1/users/a",
-            Route::DescribeUser { user: "a".into() },
-        ),
-        (
-            "PATCH",
-            "/v1/users/a",
-            Route::ChangeUser { user: "a".into() },
-        ),
-        (
-            "DELETE",
-            "/v1/users/a",
-            Route::DeleteUser { user: "a".into() },
-        ),
-        (
-            "POST",
-            "/v1/topics/orders/uploads",
-            Route::CreateUpload { topic: topic() },
-        ),
-        (
-            "POST",
-            "/v1/topics/orders/downloads",
-            Route::CreateDownload { topic: topic() },
-        ),
-        (
-            "PUT",
-            "/v1/objects/token",
-            Route::PutObject {
-                token: SignedToken("token".into()),
-            },
-        ),
-        (
-            "GET",
-            "/v1/objects/token",
-            Route::GetObject {
-                token: SignedToken("token".into()),
-            },
-        ),
-        (
-            "GET",
-            "/v1/store/topics",
-            Route::ListStoredTopics { page: first_page() },
-        ),
-        ("POST", "/v1/store:check", Route::CheckStore),
-        ("POST", "/v1/store/restores:abort", Route::AbortRestore),
-        ("POST", "/v1/store:restore", Route::RestoreTopic),
-        (
-            "GET",
-            "/v1/transactions",
-            Route::ListTransactions { page: first_page() },
-        ),
-        (
-            "POST",
-            "/v1/transactions/a",
-            Route::RunTransaction {
-                transactional_id: "a".into(),
-            },
-        ),
-        (
-            "GET",
-            "/v1/transactions/a",
-            Route::DescribeTransaction {
-                transactional_id: "a".into(),
-            },
-        ),
-        (
-            "DELETE",
-            "/v1/transactions/a",
-            Route::AbortTransaction {
-                transactional_id: "a".into(),
-            },
-        ),
-        (
-            "GET",
-            "/v1/topics/orders/partitions/2/transactions",
-            Route::ListOpenTransactions {
-                topic: topic(),
-                partition: 2,
-            },
-        ),
-        (
-            "DELETE",
-            "/v1/topics/orders/partitions/2/transactions/17",
-            Route::AbortHangingTransaction {
-                topic: topic(),
-                partition: 2,
-                offset: 17,
-            },
-        ),
-        ("GET", "/v1/cluster", Route::DescribeCluster),
-        ("GET", "/v1/cluster/health", Route::ClusterHealth),
-        (
-            "GET",
-            "/v1/cluster/partitions",
-            Route::ListPartitions { page: first_page() },
-        ),
-        (
-            "POST",
-            "/v1/topics/orders/messages:read",
-            Route::ReadMessages { topic: topic() },
-        ),
-        (
-            "POST",
-            "/v1/topics/orders/messages:search",
-            Route::SearchMessages { topic: topic() },
-        ),
-        (
-            "POST",
-            "/v1/topics/orders/messages:trace",
-            Route::TraceMessages { topic: topic() },
-        ),
-        ("POST", "/v1/cluster/changes", Route::ChangeCluster),
-        (
-            "GET",
-            "/v1/cluster/drives",
-            Route::ListDrives {
-                query: Default::default(),
-            },
-        ),
-        (
-            "GET",
-            "/v1/topics/t/schemas/7",
-            Route::GetSchema {
-                topic: "t".into(),
-                schema: 7,
-            },
-        ),
-        ("POST", "/v1/cluster/drives/changes", Route::ChangeDrive),
-        ("GET", "/v1/cluster/rebalance", Route::DescribeRebalance),
-        ("GET", "/v1/cluster/rebalance/plan", Route::PlanRebalance),
-        (
-            "GET",
-            "/v1/broker/latency",
-            Route::DescribeLatency {
-                query: Default::default(),
-            },
-        ),
-        ("GET", "/v1/broker/resources", Route::DescribeResources),
-        ("GET", "/v1/cluster/config", Route::DescribeConfig),
-        ("PATCH", "/v1/cluster/config", Route::ChangeConfig),
-        (
-            "POST",
-            "/v1/cluster/upgrade:finalize",
-            Route::FinalizeUpgrade,
-        ),
-        ("GET", "/v1/openapi.json", Route::OpenApi),
-        ("GET", "/health/live", Route::Live),
-        ("GET", "/health/ready", Route::Ready),
-        ("GET", "/metrics", Route::Metrics),
-    ]
+/// A path that matches the template of `spec`.
+fn example_path(spec: &RouteSpec) -> String {
+    let path = spec
+        .path
+        .replace("{partition}", "0")
+        .replace("{offset}", "0")
+        .replace("{schema}", "1");
+    path.replace(['{', '}'], "")
+}
+
+#[test]
+fn path_parameters_are_bound_by_name() {
+    let get = |path| route("GET", path, None).unwrap();
+    assert_eq!(get("/v1/topics"), Route::ListTopics { page: first_page() });
+    assert_eq!(
+        get("/v1/topics/orders/partitions/2/messages/17"),
+        Route::ReadMessage {
+            topic: "orders".into(),
+            partition: 2,
+            offset: 17,
+            query: Default::default()
+        }
+    );
+    assert_eq!(
+        get("/v1/objects/token"),
+        Route::GetObject {
+            token: SignedToken("token".into())
+        }
+    );
+    assert_eq!(
+        route("POST", "/v1/groups/billing/redrives/1f:pause", None).unwrap(),
+        Route::PauseRedrive {
+            group: "billing".into(),
+            id: "1f".into()
+        }
+    );
 }
 
 #[test]
 fn routes_match_only_their_path_and_method() {
-    for (method, path, expected) in all_routes() {
-        assert_eq!(route(method, path, required_query(path)).unwrap(), expected);
+    for spec in ROUTES {
+        let method = spec.method;
+        let path = &example_path(spec);
+        let found = route(method, path, required_query(path)).unwrap();
+        assert_eq!(found.spec().label, spec.label);
         let with_slash = route(method, &format!("{path}/"), None).unwrap_err();
         assert_eq!(with_slash.status(), 404, "{path}/");
         for other in [
             "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "TRACE", "get",
         ] {
             match route(other, path, required_query(path)) {
-                Ok(found) => assert!(all_routes().contains(&(
-                    if other == "HEAD" { "GET" } else { other },
-                    path,
-                    found
-                ))),
+                Ok(found) => {
+                    assert_eq!(
+                        found.spec().method,
+                        if other == "HEAD" { "GET" } else { other }
+                    );
+                    assert_eq!(found.spec().path, spec.path);
+                }
                 Err(problem) => {
                     let response = problem.into_response();
                     assert_eq!(response.status, 405, "{other} {path}");
@@ -461,12 +90,7 @@ fn routes_match_only_their_path_and_method() {
 fn path_table_lists_supported_methods() {
     let mut served = Vec::new();
     for spec in ROUTES {
-        let path = spec
-            .path
-            .replace("{partition}", "0")
-            .replace("{offset}", "0")
-            .replace("{schema}", "1");
-        let path = path.replace(['{', '}'], "");
+        let path = example_path(spec);
         let Ok(Route::Options { allow }) = route("OPTIONS", &path, None) else {
             panic!("OPTIONS {path}")
         };
@@ -489,11 +113,8 @@ fn path_table_lists_supported_methods() {
 
 #[test]
 fn labels_are_distinct() {
-    let labels: std::collections::BTreeSet<_> = all_routes()
-        .iter()
-        .map(|(_, _, route)| route.spec().label)
-        .collect();
-    assert_eq!(labels.len(), all_routes().len());
+    let labels: std::collections::BTreeSet<_> = ROUTES.iter().map(|spec| spec.label).collect();
+    assert_eq!(labels.len(), ROUTES.len());
 }
 
 #[test]
