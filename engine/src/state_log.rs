@@ -15,7 +15,7 @@ use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HEADER_BYTES, recor
 use crate::context::Counters;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, RequestId};
 use crate::invariants::Checker;
-use crate::metadata::Image;
+use crate::metadata::{Config, Image};
 use crate::rejection::Rejection;
 use crate::store::{StoreRequest, StoreResult, StoreSettings};
 use crate::time::{Monotonic, Now};
@@ -44,6 +44,7 @@ pub(crate) struct StateContext<'a, M: StateMachine> {
     pub now: Now,
     pub image: &'a Image,
     pub settings: &'a StoreSettings,
+    pub config: &'a Config,
     pub counters: &'a mut Counters,
     pub effects: &'a mut Vec<StateEffect<M>>,
     pub last_token: &'a mut u64,

@@ -88,25 +88,13 @@ pub enum StoreError {
 /// The outcome of a [`StoreRequest`].
 pub type StoreResult = Result<StoreResponse, StoreError>;
 
-/// The settings of tiered storage, large payloads and the scrubber, for one core.
+/// The sizes of tiered storage and of the catalog of large payloads, for one core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreSettings {
-    /// The lifetime of an upload session and of every URL, in milliseconds.
-    pub url_ttl_ms: u64,
-    /// How long a payload outlives its last reference, in milliseconds. It exceeds `url_ttl_ms`.
-    pub grace_ms: u64,
-    /// The interval between complete listings, which find orphaned objects, in milliseconds.
-    pub sweep_interval_ms: u64,
     /// Maximum number of sessions and payloads in one partition of the catalog.
     pub objects_max: usize,
     /// The size of the cache for remote reads, in bytes. At most a quarter of the core's memory budget is used.
     pub cache_bytes: usize,
-    /// The rate of segment uploads in bytes per second, or zero for no limit.
-    pub upload_bytes_per_s: u64,
-    /// The rate at which the scrubber reads in bytes per second, or zero to disable it.
-    pub scrub_bytes_per_s: u64,
-    /// The minimum time between the starts of two passes of the scrubber, in milliseconds.
-    pub scrub_interval_ms: u64,
     /// The size of a data object in bytes. At most a sixteenth of the core's memory budget is used.
     pub part_bytes: usize,
     /// The size of one remote read, in bytes. At most a sixteenth of the cache is used.
@@ -121,14 +109,8 @@ pub struct StoreSettings {
 impl Default for StoreSettings {
     fn default() -> Self {
         Self {
-            url_ttl_ms: 15 * 60_000,
-            grace_ms: 3_600_000,
-            sweep_interval_ms: 24 * 3_600_000,
             objects_max: 250_000,
             cache_bytes: 64 << 20,
-            upload_bytes_per_s: 0,
-            scrub_bytes_per_s: 4 << 20,
-            scrub_interval_ms: 24 * 3_600_000,
             part_bytes: 8 << 20,
             block_bytes: 4 << 20,
             page_segments: 256,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use corelog_engine::core_state::CoreState;
 use corelog_engine::ids::CoreIndex;
-use corelog_engine::metadata::Image;
+use corelog_engine::metadata::{Config, Image};
 use corelog_runtime::channel::Sender;
 
 use crate::counters::ShardCounters;
@@ -65,6 +65,11 @@ impl CoreContext {
     /// Reads this core's copy of the metadata image.
     pub fn image<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         read(self.state.borrow().image())
+    }
+
+    /// The effective cluster settings.
+    pub fn config(&self) -> Config {
+        *self.state.borrow().config()
     }
 
     /// Whether the core has stopped accepting work.

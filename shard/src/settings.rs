@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use corelog_engine::controller::{StartupConfig, TopicDefaults};
+use corelog_engine::controller::StartupConfig;
 use corelog_engine::ids::BrokerId;
 use corelog_net::http::payloads::UrlSigner;
 use corelog_store::Store;
@@ -31,8 +31,6 @@ pub struct ApiSettings {
     pub data_dir: PathBuf,
     /// The drives, by index. There is at least one.
     pub drives: Arc<[DriveSettings]>,
-    /// Whether an unknown topic is created when a client first uses it.
-    pub auto_create_topics: bool,
     /// Whether clients must authenticate. Otherwise an anonymous client is an operator.
     pub requires_authentication: bool,
     /// How credentials are accepted.
@@ -40,8 +38,8 @@ pub struct ApiSettings {
 
     /// The values of cluster settings with which the broker was started.
     pub startup_config: StartupConfig,
-    /// Default settings for new topics.
-    pub defaults: TopicDefaults,
+    /// The partitions of the offsets topic, if this broker creates it.
+    pub coordinator_partitions: u32,
     /// The number of cores of this broker.
     pub cores: u16,
     /// The number of nodes on the virtual node listener, or zero if it is disabled.
@@ -56,8 +54,6 @@ pub struct ApiSettings {
     pub commit_window_us: u64,
     /// Memory, connection and disk limits.
     pub resources: Resources,
-    /// Maximum incremental fetch sessions per connection.
-    pub fetch_sessions_max: usize,
     /// The TLS configuration until the first reload.
     pub initial_tls: Arc<TlsState>,
     /// The identity presented to other brokers, or `None` for a standalone broker.
@@ -71,8 +67,6 @@ pub struct ApiSettings {
     pub control_faults: Arc<corelog_control::FaultCounters>,
     /// The object store, or `None` in a cluster without `object_store_url`.
     pub store: Option<Store>,
-    /// The lifetime of upload and download URLs, in milliseconds.
-    pub url_ttl_ms: u64,
     /// Set if the broker has a schema registry.
     pub schema_relay: Option<SchemaRelay>,
 }

@@ -23,7 +23,7 @@ use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::intake::Intake;
 use corelog_engine::lag::LagHistory;
-use corelog_engine::metadata::{DemotionCause, Image, MetadataRecord};
+use corelog_engine::metadata::{Config, DemotionCause, Image, MetadataRecord};
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::partition::protocol::PeerMessage;
@@ -239,6 +239,11 @@ impl Shard {
     /// Reads this core's copy of the metadata image.
     pub fn image<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         self.context.image(read)
+    }
+
+    /// The effective cluster settings.
+    pub fn config(&self) -> Config {
+        self.context.config()
     }
 
     /// Whether authentication is required although the first operator does not exist yet.

@@ -9,8 +9,8 @@ use corelog_cluster::ClusterDirectory;
 use corelog_node::data_directory::{DataDirectory, format_drive};
 use corelog_node::object_store::DEFAULT_DIRECTORY;
 use corelog_node::{
-    AuthenticationMode, Broker, BrokerOptions, CompactionSettings, FeatureRange, IoBackend,
-    ListenerAddress, MachineShare, TlsMode, VirtualNodeOptions, directory_url,
+    AuthenticationMode, Broker, BrokerOptions, FeatureRange, IoBackend, List, MachineShare,
+    Settings, TlsMode, VirtualNodeOptions, directory_url,
 };
 use corelog_service::ConsoleFiles;
 use corelog_tools::CODE_INTERRUPTED;
@@ -21,9 +21,8 @@ use super::dev_security::{DevSecurity, reject_secured};
 use super::zones;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::settings::cpus::cores;
 use crate::settings::reference::{ReferenceFormat, reference};
-use crate::settings::{SettingFlags, Settings};
+use crate::settings::{self, SettingFlags, next_start, to_failure};
 use crate::signals::stop_on_signal;
 use crate::units::parse_zones;
 use crate::{console, notify, stderr};
@@ -222,55 +221,46 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
         )));
     }
     let security = arguments.security()?;
-    let flags = SettingFlags {
-        calibration_file: arguments.calibration_file.clone(),
-        schema_registry_url: arguments.schema_registry_url.clone(),
-        object_store_url: if arguments.drives > 1 {
-            Some(arguments.store_url()?)
-        } else {
-            arguments.object_store_url.clone()
-        },
-        ..security.as_ref().map(secure_settings).unwrap_or_default()
-    };
-    let settings = Settings::load(flags, None)?;
+    let defaults = dev_defaults(arguments, security.as_ref())?;
+    let settings = settings::load(defaults, &SettingFlags::default(), None)?;
     report_calibrated_settings(&settings, output);
-    run(
-        BrokerOptions {
-            cores: cores(arguments.cores, arguments.virtual_nodes),
-            kafka: ListenerAddress::loopback(arguments.kafka_port.unwrap_or(KAFKA_PORT)),
-            http: ListenerAddress::loopback(arguments.http_port.unwrap_or(HTTP_PORT)),
-            nodes: arguments.nodes(0),
-            schema_registry: settings.schema_registry()?,
-            resources: settings.resources(),
-            busy_poll_us: settings.busy_poll_us,
-            io_limits: settings.io_limits(),
-            producer_horizon_ms: settings.producer_horizon_ms,
-            io_backend: arguments.io_backend,
-            authentication: settings.authentication_options()?,
-            tls: settings.tls_options(),
-            object_store: settings.store_options(),
-            data_dirs: arguments.create_drives(&arguments.data_dir)?,
-            ..BrokerOptions::new(&arguments.data_dir)
-        },
-        console::files(),
-        security.as_ref(),
-        arguments.demo,
-        output,
-    )
+    let options = BrokerOptions::new(settings).map_err(to_failure)?;
+    run(options, security.as_ref(), arguments.demo, output)
 }
 
-/// The settings of a standalone broker under `dev --secure`.
-fn secure_settings(security: &DevSecurity) -> SettingFlags {
-    let files = security.files().clone();
-    SettingFlags {
-        authentication: Some(AuthenticationMode::Required),
-        initial_operator_password_file: Some(files.password),
-        tls: Some(TlsMode::Required),
-        tls_certificate_file: Some(files.certificate),
-        tls_key_file: Some(files.key),
-        tls_client_ca_file: Some(files.ca),
-        ..SettingFlags::default()
+/// The settings in which a standalone broker of `dev` differs from one of `serve`. Creates its additional drives.
+fn dev_defaults(
+    arguments: &DevArguments,
+    security: Option<&DevSecurity>,
+) -> Result<Settings, Failure> {
+    let loopback = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string();
+    let mut settings = Settings {
+        data_dir: arguments.data_dir.clone(),
+        data_dirs: List(arguments.create_drives(&arguments.data_dir)?),
+        cores: arguments.cores,
+        kafka_listen: loopback(arguments.kafka_port.unwrap_or(KAFKA_PORT)),
+        http_listen: loopback(arguments.http_port.unwrap_or(HTTP_PORT)),
+        virtual_nodes: arguments.virtual_nodes,
+        virtual_nodes_listen: loopback(arguments.virtual_nodes_port),
+        io_backend: arguments.io_backend,
+        object_store_url: arguments.object_store_url.clone().unwrap_or_default(),
+        schema_registry_url: arguments.schema_registry_url.clone().unwrap_or_default(),
+        calibration_file: arguments.calibration_file.clone().unwrap_or_default(),
+        ..Settings::default()
+    };
+    if arguments.drives > 1 {
+        settings.object_store_url = arguments.store_url()?;
     }
+    if let Some(security) = security {
+        let files = security.files().clone();
+        settings.authentication = AuthenticationMode::Required;
+        settings.initial_operator_password_file = files.password;
+        settings.tls = TlsMode::Required;
+        settings.tls_certificate_file = files.certificate;
+        settings.tls_key_file = files.key;
+        settings.tls_client_ca_file = files.ca;
+    }
+    Ok(settings)
 }
 
 /// Runs a broker from its configuration.
@@ -279,8 +269,12 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
         return print_settings(format, output);
     }
     stderr::start_queue()?;
-    let settings = Settings::load(arguments.flags.clone(), arguments.config.as_deref())?;
-    if settings.authentication != AuthenticationMode::Required {
+    let settings = settings::load(
+        Settings::default(),
+        &arguments.flags,
+        arguments.config.as_deref(),
+    )?;
+    if !settings.requires_authentication() {
         reject_secured(&settings.data_dir, "pass --authentication required")?;
     }
     report_calibrated_settings(&settings, output);
@@ -292,61 +286,14 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             Failure::usage(format!("cannot count costs in {}: {error}", path.display()))
         })?;
     }
-    let console = if settings.console {
-        console::files()
-    } else {
-        ConsoleFiles::default()
-    };
-    run(
-        BrokerOptions {
-            broker: settings.broker_id,
-            cores: settings.core_count()?,
-            cpus: settings.cpu_list()?,
-            machine_share: arguments.machine_share.unwrap_or(MachineShare::WHOLE),
-            kafka: settings.kafka_listener()?,
-            external_kafka: settings.external_listener()?,
-            external_http_port: Some(settings.external_http_advertised_port)
-                .filter(|port| *port != 0),
-            http: settings.http_listener()?,
-            schema_registry: settings.schema_registry()?,
-            nodes: settings.nodes()?,
-            tls: settings.tls_options(),
-            resources: settings.resources(),
-            capacity: settings.capacity(),
-            authentication: settings.authentication_options()?,
-            auto_create_topics: settings.auto_create_topics,
-            colocate_retry_logs: settings.colocate_retry_logs,
-            balance_replicas: settings.balance_replicas,
-            default_partitions: settings.default_partitions,
-            coordinator_partitions: settings.coordinator_partitions,
-            busy_poll_us: settings.busy_poll_us,
-            io_limits: settings.io_limits(),
-            producer_horizon_ms: settings.producer_horizon_ms,
-            shutdown_handover_ms: settings.shutdown_handover_ms,
-            cluster: settings.cluster()?,
-            settings_loader: settings.loader(arguments.flags, arguments.config),
-            object_store: settings.store_options(),
-            store_settings: settings.store_settings(),
-            compaction: CompactionSettings {
-                map_bytes: settings.compaction_map_bytes_per_core,
-                bytes_per_s: settings.compaction_bytes_per_s_per_core,
-            },
-            io_backend: settings.io_backend,
-            zone: settings.zone,
-            data_dirs: settings.data_dirs.0,
-            removed_drives: settings.removed_drives.0,
-            drive_timeout_ms: settings.drive_timeout_ms,
-            feature_levels: match arguments.test_feature_level {
-                Some(true) => FeatureRange::WITH_TEST_LEVEL,
-                _ => FeatureRange::SUPPORTED,
-            },
-            ..BrokerOptions::new(&settings.data_dir)
-        },
-        console,
-        None,
-        false,
-        output,
-    )
+    let mut options = BrokerOptions::new(settings).map_err(to_failure)?;
+    options.settings_loader =
+        next_start::loader(&options.settings, arguments.flags, arguments.config);
+    options.machine_share = arguments.machine_share.unwrap_or(MachineShare::WHOLE);
+    if arguments.test_feature_level == Some(true) {
+        options.feature_levels = FeatureRange::WITH_TEST_LEVEL;
+    }
+    run(options, None, false, output)
 }
 
 /// Prints the settings that were taken from the calibration file.
@@ -374,7 +321,6 @@ fn print_settings(format: ReferenceFormat, output: &Output) -> Result<(), Failur
 /// Runs a broker until a signal requests shutdown.
 fn run(
     options: BrokerOptions,
-    console: ConsoleFiles,
     security: Option<&DevSecurity>,
     has_demo: bool,
     output: &Output,
@@ -387,19 +333,25 @@ fn run(
     };
     // Install the handlers first, so that a signal during startup is not lost.
     let stop = stop_on_signal()?;
-    let (broker_id, cores) = (options.broker, options.cores);
+    let broker_id = options.settings.broker_id;
+    let cores = options.cores;
     let durability = match options.cluster {
         Some(_) => CLUSTER_DURABILITY,
         None => STANDALONE_DURABILITY,
     };
-    let scheme = if options.tls.mode == TlsMode::Off {
+    let scheme = if options.settings.tls == TlsMode::Off {
         "http"
     } else {
         "https"
     };
+    let console = if options.settings.console {
+        console::files()
+    } else {
+        ConsoleFiles::default()
+    };
     let has_console = !console.is_empty();
     let handlers = corelog_service::handlers(console);
-    let data_dir = options.data_dir.display().to_string();
+    let data_dir = options.settings.data_dir.display().to_string();
     let started_at = Instant::now();
     let startup_thread = std::thread::spawn(move || Broker::start(options, &handlers));
     // Startup can block on other brokers. Exiting at any point is safe because no requests are

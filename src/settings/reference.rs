@@ -1,10 +1,10 @@
 //! Generates the settings reference as a configuration file or as `docs/configuration.md`.
 
-use clap::ValueEnum;
-use corelog_node::ClusterSetting;
-use serde::Serialize;
+use std::sync::LazyLock;
 
-use super::rows;
+use clap::ValueEnum;
+use corelog_node::{ClusterSetting, Setting};
+use serde::Serialize;
 
 /// The text that precedes the table rows in `docs/configuration.md`.
 const MARKDOWN_HEADER: &str = "# Configuration
@@ -40,10 +40,13 @@ overrides the one that a broker was started with. With the scope `broker`, a bro
 /// One row of the reference.
 #[derive(Clone, Debug, Serialize)]
 pub struct SettingRow {
+    /// The setting.
+    #[serde(skip)]
+    pub setting: Setting,
     /// The key in the file.
     pub key: &'static str,
     /// The environment variable.
-    pub variable: &'static str,
+    pub variable: String,
     /// The flag.
     pub flag: String,
     /// The default value.
@@ -51,7 +54,7 @@ pub struct SettingRow {
     /// `start` if the setting is read at startup, or `live` if it can be changed at runtime.
     pub applies: &'static str,
     /// The description.
-    pub description: String,
+    pub description: &'static str,
 }
 
 /// The output format of the reference.
@@ -64,8 +67,28 @@ pub enum ReferenceFormat {
 }
 
 /// Returns all settings in declaration order.
-pub fn reference() -> Vec<SettingRow> {
-    rows()
+pub fn reference() -> &'static [SettingRow] {
+    static ROWS: LazyLock<Vec<SettingRow>> =
+        LazyLock::new(|| Setting::all().map(SettingRow::new).collect());
+    &ROWS
+}
+
+impl SettingRow {
+    fn new(setting: Setting) -> Self {
+        let key = setting.key();
+        Self {
+            setting,
+            key,
+            variable: format!("CORELOG_{}", key.to_uppercase()),
+            flag: format!("--{}", key.replace('_', "-")),
+            default: setting.default_value(),
+            applies: match setting {
+                Setting::Start(_) => "start",
+                Setting::Live(_) => "live",
+            },
+            description: setting.description(),
+        }
+    }
 }
 
 impl ReferenceFormat {
@@ -116,7 +139,9 @@ fn cluster_markdown(setting: ClusterSetting) -> String {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
-    use super::super::{SettingFlags, Settings, SettingsFile, parse};
+    use corelog_node::Settings;
+
+    use super::super::tests::parse;
     use super::*;
 
     const PAGE: &str = include_str!("../../docs/configuration.md");
@@ -124,39 +149,14 @@ mod tests {
     #[test]
     fn configuration_page_is_up_to_date() {
         assert!(
-            ReferenceFormat::Markdown.render(&reference()) == PAGE,
+            ReferenceFormat::Markdown.render(reference()) == PAGE,
             "regenerate the page: corelog serve --print-settings=markdown > docs/configuration.md"
         );
     }
 
     #[test]
-    fn live_settings_are_cluster_settings_with_the_same_default() {
-        for row in reference() {
-            let default = ClusterSetting::named(row.key).map(ClusterSetting::default_value);
-            assert_eq!(
-                (row.applies == "live").then_some(row.default),
-                default,
-                "{}",
-                row.key
-            );
-        }
-    }
-
-    #[test]
     fn toml_reference_parses_to_defaults() {
-        let file = parse(&ReferenceFormat::Toml.render(&reference())).unwrap();
-        let flags = SettingFlags::default;
-        let none = SettingsFile::default;
-        let defaults = Settings::merge(flags(), none(), none());
-        assert_eq!(Settings::merge(flags(), file, none()), defaults);
-    }
-
-    #[test]
-    fn every_setting_has_matching_variable_and_description() {
-        for row in reference() {
-            assert_eq!(row.variable, format!("CORELOG_{}", row.key.to_uppercase()));
-            assert!(!row.description.is_empty());
-            assert!(["start", "live"].contains(&row.applies));
-        }
+        let loader = parse(&ReferenceFormat::Toml.render(reference())).unwrap();
+        assert_eq!(loader.settings, Settings::default());
     }
 }

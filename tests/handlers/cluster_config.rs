@@ -118,7 +118,7 @@ fn change_through_one_broker_applies_on_the_others() {
 
 #[test]
 fn stored_value_overrides_the_startup_value_until_it_is_reset() {
-    let mut broker = Broker::start_with(|options| options.default_partitions = 2);
+    let mut broker = Broker::start_with(|options| options.settings.config.default_partitions = 2);
     assert_eq!(alter(&broker, "", "num.partitions", "3"), ErrorCode::NONE);
     broker.restart();
     assert_eq!(partitions_of_new_topic(&broker, "stored"), 3);

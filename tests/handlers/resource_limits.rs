@@ -8,6 +8,7 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_fixture::{Broker, Cluster};
 use corelog_harness::message_api::create_topic;
 use corelog_harness::wait;
+use corelog_node::AutoOr;
 use corelog_steps::partitions::wait_for_cutover;
 use corelog_steps::resource_limits::{assert_admin_works, produce};
 use corelog_steps::security::OPERATOR;
@@ -28,7 +29,7 @@ const BUDGET_BYTES: usize = 16 << 20;
 fn start(partitions: u32) -> Broker {
     let broker = Broker::start_with(|options| {
         options.cores = 1;
-        options.resources.memory_bytes = Some(BUDGET_BYTES);
+        options.settings.memory_bytes_per_core = AutoOr::Value(BUDGET_BYTES);
     });
     create_topic(&mut broker.http().unwrap(), "orders", partitions).unwrap();
     create_topic(&mut broker.http().unwrap(), "spare", 1).unwrap();
@@ -149,7 +150,7 @@ fn batch_that_decompresses_beyond_the_memory_budget_is_rejected() {
 #[test]
 fn entries_that_exceed_the_memory_budget_are_rejected() {
     let secured = Setup::standalone()
-        .configure(|options| options.resources.memory_bytes = Some(BUDGET_BYTES))
+        .configure(|options| options.settings.memory_bytes_per_core = AutoOr::Value(BUDGET_BYTES))
         .start();
     secured.create_topic(OPERATOR, "orders", 1);
     let headers = Value::from_iter((0..100).map(|index| (index.to_string(), "")));
@@ -169,7 +170,7 @@ fn entries_that_exceed_the_memory_budget_are_rejected() {
 fn long_polls_that_fill_their_pool_block_neither_listings_nor_publishes() {
     let setup = Setup::standalone().cores(1);
     let secured = setup
-        .configure(|options| options.resources.memory_bytes = Some(BUDGET_BYTES))
+        .configure(|options| options.settings.memory_bytes_per_core = AutoOr::Value(BUDGET_BYTES))
         .start();
     secured.create_topic(OPERATOR, "wide", 300);
     let (sender, statuses) = std::sync::mpsc::channel();
@@ -198,7 +199,7 @@ fn long_polls_that_fill_their_pool_block_neither_listings_nor_publishes() {
 fn metadata_stops_growing_at_its_limit() {
     let cluster = Cluster::start_zones_with(|options| {
         options.cores = 1;
-        options.capacity.topics.metadata_bytes_max = 64 << 10;
+        options.settings.config.metadata_bytes_max = 64 << 10;
     });
     let fixture = Fixture { cluster };
     let assert_rejected = |(_, problem): (u16, Value)| {

@@ -12,7 +12,7 @@ use crate::delivery::Fixture;
 fn start(store: &Path) -> Fixture {
     let broker = Broker::start_with(|options| {
         options.cores = 1;
-        options.object_store.url = format!("file://{}", store.display());
+        options.settings.object_store_url = format!("file://{}", store.display());
     });
     let cluster = Cluster::of_one(broker);
     Fixture { cluster }

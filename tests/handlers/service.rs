@@ -7,6 +7,7 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_fixture::Broker;
 use corelog_harness::{http, kafka, message_api, wait};
+use corelog_node::AutoOr;
 use corelog_wire::frame::encode_request;
 use corelog_wire::{
     DescribeGroupsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic, JoinGroupRequest,
@@ -27,8 +28,9 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Self {
-        let broker =
-            Broker::start_with(|options| options.resources.memory_bytes = Some(MEMORY_BYTES));
+        let broker = Broker::start_with(|options| {
+            options.settings.memory_bytes_per_core = AutoOr::Value(MEMORY_BYTES)
+        });
         let mut http = http::Connection::open(&broker.http_address()).unwrap();
         message_api::create_topic(&mut http, "orders", 2).unwrap();
         let kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();

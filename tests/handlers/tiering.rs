@@ -21,11 +21,11 @@ use crate::delivery::Fixture;
 fn start(store: Option<&Path>) -> Fixture {
     let broker = Broker::start_with(|options| {
         options.cores = 1;
-        options.store_settings.sweep_interval_ms = 1_000;
-        options.store_settings.url_ttl_ms = 1_000;
-        options.store_settings.grace_ms = 2_000;
+        options.settings.config.object_sweep_interval_ms = 1_000;
+        options.settings.config.object_url_ttl_ms = 1_000;
+        options.settings.config.object_grace_ms = 2_000;
         if let Some(store) = store {
-            options.object_store.url = format!("file://{}", store.display());
+            options.settings.object_store_url = format!("file://{}", store.display());
         }
     });
     let cluster = Cluster::of_one(broker);
@@ -207,7 +207,7 @@ fn share_group_reads_remote_records() {
 fn scrubber_repairs_a_follower_segment_that_no_client_reads() {
     let cluster = Cluster::start_zones_with(|options| {
         options.cores = 1;
-        options.store_settings.scrub_interval_ms = 500;
+        options.settings.config.scrub_interval_ms = 500;
     });
     let fixture = Fixture { cluster };
     fixture.create_topic(

@@ -29,12 +29,6 @@ pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 /// `partitions_per_topic_max` can lower it.
 pub const TOPIC_PARTITIONS_MAX: u32 = 10_000;
 
-/// Default of the setting `topics_max`.
-pub const TOPICS_MAX: u32 = 100_000;
-
-/// Default of the setting `partitions_per_broker_max`.
-pub const BROKER_PARTITIONS_MAX: u32 = 100_000;
-
 /// Maximum average of replicas per core on a broker that gets a new replicated partition. An election makes all replicas of
 /// a core resume their heartbeats. If the core cannot keep up with them, their leases expire.
 pub const CORE_REPLICAS_MAX: u32 = 12_000;
@@ -59,7 +53,7 @@ pub const OFFSETS_TOPIC_PARTITIONS: u32 = 16;
 
 /// Maximum number of producers in one partition's table. This is a format limit, which bounds
 /// `corelog_engine::producer::SNAPSHOT_BYTES_MAX`. The capacity is set by
-/// `corelog_engine::producer::ProducerLimits`.
+/// `producer_state_bytes_per_core`.
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 100_000;
 
 /// Number of recent batches tracked per producer for duplicate detection, as in Kafka.
@@ -98,12 +92,6 @@ pub const READAHEAD_RANGES_MAX: usize = 32;
 
 /// Maximum wait time of a fetch, in milliseconds.
 pub const FETCH_WAIT_MS_MAX: u64 = 300_000;
-
-/// Default of the setting `groups_per_core_max`.
-pub const GROUPS_PER_CORE_MAX: usize = 100_000;
-
-/// Default of the setting `members_per_group_max`.
-pub const GROUP_MEMBERS_MAX: usize = 10_000;
 
 /// Largest metadata or assignment blob of one group member, in bytes.
 pub const MEMBER_BLOB_BYTES_MAX: usize = 1 << 20;

@@ -70,9 +70,9 @@ pub use record::{
 };
 pub use remote_log::{ManifestSummary, RemoteChange, RemoteLog};
 pub use settings::{
-    ClusterConfig, ClusterConfigChange, ClusterSetting, ConfigSource, Durability, GroupConfig,
-    GroupSetting, GroupType, Isolation, KeyOrder, ListEdit, OffsetQuery, Partitioner, Setting,
-    SettingDescription, SettingKind, TimestampType, TopicSettings,
+    ClusterConfig, ClusterConfigChange, ClusterSetting, Config, ConfigSource, Durability,
+    GroupConfig, GroupSetting, GroupType, Isolation, KeyOrder, ListEdit, OffsetQuery, Partitioner,
+    Setting, SettingDescription, SettingKind, TimestampType, TopicSettings,
 };
 pub use size_limit::SizeLimit;
 

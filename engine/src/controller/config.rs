@@ -9,7 +9,7 @@ use super::TopicDefaults;
 use super::leader_zones::check_coordinator_zone;
 use crate::ids::BrokerId;
 use crate::metadata::{
-    ApplyError, ClusterConfig, ClusterConfigChange, ClusterSetting, ConfigSource, Image,
+    ApplyError, ClusterConfig, ClusterConfigChange, ClusterSetting, Config, ConfigSource, Image,
     MetadataRecord,
 };
 use crate::rejection::{DetailedRejection, Rejection};
@@ -94,23 +94,9 @@ pub fn finalize_upgrade(image: &Image) -> Result<Vec<MetadataRecord>, DetailedRe
 impl TopicDefaults {
     /// These defaults, overridden by the cluster settings.
     pub fn with_config(&self, image: &Image) -> Self {
-        let (mut defaults, config) = (self.clone(), image.config());
-        config.apply_topic_defaults(&mut defaults.topic);
-        config.apply(ClusterSetting::DefaultPartitions, &mut defaults.partitions);
-        config.apply(
-            ClusterSetting::ColocateRetryLogs,
-            &mut defaults.colocate_retry_logs,
-        );
-        let limits = &mut defaults.limits;
-        config.apply(ClusterSetting::TopicsMax, &mut limits.topics_max);
-        config.apply(
-            ClusterSetting::PartitionsPerTopicMax,
-            &mut limits.partitions_per_topic_max,
-        );
-        config.apply(
-            ClusterSetting::PartitionsPerBrokerMax,
-            &mut limits.partitions_per_broker_max,
-        );
+        let mut defaults = self.clone();
+        defaults.config = self.config.with_stored(image.config());
+        image.config().apply_topic_defaults(&mut defaults.topic);
         defaults
     }
 }
@@ -133,6 +119,17 @@ pub struct ConfigDescription {
 }
 
 impl StartupConfig {
+    /// Records the values in `config`.
+    pub fn new(config: &Config) -> Self {
+        let mut startup = Self::default();
+        for &setting in ClusterSetting::ALL {
+            if let Some(value) = config.get(setting) {
+                startup.set(setting, value);
+            }
+        }
+        startup
+    }
+
     /// Records a value, unless it is the default.
     pub fn set(&mut self, setting: ClusterSetting, value: impl ToString) {
         let value = value.to_string();

@@ -37,7 +37,7 @@ impl CoreBalancer {
         out: &mut Decisions<'a>,
     ) {
         let (now, delay_ms) = (view.now, view.settings.balance_after_ms);
-        if now < self.next_round || !view.settings.balance_replicas {
+        if now < self.next_round || !view.settings.config.balance_replicas {
             return;
         }
         self.next_round = now.plus_ms(WINDOW_MS);

@@ -176,7 +176,7 @@ impl<'a> Decisions<'a> {
         id: PartitionId,
         broker: BrokerId,
     ) -> Option<ReplicaAssignment> {
-        let source = source_of(view.image, id).filter(|_| view.settings.colocate_retry_logs);
+        let source = source_of(view.image, id).filter(|_| view.settings.config.colocate_retry_logs);
         let source_core = source
             .and_then(|source| view.image.replica(source, broker))
             .map(|replica| replica.core);

@@ -393,9 +393,9 @@ impl Controller {
                 }
             }
         }
-        let wanted = self
-            .demotions
-            .wanted(&self.image, self.settings.demotion_recovery_ms, now);
+        let wanted =
+            self.demotions
+                .wanted(&self.image, self.settings.config.demotion_recovery_ms, now);
         let records = changes(&self.image, &wanted);
         if !records.is_empty() && self.demotions.next_proposal_at <= now {
             self.demotions.next_proposal_at = now.plus_ms(self.settings.proposal_ms);

@@ -449,7 +449,8 @@ impl Evacuation {
 
     /// The next leader of the source of a retry log.
     fn source_leader(&self, id: PartitionId, view: &View<'_>) -> Option<BrokerId> {
-        let source = source_of(view.image, id).filter(|_| view.settings.colocate_retry_logs)?;
+        let source =
+            source_of(view.image, id).filter(|_| view.settings.config.colocate_retry_logs)?;
         let current = view.image.partition(source)?.leader;
         Some(self.wave.get(&source).copied().unwrap_or(current))
     }

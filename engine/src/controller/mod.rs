@@ -99,7 +99,7 @@ pub use subscriptions::{
 pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operator};
 pub use topic_changes::{MirroredPartitions, TopicChange, change_topic};
 pub use topics::{
-    TopicDefaults, TopicLimits, TopicPlan, TopicRequest, create_topic, delete_topic,
+    ReplicaLimits, TopicDefaults, TopicPlan, TopicRequest, create_topic, delete_topic,
     ensure_objects_topic, ensure_offsets_topic, ensure_transactions_topic,
 };
 
@@ -120,7 +120,7 @@ use self::waiting::WaitingPlacements;
 use self::work_queue::{Requeue, WorkQueue};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, TopicId};
 use crate::load::{ClusterLoad, ClusterSizes};
-use crate::metadata::{Applied, Image, MetadataRecord};
+use crate::metadata::{Applied, Config, Image, MetadataRecord};
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::rejection::DetailedRejection;
 use crate::time::{Monotonic, Now};
@@ -328,7 +328,8 @@ pub enum ControllerEffect {
 /// The controller state machine. Each broker of the consensus group runs one.
 #[derive(Debug)]
 pub struct Controller {
-    startup_settings: ControllerSettings,
+    /// The cluster settings without the overrides in the metadata.
+    startup_config: Config,
     /// The startup settings, overridden by the cluster settings.
     settings: ControllerSettings,
     image: Image,
@@ -375,8 +376,11 @@ impl Controller {
     pub fn new(settings: ControllerSettings, image: Image, now: Now) -> Self {
         let fenced = image.brokers().filter(|(_, broker)| broker.fenced);
         Self {
-            settings: settings.with_config(image.config()),
-            startup_settings: settings,
+            startup_config: settings.config,
+            settings: ControllerSettings {
+                config: settings.config.with_stored(image.config()),
+                ..settings
+            },
             fenced_since: fenced.map(|(id, _)| (id, now.monotonic)).collect(),
             evacuation: Evacuation::new(&image, now.monotonic),
             image,
@@ -665,7 +669,7 @@ impl Controller {
         let rebalance = self.image.rebalance();
         let applied = self.image.apply(record);
         if matches!(applied, Ok(Applied::ClusterConfig)) {
-            self.settings = self.startup_settings.with_config(self.image.config());
+            self.settings.config = self.startup_config.with_stored(self.image.config());
         }
         if let Ok(Applied::TopicCreated(_) | Applied::PartitionsAdded(_)) = &applied {
             self.evacuation.on_leaders_assigned(&[], &self.image, now);

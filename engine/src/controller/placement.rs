@@ -11,7 +11,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::TopicLimits;
+use super::ReplicaLimits;
 use super::load_balance::is_uneven;
 use super::pools::{Pool, PoolFit};
 use crate::disk::DiskLevel;
@@ -38,7 +38,7 @@ pub(super) struct BrokerLoads<'a> {
     /// The counts of the tenants that have been selected so far.
     tenants: BTreeMap<&'a str, TenantLoad>,
     brokers: BTreeMap<BrokerId, BrokerLoad<'a>>,
-    limits: TopicLimits,
+    limits: ReplicaLimits,
 }
 
 #[derive(Debug, Default)]
@@ -122,7 +122,7 @@ impl BrokerLoad<'_> {
 }
 
 impl<'a> BrokerLoads<'a> {
-    pub(super) fn new(image: &'a Image, tenant: &'a str, limits: TopicLimits) -> Self {
+    pub(super) fn new(image: &'a Image, tenant: &'a str, limits: ReplicaLimits) -> Self {
         let load = |broker: &'a Broker| BrokerLoad {
             zone: &broker.zone,
             cordoned: broker.cordoned,
@@ -539,9 +539,9 @@ mod tests {
         let (mut image, small) = (image_with_broker(2), BrokerId(2));
         let records = start_broker(&image, &start(small, 1, 1)).unwrap();
         apply_all(&mut image, &records);
-        let limits = TopicLimits {
+        let limits = ReplicaLimits {
             replicas_per_core_max: 1,
-            ..TopicLimits::default()
+            ..ReplicaLimits::default()
         };
         let mut loads = BrokerLoads::new(&image, DEFAULT_TENANT, limits);
         for broker in [BROKER, small] {

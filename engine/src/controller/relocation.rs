@@ -47,8 +47,9 @@ impl<'a> Relocation<'a> {
             })
         });
         // A colocated retry log follows its source.
-        let follows_source =
-            || view.settings.colocate_retry_logs && view.image.subscription(id.topic).is_some();
+        let follows_source = || {
+            view.settings.config.colocate_retry_logs && view.image.subscription(id.topic).is_some()
+        };
         let possible = needed.filter(|planned| {
             let mut brokers = view.image.brokers().map(|(broker, _)| broker);
             !partition.pinned

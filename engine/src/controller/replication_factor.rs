@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::cmp::Reverse;
 
-use super::TopicLimits;
+use super::ReplicaLimits;
 use super::admin::add_replica;
 use super::decisions::Decisions;
 use super::pools::Pool;
@@ -28,7 +28,7 @@ pub(super) fn request(
     image: &Image,
     id: TopicId,
     factor: u8,
-    limits: TopicLimits,
+    limits: ReplicaLimits,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let reject = |detail: String| {
         Err(DetailedRejection::new(
@@ -77,7 +77,7 @@ fn check_capacity(
     image: &Image,
     topic: &Topic,
     factor: u8,
-    limits: TopicLimits,
+    limits: ReplicaLimits,
 ) -> Result<(), DetailedRejection> {
     let brokers = image.brokers().filter(|(_, broker)| !broker.draining);
     let mut candidates = Vec::from_iter(brokers.map(|(id, broker)| Candidate {
@@ -313,10 +313,10 @@ mod tests {
             create(&mut image, &unreplicated, ids);
             image.topic_named(DEFAULT_TENANT, name).unwrap().id
         });
-        assert!(request(&image, second, 3, TopicLimits::default()).is_ok());
-        let limits = |partitions_per_broker_max| TopicLimits {
+        assert!(request(&image, second, 3, ReplicaLimits::default()).is_ok());
+        let limits = |partitions_per_broker_max| ReplicaLimits {
             partitions_per_broker_max,
-            ..TopicLimits::default()
+            ..ReplicaLimits::default()
         };
         // Each broker needs 8,400 outside the reserve.
         assert!(request(&image, second, 3, limits(9_333)).is_ok());
@@ -326,15 +326,15 @@ mod tests {
         }
 
         // The replicas of the first topic count before they exist.
-        let records = request(&image, first, 3, TopicLimits::default()).unwrap();
+        let records = request(&image, first, 3, ReplicaLimits::default()).unwrap();
         apply_all(&mut image, &records);
-        let error = request(&image, second, 3, TopicLimits::default()).unwrap_err();
+        let error = request(&image, second, 3, ReplicaLimits::default()).unwrap_err();
         assert_eq!(error.rejection, Rejection::MetadataLimitReached);
         for text in [" 600 replicas", "is 12000 (12000 per core)"] {
             assert!(error.to_string().contains(text), "{error}");
         }
-        assert!(request(&image, second, 2, TopicLimits::default()).is_ok());
-        assert!(request(&image, first, 3, TopicLimits::default()).is_ok());
+        assert!(request(&image, second, 2, ReplicaLimits::default()).is_ok());
+        assert!(request(&image, first, 3, ReplicaLimits::default()).is_ok());
     }
 
     /// Broker 1 holds two topics of 10,000 partitions, and broker 2 has room for 12,000 replicas. The first topic has
@@ -347,7 +347,7 @@ mod tests {
         });
         let records = start_broker(&image, &start(BrokerId(2), 1, 1));
         apply_all(&mut image, &records.unwrap());
-        let records = request(&image, first, 2, TopicLimits::default()).unwrap();
+        let records = request(&image, first, 2, ReplicaLimits::default()).unwrap();
         apply_all(&mut image, &records);
         (image, second)
     }
@@ -370,7 +370,7 @@ mod tests {
     }
 
     fn assert_excess(image: &Image, topic: TopicId, replicas: usize) {
-        let error = request(image, topic, 2, TopicLimits::default())
+        let error = request(image, topic, 2, ReplicaLimits::default())
             .unwrap_err()
             .to_string();
         assert!(error.contains(&format!(" {replicas} replicas")), "{error}");
@@ -380,7 +380,7 @@ mod tests {
     fn raise_does_not_count_the_room_in_other_pools() {
         let (mut image, topic) = cluster_with_a_small_second_zone();
         let broker = add_large_broker_to_second_zone(&mut image);
-        assert!(request(&image, topic, 2, TopicLimits::default()).is_ok());
+        assert!(request(&image, topic, 2, ReplicaLimits::default()).is_ok());
 
         let pool = Some("gold".into());
         apply_all(
@@ -391,7 +391,7 @@ mod tests {
 
         // A pool never reduces the number of zones.
         cordon(&mut image, BrokerId(2));
-        assert!(request(&image, topic, 2, TopicLimits::default()).is_ok());
+        assert!(request(&image, topic, 2, ReplicaLimits::default()).is_ok());
     }
 
     #[test]

@@ -160,7 +160,7 @@ pub fn restore_topic(
     let records = alloc::vec![MetadataRecord::TopicRestored(restored.into())];
     if request.topic.validate_only {
         let record_bytes = records.iter().map(encoded_bytes).sum();
-        SizeLimit::new(defaults.limits.metadata_bytes_max).admit(image, &records, record_bytes)?;
+        SizeLimit::new(defaults.config.metadata_bytes_max).admit(image, &records, record_bytes)?;
         return Ok(Vec::new());
     }
     Ok(records)

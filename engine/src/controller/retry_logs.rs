@@ -92,7 +92,7 @@ fn follow_source<'a>(
     if queue.contains(id) || !view.is_settled(source) {
         return None;
     }
-    let is_colocated = view.settings.colocate_retry_logs;
+    let is_colocated = view.settings.config.colocate_retry_logs;
     let brokers = source.replicas.iter().map(|replica| replica.broker);
     let mut lacking = brokers
         .filter(|broker| log.replica_on(*broker).is_none())

@@ -1,11 +1,13 @@
 //! Controller configuration.
 
-use super::TopicLimits;
-use crate::metadata::{ClusterConfig, ClusterSetting};
+use super::ReplicaLimits;
+use crate::metadata::Config;
 
 /// The controller's timeouts and concurrency limits.
 #[derive(Clone, Debug)]
 pub struct ControllerSettings {
+    /// The cluster settings with which the broker was started. The controller applies the stored values to its copy.
+    pub config: Config,
     /// The longest expected round trip between two brokers, in milliseconds. Zero within a region.
     pub round_trip_ms: u64,
     /// Milliseconds without a heartbeat after which a broker is considered down.
@@ -20,8 +22,6 @@ pub struct ControllerSettings {
     pub proposal_ms: u64,
     /// Milliseconds after which a leadership transfer is abandoned, leaving the leader unchanged.
     pub handover_ms: u64,
-    /// Milliseconds that a broker must be down before its replicas are replaced.
-    pub replace_after_ms: u64,
     /// Milliseconds that a broker must be live before leaders are rebalanced to it, or overloaded
     /// before leaders are moved away from it.
     pub balance_after_ms: u64,
@@ -33,42 +33,6 @@ pub struct ControllerSettings {
     /// Maximum partitions with a learner before further replacements wait. Lost logs and partitions
     /// that cannot commit are exempt.
     pub learners_max: usize,
-    /// No replica is moved to a broker that already holds this many.
-    pub partitions_per_broker_max: u32,
-    /// Milliseconds that a demoted broker must be free of symptoms. Each relapse doubles it.
-    pub demotion_recovery_ms: u64,
-    /// Whether retry logs move to the brokers and the leader of their source partitions.
-    pub colocate_retry_logs: bool,
-    /// Whether replicas move automatically to even out cores and brokers.
-    pub balance_replicas: bool,
-}
-
-impl ControllerSettings {
-    /// These settings, overridden by those in the metadata.
-    pub fn with_config(&self, config: ClusterConfig<'_>) -> Self {
-        let mut settings = self.clone();
-        config.apply(
-            ClusterSetting::DemotionRecoveryMs,
-            &mut settings.demotion_recovery_ms,
-        );
-        config.apply(
-            ClusterSetting::PartitionsPerBrokerMax,
-            &mut settings.partitions_per_broker_max,
-        );
-        config.apply(
-            ClusterSetting::ColocateRetryLogs,
-            &mut settings.colocate_retry_logs,
-        );
-        config.apply(
-            ClusterSetting::ReplicaReplacementDelayMs,
-            &mut settings.replace_after_ms,
-        );
-        config.apply(
-            ClusterSetting::BalanceReplicas,
-            &mut settings.balance_replicas,
-        );
-        settings
-    }
 }
 
 impl ControllerSettings {
@@ -78,11 +42,8 @@ impl ControllerSettings {
     }
 
     /// The limits on the replicas of a broker.
-    pub(super) fn replica_limits(&self) -> TopicLimits {
-        TopicLimits {
-            partitions_per_broker_max: self.partitions_per_broker_max,
-            ..TopicLimits::default()
-        }
+    pub(super) fn replica_limits(&self) -> ReplicaLimits {
+        ReplicaLimits::new(&self.config)
     }
 
     /// Lengthens the timeouts for brokers that are up to `round_trip_ms` apart.
@@ -103,21 +64,17 @@ impl ControllerSettings {
 impl Default for ControllerSettings {
     fn default() -> Self {
         Self {
+            config: Config::default(),
             round_trip_ms: 0,
             session_ms: 3_000,
             election_ms: 1_000,
             promise_wait_ms: 100,
             proposal_ms: 2_000,
             handover_ms: 5_000,
-            replace_after_ms: 30 * 60 * 1_000,
             balance_after_ms: 60_000,
             command_timeout_ms: 30_000,
             leader_moves_max: 4,
             learners_max: 100,
-            partitions_per_broker_max: crate::limits::BROKER_PARTITIONS_MAX,
-            demotion_recovery_ms: 30_000,
-            colocate_retry_logs: true,
-            balance_replicas: true,
         }
     }
 }

@@ -91,7 +91,7 @@ pub fn subscribe(
         return Ok(Vec::new());
     }
     let source = find_topic(image, request.source)?;
-    let mut limits = defaults.limits;
+    let mut limits = defaults.replica_limits();
     limits.uses_reserve = match request.kind {
         SubscriptionKind::Share => false,
         SubscriptionKind::Consumer | SubscriptionKind::Shadow => true,
@@ -102,7 +102,7 @@ pub fn subscribe(
         partitions.push(place_retry_log(
             image,
             partition,
-            defaults.colocate_retry_logs,
+            defaults.config.colocate_retry_logs,
             &mut loads,
             random_id,
         )?);
@@ -238,7 +238,7 @@ pub fn create_dead_letter_topic(
             source.settings.integer(Setting::MinInsyncReplicas),
         ),
     ];
-    let partitions_max = DEAD_LETTER_PARTITIONS_MAX.min(defaults.limits.partitions_per_topic_max);
+    let partitions_max = DEAD_LETTER_PARTITIONS_MAX.min(defaults.config.partitions_per_topic_max);
     let request = TopicRequest {
         tenant: source.tenant.clone(),
         name: policy.dead_letter_topic,
@@ -250,7 +250,7 @@ pub fn create_dead_letter_topic(
         ..TopicRequest::default()
     };
     let mut defaults = defaults.clone();
-    defaults.limits.replicas_per_core_max = u32::MAX;
-    defaults.limits.uses_reserve = true;
+    defaults.replicas_per_core_max = u32::MAX;
+    defaults.uses_reserve = true;
     Ok(plan_topic(image, &request, &defaults, ShortDisks::Use, random_id)?.records)
 }

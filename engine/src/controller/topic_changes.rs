@@ -102,7 +102,7 @@ pub fn change_topic(
             if !is_mirrored {
                 table = plan_cutover(topic, &settings, total, &change.moved_slots)?;
             }
-            defaults.limits.check_partitions(total)?;
+            defaults.check_partitions(total)?;
             image
                 .check_partition_quota(&topic.tenant, (total - topic.partition_count()) as usize)?;
             place_new_partitions(
@@ -446,7 +446,7 @@ fn place_new_partitions(
         }
         Placement::Assignments(assigned)
     };
-    let mut loads = BrokerLoads::new(image, &topic.tenant, defaults.limits)
+    let mut loads = BrokerLoads::new(image, &topic.tenant, defaults.replica_limits())
         .with_measured(&defaults.load)
         .with_disks(&defaults.disks)
         .with_leader_zone(topic.settings.leader_zone());

@@ -10,13 +10,12 @@ use super::placement::BrokerLoads;
 use super::pools::{Pool, PoolFit};
 use crate::ids::{BrokerId, RandomId, TenantId, TopicId};
 use crate::limits::{
-    BROKER_PARTITIONS_MAX, BROKER_RESERVE_DIVISOR, CORE_REPLICAS_MAX, CORE_REPLICAS_RESERVE,
-    METADATA_BYTES_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX,
-    TOPICS_MAX,
+    BROKER_RESERVE_DIVISOR, CORE_REPLICAS_MAX, CORE_REPLICAS_RESERVE, OFFSETS_TOPIC_PARTITIONS,
+    SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX,
 };
 use crate::load::ClusterDisks;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
-use crate::metadata::settings::{ClusterSetting, Partitioner, Setting, TopicSettings};
+use crate::metadata::settings::{ClusterSetting, Config, Partitioner, Setting, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
 use crate::metadata::{
     Durability, FAULT_TOLERANT_REPLICAS, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag,
@@ -27,51 +26,38 @@ use crate::tenant::DEFAULT_TENANT;
 /// The defaults for new topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicDefaults {
-    /// The partition count.
-    pub partitions: u32,
+    /// The cluster settings, which have the default partition count and the limits on topics.
+    pub config: Config,
     /// The partitions of the offsets topic, if it is created. The transaction coordinators get as many as it has.
     pub coordinator_partitions: u32,
     /// The replication factor. `None` means the number of failure domains, up to three.
     pub replication_factor: Option<u16>,
     /// The settings.
     pub topic: TopicSettings,
-    /// Capacity caps for new topics and partitions.
-    pub limits: TopicLimits,
-    /// Whether new retry logs get the leader and the cores of their source partitions.
-    pub colocate_retry_logs: bool,
+    /// See [`ReplicaLimits::replicas_per_core_max`].
+    pub replicas_per_core_max: u32,
+    /// See [`ReplicaLimits::uses_reserve`].
+    pub uses_reserve: bool,
     /// The measured load at the time of the request, which guides the choice of cores.
     pub load: crate::load::ClusterLoad,
     /// The disk space that the brokers have reported at that time. One without a report counts as having space.
     pub disks: ClusterDisks,
 }
 
-/// Capacity caps, checked when topics or partitions are created. Lowering one does not affect existing topics.
+/// The limits on the replicas of one broker, including those of internal topics. Lowering one does not affect existing topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TopicLimits {
-    /// Maximum topics in the cluster, excluding internal topics.
-    pub topics_max: u32,
-    /// Maximum partitions of one topic, up to [`TOPIC_PARTITIONS_MAX`].
-    pub partitions_per_topic_max: u32,
-    /// Maximum partition replicas on one broker, including those of internal topics.
+pub struct ReplicaLimits {
+    /// See [`Config::partitions_per_broker_max`].
     pub partitions_per_broker_max: u32,
     /// See [`CORE_REPLICAS_MAX`].
     pub replicas_per_core_max: u32,
     /// Whether the new partitions may use the reserves for dead letters. See [`CORE_REPLICAS_RESERVE`] and [`BROKER_RESERVE_DIVISOR`].
     pub uses_reserve: bool,
-    /// Maximum encoded size of the metadata in bytes, up to [`METADATA_BYTES_MAX`]. See [`crate::metadata::SizeLimit`].
-    pub metadata_bytes_max: usize,
 }
 
-impl Default for TopicLimits {
+impl Default for ReplicaLimits {
     fn default() -> Self {
-        Self {
-            topics_max: TOPICS_MAX,
-            partitions_per_topic_max: TOPIC_PARTITIONS_MAX,
-            partitions_per_broker_max: BROKER_PARTITIONS_MAX,
-            replicas_per_core_max: CORE_REPLICAS_MAX,
-            uses_reserve: false,
-            metadata_bytes_max: METADATA_BYTES_MAX,
-        }
+        Self::new(&Config::default())
     }
 }
 
@@ -113,7 +99,16 @@ impl fmt::Display for ReplicaLimit {
     }
 }
 
-impl TopicLimits {
+impl ReplicaLimits {
+    /// The limits for partitions that may not use the reserves.
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            partitions_per_broker_max: config.partitions_per_broker_max,
+            replicas_per_core_max: CORE_REPLICAS_MAX,
+            uses_reserve: false,
+        }
+    }
+
     /// The replicas up to which a broker gets new partitions.
     pub(super) fn per_broker(&self) -> u32 {
         let max = self.partitions_per_broker_max;
@@ -158,9 +153,20 @@ impl TopicLimits {
     pub(super) fn room(&self, cores: u16, replicas: u32) -> u32 {
         self.lowest(cores, true).replicas().saturating_sub(replicas)
     }
+}
+
+impl TopicDefaults {
+    pub(super) fn replica_limits(&self) -> ReplicaLimits {
+        ReplicaLimits {
+            replicas_per_core_max: self.replicas_per_core_max,
+            uses_reserve: self.uses_reserve,
+            ..ReplicaLimits::new(&self.config)
+        }
+    }
 
     fn check_new_topic(&self, image: &Image) -> Result<(), DetailedRejection> {
-        let (count, max) = (image.user_topic_count(), self.topics_max);
+        let count = image.user_topic_count();
+        let max = self.config.topics_max;
         if count < max as usize {
             return Ok(());
         }
@@ -171,7 +177,7 @@ impl TopicLimits {
     }
 
     pub(super) fn check_partitions(&self, count: u32) -> Result<(), DetailedRejection> {
-        let max = self.partitions_per_topic_max;
+        let max = self.config.partitions_per_topic_max;
         if count <= max {
             return Ok(());
         }
@@ -185,12 +191,12 @@ impl TopicLimits {
 impl Default for TopicDefaults {
     fn default() -> Self {
         Self {
-            partitions: 1,
+            config: Config::default(),
             replication_factor: None,
             topic: TopicSettings::default(),
-            limits: TopicLimits::default(),
             coordinator_partitions: OFFSETS_TOPIC_PARTITIONS,
-            colocate_retry_logs: true,
+            replicas_per_core_max: CORE_REPLICAS_MAX,
+            uses_reserve: false,
             load: Default::default(),
             disks: ClusterDisks::new(),
         }
@@ -254,7 +260,7 @@ impl TopicPlan {
 /// - [`Rejection::UnknownTenant`], or [`Rejection::QuotaExceeded`] at the tenant's partitions quota;
 /// - [`Rejection::TopicAlreadyExists`];
 /// - [`Rejection::InvalidConfig`], naming the key;
-/// - [`Rejection::PolicyViolation`] if a majority of the replicas of a partition would be short of disk space, or at [`TopicLimits::topics_max`];
+/// - [`Rejection::PolicyViolation`] if a majority of the replicas of a partition would be short of disk space, or at [`Config::topics_max`];
 /// - [`Rejection::MetadataLimitReached`] at a broker's limit of replicas;
 /// - [`Rejection::InvalidRequest`] if counts and assignments are both given;
 /// - [`Rejection::InvalidPartitions`], [`Rejection::InvalidReplicationFactor`] or
@@ -291,8 +297,8 @@ pub(super) fn plan_topic(
         settings.start_key_checks();
     }
     super::leader_zones::check_leader_zone(image, &defaults.topic, &settings)?;
-    defaults.limits.check_new_topic(image)?;
-    let mut loads = BrokerLoads::new(image, &request.tenant, defaults.limits)
+    defaults.check_new_topic(image)?;
+    let mut loads = BrokerLoads::new(image, &request.tenant, defaults.replica_limits())
         .with_measured(&defaults.load)
         .with_disks(&defaults.disks)
         .with_leader_zone(settings.leader_zone());
@@ -330,7 +336,7 @@ pub(super) fn plan_topic(
     if short_disks == ShortDisks::Reject {
         loads.check_disk_space(&partitions)?;
     }
-    defaults.limits.check_partitions(partitions.len() as u32)?;
+    defaults.check_partitions(partitions.len() as u32)?;
     let mut plan = TopicPlan {
         records: Vec::new(),
         withheld: Vec::new(),
@@ -476,8 +482,8 @@ fn create_internal_topic(
     random_id: RandomId<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     // The limits are not checked, because they must not prevent the broker from starting.
-    let mut loads =
-        BrokerLoads::new(image, DEFAULT_TENANT, defaults.limits).with_disks(&defaults.disks);
+    let mut loads = BrokerLoads::new(image, DEFAULT_TENANT, defaults.replica_limits())
+        .with_disks(&defaults.disks);
     let replicas = replication_factor(-1, defaults, image)?;
     let placement = Placement::Counts {
         partitions,
@@ -676,7 +682,7 @@ pub(super) fn check_segment_settings(
 
 fn partition_count(requested: i32, defaults: &TopicDefaults) -> Result<u32, DetailedRejection> {
     let count = match requested {
-        -1 => defaults.partitions,
+        -1 => defaults.config.default_partitions,
         _ => u32::try_from(requested).unwrap_or(0),
     };
     if (1..=TOPIC_PARTITIONS_MAX).contains(&count) {

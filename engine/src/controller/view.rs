@@ -93,7 +93,9 @@ impl<'a> View<'a> {
     /// Whether the broker has been down long enough for its replicas to be replaced.
     pub(super) fn is_down_too_long(&self, broker: BrokerId) -> bool {
         let down_since = self.sessions.down_since(broker);
-        down_since.is_some_and(|since| self.now.ms_since(since) >= self.settings.replace_after_ms)
+        down_since.is_some_and(|since| {
+            self.now.ms_since(since) >= self.settings.config.replica_replacement_delay_ms
+        })
     }
 
     /// Whether the replica must be replaced.

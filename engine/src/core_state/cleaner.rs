@@ -137,7 +137,7 @@ impl Cleaner {
         } else {
             SMALL_MAP_DIVISOR
         };
-        Pass::start(replica, cx.env.settings.compaction.map_bytes / divisor, cx).map(Box::new)
+        Pass::start(replica, cx.env.settings.compaction_map_bytes / divisor, cx).map(Box::new)
     }
 
     pub fn owns_read(&self, id: PartitionId, read: ReadId) -> bool {
@@ -178,7 +178,10 @@ impl Cleaner {
         if let Some(running) = &mut self.running {
             running.work_bytes += bytes as u64;
         }
-        self.pacer
-            .charge(bytes, cx.env.settings.compaction.bytes_per_s, cx.now);
+        self.pacer.charge(
+            bytes,
+            cx.env.settings.config.compaction_bytes_per_s_per_core,
+            cx.now,
+        );
     }
 }

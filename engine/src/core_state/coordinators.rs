@@ -29,7 +29,7 @@ use crate::ids::{Offset, PartitionId, TenantId, TopicId};
 use crate::invariants::Checker;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, SCAN_READ_BYTES};
 use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus};
-use crate::metadata::{Applied, OFFSETS_TOPIC};
+use crate::metadata::{Applied, Config, OFFSETS_TOPIC};
 use crate::partition::{Partitions, Replica, Waiter};
 use crate::rejection::Rejection;
 use crate::request::{GroupRequest, RequestId, RequestResult, Response};
@@ -74,10 +74,9 @@ impl Coordinators {
         }
     }
 
-    pub fn reconfigure(&mut self, settings: &group::Settings) {
-        self.settings = settings.clone();
+    pub fn reconfigure(&mut self, config: &Config) {
         for state in self.states.values_mut() {
-            state.coordinator.reconfigure(settings.clone());
+            state.coordinator.reconfigure(*config);
         }
     }
 
@@ -324,7 +323,11 @@ impl Coordinators {
                 .filter(|replica| replica.is_ready_leader())
         {
             let state = CoordinatorState {
-                coordinator: Coordinator::new(self.settings.clone(), cx.env.now),
+                coordinator: Coordinator::new(
+                    self.settings.clone(),
+                    cx.env.settings.config,
+                    cx.env.now,
+                ),
                 loader: Loader::new(id, replica.log().start()),
                 read: None,
                 has_disk_error: false,
@@ -359,7 +362,8 @@ impl Coordinators {
                     ReadStatus::Ready(chunks) => state.on_read(Ok(chunks), cx),
                 },
                 Step::Restart => {
-                    state.coordinator = Coordinator::new(self.settings.clone(), cx.env.now)
+                    state.coordinator =
+                        Coordinator::new(self.settings.clone(), cx.env.settings.config, cx.env.now)
                 }
                 Step::Activate => return self.activate(id, partitions, cx),
             }

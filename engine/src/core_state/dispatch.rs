@@ -31,7 +31,7 @@ use crate::effect::{CallId, Event};
 use crate::ids::PartitionId;
 use crate::limits::APPENDS_WAITING_MAX;
 use crate::log::{Journals, LogProgress};
-use crate::metadata::{Applied, MetadataRecord};
+use crate::metadata::{Applied, Config, MetadataRecord};
 use crate::objects::{Catalog, ObjectAction, ObjectResponse};
 use crate::partition::protocol::{PeerBody, PeerMessage};
 use crate::partition::{
@@ -79,7 +79,10 @@ impl Subsystems {
     pub fn new(settings: &CoreSettings, env: &Environment) -> Self {
         Self {
             partitions: Partitions::new(env, &settings.drives),
-            producers: ProducerAdmission::new(env.settings.producers),
+            producers: ProducerAdmission::new(
+                settings.producer_state_bytes,
+                env.settings.config.producer_horizon_ms,
+            ),
             cache: Cache::default(),
             coordinators: Coordinators::new(settings.group.clone()),
             shares: Shares::new(settings),
@@ -101,11 +104,10 @@ impl Subsystems {
     }
 
     /// Applies a change of the cluster settings to the state that was derived from them.
-    pub fn reconfigure(&mut self, settings: &CoreSettings, now: Monotonic) {
-        self.coordinators.reconfigure(&settings.group);
-        self.scrubber
-            .reconfigure(settings.store.scrub_interval_ms, now);
-        self.producers.set_horizon(settings.producers.horizon_ms);
+    pub fn reconfigure(&mut self, config: &Config, now: Monotonic) {
+        self.coordinators.reconfigure(config);
+        self.scrubber.reconfigure(config.scrub_interval_ms, now);
+        self.producers.set_horizon(config.producer_horizon_ms);
         self.cleaner.resume(now);
         self.tier.resume(now);
     }

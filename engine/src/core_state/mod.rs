@@ -67,7 +67,7 @@ use crate::health::BrokerHealth;
 use crate::ids::{PartitionId, TenantId, TopicId};
 use crate::load::{BrokerLoad, LogSize, LogSizes, ReplicaLoad, ReportedRole, Traffic};
 use crate::log::LogFloors;
-use crate::metadata::{Applied, Image};
+use crate::metadata::{Applied, Config, Image};
 use crate::objects::Catalog;
 use crate::partition::Replica;
 use crate::partition::protocol::{PeerBody, PeerMessage};
@@ -89,8 +89,8 @@ pub use settings::CoreSettings;
 /// The state machine of one core: its replicas, group coordinators and pending requests.
 #[derive(Debug)]
 pub struct CoreState {
-    /// The settings without the overrides in the metadata.
-    startup_settings: CoreSettings,
+    /// The cluster settings without the overrides in the metadata.
+    startup_config: Config,
     earlier_urls: settings::EarlierUrls,
     env: Environment,
     resources: Resources,
@@ -113,12 +113,13 @@ impl CoreState {
             registration.is_some_and(|broker| broker.incarnation == Some(settings.incarnation)),
             "the metadata image does not contain this broker incarnation"
         );
-        let startup_settings = settings;
-        let mut settings = startup_settings.with_config(&image);
+        let mut config = settings
+            .config
+            .with_stored(image.config_of(settings.broker));
         let mut earlier_urls = settings::EarlierUrls::default();
-        earlier_urls.protect(&startup_settings.store, &mut settings.store, now.monotonic);
+        earlier_urls.protect(&settings.config, &mut config, now.monotonic);
         let env = Environment {
-            settings: settings.shared(),
+            settings: settings.shared(config),
             image,
             now,
             drives: settings.drives.statuses.clone(),
@@ -133,7 +134,7 @@ impl CoreState {
             .partitions
             .open_queued(&mut resources.context(&env, &mut effects.ordered));
         Self {
-            startup_settings,
+            startup_config: settings.config,
             earlier_urls,
             env,
             resources,
@@ -143,17 +144,23 @@ impl CoreState {
         }
     }
 
+    /// The effective cluster settings of this core.
+    pub fn config(&self) -> &Config {
+        &self.env.settings.config
+    }
+
     /// Processes one event and appends its effects. `now.monotonic` must never decrease.
     pub fn step(&mut self, event: Event, now: Now, effects: &mut Effects) {
         let applied = self.update_environment(&event, now);
         if matches!(applied, Some(Applied::ClusterConfig))
             || self.earlier_urls.have_expired(now.monotonic)
         {
-            let mut settings = self.startup_settings.with_config(&self.env.image);
+            let stored = self.env.image.config_of(self.env.settings.broker);
+            let mut config = self.startup_config.with_stored(stored);
             self.earlier_urls
-                .protect(&self.env.settings.store, &mut settings.store, now.monotonic);
-            self.env.settings = settings.shared();
-            self.subsystems.reconfigure(&settings, now.monotonic);
+                .protect(&self.env.settings.config, &mut config, now.monotonic);
+            self.env.settings.config = config;
+            self.subsystems.reconfigure(&config, now.monotonic);
         }
         if let Some(applied) = &applied {
             self.resources.copies.on_metadata(applied, &self.env.image);
@@ -240,7 +247,7 @@ impl CoreState {
             .now
             .monotonic
             .ms_since(self.env.metadata_current_at)
-            > self.env.settings.replication.control_lease_ms
+            > self.env.settings.config.control_lease_ms
     }
 
     /// Whether every log has opened or failed and every coordinator has loaded. Logs that are being

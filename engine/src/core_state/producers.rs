@@ -10,9 +10,7 @@ use crate::limits::{PRODUCERS_PER_PARTITION_MAX, REJECTED_BATCHES_PER_CORE_MAX};
 use crate::metadata::Image;
 use crate::mutations::{Rule, holds};
 use crate::partition::{Partitions, Replica, Waiter};
-use crate::producer::{
-    BatchStart, ProducerBudget, ProducerLimits, ProducerMemory, RejectedBatches,
-};
+use crate::producer::{BatchStart, ProducerBudget, ProducerMemory, RejectedBatches};
 use crate::rejection::Rejection;
 use crate::request::{Publish, RequestId};
 use crate::time::{Monotonic, Now};
@@ -27,9 +25,9 @@ pub(super) struct ProducerAdmission {
 }
 
 impl ProducerAdmission {
-    pub fn new(limits: ProducerLimits) -> Self {
+    pub fn new(memory_bytes: usize, horizon_ms: u64) -> Self {
         Self {
-            budget: ProducerBudget::new(limits),
+            budget: ProducerBudget::new(memory_bytes, horizon_ms),
             rejected: RejectedBatches::new(REJECTED_BATCHES_PER_CORE_MAX),
         }
     }

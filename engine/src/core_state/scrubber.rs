@@ -64,14 +64,12 @@ impl Scrubber {
     }
 
     pub fn advance(&mut self, partitions: &mut Partitions, cx: &mut Context) {
-        let settings = &cx.env.settings.store;
-        if settings.scrub_bytes_per_s == 0 || cx.env.is_stopping {
+        let config = &cx.env.settings.config;
+        if config.scrub_bytes_per_s_per_core == 0 || cx.env.is_stopping {
             self.cursor = self.cursor.filter(|_| self.reading.is_some());
             return;
         }
-        let first_pass = cx
-            .now
-            .plus_ms(settings.scrub_interval_ms.min(FIRST_PASS_MS));
+        let first_pass = cx.now.plus_ms(config.scrub_interval_ms.min(FIRST_PASS_MS));
         if self.cursor.is_none() && *self.next_pass.get_or_insert(first_pass) <= cx.now {
             // A broker that restarts more often than a pass takes must not always read the same partitions.
             let is_first = self.pacer.ready_at() == Monotonic::default();
@@ -82,7 +80,7 @@ impl Scrubber {
             let interval_ms = if skipped > 0 {
                 0
             } else {
-                settings.scrub_interval_ms
+                config.scrub_interval_ms
             };
             self.next_pass = Some(cx.now.plus_ms(interval_ms));
         }
@@ -94,7 +92,7 @@ impl Scrubber {
             }) = self.cursor
         {
             self.pacer
-                .charge(VISIT_BYTES, settings.scrub_bytes_per_s, cx.now);
+                .charge(VISIT_BYTES, config.scrub_bytes_per_s_per_core, cx.now);
             // A log repairs one segment at a time, and would ignore another corrupt one.
             if partitions
                 .get(id)
@@ -159,7 +157,7 @@ impl Scrubber {
         let next = last.and_then(|(header, _)| Offset::from_wire(header.next_offset()));
         cursor.offset = next.unwrap_or(reading.end);
         cx.counters.store.bytes_scrubbed += bytes as u64;
-        let rate = cx.env.settings.store.scrub_bytes_per_s;
+        let rate = cx.env.settings.config.scrub_bytes_per_s_per_core;
         self.pacer.charge(bytes, rate, cx.now);
     }
 

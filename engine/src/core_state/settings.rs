@@ -6,9 +6,9 @@ use crate::group;
 use crate::ids::{BrokerId, CoreIndex, IncarnationId};
 use crate::limits::FETCHES_WAITING_PER_CORE_MAX;
 use crate::log::{JournalSettings, LogFloors, LogSettings, PreallocationSettings};
-use crate::metadata::{ClusterSetting, Image};
+use crate::metadata::Config;
+use crate::partition::compaction::KEY_MAP_BYTES_DEFAULT;
 use crate::partition::protocol::ReplicationSettings;
-use crate::producer::ProducerLimits;
 use crate::share::ShareSettings;
 use crate::store::StoreSettings;
 use crate::time::Monotonic;
@@ -22,6 +22,8 @@ pub struct CoreSettings {
     pub core: CoreIndex,
     /// The current incarnation of the broker.
     pub incarnation: IncarnationId,
+    /// The cluster settings with which the broker was started. Stored values override them.
+    pub config: Config,
     /// Memory budget for incoming frames, in-flight requests and the tail cache, in bytes.
     pub memory_bytes: usize,
     /// The tail cache's maximum share of `memory_bytes`.
@@ -42,14 +44,14 @@ pub struct CoreSettings {
     pub group: group::Settings,
     /// The limits of share groups.
     pub share: ShareSettings,
-    /// The settings of tiered storage, large payloads and the scrubber.
+    /// The sizes of tiered storage and of the catalog of large payloads.
     pub store: StoreSettings,
-    /// The limits of compaction.
-    pub compaction: crate::partition::compaction::CompactionSettings,
+    /// Maximum size of the cleaner's key map, in bytes. A key takes about 24 bytes.
+    pub compaction_map_bytes: usize,
     /// Producer state expires this long after the last publish, in milliseconds of log time.
     pub producer_expiry_ms: u64,
-    /// Limits on producer state.
-    pub producers: ProducerLimits,
+    /// Memory for all producer tables, in bytes.
+    pub producer_state_bytes: usize,
     /// Replication settings.
     pub replication: ReplicationSettings,
 }
@@ -61,6 +63,7 @@ impl CoreSettings {
             broker,
             core,
             incarnation: IncarnationId::ZERO,
+            config: Config::default(),
             memory_bytes: 1 << 30,
             tail_cache_bytes: 256 << 20,
             preallocation: PreallocationSettings::default(),
@@ -72,75 +75,27 @@ impl CoreSettings {
             group: group::Settings::default(),
             share: ShareSettings::default(),
             store: Default::default(),
-            compaction: Default::default(),
+            compaction_map_bytes: KEY_MAP_BYTES_DEFAULT,
             producer_expiry_ms: 7 * 24 * 3_600_000,
-            producers: ProducerLimits::default(),
+            producer_state_bytes: 128 << 20,
             replication: ReplicationSettings::default(),
         }
     }
 
-    /// These settings, overridden by those in the metadata.
-    pub(super) fn with_config(&self, image: &Image) -> Self {
-        let (mut settings, config) = (self.clone(), image.config_of(self.broker));
-        let Self {
-            group,
-            store,
-            compaction,
-            producers,
-            replication,
-            ..
-        } = &mut settings;
-        config.apply(ClusterSetting::GroupsPerCoreMax, &mut group.groups_max);
-        config.apply(ClusterSetting::MembersPerGroupMax, &mut group.members_max);
-        config.apply(ClusterSetting::OffsetsPerGroupMax, &mut group.offsets_max);
-        config.apply(
-            ClusterSetting::GroupSessionTimeoutMs,
-            &mut group.member_session_timeout_ms,
-        );
-        config.apply(
-            ClusterSetting::ControlLeaseMs,
-            &mut replication.control_lease_ms,
-        );
-        config.apply(ClusterSetting::ProducerHorizonMs, &mut producers.horizon_ms);
-        config.apply(ClusterSetting::CompactionRate, &mut compaction.bytes_per_s);
-        config.apply(
-            ClusterSetting::RemoteUploadRate,
-            &mut store.upload_bytes_per_s,
-        );
-        config.apply(ClusterSetting::ScrubRate, &mut store.scrub_bytes_per_s);
-        config.apply(
-            ClusterSetting::ScrubIntervalMs,
-            &mut store.scrub_interval_ms,
-        );
-        config.apply(
-            ClusterSetting::ObjectSweepIntervalMs,
-            &mut store.sweep_interval_ms,
-        );
-        config.apply(ClusterSetting::ObjectUrlTtlMs, &mut store.url_ttl_ms);
-        config.apply(ClusterSetting::ObjectGraceMs, &mut store.grace_ms);
-        // A stored value was not checked against the startup value of the other one, and a payload must outlive its URLs.
-        if (store.url_ttl_ms, store.grace_ms) != (self.store.url_ttl_ms, self.store.grace_ms)
-            && store.grace_ms <= store.url_ttl_ms
-        {
-            store.grace_ms += store.url_ttl_ms;
-        }
-        settings
-    }
-
-    pub(super) fn shared(&self) -> SharedSettings {
+    pub(super) fn shared(&self, config: Config) -> SharedSettings {
         SharedSettings {
             broker: self.broker,
             core: self.core,
             incarnation: self.incarnation,
+            config,
             memory_bytes: self.memory_bytes,
             tail_cache_bytes: self.tail_cache_bytes,
             preallocation: self.preallocation,
             log: self.log,
             floors: self.floors.clone(),
             store: self.store,
-            compaction: self.compaction,
+            compaction_map_bytes: self.compaction_map_bytes,
             producer_expiry_ms: self.producer_expiry_ms,
-            producers: self.producers,
             replication: self.replication,
         }
     }
@@ -159,13 +114,15 @@ impl EarlierUrls {
     }
 
     /// Adjusts `next`, which is about to replace `previous`.
-    pub fn protect(&mut self, previous: &StoreSettings, next: &mut StoreSettings, now: Monotonic) {
+    pub fn protect(&mut self, previous: &Config, next: &mut Config, now: Monotonic) {
         self.expire_at.take_if(|at| *at <= now);
-        if next.url_ttl_ms < previous.url_ttl_ms {
-            self.expire_at = self.expire_at.max(Some(now.plus_ms(previous.url_ttl_ms)));
+        if next.object_url_ttl_ms < previous.object_url_ttl_ms {
+            self.expire_at = self
+                .expire_at
+                .max(Some(now.plus_ms(previous.object_url_ttl_ms)));
         }
         if self.expire_at.is_some() {
-            next.grace_ms = next.grace_ms.max(previous.grace_ms);
+            next.object_grace_ms = next.object_grace_ms.max(previous.object_grace_ms);
         }
     }
 }

@@ -236,6 +236,7 @@ impl<M: Hosted> StateLogs<M> {
             now: cx.env.now,
             image: &cx.env.image,
             settings: &cx.env.settings.store,
+            config: &cx.env.settings.config,
             counters: cx.counters,
             effects: &mut effects,
             last_token: &mut self.last_token,

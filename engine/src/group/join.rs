@@ -82,8 +82,10 @@ impl Group {
             return Err(Rejection::InconsistentGroupProtocol);
         }
         let is_new = replaced.is_none() && !is_pending;
-        if is_new && self.members.len() + self.pending_members.len() >= ctx.settings.members_max {
-            return Err(GroupLimit::Members(ctx.settings.members_max).exceeded());
+        if is_new
+            && self.members.len() + self.pending_members.len() >= ctx.config.members_per_group_max
+        {
+            return Err(GroupLimit::Members(ctx.config.members_per_group_max).exceeded());
         }
         let added_bytes = Member::new(join.clone(), ctx.now.monotonic).bytes(&join.new_member_id);
         let previous_bytes = replaced.and_then(|id| Some(self.members.get(id)?.bytes(id)));

@@ -80,7 +80,7 @@ use self::snapshot::SnapshotSchedule;
 use self::state::Group;
 use crate::group::request::{GroupAction, GroupRequest, GroupResponse};
 use crate::ids::{Offset, RequestId, TenantId, TopicId};
-use crate::metadata::Image;
+use crate::metadata::{Config, Image};
 use crate::rejection::Rejection;
 use crate::time::{Monotonic, Now};
 
@@ -102,6 +102,7 @@ enum Status {
 #[derive(Debug)]
 pub struct Coordinator {
     settings: Settings,
+    config: Config,
     status: Status,
     clock: ExpiryClock,
     groups: BTreeMap<GroupId, Group>,
@@ -133,10 +134,11 @@ pub struct Coordinator {
 impl Coordinator {
     /// Creates a coordinator in the loading state. It rejects requests until
     /// [`Coordinator::finish_loading`] is called.
-    pub fn new(settings: Settings, now: Now) -> Self {
+    pub fn new(settings: Settings, config: Config, now: Now) -> Self {
         Self {
             outstanding: PendingOperations::new(&settings),
             settings,
+            config,
             status: Status::Loading,
             clock: ExpiryClock::new(now),
             groups: BTreeMap::new(),
@@ -155,9 +157,9 @@ impl Coordinator {
         }
     }
 
-    /// Replaces the settings. A lower limit removes no groups, members or offsets.
-    pub fn reconfigure(&mut self, settings: Settings) {
-        self.settings = settings;
+    /// Replaces the cluster settings. A lower limit removes no groups, members or offsets.
+    pub fn reconfigure(&mut self, config: Config) {
+        self.config = config;
     }
 
     /// Applies the next record of the partition's log. Records must be passed in order and without
@@ -511,7 +513,7 @@ impl Coordinator {
     /// Whether the core has reached its group limit.
     fn is_full(&self) -> bool {
         (self.other_load.groups + self.groups.len()).saturating_sub(self.discount.groups)
-            >= self.settings.groups_max
+            >= self.config.groups_per_core_max
     }
 
     /// Performs the checks that do not depend on the group's state.
@@ -752,6 +754,7 @@ impl Coordinator {
         let other_groups_bytes = self.bytes - previous_bytes;
         let mut ctx = Context {
             settings: &self.settings,
+            config: &self.config,
             outstanding: &mut self.outstanding,
             clock: &self.clock,
             purging_topics: &self.purging_topics,
@@ -821,6 +824,7 @@ impl Coordinator {
     fn context<'a>(&'a mut self, now: Now, out: &'a mut GroupEffects) -> Context<'a> {
         Context {
             settings: &self.settings,
+            config: &self.config,
             outstanding: &mut self.outstanding,
             clock: &self.clock,
             purging_topics: &self.purging_topics,
@@ -837,6 +841,7 @@ impl Coordinator {
     ) -> (&'a mut SnapshotSchedule, Context<'a>) {
         let ctx = Context {
             settings: &self.settings,
+            config: &self.config,
             outstanding: &mut self.outstanding,
             clock: &self.clock,
             purging_topics: &self.purging_topics,

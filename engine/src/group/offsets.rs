@@ -110,7 +110,10 @@ impl Group {
     pub(super) fn remaining_offset_capacity(&self, ctx: &Context<'_>) -> OffsetCapacity {
         let used = ctx.other_bytes + self.bytes;
         OffsetCapacity {
-            offsets: ctx.settings.offsets_max.saturating_sub(self.offsets.len()),
+            offsets: ctx
+                .config
+                .offsets_per_group_max
+                .saturating_sub(self.offsets.len()),
             metadata_bytes: GROUP_OFFSET_METADATA_BYTES_MAX
                 .saturating_sub(self.offset_metadata_bytes),
             memory_bytes: ctx.settings.bytes_max.saturating_sub(used),

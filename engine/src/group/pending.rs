@@ -21,6 +21,7 @@ use crate::fairness::{Share, SharedLimit};
 use crate::group::request::{GroupResponse, Join};
 use crate::ids::{Generation, PartitionId, RequestId, TenantId, TopicId};
 use crate::invariants::{Checker, invariant_eq};
+use crate::metadata::Config;
 use crate::rejection::Rejection;
 use crate::time::Now;
 
@@ -255,6 +256,7 @@ fn panic_unknown_append(token: AppendToken) -> ! {
 /// The coordinator state that a group can access during one call.
 pub(super) struct Context<'a> {
     pub settings: &'a Settings,
+    pub config: &'a Config,
     pub outstanding: &'a mut PendingOperations,
     pub clock: &'a ExpiryClock,
     pub purging_topics: &'a BTreeSet<TopicId>,

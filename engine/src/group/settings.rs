@@ -50,7 +50,7 @@ pub const RECORD_BYTES_PER_MS: usize = 4_096;
 /// Marks the user data that an HTTP member adds to its assignment as the leader of a classic group.
 pub const HTTP_USER_DATA_PREFIX: &[u8] = b"http";
 
-/// Group coordinator settings and limits. Changing them requires a restart.
+/// Group coordinator settings and limits, besides the cluster settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// How long an empty group waits for more members after the first one joins, in milliseconds
@@ -66,15 +66,6 @@ pub struct Settings {
     pub expiry_grace_ms: u64,
     /// Accepted session timeouts, in milliseconds.
     pub session_timeout_ms: RangeInclusive<u32>,
-    /// The session timeout of KIP-848 consumers and share consumers, in milliseconds (Kafka:
-    /// `group.consumer.session.timeout.ms`).
-    pub member_session_timeout_ms: u32,
-    /// Maximum number of groups per core.
-    pub groups_max: usize,
-    /// Maximum number of members per group, including pending members.
-    pub members_max: usize,
-    /// Maximum number of committed offsets per group.
-    pub offsets_max: usize,
     /// Maximum total size of the member ids, protocols and metadata of one group, in bytes.
     pub group_members_bytes_max: usize,
     /// Maximum memory of all groups on one core, including members and offsets, in bytes.
@@ -102,10 +93,6 @@ impl Default for Settings {
             empty_group_retention_ms: 600_000,
             expiry_grace_ms: 600_000,
             session_timeout_ms: limits::SESSION_TIMEOUT_MS,
-            member_session_timeout_ms: 45_000,
-            groups_max: limits::GROUPS_PER_CORE_MAX,
-            members_max: limits::GROUP_MEMBERS_MAX,
-            offsets_max: limits::BROKER_PARTITIONS_MAX as usize,
             group_members_bytes_max: 4 << 20,
             bytes_max: 256 << 20,
             append_bytes_max: 6 << 20,

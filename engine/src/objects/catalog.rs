@@ -184,7 +184,7 @@ impl Catalog {
             size: open.size,
             sha256: open.sha256,
             encryption_crc: crc32c::crc32c(open.encryption.as_bytes()),
-            expires_at_ms: cx.now.wall.0.saturating_add(cx.settings.url_ttl_ms),
+            expires_at_ms: cx.now.wall.0.saturating_add(cx.config.object_url_ttl_ms),
             state: ObjectState::Open,
             pins: Vec::new(),
         };

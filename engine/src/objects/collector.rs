@@ -104,18 +104,18 @@ impl Collector {
     }
 
     fn advance_pass(&mut self, table: &mut Table, cx: &mut StateContext) {
-        let (now, settings) = (cx.now.monotonic, cx.settings);
+        let now = cx.now.monotonic;
         if self.cursor.is_none() {
             if now < self.next_pass {
                 return;
             }
-            self.next_pass = now.plus_ms((settings.grace_ms / 4).min(PASS_INTERVAL_MS_MAX));
+            self.next_pass = now.plus_ms((cx.config.object_grace_ms / 4).min(PASS_INTERVAL_MS_MAX));
             self.bounds
                 .retain(|_, cached| core::mem::take(&mut cached.is_requested));
             self.probes.start_pass();
             let live = table.len() as u64;
             let obsolete = (cx.log_end.0.saturating_sub(cx.log_start.0)).saturating_sub(live);
-            let is_due = obsolete >= settings.compaction_entries.max(live);
+            let is_due = obsolete >= cx.settings.compaction_entries.max(live);
             self.compacting_from = is_due.then_some(cx.log_end);
         }
         let ids = Vec::from_iter(table.after(self.cursor).map(|(id, _)| id).take(VISITS_MAX));
@@ -168,7 +168,7 @@ impl Collector {
             return;
         }
         let now_ms = cx.now.for_expiry().wall.0;
-        let grace_ms = cx.settings.grace_ms;
+        let grace_ms = cx.config.object_grace_ms;
         match object.state {
             ObjectState::Open if now_ms >= object.expires_at_ms => {
                 cx.counters.store.sessions_expired += 1;
@@ -279,7 +279,9 @@ impl Collector {
                 continue;
             };
             cx.counters.store.payloads_deleted += u64::from(!object.pins.is_empty());
-            let last_upload_ms = object.expires_at_ms.saturating_add(cx.settings.grace_ms);
+            let last_upload_ms = object
+                .expires_at_ms
+                .saturating_add(cx.config.object_grace_ms);
             if cx.now.for_expiry().wall.0 < last_upload_ms {
                 table.update(id, |object| {
                     (object.state, object.pins) = (ObjectState::Expired, Vec::new())
@@ -382,9 +384,13 @@ impl Check {
 
 impl Sweep {
     fn advance(&mut self, cx: &mut StateContext) {
-        let (now, settings) = (cx.now.monotonic, cx.settings);
+        let now = cx.now.monotonic;
         // The first sweep is early, so that frequent restarts do not prevent it.
-        let first = now.plus_ms(settings.grace_ms.min(settings.sweep_interval_ms));
+        let first = now.plus_ms(
+            cx.config
+                .object_grace_ms
+                .min(cx.config.object_sweep_interval_ms),
+        );
         if self.request.is_none() && *self.due.get_or_insert(first) <= now {
             self.request = Some(cx.store(StoreRequest::List {
                 prefix: payload_prefix(cx.log.partition),
@@ -403,13 +409,13 @@ impl Sweep {
             Ok(StoreResponse::Listed(paths)) => paths,
             Ok(_) => return,
             Err(_) => {
-                self.due = Some(now.plus_ms(cx.settings.grace_ms.min(60_000)));
+                self.due = Some(now.plus_ms(cx.config.object_grace_ms.min(60_000)));
                 return;
             }
         };
         self.after = paths.get(PATHS_MAX - 1).cloned();
         if self.after.is_none() {
-            self.due = Some(now.plus_ms(cx.settings.sweep_interval_ms));
+            self.due = Some(now.plus_ms(cx.config.object_sweep_interval_ms));
         }
         // An entry is committed before its upload starts. A later leader may have entries that this one lacks.
         let is_orphan = |id| {

@@ -294,6 +294,7 @@ mod tests {
             now: Default::default(),
             image: &crate::metadata::Image::new(),
             settings: &Default::default(),
+            config: &crate::metadata::Config::default(),
             counters: &mut Default::default(),
             effects: &mut Vec::new(),
             last_token: &mut 0,

@@ -192,7 +192,7 @@ impl Replica {
         self.store.prune_transactions();
         let producers = self.store.producers_mut();
         let expired_before_ms = log_time_ms.saturating_sub(settings.producer_expiry_ms);
-        producers.tick(end, cx.now, settings.producers.horizon_ms);
+        producers.tick(end, cx.now, settings.config.producer_horizon_ms);
         let before_ms = expired_before_ms.min(idle_before_ms);
         cx.counters.producers_evicted +=
             producers.expire(before_ms) + producers.expire_outboxes(before_ms, start);

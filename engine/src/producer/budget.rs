@@ -26,24 +26,6 @@ pub const ENTRY_BYTES: usize = 320;
 /// Limits one tenant to seven eighths of the capacity, the next to seven eighths of the remainder, and so on.
 const TENANT_FREE_RATIO: usize = 7;
 
-/// Limits on the producer state of one core.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProducerLimits {
-    /// A producer is not evicted for this long after its last append, in milliseconds.
-    pub horizon_ms: u64,
-    /// Memory for all producer tables, in bytes.
-    pub memory_bytes: usize,
-}
-
-impl Default for ProducerLimits {
-    fn default() -> Self {
-        Self {
-            horizon_ms: 15 * 60_000,
-            memory_bytes: 128 << 20,
-        }
-    }
-}
-
 /// What the budget knows about a table.
 #[derive(Clone, Copy, Debug)]
 struct TableUsage {
@@ -82,11 +64,12 @@ pub struct ProducerMemory {
 }
 
 impl ProducerBudget {
-    /// Creates an empty budget.
-    pub fn new(limits: ProducerLimits) -> Self {
+    /// Creates an empty budget of `memory_bytes` for all producer tables. A producer is not evicted for `horizon_ms` after its
+    /// last append.
+    pub fn new(memory_bytes: usize, horizon_ms: u64) -> Self {
         Self {
-            horizon_ms: limits.horizon_ms,
-            capacity: (limits.memory_bytes / ENTRY_BYTES).max(1),
+            horizon_ms,
+            capacity: (memory_bytes / ENTRY_BYTES).max(1),
             used: 0,
             tables: BTreeMap::new(),
             transactions_used: 0,
@@ -97,7 +80,7 @@ impl ProducerBudget {
         }
     }
 
-    /// Changes [`ProducerLimits::horizon_ms`].
+    /// Changes the time for which a producer is not evicted, in milliseconds.
     pub fn set_horizon(&mut self, horizon_ms: u64) {
         self.horizon_ms = horizon_ms;
     }
@@ -234,10 +217,7 @@ mod tests {
 
     #[test]
     fn forward_clock_step_is_ignored_for_one_horizon() {
-        let mut budget = ProducerBudget::new(ProducerLimits {
-            horizon_ms: 1_000,
-            ..ProducerLimits::default()
-        });
+        let mut budget = ProducerBudget::new(128 << 20, 1_000);
         let mut cutoff = |elapsed_ms: u64, step_ms: u64| {
             budget.idle_before_ms(Now::new(
                 Monotonic(0).plus_ms(elapsed_ms),

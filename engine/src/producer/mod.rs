@@ -40,7 +40,7 @@ use crate::rejection::{Rejection, StaleEpoch};
 /// wraps.
 const CONTIGUOUS_SEQUENCES_MAX: u32 = 0x2000_0000;
 
-pub use budget::{ENTRY_BYTES, ProducerBudget, ProducerLimits, ProducerMemory};
+pub use budget::{ENTRY_BYTES, ProducerBudget, ProducerMemory};
 pub use markers::{
     ABORTED_MAX, AbortedTransaction, Marker, OpenTransaction, Outcome, Protocol, TransactionRef,
     aborted_in,

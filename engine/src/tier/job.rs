@@ -213,7 +213,7 @@ impl Job {
                     let block_bytes = settings.store.block_bytes.min(cache_bytes / 16).max(1);
                     // On a saturated disk, small reads would not keep up with the producers.
                     let is_behind = replica.log().closed_from(unread.end).bytes > 0;
-                    let bytes_min = match settings.store.upload_bytes_per_s {
+                    let bytes_min = match settings.config.remote_upload_bytes_per_s_per_core {
                         _ if !is_behind => 0,
                         0 => usize::MAX,
                         rate => (rate / CATCH_UP_READS_PER_S) as usize,
@@ -309,7 +309,11 @@ impl Job {
             _ => None,
         };
         match bytes {
-            Some(bytes) => pacer.charge(bytes, cx.env.settings.store.upload_bytes_per_s, cx.now),
+            Some(bytes) => pacer.charge(
+                bytes,
+                cx.env.settings.config.remote_upload_bytes_per_s_per_core,
+                cx.now,
+            ),
             None => self.stage = Stage::Done(Outcome::Failed),
         }
     }

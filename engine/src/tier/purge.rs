@@ -102,7 +102,7 @@ impl Purger {
         };
         let deleted = image.deleted_remote_topics();
         let new = Purge {
-            grace_end: cx.now.plus_ms(settings.store.grace_ms),
+            grace_end: cx.now.plus_ms(settings.config.object_grace_ms),
             next_listing: cx.now,
             is_marked: false,
             released_catalogs: 0,

@@ -311,7 +311,8 @@ impl Leadership {
     /// The previous leader may have left an upload or a deletion unfinished. The delay keeps those listings out of the
     /// start of a broker.
     fn new(replica: &Replica, cx: &Context) -> Self {
-        let (id, settings) = (replica.partition(), &cx.env.settings.store);
+        let id = replica.partition();
+        let config = &cx.env.settings.config;
         let (remote, mut sweeps) = (cx.env.image.remote_log(id), Sweeps::default());
         if let Some(log) = remote {
             sweeps.on_changed(true);
@@ -327,8 +328,10 @@ impl Leadership {
             proposal: None,
             topic_state: StateSchedule::default(),
             sweeps,
-            next_sweep: cx.now.plus_ms((settings.grace_ms / 4).min(30_000)),
-            next_search: cx.now.plus_ms(hash % settings.sweep_interval_ms.max(1)),
+            next_sweep: cx.now.plus_ms((config.object_grace_ms / 4).min(30_000)),
+            next_search: cx
+                .now
+                .plus_ms(hash % config.object_sweep_interval_ms.max(1)),
             has_swept: false,
             failures: 0,
             next_job: cx.now,
@@ -354,7 +357,9 @@ impl Leadership {
         self.repeat_proposal(id, cx);
         self.topic_state.refresh(id, &cx.env.image, cx.now);
         if cx.now >= self.next_search && remote.is_some() {
-            self.next_search = cx.now.plus_ms(cx.env.settings.store.sweep_interval_ms);
+            self.next_search = cx
+                .now
+                .plus_ms(cx.env.settings.config.object_sweep_interval_ms);
             self.sweeps.search_from(id, Offset::ZERO);
             self.topic_state.schedule_check();
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_api::cluster::{self as api, HealthStatus, SurvivedFailure};
 use corelog_engine::cluster_clock::{ClockStatus, STEP_HOLD_MS};
-use corelog_engine::controller::{TopicLimits, missing_replicas};
+use corelog_engine::controller::{ReplicaLimits, missing_replicas};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::drive::DriveState;
 use corelog_engine::health::ClusterView;
@@ -294,9 +294,9 @@ impl ClusterHealth {
 
     /// Repairs, moves and a restart with fewer cores can take a broker beyond the limit that applies to new partitions.
     fn check_replicas_per_core(&mut self, image: &Image) {
-        let limits = TopicLimits {
+        let limits = ReplicaLimits {
             uses_reserve: true,
-            ..TopicLimits::default()
+            ..ReplicaLimits::default()
         };
         for (id, broker) in image.brokers().filter(|(_, broker)| broker.cores() > 0) {
             let limit = limits.of_cores(broker.cores());

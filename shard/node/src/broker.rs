@@ -1,20 +1,15 @@
 //! Startup and shutdown of a broker: its cores, support thread and listeners.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use corelog_control::handshake::Secret;
 use corelog_engine::controller::{BrokerStart, ControllerSettings, StartupConfig, TopicDefaults};
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
-use corelog_engine::metadata::{Address, ClusterSetting, FeatureRange};
-use corelog_engine::partition::compaction::CompactionSettings;
-use corelog_engine::partition::protocol::ReplicationSettings;
-use corelog_engine::producer::ProducerLimits;
-use corelog_engine::store::StoreSettings;
+use corelog_engine::metadata::{Address, ClusterSetting, Config, FeatureRange};
 use corelog_net::endpoint::{Endpoint, ListenerAddress};
 use corelog_net::http::payloads::UrlSigner;
 use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
@@ -23,11 +18,12 @@ use corelog_runtime::{
     BoundAddress, CoreHandle, CoreOptions, IoBackend, SocketOptions, check_io_uring,
     check_locked_memory, clock,
 };
+use corelog_shard::settings::{ApiSettings, AuthenticationSettings, DriveSettings};
 use corelog_store::StoreOptions;
 use corelog_tuning::probe::MachineShare;
 
 use crate::audit::{AuditLog, AuditWriters};
-use crate::authentication::{AuthenticationMode, AuthenticationOptions};
+use crate::authentication;
 use crate::connection_limit::Protocol;
 use crate::cpus::Cpus;
 use crate::data_directory::drives::{any_exists, directory_to_adopt, reject_unformatted};
@@ -38,7 +34,6 @@ use crate::data_directory::{BrokenDrives, DataDirectory, FindCluster};
 use crate::data_loss::remedy;
 use crate::event_loop::{self, CoreAddresses, CoreSetup};
 use crate::handlers::StartHandlers;
-use crate::io_limits::IoLimits;
 use crate::mesh::{
     CoreSenders, INBOX_BULK_MESSAGES_MAX, INBOX_MESSAGES_MAX, Inbox, SUPPORT_MESSAGES_MAX, ToCore,
     ToSupport,
@@ -46,130 +41,78 @@ use crate::mesh::{
 use crate::object_store;
 use crate::password_hashing::hash_password_file;
 use crate::randomness::random_id;
-use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
-use crate::settings::{ApiSettings, AuthenticationSettings, DriveSettings};
+use crate::resources::Resources;
+use crate::settings::{
+    ClusterOptions, List, Settings, SettingsError, VirtualNodeOptions, optional_path,
+};
 use crate::support::certificates::CertificateReloader;
 use crate::support::drives::Drives;
 use crate::support::preflight::{Preflight, SettingsLoader, StartSettings};
-use crate::support::schema_relay::{self, SchemaRegistryOptions};
+use crate::support::schema_relay;
 use crate::support::startup::StartupServer;
 use crate::support::{
     self, InitialOperator, LogFilter, PeerSettings, SupportOptions, SupportThread,
 };
-use crate::tls::TlsOptions;
 use crate::tls::peer::PeerIdentity;
 
-/// The configuration of a broker.
+/// The settings of a broker, and what a start resolves from them or gets from its process.
 #[derive(Clone, Debug)]
 pub struct BrokerOptions {
-    /// The directory for logs and metadata.
-    pub data_dir: PathBuf,
-    /// One existing directory for each drive. Unless it is empty, it replaces `data_dir`.
-    pub data_dirs: Vec<PathBuf>,
-    /// The ids of drives whose data is given up.
-    pub removed_drives: Vec<String>,
-    /// How long one of several drives may hang before it counts as failed, in milliseconds.
-    pub drive_timeout_ms: u64,
-    /// The feature levels that the broker announces. Only tests change them.
-    pub feature_levels: FeatureRange,
-    /// The broker ID.
-    pub broker: u32,
-    /// The broker's zone.
-    pub zone: String,
+    /// The settings. The fields below take the place of those from which they are resolved.
+    pub settings: Settings,
     /// The number of cores to run.
     pub cores: usize,
     /// The CPU of each core. If empty, they are chosen from the topology.
     pub cpus: Vec<usize>,
-    /// See [`CoreOptions::create_arena`]. Only the binary knows its allocator.
-    pub create_arena: Option<fn() -> io::Result<()>>,
-    /// The broker's position among the brokers that share this machine.
-    pub machine_share: MachineShare,
     /// The Kafka listener. Port 0 selects a free port.
     pub kafka: ListenerAddress,
     /// A second Kafka listener, for clients in another network.
     pub external_kafka: Option<ListenerAddress>,
-    /// The port of the advertised host of `external_kafka` that leads to the HTTP listener.
-    pub external_http_port: Option<u16>,
     /// The HTTP listener. Port 0 selects a free port.
     pub http: ListenerAddress,
-    /// The registry to which schema lookups are relayed, if any.
-    pub schema_registry: Option<SchemaRegistryOptions>,
     /// The virtual node listener, if enabled.
     pub nodes: Option<VirtualNodeOptions>,
-    /// TLS for clients and between brokers.
-    pub tls: TlsOptions,
-    /// Memory, disk and connection limits.
-    pub resources: ResourceOptions,
-    /// Caps on topics, partitions, groups and fetches.
-    pub capacity: Capacity,
-    /// How clients are authenticated.
-    pub authentication: AuthenticationOptions,
-    /// Whether an unknown topic is created when a client first uses it.
-    pub auto_create_topics: bool,
-    /// Whether retry logs are kept on the brokers, cores and leader of their source partitions.
-    pub colocate_retry_logs: bool,
-    /// Whether followers move to less loaded cores and brokers.
-    pub balance_replicas: bool,
-    /// The default partition count of new topics.
-    pub default_partitions: u32,
-    /// The number of group coordinators and of transaction coordinators of a new cluster.
-    pub coordinator_partitions: u32,
+    /// The addresses and the secret of the cluster, or `None` for a standalone broker.
+    pub cluster: Option<ClusterOptions>,
+    /// The feature levels that the broker announces. Only tests change them.
+    pub feature_levels: FeatureRange,
     /// The length of a core's inbox from which publishes wait. It must be below [`INBOX_MESSAGES_MAX`]. Only tests change it.
     pub inbox_bulk_messages: usize,
-    /// How long an idle core busy-polls before it sleeps, in microseconds. Applies only if every
-    /// core has a dedicated CPU.
-    pub busy_poll_us: u64,
-    /// The kernel interface for I/O.
-    pub io_backend: IoBackend,
-    /// Limits on in-flight disk writes and requests.
-    pub io_limits: IoLimits,
-    /// See [`ProducerLimits::horizon_ms`].
-    pub producer_horizon_ms: u64,
-    /// The object store. Without a URL, a standalone broker uses a subdirectory of `data_dir`, and a cluster has none.
-    pub object_store: StoreOptions,
-    /// Lifetimes, sizes and rates of tiered storage, large payloads and the scrubber.
-    pub store_settings: StoreSettings,
-    /// The memory and rate of compaction on each core.
-    pub compaction: CompactionSettings,
+    /// See [`CoreOptions::create_arena`]. Only the binary knows its allocator.
+    pub create_arena: Option<fn() -> io::Result<()>>,
+    /// The broker's position among the brokers that share this machine.
+    pub machine_share: MachineShare,
     /// The filter of the broker's log.
     pub log_filter: LogFilter,
-    /// The time limit of [`Broker::hand_over`], in milliseconds.
-    pub shutdown_handover_ms: u64,
-    /// Cluster membership settings, or `None` for a standalone broker.
-    pub cluster: Option<ClusterOptions>,
     /// Reads the configuration again, so that health can report one that would fail the next start.
     pub settings_loader: Option<SettingsLoader>,
 }
 
-/// A Kafka listener that presents the broker as several nodes, each backed by one or more cores.
-/// Clients then connect directly to the node that owns a partition.
-#[derive(Clone, Copy, Debug)]
-pub struct VirtualNodeOptions {
-    /// The address of the first node. The other nodes use the following ports.
-    pub first: SocketAddr,
-    /// The number of nodes, from 1 to the number of cores.
-    pub count: u16,
-}
-
-/// Settings of a broker in a multi-broker cluster.
-#[derive(Clone, Debug)]
-pub struct ClusterOptions {
-    /// The control plane's listen address. The cores use the following ports.
-    pub listen: SocketAddr,
-    /// The host name or IP address advertised to other brokers.
-    pub advertised_host: String,
-    /// Control plane addresses (`host:port`) of the seed brokers. Empty for the first broker of a
-    /// cluster. Also used to find members whose addresses changed.
-    pub seed_brokers: Vec<String>,
-    /// The shared secret that authenticates brokers to each other.
-    pub secret: Secret,
-    /// The longest round trip between two brokers, in milliseconds. Zero within a region.
-    pub round_trip_ms: u64,
-    /// How long a leader accepts publishes after the controller's last response, in milliseconds.
-    pub control_lease_ms: u64,
-}
-
 impl BrokerOptions {
+    /// Resolves the addresses and the number of cores, and reads the cluster secret. With `create_cluster`, it also
+    /// contacts the seed brokers. `settings` should have passed [`Settings::check`].
+    ///
+    /// # Errors
+    /// If an address is invalid or cannot be resolved, or if the secret is unreadable or too short.
+    pub fn new(settings: Settings) -> Result<Self, SettingsError> {
+        Ok(Self {
+            cores: settings.core_count()?,
+            cpus: settings.cpu_list()?,
+            kafka: settings.kafka_listener()?,
+            external_kafka: settings.external_listener()?,
+            http: settings.http_listener()?,
+            nodes: settings.nodes()?,
+            cluster: settings.cluster()?,
+            settings,
+            feature_levels: FeatureRange::SUPPORTED,
+            inbox_bulk_messages: INBOX_BULK_MESSAGES_MAX,
+            create_arena: None,
+            machine_share: MachineShare::WHOLE,
+            log_filter: LogFilter::default(),
+            settings_loader: None,
+        })
+    }
+
     /// Checks the listeners and the virtual nodes as a start does, but without binding a port.
     ///
     /// # Errors
@@ -180,107 +123,19 @@ impl BrokerOptions {
     }
 
     fn round_trip_ms(&self) -> u64 {
-        self.cluster
-            .as_ref()
-            .map_or(0, |cluster| cluster.round_trip_ms)
-    }
-
-    /// Returns the default options, with loopback listeners and data in `data_dir`.
-    pub fn new(data_dir: impl Into<PathBuf>) -> Self {
-        Self {
-            data_dir: data_dir.into(),
-            data_dirs: Vec::new(),
-            removed_drives: Vec::new(),
-            drive_timeout_ms: 20_000,
-            feature_levels: FeatureRange::SUPPORTED,
-            broker: 1,
-            zone: String::from("a"),
-            cores: 1,
-            cpus: Vec::new(),
-            create_arena: None,
-            machine_share: MachineShare::WHOLE,
-            kafka: ListenerAddress::loopback(9092),
-            external_kafka: None,
-            external_http_port: None,
-            http: ListenerAddress::loopback(8080),
-            schema_registry: None,
-            nodes: None,
-            tls: TlsOptions::default(),
-            resources: ResourceOptions::default(),
-            capacity: Capacity::default(),
-            authentication: AuthenticationOptions::default(),
-            auto_create_topics: true,
-            colocate_retry_logs: true,
-            balance_replicas: true,
-            default_partitions: 1,
-            coordinator_partitions: corelog_engine::limits::OFFSETS_TOPIC_PARTITIONS,
-            inbox_bulk_messages: INBOX_BULK_MESSAGES_MAX,
-            busy_poll_us: 0,
-            io_backend: IoBackend::Auto,
-            io_limits: IoLimits::default(),
-            producer_horizon_ms: ProducerLimits::default().horizon_ms,
-            object_store: StoreOptions::default(),
-            store_settings: StoreSettings::default(),
-            compaction: CompactionSettings::default(),
-            log_filter: LogFilter::default(),
-            shutdown_handover_ms: 30_000,
-            cluster: None,
-            settings_loader: None,
+        match self.cluster {
+            Some(_) => self.settings.peer_round_trip_ms,
+            None => 0,
         }
     }
 
-    fn startup_config(&self) -> StartupConfig {
-        let (capacity, topics, store) = (self.capacity, self.capacity.topics, self.store_settings);
-        let mut config = StartupConfig::default();
-        config.set(ClusterSetting::AutoCreateTopics, self.auto_create_topics);
-        config.set(ClusterSetting::DefaultPartitions, self.default_partitions);
-        config.set(ClusterSetting::TopicsMax, topics.topics_max);
-        config.set(
-            ClusterSetting::PartitionsPerTopicMax,
-            topics.partitions_per_topic_max,
-        );
-        config.set(
-            ClusterSetting::PartitionsPerBrokerMax,
-            topics.partitions_per_broker_max,
-        );
-        config.set(ClusterSetting::MetadataBytesMax, topics.metadata_bytes_max);
-        config.set(ClusterSetting::GroupsPerCoreMax, capacity.groups_per_core);
-        config.set(
-            ClusterSetting::MembersPerGroupMax,
-            capacity.members_per_group,
-        );
-        config.set(
-            ClusterSetting::OffsetsPerGroupMax,
-            capacity.offsets_per_group,
-        );
-        config.set(
-            ClusterSetting::GroupSessionTimeoutMs,
-            capacity.group_session_timeout_ms,
-        );
-        config.set(ClusterSetting::ColocateRetryLogs, self.colocate_retry_logs);
-        config.set(ClusterSetting::BalanceReplicas, self.balance_replicas);
-        config.set(ClusterSetting::ProducerHorizonMs, self.producer_horizon_ms);
-        config.set(ClusterSetting::ObjectUrlTtlMs, store.url_ttl_ms);
-        config.set(ClusterSetting::ObjectGraceMs, store.grace_ms);
-        config.set(
-            ClusterSetting::ObjectSweepIntervalMs,
-            store.sweep_interval_ms,
-        );
-        config.set(ClusterSetting::RemoteUploadRate, store.upload_bytes_per_s);
-        config.set(ClusterSetting::CompactionRate, self.compaction.bytes_per_s);
-        config.set(ClusterSetting::ScrubRate, store.scrub_bytes_per_s);
-        config.set(ClusterSetting::ScrubIntervalMs, store.scrub_interval_ms);
-        config.set(ClusterSetting::LogLevel, &self.log_filter.startup);
-        if let Some(cluster) = &self.cluster {
-            config.set(ClusterSetting::ControlLeaseMs, cluster.control_lease_ms);
+    /// The startup values of the cluster settings. A standalone broker ignores that of the control lease.
+    fn config(&self) -> Config {
+        let mut config = self.settings.config;
+        if self.cluster.is_none() {
+            config.control_lease_ms = Config::default().control_lease_ms;
         }
         config
-    }
-
-    /// Derives the memory, disk and connection limits that are not set explicitly.
-    pub fn resolve_resources(&self) -> io::Result<Resources> {
-        let limits = ProcessLimits::detect(self.machine_share.brokers);
-        self.resources.resolve(limits, self.cores, &self.data_dir)
     }
 }
 
@@ -351,7 +206,7 @@ impl Broker {
                 Ok(broker) => return Ok(broker),
                 Err(error) => error,
             };
-            if !broken.merge(&error.broken) || broken.count() >= options.data_dirs.len() {
+            if !broken.merge(&error.broken) || broken.count() >= options.settings.data_dirs.len() {
                 return Err(error);
             }
             tracing::error!(%error, "a drive broke during the start; starting again without it");
@@ -364,31 +219,32 @@ impl Broker {
         handlers: &StartHandlers,
         broken: &BrokenDrives,
     ) -> Result<Self, BrokerError> {
-        let broker = BrokerId(options.broker);
-        let io_backend = match options.io_backend.try_ring(check_io_uring) {
-            Ok(Some(())) => options.io_backend,
+        let broker = BrokerId(options.settings.broker_id);
+        let io_backend = match options.settings.io_backend.try_ring(check_io_uring) {
+            Ok(Some(())) => options.settings.io_backend,
             Ok(None) => IoBackend::Epoll,
             Err(error) => return Err(BrokerError::new("failed to start a core", error)),
         };
         let mut cpus = Cpus::choose(options.cores, &options.cpus, options.machine_share)
             .map_err(BrokerError::from_message)?;
         check_nodes(&options).map_err(BrokerError::from_message)?;
-        if options.data_dirs.is_empty() {
-            options.data_dirs.push(options.data_dir.clone());
-        } else if !any_exists(&options.data_dirs) {
+        if options.settings.data_dirs.is_empty() {
+            options.settings.data_dirs = List(vec![options.settings.data_dir.clone()]);
+        } else if !any_exists(&options.settings.data_dirs) {
             // Unlike `data_dir`, these are never created, even if there is only one.
             options
+                .settings
                 .data_dirs
                 .iter()
                 .try_for_each(|path| reject_unformatted(path))
                 .map_err(|error| BrokerError::new("failed to open the drives", error))?;
         }
         // Invalid settings are reported before a directory is created.
-        let configured_store = resolve_store(&options, &options.data_dirs[0], false)?;
+        let configured_store = resolve_store(&options, &options.settings.data_dirs[0], false)?;
         // An adoption cannot be undone.
         if configured_store.is_none()
-            && options.data_dirs.len() > 1
-            && let Some(directory) = directory_to_adopt(&options.data_dirs)
+            && options.settings.data_dirs.len() > 1
+            && let Some(directory) = directory_to_adopt(&options.settings.data_dirs)
             && contains_files(&directory.join(DEFAULT_DIRECTORY))
         {
             return Err(stranded_objects(&directory));
@@ -397,12 +253,9 @@ impl Broker {
             .cluster
             .as_ref()
             .map(|cluster| cluster.advertised_host.clone());
-        let certificates = CertificateReloader::start(&options.tls, peer_host)
+        let certificates = CertificateReloader::start(&options.settings.tls_options(), peer_host)
             .map_err(|error| BrokerError::new("failed to configure TLS", error))?;
-        let password_file = options
-            .authentication
-            .initial_operator_password_file
-            .as_deref();
+        let password_file = optional_path(&options.settings.initial_operator_password_file);
         let operator_credentials = password_file
             .map(hash_password_file)
             .transpose()
@@ -410,7 +263,7 @@ impl Broker {
         // An existing directory is locked before binding, so that a duplicate broker reports the
         // lock conflict instead of a port conflict. A new directory is created only after binding
         // succeeds.
-        let exists = any_exists(&options.data_dirs);
+        let exists = any_exists(&options.settings.data_dirs);
         let directory = exists
             .then(|| open_directory(&options, broken, &certificates))
             .transpose()?;
@@ -423,29 +276,30 @@ impl Broker {
             .iter()
             .find(|(_, protocol)| *protocol == Protocol::Http && options.cluster.is_some())
             .map(|(socket, _)| {
-                let is_required = options.authentication.mode == AuthenticationMode::Required;
+                let is_required = options.settings.requires_authentication();
                 StartupServer::start(socket, &certificates, broker, is_required)
             })
             .transpose()
             .map_err(|error| BrokerError::new("failed to listen", error))?;
         let directory =
             directory.map_or_else(|| open_directory(&options, broken, &certificates), Ok)?;
-        options.data_dir = directory.path().to_owned();
+        options.settings.data_dir = directory.path().to_owned();
         let store_error =
             |error| BrokerError::from_io("failed to configure the object store", &error);
         let store_paths = StorePaths::resolve(directory.members()).map_err(store_error)?;
         let has_default_store = options.cluster.is_none() && directory.members().drives.len() == 1;
-        let settings = options.clone();
+        let configured = options.clone();
         let store_options = store_paths
             .drive
-            .run(move |root| Ok(resolve_store(&settings, root, has_default_store)))
+            .run(move |root| Ok(resolve_store(&configured, root, has_default_store)))
             .map_err(store_error)??;
         if store_options.is_none() && store_paths.default_store.is_some() {
             return Err(stranded_objects(&store_paths.drive.path));
         }
-        let (members, settings) = (&directory.members().drives, options.clone());
+        let members = &directory.members().drives;
+        let settings = options.settings.clone();
         let resources = members[0]
-            .run(move |_| settings.resolve_resources())
+            .run(move |_| settings.resources(options.cores, options.machine_share))
             .map_err(|error| {
                 BrokerError::from_io("failed to read the size of the data volume", &error)
             })?;
@@ -458,10 +312,8 @@ impl Broker {
             notices.push(format!("disk I/O will be slower: {shortfall}"));
         }
         let defaults = TopicDefaults {
-            partitions: options.default_partitions,
-            coordinator_partitions: options.coordinator_partitions,
-            limits: options.capacity.topics,
-            colocate_retry_logs: options.colocate_retry_logs,
+            config: options.config(),
+            coordinator_partitions: options.settings.coordinator_partitions,
             ..TopicDefaults::default()
         };
         let (to_support, support_inbox) = bounded(SUPPORT_MESSAGES_MAX);
@@ -469,17 +321,15 @@ impl Broker {
             .map(|_| deferrable(INBOX_MESSAGES_MAX))
             .unzip();
         let mut support_options =
-            support_options(&options, &certificates, &directory, &defaults, resources);
+            support_options(&options, &certificates, &directory, defaults, resources);
         support_options.has_object_store = store_options.is_some();
-        let (authentication, last_key_load) = options
-            .authentication
-            .start(&options.http.advertised.host, &senders)
-            .map_err(BrokerError::from_message)?;
+        let (authentication, last_key_load) =
+            authentication::start(&options.settings, &options.http.advertised.host, &senders)
+                .map_err(BrokerError::from_message)?;
         support_options.preflight.token_keys = last_key_load;
-        let schema_relay = options
-            .schema_registry
-            .as_ref()
-            .map(schema_relay::start)
+        let has_registry = !options.settings.schema_registry_url.is_empty();
+        let schema_relay = has_registry
+            .then(|| schema_relay::start(&options.settings))
             .transpose()
             .map_err(|error| BrokerError::new("failed to start the schema relay", error))?;
         let audit_drives = support_options.drives.clone();
@@ -492,7 +342,7 @@ impl Broker {
         support_options.initial_operator =
             operator_credentials.map(|credentials| InitialOperator {
                 credentials,
-                reset: options.authentication.reset_operator_password,
+                reset: options.settings.reset_operator_password,
                 audit: audit.clone(),
             });
         let incarnation = support_options.start.incarnation;
@@ -510,8 +360,7 @@ impl Broker {
                 }
             })?;
         drop(startup_server);
-        let mut api_settings =
-            build_api_settings(&options, &certificates, &directory, defaults, resources);
+        let mut api_settings = build_api_settings(&options, &certificates, &directory, resources);
         api_settings.peers = peers.map(|peers| peers.identity);
         api_settings.authentication = authentication;
         api_settings.schema_relay = schema_relay;
@@ -519,14 +368,14 @@ impl Broker {
             notices.push(String::from("authentication is required, but the cluster has no operator; set initial_operator_password_file"));
         }
         if has_default_store
-            && options.object_store.url.is_empty()
+            && options.settings.object_store_url.is_empty()
             && let Some(missing) =
                 missing_directory(&store_paths.drive.path, &image, directory.cluster())
         {
             let cause = format!(
                 "{} is missing. {}",
                 missing.display(),
-                remedy(&options.data_dir)
+                remedy(&options.settings.data_dir)
             );
             return Err(BrokerError::new("failed to open the object store", cause));
         }
@@ -552,11 +401,6 @@ impl Broker {
         api_settings.controller_id = controller_id;
         api_settings.control_faults = control_faults;
         notices.extend(crate::socket_buffers::check(options.round_trip_ms()));
-        let mut replication =
-            ReplicationSettings::default().with_round_trip(options.round_trip_ms());
-        if let Some(cluster) = &options.cluster {
-            replication.control_lease_ms = cluster.control_lease_ms;
-        }
         // Until here, recovery could use every CPU.
         notices.extend(cpus.reserve_for_cores());
         let mut cores = Vec::with_capacity(options.cores);
@@ -569,19 +413,11 @@ impl Broker {
                 time,
                 settings: CoreSettings {
                     incarnation,
-                    producers: ProducerLimits {
-                        horizon_ms: options.producer_horizon_ms,
-                        memory_bytes: resources.producer_state_bytes,
-                    },
                     floors: directory
                         .floors()
                         .subset(image.replicas_on_core(broker, core).map(|hosted| hosted.id)),
-                    replication,
                     drives: drives.core_settings(&image, broker, core, cpus.near_drives(index)),
-                    store: options.store_settings,
-                    compaction: options.compaction,
-                    log: options.io_limits.log_settings(),
-                    ..resources.apply(&options.capacity, CoreSettings::new(broker, core))
+                    ..core_settings(&options, &resources, core)
                 },
                 image: image.clone(),
                 audit: audit.clone(),
@@ -596,7 +432,7 @@ impl Broker {
                 listening: ready,
             };
             let core_options = CoreOptions {
-                busy_poll_us: options.busy_poll_us,
+                busy_poll_us: options.settings.busy_poll_us,
                 create_arena: options.create_arena,
                 io_memory_bytes: resources.io_memory_bytes,
                 io_backend,
@@ -622,7 +458,7 @@ impl Broker {
             senders,
             support,
             to_support,
-            handover_timeout: Duration::from_millis(options.shutdown_handover_ms),
+            handover_timeout: Duration::from_millis(options.settings.shutdown_handover_ms),
             _audit_writers: audit_writers,
             drives,
             directory,
@@ -765,7 +601,7 @@ fn resolve_store(
     has_default: bool,
 ) -> Result<Option<StoreOptions>, BrokerError> {
     object_store::resolve(
-        options.object_store.clone(),
+        options.settings.store_options(),
         options.cores,
         root,
         has_default,
@@ -794,7 +630,7 @@ fn check_nodes(options: &BrokerOptions) -> Result<(), String> {
             "virtual_nodes = {} must be between 1 and the number of cores ({})",
             nodes.count, options.cores
         ))
-    } else if options.broker >= NODE_STRIDE {
+    } else if options.settings.broker_id >= NODE_STRIDE {
         Err(format!(
             "virtual_nodes requires a broker ID below {NODE_STRIDE}: higher IDs are reserved \
              for virtual nodes"
@@ -902,7 +738,7 @@ fn open_directory(
     broken: &BrokenDrives,
     certificates: &CertificateReloader,
 ) -> Result<DataDirectory, BrokerError> {
-    let broker = BrokerId(options.broker);
+    let broker = BrokerId(options.settings.broker_id);
     let cluster = options.cluster.as_ref();
     let seeded = cluster.filter(|cluster| !cluster.seed_brokers.is_empty());
     let find_cluster = seeded.map(|cluster| {
@@ -913,13 +749,13 @@ fn open_directory(
     });
     let find_cluster = find_cluster.as_ref().map(|find| find as FindCluster<'_>);
     let joined_cluster = find_cluster
-        .filter(|_| !any_exists(&options.data_dirs))
+        .filter(|_| !any_exists(&options.settings.data_dirs))
         .map(|find| find())
         .transpose()
         .map_err(|error| BrokerError::new("failed to join the cluster", error))?;
     let directory = DataDirectory::open(
-        &options.data_dirs,
-        &options.removed_drives,
+        &options.settings.data_dirs,
+        &options.settings.removed_drives,
         broken,
         broker,
         joined_cluster,
@@ -927,40 +763,32 @@ fn open_directory(
         clock::wall(),
     );
     directory.map_err(|error| {
-        let path =
-            Vec::from_iter(options.data_dirs.iter().map(|path| path.to_string_lossy())).join(", ");
+        let paths = options.settings.data_dirs.iter();
+        let path = Vec::from_iter(paths.map(|path| path.to_string_lossy())).join(", ");
         BrokerError::from_io(&format!("failed to open the data directory {path}"), &error)
     })
 }
 
-fn preflight(options: &BrokerOptions) -> Preflight {
-    let cluster = options.cluster.as_ref();
-    Preflight {
-        running: StartSettings {
-            broker: options.broker,
-            data_dirs: options.data_dirs.clone(),
-            removed_drives: options.removed_drives.clone(),
-            has_seeds: cluster.is_some_and(|cluster| !cluster.seed_brokers.is_empty()),
-            secret: cluster.map(|cluster| cluster.secret.clone()),
-            peer_host: cluster.map(|cluster| cluster.advertised_host.clone()),
-            tls: options.tls.clone(),
-            password_file: options
-                .authentication
-                .initial_operator_password_file
-                .clone(),
-            oauth: options.authentication.oauth.clone(),
-            store: options.object_store.clone(),
-        },
-        loader: options.settings_loader.clone(),
-        token_keys: None,
-    }
+/// The settings of `core`, except for those that depend on the data directory.
+fn core_settings(options: &BrokerOptions, resources: &Resources, core: CoreIndex) -> CoreSettings {
+    let settings = &options.settings;
+    let mut core = resources.apply(CoreSettings::new(BrokerId(settings.broker_id), core));
+    core.config = options.config();
+    core.replication = core.replication.with_round_trip(options.round_trip_ms());
+    core.fetches_waiting_max = settings.fetches_waiting_per_core_max;
+    core.compaction_map_bytes = settings.compaction_map_bytes_per_core;
+    core.store.cache_bytes = settings.remote_cache_bytes_per_core;
+    core.log.writes_in_flight_max = settings.writes_in_flight_per_partition;
+    core.log.write_bytes_max = settings.write_bytes_max;
+    core.log.parallel_bytes_min = settings.write_coalesce_bytes;
+    core
 }
 
 fn support_options(
     options: &BrokerOptions,
     certificates: &CertificateReloader,
     directory: &DataDirectory,
-    defaults: &TopicDefaults,
+    defaults: TopicDefaults,
     resources: Resources,
 ) -> SupportOptions {
     let address = |listener: &str, port: u16| Address {
@@ -969,7 +797,7 @@ fn support_options(
         port,
     };
     let incarnation = IncarnationId(random_id());
-    let broker = BrokerId(options.broker);
+    let broker = BrokerId(options.settings.broker_id);
     let mut addresses = vec![
         options.kafka.registration("kafka"),
         options.http.registration("http"),
@@ -1008,16 +836,22 @@ fn support_options(
         seed_brokers: cluster.seed_brokers.clone(),
     });
     SupportOptions {
-        preflight: preflight(options),
-        requires_authentication: options.authentication.mode == AuthenticationMode::Required,
+        preflight: Preflight {
+            running: StartSettings {
+                settings: options.settings.clone(),
+                cluster: options.cluster.clone(),
+            },
+            loader: options.settings_loader.clone(),
+            token_keys: None,
+        },
         initial_operator: None,
         has_object_store: false,
         log_filter: options.log_filter.clone(),
         controller_id: Arc::default(),
         control_faults: Arc::default(),
         peers,
-        data_dir: options.data_dir.clone(),
-        drives: Drives::new(directory.members(), options.drive_timeout_ms),
+        data_dir: options.settings.data_dir.clone(),
+        drives: Drives::new(directory.members(), options.settings.drive_timeout_ms),
         identity: directory.identity(),
         losses: directory.losses().clone(),
         floors: directory.floors().clone(),
@@ -1025,15 +859,13 @@ fn support_options(
         start: BrokerStart {
             broker,
             incarnation,
-            zone: options.zone.clone(),
+            zone: options.settings.zone.clone(),
             cores: u16::try_from(options.cores).unwrap_or(u16::MAX),
             addresses,
         },
-        defaults: defaults.clone(),
+        defaults,
         controller: ControllerSettings {
-            partitions_per_broker_max: defaults.limits.partitions_per_broker_max,
-            colocate_retry_logs: options.colocate_retry_logs,
-            balance_replicas: options.balance_replicas,
+            config: options.config(),
             ..ControllerSettings::default().with_round_trip(options.round_trip_ms())
         },
         resources,
@@ -1044,9 +876,20 @@ fn build_api_settings(
     options: &BrokerOptions,
     certificates: &CertificateReloader,
     directory: &DataDirectory,
-    defaults: TopicDefaults,
     resources: Resources,
 ) -> ApiSettings {
+    let mut startup_config = StartupConfig::new(&options.config());
+    startup_config.set(ClusterSetting::LogLevel, &options.log_filter.startup);
+    let external_http = match (
+        &options.external_kafka,
+        options.settings.external_http_advertised_port,
+    ) {
+        (None, _) | (_, 0) => None,
+        (Some(listener), port) => {
+            let host = listener.advertised.host.clone();
+            Some(Endpoint { host, port }.to_string())
+        }
+    };
     let drives = directory
         .members()
         .drives
@@ -1058,35 +901,26 @@ fn build_api_settings(
     ApiSettings {
         cluster: directory.cluster().to_string(),
         drives: drives.collect(),
-        broker: BrokerId(options.broker),
-        zone: options.zone.clone(),
-        external_http: options
-            .external_kafka
-            .as_ref()
-            .zip(options.external_http_port)
-            .map(|(listener, port)| {
-                let host = listener.advertised.host.clone();
-                Endpoint { host, port }.to_string()
-            }),
+        broker: BrokerId(options.settings.broker_id),
+        zone: options.settings.zone.clone(),
+        external_http,
         external_port: options
             .external_kafka
             .as_ref()
             .map(|listener| listener.bind.port()),
-        data_dir: std::path::absolute(&options.data_dir).unwrap_or(options.data_dir.clone()),
-        auto_create_topics: options.auto_create_topics,
-        startup_config: options.startup_config(),
-        requires_authentication: options.authentication.mode == AuthenticationMode::Required,
+        data_dir: std::path::absolute(&options.settings.data_dir)
+            .unwrap_or(options.settings.data_dir.clone()),
+        startup_config,
+        requires_authentication: options.settings.requires_authentication(),
         authentication: AuthenticationSettings::default(),
-
-        defaults,
+        coordinator_partitions: options.settings.coordinator_partitions,
         cores: u16::try_from(options.cores).unwrap_or(u16::MAX),
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),
         resources,
-        fetch_sessions_max: options.capacity.fetch_sessions_per_connection,
         inbox_bulk_messages: options.inbox_bulk_messages,
-        commit_window_us: options.io_limits.commit_window_us as u64,
-        shared_disk_window_bytes: options.io_limits.shared_disk_window_bytes,
-        request_bytes_per_connection: options.io_limits.request_bytes_per_connection,
+        commit_window_us: options.settings.commit_window_us,
+        shared_disk_window_bytes: options.settings.shared_disk_window_bytes,
+        request_bytes_per_connection: options.settings.request_bytes_per_connection,
         initial_tls: certificates.current(),
         // Every broker of a cluster serves the URLs of the others.
         url_signer: match &options.cluster {
@@ -1099,7 +933,6 @@ fn build_api_settings(
         },
         peers: None,
         store: None,
-        url_ttl_ms: options.store_settings.url_ttl_ms,
         schema_relay: None,
         controller_id: Arc::default(),
         control_faults: Arc::default(),

@@ -124,7 +124,6 @@ pub struct SupportOptions {
     pub controller_id: Arc<AtomicU32>,
     /// The check of the next start.
     pub(crate) preflight: preflight::Preflight,
-    pub(crate) requires_authentication: bool,
     /// Faults that the control plane has detected.
     pub control_faults: Arc<FaultCounters>,
     /// Cluster membership settings, or `None` for a standalone broker.
@@ -205,8 +204,7 @@ pub fn start(
                         };
                         let broker = options.start.broker;
                         let uniform = uniform_settings::collect(
-                            &options.preflight.running,
-                            options.requires_authentication,
+                            &options.preflight.running.settings,
                             options.controller.round_trip_ms,
                         );
                         let health = HealthMonitor::spawn(
@@ -310,7 +308,7 @@ async fn open_control(
     let mut control_options = ControlOptions::new(directory, options.start.broker);
     control_options.feature_levels = options.feature_levels;
     control_options.mirrors = options.drives.mirrors();
-    control_options.metadata_bytes_max = options.defaults.limits.metadata_bytes_max;
+    control_options.metadata_bytes_max = options.defaults.config.metadata_bytes_max;
     control_options.round_trip_ms = options.controller.round_trip_ms;
     control_options.counters = Arc::clone(&options.control_faults);
     control_options.peers = options.peers.as_ref().map(|peers| PeerOptions {

@@ -7,14 +7,13 @@ use std::path::PathBuf;
 
 use anstyle::{AnsiColor, Style};
 use clap::Args;
-use corelog_node::BrokerOptions;
+use corelog_node::{List, Settings};
 use corelog_tuning::probe::{Finding, Report, Severity};
 
 use crate::escape::Paint;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::settings::list::List;
-use crate::settings::{SettingFlags, Settings};
+use crate::settings::{self, SettingFlags, to_failure};
 
 /// Line width. Remedies are never wrapped, so that they can be pasted into a shell.
 const COLUMNS: usize = 100;
@@ -52,29 +51,28 @@ impl ProbeArguments {
 
     /// Probes the machine for the broker that the arguments describe.
     pub(super) fn probe(&self, output: &Output) -> Result<Report, Failure> {
-        let flags = SettingFlags {
-            data_dir: self.config.is_none().then(|| PathBuf::from("corelog-data")),
-            data_dirs: (!self.data_dir.is_empty()).then(|| List(self.data_dir.clone())),
-            cores: self.cores,
-            cpus: self.cpus.clone(),
-            ..SettingFlags::default()
-        };
-        let settings = Settings::load(flags, self.config.as_deref())?;
-        let options = BrokerOptions {
-            cores: settings.core_count()?,
-            cpus: settings.cpu_list()?,
-            resources: settings.resources(),
-            data_dirs: settings.data_dirs.0,
-            ..BrokerOptions::new(settings.data_dir)
-        };
-        let paths = std::iter::once(&options.data_dir).chain(options.data_dirs.iter().skip(1));
-        for path in paths.filter(|path| !path.exists()) {
+        let mut defaults = Settings::default();
+        if self.config.is_none() {
+            defaults.data_dir = PathBuf::from("corelog-data");
+        }
+        let mut settings =
+            settings::load(defaults, &SettingFlags::default(), self.config.as_deref())?;
+        if let Some(first) = self.data_dir.first() {
+            settings.data_dir = first.clone();
+            settings.data_dirs = List(self.data_dir.clone());
+        }
+        settings.cores = self.cores.unwrap_or(settings.cores);
+        settings.cpus = self.cpus.clone().unwrap_or(settings.cpus);
+        let cores = settings.core_count().map_err(to_failure)?;
+        let cpus = settings.cpu_list().map_err(to_failure)?;
+        for path in settings.drive_paths().iter().filter(|path| !path.exists()) {
             output.note(&format!(
                 "{} does not exist; probing the disk on which it would be created",
                 path.display()
             ));
         }
-        machine::probe(&options, &self.root()?).map_err(|error| Failure::new(error.to_string()))
+        machine::probe(&settings, cores, &cpus, &self.root()?)
+            .map_err(|error| Failure::new(error.to_string()))
     }
 }
 

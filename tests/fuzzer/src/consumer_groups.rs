@@ -10,7 +10,7 @@ use corelog_engine::group::{
 use corelog_engine::ids::{
     BrokerId, IncarnationId, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId,
 };
-use corelog_engine::metadata::{GroupType, Image};
+use corelog_engine::metadata::{Config, GroupType, Image};
 use corelog_engine::request::{
     Commit, GroupAction, GroupRequest, GroupResponse, Join, MemberFence, OffsetToCommit, RequestId,
     Sync,
@@ -122,7 +122,7 @@ fn repair(bytes: &mut Vec<u8>) {
 /// trip and run expiry.
 fn replay(bytes: &[u8]) {
     let records = records(bytes);
-    let mut coordinator = Coordinator::new(settings(), now(0));
+    let mut coordinator = Coordinator::new(settings(), Config::default(), now(0));
     for record in &records {
         let replayed = coordinator.replay(&record.key, record.value.as_ref());
         record_result(&replayed);
@@ -137,7 +137,7 @@ fn replay(bytes: &[u8]) {
     let mut effects = Vec::new();
     harness.coordinator.begin_snapshot(now(1), &mut effects);
     harness.apply_effects(effects, now(1));
-    let mut restored = Coordinator::new(settings(), now(1));
+    let mut restored = Coordinator::new(settings(), Config::default(), now(1));
     for record in &harness.log[harness.log_start_offset..] {
         let replayed = restored.replay(&record.key, record.value.as_ref());
         assert!(
@@ -347,7 +347,7 @@ fn heartbeats(harness: &mut Harness, groups: &[&str]) {
 }
 
 fn samples() -> Vec<Vec<u8>> {
-    let mut harness = Harness::loaded(Coordinator::new(settings(), now(0)));
+    let mut harness = Harness::loaded(Coordinator::new(settings(), Config::default(), now(0)));
     if let Some(fence) = join(&mut harness, "members") {
         let sync = Sync {
             fence: fence.clone(),

@@ -87,7 +87,7 @@ fn racing_workers_share_one_subscription_that_follows_its_source() {
 fn tenant_is_charged_for_hidden_retry_logs_and_needs_write_access_for_dead_letters() {
     let secured = Setup::standalone()
         .cores(2)
-        .configure(|options| options.colocate_retry_logs = false)
+        .configure(|options| options.settings.config.colocate_retry_logs = false)
         .start();
     secured.create_tenant("shop");
     secured.create_user("shop", "alice", "admin");

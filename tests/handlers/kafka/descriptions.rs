@@ -136,7 +136,7 @@ fn topic_is_auto_created_if_broker_and_client_allow_it() {
     );
 
     let strict = Fixture::new(Broker::start_with(|options| {
-        options.auto_create_topics = false
+        options.settings.config.auto_create_topics = false
     }));
     let kafka = &mut Connection::open(&strict.broker.kafka_address()).unwrap();
     assert_eq!(request_metadata(kafka, "new", true), unknown);

@@ -260,7 +260,7 @@ fn full_inbox_keeps_the_order_of_forwarded_publishes() {
 
 #[test]
 fn lone_forwarded_requests_never_wait() {
-    let cluster = Cluster::start_zones_with(|options| options.io_limits.commit_window_us = 50_000);
+    let cluster = Cluster::start_zones_with(|options| options.settings.commit_window_us = 50_000);
     let mut http = cluster.brokers[0].http().unwrap();
     message_api::create_topic(&mut http, TOPIC, 24).unwrap();
     cluster.wait_fully_replicated();
@@ -392,7 +392,7 @@ fn pipeline_requests(broker: &Broker) {
 
 #[test]
 fn only_a_new_cluster_uses_coordinator_partitions() {
-    let mut broker = Broker::start_with(|options| options.coordinator_partitions = 40);
+    let mut broker = Broker::start_with(|options| options.settings.coordinator_partitions = 40);
     message_api::create_topic(&mut broker.http().unwrap(), TOPIC, 1).unwrap();
     let groups = Vec::from_iter((0..80).map(|number| format!("group-{number}")));
     for group in &groups {
@@ -402,7 +402,7 @@ fn only_a_new_cluster_uses_coordinator_partitions() {
         );
     }
     assert_eq!(broker.counter("corelog_logs").unwrap(), 40 + 1);
-    broker.restart_with(|options| options.coordinator_partitions = 3);
+    broker.restart_with(|options| options.settings.coordinator_partitions = 3);
     for group in &groups {
         wait::for_state(
             || broker.kafka().unwrap().committed(group, TOPIC, 0).ok(),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_fixture::Broker;
 use corelog_harness::{http, kafka, message_api};
+use corelog_node::AutoOr;
 use corelog_steps::kafka::TOPIC;
 use corelog_wire::{ErrorCode, InitProducerIdRequest};
 
@@ -65,7 +66,9 @@ fn idempotent_producer_gets_a_new_id_whatever_id_it_names() {
 
 #[test]
 fn new_producers_are_throttled_on_kafka_and_http_at_the_memory_limit() {
-    let broker = Broker::start_with(|options| options.resources.producer_state_bytes = Some(320));
+    let broker = Broker::start_with(|options| {
+        options.settings.producer_state_bytes_per_core = AutoOr::Value(320)
+    });
     let mut http = http::Connection::open(&broker.http_address()).unwrap();
     let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
     message_api::create_topic(&mut http, "t", 1).unwrap();

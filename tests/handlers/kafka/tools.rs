@@ -22,7 +22,7 @@ use crate::security::Setup;
 
 fn with_one_coordinator() -> Fixture {
     Fixture::new(Broker::start_with(|options| {
-        options.coordinator_partitions = 1
+        options.settings.coordinator_partitions = 1
     }))
 }
 
@@ -147,7 +147,7 @@ fn reader_of_the_offsets_topic_keeps_its_size_limit_and_survives_a_snapshot() {
 #[test]
 fn offsets_topic_omits_other_tenants_and_deleted_topics_and_requires_an_operator() {
     let secured = Setup::standalone()
-        .configure(|options| options.coordinator_partitions = 1)
+        .configure(|options| options.settings.coordinator_partitions = 1)
         .start();
     secured.create_tenant("shop");
     secured.create_user("shop", "alice", "admin");

@@ -16,8 +16,8 @@ use crate::security::Setup;
 /// Brokers that collect garbage within seconds.
 fn start(setup: Setup) -> Fixture {
     Fixture::start(setup.configure(|options| {
-        options.store_settings.url_ttl_ms = 4_000;
-        options.store_settings.grace_ms = 4_500;
+        options.settings.config.object_url_ttl_ms = 4_000;
+        options.settings.config.object_grace_ms = 4_500;
     }))
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use corelog_fixture::{Broker, all_logs};
 use corelog_harness::access::Stream;
 use corelog_harness::wait;
-use corelog_node::AuthenticationMode;
+use corelog_node::{AuthenticationMode, AutoOr};
 use corelog_steps::security::authentication::{
     count, is_served, read_until_closed, wait_for_closed_sessions, whoami,
 };
@@ -182,7 +182,7 @@ fn certificate_identifies_a_user_until_it_expires() {
 fn unauthenticated_connections_are_bounded_and_lock_no_client_out() {
     let secured = Setup::standalone()
         .cores(1)
-        .configure(|options| options.resources.connections = Some(4))
+        .configure(|options| options.settings.connections_per_core_max = AutoOr::Value(4))
         .start();
     let (broker, operator) = (secured.broker(0), secured.user(OPERATOR));
     let mut oversized = raw_handshake(broker);
@@ -296,8 +296,9 @@ fn salt_of_an_unknown_user_is_stable_and_depends_on_a_secret() {
 
 #[test]
 fn broker_without_an_operator_is_not_ready() {
-    let broker =
-        Broker::start_with(|options| options.authentication.mode = AuthenticationMode::Required);
+    let broker = Broker::start_with(|options| {
+        options.settings.authentication = AuthenticationMode::Required
+    });
     let response = wait::for_value("the broker has started", || {
         broker
             .http()
@@ -314,7 +315,7 @@ fn broker_without_an_operator_is_not_ready() {
 fn password_guess_is_recorded_even_if_its_connection_is_evicted() {
     let secured = Setup::standalone()
         .cores(1)
-        .configure(|options| options.resources.connections = Some(4))
+        .configure(|options| options.settings.connections_per_core_max = AutoOr::Value(4))
         .start();
     wait::until("an abandoned guess is recorded", || {
         for _ in 0..100 {

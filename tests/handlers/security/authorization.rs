@@ -6,6 +6,7 @@ use std::{fs, thread};
 
 use corelog_harness::access::Access;
 use corelog_harness::wait;
+use corelog_node::AutoOr;
 use corelog_steps::message;
 use corelog_steps::security::authorization::{
     assert_audited, fetch_request, publish_as, two_tenants,
@@ -47,7 +48,8 @@ fn moving_slots_requires_alter() {
 #[test]
 fn producer_flood_on_many_partitions_leaves_memory_for_other_tenants() {
     let secured = two_tenants(Setup::standalone().cores(1).configure(|options| {
-        options.resources.producer_state_bytes = Some(32 * corelog_engine::producer::ENTRY_BYTES)
+        options.settings.producer_state_bytes_per_core =
+            AutoOr::Value(32 * corelog_engine::producer::ENTRY_BYTES)
     }));
     secured.create_topic("shop", "flood", 40);
     let init = |user| secured.call(user, "POST", "/v1/producers", &json!({}));
@@ -107,7 +109,7 @@ fn group_flood_leaves_groups_for_other_tenants() {
     let secured = two_tenants(
         Setup::standalone()
             .cores(1)
-            .configure(|options| options.capacity.groups_per_core = 10),
+            .configure(|options| options.settings.config.groups_per_core_max = 10),
     );
     let [mut shop, mut bank] = ["shop", "bank"].map(|user| secured.kafka(0, &secured.user(user)));
     for group in 0..10 {

@@ -11,6 +11,7 @@ use corelog_batch::transaction::EndMarker;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::access::Access;
 use corelog_harness::{http, kafka, wait};
+use corelog_node::AutoOr;
 use corelog_steps::security::{OPERATOR, batch};
 use corelog_wire::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, CreatableTopic, CreateTopicsRequest,
@@ -730,8 +731,8 @@ fn disk_pressure_restricts_low_priority_and_over_quota_tenants_first() {
     }
     secured.change("PATCH", "/v1/tenants/low", &json!({"priority": "low"}));
     secured.cluster.brokers[0].restart_with(|options| {
-        options.resources.disk_low_free_bytes = Some(1 << 50);
-        options.resources.disk_full_free_bytes = Some(1 << 20);
+        options.settings.disk_low_free_bytes = AutoOr::Value(1 << 50);
+        options.settings.disk_full_free_bytes = AutoOr::Value(1 << 20);
     });
     wait::until("the disk is under pressure", || {
         secured.counter("corelog_disk_pressure") == 2

@@ -1,11 +1,11 @@
 //! The relay of schema lookups.
 
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::thread;
 
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
-use corelog_node::SchemaRegistryOptions;
 use corelog_steps::schemas::serve_registry;
 use corelog_steps::security::write_secret;
 use serde_json::{Value, json};
@@ -13,9 +13,12 @@ use serde_json::{Value, json};
 use super::{Secured, Setup};
 
 /// Starts a broker with the tenants `shop` and `bank`. Each has an admin of the same name and the topic `t`.
-fn start(registry: SchemaRegistryOptions) -> Secured {
+fn start(url: String, credentials_file: PathBuf) -> Secured {
     let secured = Setup::standalone()
-        .configure(|options| options.schema_registry = Some(registry))
+        .configure(|options| {
+            options.settings.schema_registry_url = url;
+            options.settings.schema_registry_credentials_file = credentials_file;
+        })
         .start();
     for tenant in ["shop", "bank"] {
         secured.create_tenant(tenant);
@@ -37,11 +40,7 @@ fn lookups_reach_only_the_registry_of_the_tenant() {
     let scratch = Scratch::new("corelog-schemas").unwrap();
     let credentials = scratch.path().join("credentials");
     write_secret(&credentials, "a:b\n");
-    let secured = start(SchemaRegistryOptions {
-        url: format!("{url}/{{tenant}}"),
-        ca_file: None,
-        credentials_file: Some(credentials),
-    });
+    let secured = start(format!("{url}/{{tenant}}"), credentials);
     for tenant in ["shop", "bank"] {
         let schema = secured.get(tenant, "/v1/topics/t/schemas/1");
         let head = schema["definition"].as_str().unwrap();
@@ -83,10 +82,7 @@ fn hanging_registry_of_one_tenant_does_not_block_another() {
         }
         (200, json!({ "schema": "" }).to_string())
     });
-    let secured = start(SchemaRegistryOptions {
-        url: format!("{url}/{{tenant}}"),
-        ..SchemaRegistryOptions::default()
-    });
+    let secured = start(format!("{url}/{{tenant}}"), PathBuf::new());
     let path = "/v1/topics/t/schemas/1";
     // Logging in first keeps password hashing out of the time for which a lookup may hang.
     let connections = [(); 40].map(|()| {

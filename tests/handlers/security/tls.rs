@@ -16,7 +16,7 @@ fn large_requests_and_responses_are_intact_on_both_backends() {
     for backend in [IoBackend::Auto, IoBackend::Epoll] {
         let secured = Setup::standalone()
             .tls()
-            .configure(|options| options.io_backend = backend)
+            .configure(|options| options.settings.io_backend = backend)
             .start();
         secured.create_topic(OPERATOR, "orders", 1);
         let mut kafka = secured.broker(0).kafka().unwrap();
@@ -85,7 +85,7 @@ fn client_certificates_are_verified_and_can_be_required() {
     assert_eq!(served(broker), [true, true, false, false]);
 
     broker.access = clients[0].clone();
-    broker.restart_with(|options| options.tls.client_auth = ClientAuth::Required);
+    broker.restart_with(|options| options.settings.tls_client_auth = ClientAuth::Required);
     assert_eq!(served(broker), [true, false, false, false]);
     wait::for_state(
         || failures(broker, "client", "certificate"),

@@ -81,7 +81,7 @@ pub(super) const fn long(min: i64, default: i64) -> Domain {
 }
 
 macro_rules! settings {
-    ($(#[$doc:meta])* $type:ident: $($variant:ident, $name:literal, $domain:expr, $text:literal;)*) => {
+    ($(#[$doc:meta])* $type:ident: $($variant:ident, $name:expr, $domain:expr, $text:literal;)*) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum $type {
@@ -114,7 +114,7 @@ macro_rules! settings {
 
             /// The description shown to administrators.
             pub const fn documentation(self) -> &'static str {
-                match self { $(Self::$variant => $text,)* }
+                match self { $(Self::$variant => $text.trim_ascii_start(),)* }
             }
         }
     };

@@ -19,7 +19,7 @@ use corelog_base::rejection::DetailedRejection;
 use minicbor::{Decode, Decoder, Encode, decode};
 
 use super::spelling::closest;
-use super::{ClusterSetting, Domain, TopicSettings, flag_of, invalid};
+use super::{ClusterSetting, Config, Domain, TopicSettings, flag_of, invalid};
 use crate::BROKERS_MAX;
 
 /// A change to the settings of the cluster or of one broker. It applies completely or not at all.
@@ -110,6 +110,35 @@ impl ClusterSetting {
             let reason = format!("is \"{value:.100}\" but must be {requirement}");
             invalid(name, &reason)
         })
+    }
+}
+
+impl Config {
+    /// Sets the value with which a broker starts. Has no effect for a setting without a field.
+    ///
+    /// # Errors
+    /// `InvalidConfig`, with the key and its valid values.
+    pub fn set(&mut self, setting: ClusterSetting, value: &str) -> Result<(), DetailedRejection> {
+        self.assign(setting, &setting.normalize(setting.name(), value)?);
+        Ok(())
+    }
+
+    /// These startup values, overridden by those in the metadata.
+    #[must_use]
+    pub fn with_stored(&self, stored: ClusterConfig<'_>) -> Self {
+        let mut config = *self;
+        for &setting in ClusterSetting::ALL {
+            if let Some((_, value)) = stored.values(setting).next() {
+                config.assign(setting, value);
+            }
+        }
+        // A stored value was not checked against the startup value of the other one, and a payload must outlive its URLs.
+        let is_overridden = config.object_url_ttl_ms != self.object_url_ttl_ms
+            || config.object_grace_ms != self.object_grace_ms;
+        if is_overridden && config.object_grace_ms <= config.object_url_ttl_ms {
+            config.object_grace_ms += config.object_url_ttl_ms;
+        }
+        config
     }
 }
 
@@ -228,13 +257,6 @@ impl<'a> ClusterConfig<'a> {
     pub fn get<T: FromStr>(self, setting: ClusterSetting) -> Option<T> {
         let (_, value) = self.values(setting).next()?;
         value.parse().ok()
-    }
-
-    /// Replaces `target` with the stored value of a setting, if it has one.
-    pub fn apply<T: FromStr>(self, setting: ClusterSetting, target: &mut T) {
-        if let Some(value) = self.get(setting) {
-            *target = value;
-        }
     }
 
     /// The stored value or the default of an integer setting.

@@ -24,7 +24,7 @@ use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 use self::catalog::list_items;
 pub use self::catalog::{Domain, Setting};
 pub use self::cluster::{ClusterConfig, ClusterConfigChange, ConfigSource, StoredConfig};
-pub use self::cluster_catalog::ClusterSetting;
+pub use self::cluster_catalog::{ClusterSetting, Config};
 pub use self::group::{GroupConfig, GroupSetting};
 use corelog_base::ids::TopicId;
 use corelog_base::limits::{

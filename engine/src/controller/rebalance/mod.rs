@@ -176,7 +176,9 @@ impl Rebalancer {
                 self.is_planned = true;
                 self.has_settled = true;
             }
-            RebalanceState::Idle if view.settings.balance_replicas => self.watch(planner, view),
+            RebalanceState::Idle if view.settings.config.balance_replicas => {
+                self.watch(planner, view)
+            }
             _ => {}
         }
     }

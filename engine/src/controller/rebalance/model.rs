@@ -191,7 +191,7 @@ impl ModelBuilder {
     }
 
     fn add_retry_log(&mut self, id: PartitionId, _: &Partition, view: &View<'_>) {
-        if view.settings.colocate_retry_logs
+        if view.settings.config.colocate_retry_logs
             && let Some(source) = source_of(view.image, id)
         {
             let log = self.usage.get(id);
@@ -201,7 +201,9 @@ impl ModelBuilder {
 
     fn add_replicas(&mut self, id: PartitionId, partition: &Partition, view: &View<'_>) {
         let (scope, usage) = match view.image.topic(id.topic) {
-            Some(topic) if topic.is_retry_topic() && view.settings.colocate_retry_logs => return,
+            Some(topic) if topic.is_retry_topic() && view.settings.config.colocate_retry_logs => {
+                return;
+            }
             Some(topic) if topic.is_cluster_wide() => (Scope::Internal(id.topic), EMPTY_LOG),
             _ => (Scope::Others, self.usage.get(id)),
         };

@@ -44,7 +44,7 @@ impl Targets {
         candidates: &[(BrokerId, u32)],
         view: &View<'_>,
     ) -> Option<BrokerId> {
-        if view.settings.colocate_retry_logs
+        if view.settings.config.colocate_retry_logs
             && let Some(source) = source_of(view.image, id)
         {
             let mut brokers = candidates.iter().map(|(broker, _)| *broker);

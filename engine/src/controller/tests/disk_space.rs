@@ -11,6 +11,7 @@ use crate::controller::{
 use crate::health::SpaceShortage;
 use crate::ids::{BrokerId, PartitionId};
 use crate::load::{DiskSpace, LogSize, LogSizes};
+use crate::metadata::Config;
 use crate::rejection::Rejection;
 use crate::share::SubscriptionKind;
 use crate::tests::metadata::request;
@@ -32,8 +33,11 @@ const FULL: DiskSpace = disk(0, 1);
 /// Brokers 3 and 4 share a zone. Broker 3 has six logs, and broker 4 has none.
 fn four_brokers() -> (World, Vec<PartitionId>) {
     let settings = ControllerSettings {
-        replace_after_ms: 5_000,
-        balance_replicas: false,
+        config: Config {
+            replica_replacement_delay_ms: 5_000,
+            balance_replicas: false,
+            ..Config::default()
+        },
         ..ControllerSettings::default()
     };
     let mut world = World::with_settings(&["a", "b", "c", "c"], settings);

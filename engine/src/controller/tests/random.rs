@@ -5,14 +5,17 @@
 use super::world::{Faults, World};
 use crate::controller::{AdminCommand, ControllerSettings};
 use crate::ids::BrokerId;
-use crate::metadata::{Partition, VoterSet};
+use crate::metadata::{Config, Partition, VoterSet};
 
 const BROKERS: u64 = 5;
 const SEEDS: u64 = 40;
 
 fn settings() -> ControllerSettings {
     ControllerSettings {
-        replace_after_ms: 10_000,
+        config: Config {
+            replica_replacement_delay_ms: 10_000,
+            ..Config::default()
+        },
         balance_after_ms: 5_000,
         ..ControllerSettings::default()
     }

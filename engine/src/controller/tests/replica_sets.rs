@@ -5,7 +5,7 @@ use super::world::World;
 use crate::controller::{AdminCommand, ControllerSettings, keeps_former_replica};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, PartitionId};
-use crate::metadata::{MetadataRecord, VoterSet};
+use crate::metadata::{Config, MetadataRecord, VoterSet};
 use crate::partition::protocol::ReplicaReport;
 
 /// Whether exactly these brokers host the partition, with a leader and no pending change.
@@ -19,7 +19,10 @@ fn is_settled_on(world: &World, id: PartitionId, brokers: &[u32]) -> bool {
 
 fn short_settings() -> ControllerSettings {
     ControllerSettings {
-        replace_after_ms: 20_000,
+        config: Config {
+            replica_replacement_delay_ms: 20_000,
+            ..Config::default()
+        },
         ..ControllerSettings::default()
     }
 }

@@ -9,18 +9,22 @@ use crate::controller::{
     AdminCommand, ControllerSettings, SubscriptionRequest, TopicDefaults, subscribe,
 };
 use crate::ids::{BrokerId, PartitionId};
-use crate::metadata::VoterSet;
+use crate::metadata::{Config, VoterSet};
 use crate::share::SubscriptionKind;
 
 /// Four brokers, and a source on brokers 1 and 3 with four retry logs.
 fn subscribed(colocate_retry_logs: bool) -> (World, PartitionId, [PartitionId; 4]) {
-    let settings = ControllerSettings {
+    let config = Config {
         colocate_retry_logs,
+        ..Config::default()
+    };
+    let settings = ControllerSettings {
+        config,
         balance_after_ms: 1_000,
         ..Default::default()
     };
     let defaults = TopicDefaults {
-        colocate_retry_logs,
+        config,
         ..Default::default()
     };
     let mut world = World::with_settings(&["a", "b", "c", "c"], settings);

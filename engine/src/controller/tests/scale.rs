@@ -7,10 +7,11 @@ use alloc::vec::Vec;
 
 use super::world::World;
 use crate::controller::{
-    ControllerSettings, TopicDefaults, TopicLimits, TopicRequest, create_topic, replication_factor,
+    ControllerSettings, ReplicaLimits, TopicDefaults, TopicRequest, create_topic,
+    replication_factor,
 };
 use crate::ids::BrokerId;
-use crate::metadata::{Broker, Image, MetadataRecord, Partition};
+use crate::metadata::{Broker, Config, Image, MetadataRecord, Partition};
 use crate::tenant::DEFAULT_TENANT;
 use crate::tests::metadata::apply_all;
 
@@ -68,7 +69,10 @@ fn step(
 pub(super) fn cluster(brokers: u32, cores: u16) -> World {
     let settings = ControllerSettings {
         balance_after_ms: 5_000,
-        replace_after_ms: 20_000,
+        config: Config {
+            replica_replacement_delay_ms: 20_000,
+            ..Config::default()
+        },
         ..ControllerSettings::default()
     };
     let mut world = World::with_settings(&[], settings);
@@ -160,9 +164,9 @@ fn all_topics_can_be_raised_at_once_if_their_replicas_fit_exactly() {
         create_with_factor(world, index, SMALL_TOPIC_PARTITIONS, 1);
     }
     // Each broker will hold a tenth of the partitions, and a tenth of its limit is reserved.
-    let limits = |lacking: u32| TopicLimits {
+    let limits = |lacking: u32| ReplicaLimits {
         partitions_per_broker_max: partitions as u32 / 9 - lacking,
-        ..TopicLimits::default()
+        ..ReplicaLimits::default()
     };
     let topics = Vec::from_iter(world.image.topics().map(|topic| topic.id));
     for topic in &topics {

@@ -165,7 +165,7 @@ fn latest_records_keep_their_offsets_and_codec_with_any_map_size() {
         .into_iter()
         .zip([48, 1 << 20].into_iter().cycle())
     {
-        let mut cluster = cluster(|settings| settings.compaction.map_bytes = map_bytes);
+        let mut cluster = cluster(|settings| settings.compaction_map_bytes = map_bytes);
         let options = BatchOptions {
             codec,
             ..BatchOptions::default()
@@ -358,7 +358,10 @@ fn records_are_deleted_only_with_the_delete_policy() {
 #[test]
 fn surviving_batch_of_an_expired_producer_loses_its_sequence() {
     let mut cluster = cluster(|settings| {
-        (settings.producer_expiry_ms, settings.producers.horizon_ms) = (1_000, 1_000)
+        (
+            settings.producer_expiry_ms,
+            settings.config.producer_horizon_ms,
+        ) = (1_000, 1_000)
     });
     let options = BatchOptions {
         producer_id: 7,
@@ -377,7 +380,7 @@ fn surviving_batch_of_an_expired_producer_loses_its_sequence() {
 
 #[test]
 fn interrupted_pass_is_completed_by_all_replicas_without_the_policy() {
-    let mut cluster = cluster(|settings| settings.compaction.bytes_per_s = 1_000);
+    let mut cluster = cluster(|settings| settings.config.compaction_bytes_per_s_per_core = 1_000);
     (1..4).for_each(|value| put(&mut cluster, &[(1, value)]));
     while cluster.core(1).counters().compaction.bytes_read == 0 {
         cluster.advance_ms(5);
@@ -393,7 +396,7 @@ fn interrupted_pass_is_completed_by_all_replicas_without_the_policy() {
 
 #[test]
 fn pass_is_charged_for_large_records_and_resumes_after_its_turn() {
-    let mut cluster = cluster(|settings| settings.compaction.bytes_per_s = 8 << 20);
+    let mut cluster = cluster(|settings| settings.config.compaction_bytes_per_s_per_core = 8 << 20);
     let options = BatchOptions {
         codec: Codec::Zstd,
         batch_bytes_max: 8 << 20,
@@ -448,7 +451,8 @@ fn record_counts(broker: &mut Broker, log: PartitionId, offsets: &[u64]) -> Vec<
 
 #[test]
 fn long_pass_is_paused_for_another_tenant() {
-    let mut broker = Broker::with(|settings| settings.compaction.bytes_per_s = 4 << 20);
+    let mut broker =
+        Broker::with(|settings| settings.config.compaction_bytes_per_s_per_core = 4 << 20);
     let (large, small) = (orders(), broker.create_tenant());
     for (log, value_bytes) in [(large, 4 << 20), (small, 1)] {
         let batch = keyed_batch(Codec::Zstd, &[(1, &std::vec![1; value_bytes])]);
@@ -507,7 +511,7 @@ fn with_distant_references(plain: &[u8]) -> Bytes {
 
 #[test]
 fn batch_that_cannot_be_recompressed_is_kept_with_its_tombstones() {
-    let mut broker = Broker::with(|settings| settings.compaction.bytes_per_s = 0);
+    let mut broker = Broker::with(|settings| settings.config.compaction_bytes_per_s_per_core = 0);
     let mut rng = Rng::new(1);
     let noise = Vec::from_iter((0..SNAPPY_BLOCK_BYTES).map(|_| rng.below(256) as u8));
     let value = noise.repeat((17 << 20) / noise.len());

@@ -32,7 +32,7 @@ fn group_memory_limit_is_shared_by_coordinators_of_a_core() {
 
 #[test]
 fn group_count_limit_is_shared_by_coordinators_of_a_core() {
-    let mut broker = Broker::with(|settings| settings.group.groups_max = 1);
+    let mut broker = Broker::with(|settings| settings.config.groups_per_core_max = 1);
     broker.commit_offset(0, partition(BILLS, 0)).unwrap();
     let rejected = broker.commit_offset(1, partition(BILLS, 0));
     assert_eq!(rejected.unwrap_err(), Rejection::Overloaded);

@@ -230,7 +230,7 @@ fn follower_serves_no_record_that_the_leader_has_deleted() {
 #[test]
 fn expired_control_lease_blocks_publishes_but_not_fetches() {
     let mut cluster = Cluster::with(3, &[(ORDERS, "orders")], |settings| {
-        settings.replication.control_lease_ms = 1_000;
+        settings.config.control_lease_ms = 1_000;
     });
     cluster.publish(1, 0).unwrap();
     cluster.advance_ms(1_500);

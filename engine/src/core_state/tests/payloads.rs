@@ -23,9 +23,12 @@ const GRACE_MS: u64 = 4_000;
 
 fn broker() -> Broker {
     let mut broker = Broker::with(|settings| {
-        (settings.store.url_ttl_ms, settings.store.grace_ms) = (TTL_MS, GRACE_MS);
         (
-            settings.store.sweep_interval_ms,
+            settings.config.object_url_ttl_ms,
+            settings.config.object_grace_ms,
+        ) = (TTL_MS, GRACE_MS);
+        (
+            settings.config.object_sweep_interval_ms,
             settings.store.compaction_entries,
         ) = (5_000, 2);
     });

@@ -7,7 +7,7 @@ use crate::batch_validation::VerifiedBatches;
 use crate::disk::{DiskError, DiskLevel, DiskRequest, LogFile};
 use crate::effect::Event;
 use crate::ids::{Offset, PartitionId};
-use crate::producer::{ENTRY_BYTES, ProducerLimits};
+use crate::producer::ENTRY_BYTES;
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestId, Response};
 use crate::time::Monotonic;
@@ -134,7 +134,7 @@ fn expired_producer_is_accepted_and_counted() {
     let orders = partition(ORDERS, 0);
     let mut broker = Broker::with(|settings| {
         settings.producer_expiry_ms = 5_000;
-        settings.producers.horizon_ms = 5_000;
+        settings.config.producer_horizon_ms = 5_000;
     });
     for sequence in 0..3 {
         broker.publish(orders, sequence).unwrap();
@@ -161,10 +161,8 @@ pub(super) const HORIZON_MS: u64 = 10_000;
 
 pub(super) fn broker_with_capacity(entries: usize) -> Broker {
     Broker::with(|settings| {
-        settings.producers = ProducerLimits {
-            horizon_ms: HORIZON_MS,
-            memory_bytes: entries * ENTRY_BYTES,
-        };
+        settings.config.producer_horizon_ms = HORIZON_MS;
+        settings.producer_state_bytes = entries * ENTRY_BYTES;
     })
 }
 

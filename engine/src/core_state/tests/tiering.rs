@@ -23,7 +23,10 @@ const VALUE_BYTES: usize = 6_000;
 fn tiered() -> Broker {
     let mut broker = Broker::with(|settings| {
         (settings.store.block_bytes, settings.store.part_bytes) = (1, 30_000);
-        (settings.store.page_segments, settings.store.grace_ms) = (3, 4_000);
+        (
+            settings.store.page_segments,
+            settings.config.object_grace_ms,
+        ) = (3, 4_000);
     });
     broker.configure(
         ORDERS,
@@ -189,7 +192,7 @@ fn state_does_not_wait_for_a_slow_upload() {
     let mut broker = Broker::with(|settings| {
         (
             settings.store.block_bytes,
-            settings.store.upload_bytes_per_s,
+            settings.config.remote_upload_bytes_per_s_per_core,
         ) = (1, 100);
     });
     broker.configure(
@@ -232,7 +235,10 @@ fn slow_writes_of_a_changing_state_do_not_stop_uploads() {
 #[test]
 fn missing_or_corrupt_state_is_written_again() {
     let mut broker = Broker::with(|settings| {
-        (settings.store.grace_ms, settings.store.sweep_interval_ms) = (4_000, 5_000);
+        (
+            settings.config.object_grace_ms,
+            settings.config.object_sweep_interval_ms,
+        ) = (4_000, 5_000);
     });
     broker.configure(ORDERS, &[("remote.storage.enable", "true")]);
     broker.advance_ms(4_000);

@@ -160,8 +160,8 @@ impl Group {
             return Ok(None);
         }
         self.remove_pending_member(&join.new_member_id);
-        if members + self.pending_members.len() >= ctx.settings.members_max {
-            return Err(GroupLimit::Members(ctx.settings.members_max).exceeded());
+        if members + self.pending_members.len() >= ctx.config.members_per_group_max {
+            return Err(GroupLimit::Members(ctx.config.members_per_group_max).exceeded());
         }
         if ctx.other_bytes + self.bytes >= ctx.settings.bytes_max {
             return Err(Rejection::Overloaded);

@@ -83,7 +83,7 @@ impl IncrementalGroup {
         let (owned, principal) = (request.owned.take(), request.principal.take());
         let group_type = request.group_type;
         let session_ms = scope.config.session_timeout_ms(group_type);
-        let session_ms = session_ms.unwrap_or(ctx.settings.member_session_timeout_ms);
+        let session_ms = session_ms.unwrap_or(ctx.config.group_session_timeout_ms);
         profile.session_timeout_ms = session_ms;
         apply_fields(&mut profile, &mut scan, request);
         scan.advance(&mut profile, principal.as_ref(), scope)?;

@@ -233,8 +233,8 @@ impl IncrementalGroup {
                 .map(|(id, member)| member.profile.bytes(id))
                 .sum::<usize>();
         let grows = previous.is_none_or(|previous| previous.bytes(previous_id) < profile.bytes(id));
-        if previous.is_none() && self.members.len() >= ctx.settings.members_max {
-            return Err(GroupLimit::Members(ctx.settings.members_max).exceeded());
+        if previous.is_none() && self.members.len() >= ctx.config.members_per_group_max {
+            return Err(GroupLimit::Members(ctx.config.members_per_group_max).exceeded());
         }
         if grows && members_bytes > ctx.settings.group_members_bytes_max {
             return Err(GroupLimit::MemberBytes(ctx.settings.group_members_bytes_max).exceeded());

@@ -2,6 +2,7 @@
 //! leader changes.
 
 use super::*;
+use crate::metadata::Config;
 
 #[test]
 fn failed_commit_leaves_state_unchanged() {
@@ -221,7 +222,7 @@ fn coordinator_rejects_requests_while_loading() {
     let mut harness = Harness::new();
     let fences = harness.stable_group("g", &["a"]);
     harness.commit("g", Some(&fences[0]), 5).unwrap();
-    harness.coordinator = Coordinator::new(harness.settings.clone(), harness.now);
+    harness.coordinator = Coordinator::new(harness.settings.clone(), harness.config, harness.now);
     let rejected = harness.call("g", GroupAction::Describe);
     assert_eq!(rejected.unwrap_err(), Rejection::CoordinatorLoading);
     harness.replay();
@@ -253,10 +254,13 @@ fn in_flight_appends_are_bounded() {
 
 #[test]
 fn commit_validates_each_offset_separately() {
-    let mut harness = Harness::with_settings(Settings {
-        offsets_max: 2,
-        ..Settings::default()
-    });
+    let mut harness = Harness::with_config(
+        Settings::default(),
+        Config {
+            offsets_per_group_max: 2,
+            ..Config::default()
+        },
+    );
     let offset = |index: u32, metadata: String| OffsetToCommit {
         partition: partition(1, index),
         offset: Offset(1).into(),

@@ -69,7 +69,7 @@ fn records_round_trip() {
 #[test]
 fn newer_version_error_names_record_kind_and_version() {
     let mut harness = Harness::new();
-    harness.coordinator = Coordinator::new(harness.settings.clone(), harness.now);
+    harness.coordinator = Coordinator::new(harness.settings.clone(), harness.config, harness.now);
     let key = Key::Group(GroupId::new(TenantId::ZERO, "g")).encode(false);
     let mut value = sample().encode().to_vec();
     value[1] = 3;

@@ -347,7 +347,7 @@ fn rejected_heartbeats_change_nothing() {
     harness.coordinator.settings.bytes_max = 50_000;
     assert_eq!(harness.beat(consumer("a", 0)), Err(Rejection::Overloaded));
     assert_eq!((harness.coordinator.size(), harness.log.len()), ((0, 0), 0));
-    harness.coordinator.settings.members_max = 1;
+    harness.coordinator.config.members_per_group_max = 1;
     harness.beat(worker("a", 0)).unwrap();
     let excess = harness.beat(worker("b", 0));
     assert!(matches!(excess, Err(Rejection::GroupFull(Some(_)))));

@@ -1,6 +1,7 @@
 //! Tests of group membership and rebalances.
 
 use super::*;
+use crate::metadata::Config;
 
 #[test]
 fn single_member_group_lifecycle() {
@@ -327,12 +328,16 @@ fn canceled_join_gets_no_response_and_member_expires() {
 
 #[test]
 fn joins_that_exceed_limits_are_rejected() {
-    let mut harness = Harness::with_settings(Settings {
-        members_max: 2,
-        groups_max: 2,
+    let settings = Settings {
         initial_rebalance_delay_ms: 0,
         ..Settings::default()
-    });
+    };
+    let config = Config {
+        members_per_group_max: 2,
+        groups_per_core_max: 2,
+        ..Config::default()
+    };
+    let mut harness = Harness::with_config(settings, config);
     let rejected = |harness: &mut Harness, group: &str, join: Join| {
         let id = harness.send(group, GroupAction::Join(join));
         harness.rejection(id)

@@ -29,7 +29,7 @@ use crate::group::request::{
 };
 use crate::ids::{Generation, Offset, PartitionId, PartitionIndex, TenantId};
 use crate::invariants::Checker;
-use crate::metadata::Image;
+use crate::metadata::{Config, Image};
 use crate::time::Wall;
 
 type GroupResult = Result<GroupResponse, Rejection>;
@@ -40,6 +40,7 @@ struct Harness {
     image: Image,
     metadata_version: u64,
     settings: Settings,
+    config: Config,
     now: Now,
     /// Committed batches. Each batch occupies one offset.
     log: Vec<Vec<GroupRecord>>,
@@ -65,10 +66,15 @@ impl Harness {
     }
 
     fn with_settings(settings: Settings) -> Self {
+        Self::with_config(settings, Config::default())
+    }
+
+    fn with_config(settings: Settings, config: Config) -> Self {
         let now = Now::new(Monotonic(1_000_000), Wall(1_700_000_000_000));
         let mut harness = Self {
-            coordinator: Coordinator::new(settings.clone(), now),
+            coordinator: Coordinator::new(settings.clone(), config, now),
             settings,
+            config,
             now,
             image: Image::new(),
             metadata_version: 0,
@@ -87,7 +93,7 @@ impl Harness {
 
     /// Replays the log into a new coordinator. In-flight appends are lost.
     fn restart(&mut self) {
-        self.coordinator = Coordinator::new(self.settings.clone(), self.now);
+        self.coordinator = Coordinator::new(self.settings.clone(), self.config, self.now);
         self.pending_appends.clear();
         self.replay();
         self.load();

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::group::request::TransactionalCommit;
 use crate::ids::{Producer, ProducerEpoch, ProducerId, TransactionSerial};
+use crate::metadata::Config;
 use crate::producer::{Marker, Outcome, Protocol, TransactionRef};
 
 /// A producer id and a serial.
@@ -147,11 +148,15 @@ fn offsets_are_unstable_while_their_appends_are_in_flight() {
 
 #[test]
 fn marker_without_offsets_waits_for_an_append_and_ignores_limits() {
-    let mut harness = Harness::with_settings(Settings {
-        groups_max: 0,
+    let settings = Settings {
         bytes_max: 0,
         ..Settings::default()
-    });
+    };
+    let config = Config {
+        groups_per_core_max: 0,
+        ..Config::default()
+    };
+    let mut harness = Harness::with_config(settings, config);
     harness.auto_commit = false;
     for group in ["g", "", &"g".repeat(2_000)] {
         let id = harness.send(group, marker((1, 1), Outcome::Commit));

@@ -44,23 +44,8 @@ const PROGRESS_REPEATS: u32 = 3;
 /// After those, it sends it once in this many rounds.
 const PROGRESS_REFRESH_ROUNDS: u32 = 600;
 
-/// The limits of one core's cleaner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactionSettings {
-    /// Maximum size of the key map, in bytes. A key takes about 24 bytes.
-    pub map_bytes: usize,
-    /// Bytes read, examined and written per second. Zero is unlimited.
-    pub bytes_per_s: u64,
-}
-
-impl Default for CompactionSettings {
-    fn default() -> Self {
-        Self {
-            map_bytes: 128 << 20,
-            bytes_per_s: 128 << 20,
-        }
-    }
-}
+/// Default of the setting `compaction_map_bytes_per_core`.
+pub const KEY_MAP_BYTES_DEFAULT: usize = 128 << 20;
 
 /// The counters of one core's cleaner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -57,7 +57,7 @@ impl Environment {
     /// Whether the controller has responded recently enough for leaders to accept publishes.
     pub fn has_control_lease(&self) -> bool {
         self.now.monotonic.ms_since(self.controller_responded_at)
-            <= self.settings.replication.control_lease_ms
+            <= self.settings.config.control_lease_ms
     }
 
     /// The earliest contact time that still counts toward the leader lease.

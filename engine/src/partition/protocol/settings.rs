@@ -13,9 +13,6 @@ pub struct ReplicationSettings {
     /// A leader serves requests while a quorum has responded to a message sent within this period,
     /// in milliseconds.
     pub leader_lease_ms: u64,
-    /// A leader accepts publishes for this long after the controller's last response, in
-    /// milliseconds.
-    pub control_lease_ms: u64,
     /// A leader that cannot commit for this long reports it to the controller, in milliseconds.
     pub commit_timeout_ms: u64,
     /// Maximum time that a leadership handover blocks publishes, in milliseconds.
@@ -54,7 +51,6 @@ impl Default for ReplicationSettings {
             heartbeat_ms: 500,
             high_watermark_delay_ms: 10,
             leader_lease_ms: 2_500,
-            control_lease_ms: 10 * 60_000,
             commit_timeout_ms: 10_000,
             handover_ms: 2_000,
             report_retry_ms: 500,

@@ -19,7 +19,6 @@ use crate::drive::{
 };
 use crate::ids::{LeaderEpoch, LogId, PartitionId};
 use crate::log::{DiskQueue, LogPhase};
-use crate::metadata::ClusterSetting;
 use crate::partition::Replica;
 use crate::partition::protocol::ReplicaReport;
 use crate::rejection::Rejection;
@@ -286,7 +285,7 @@ impl Partitions {
         let is_requested = self.drive_moves.requested.get(&planned.id) == Some(&planned.to);
         self.get(planned.id).is_some_and(|replica| {
             let evens_out = planned.is_balancing
-                && env.image.config().flag(ClusterSetting::BalanceReplicas)
+                && env.settings.config.balance_replicas
                 && drive_balance::is_useful(env.drive(planned.from), env.drive(planned.to))
                 && is_healthy(replica, env);
             replica.log().log_id() == planned.log_id

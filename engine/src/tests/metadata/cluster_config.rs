@@ -1,5 +1,6 @@
 //! Cluster settings and topic defaults.
 
+use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -9,8 +10,8 @@ use crate::controller::{
 };
 use crate::ids::{BrokerId, RandomId, TopicId};
 use crate::metadata::{
-    ClusterConfigChange, ClusterSetting, ConfigSource, Image, MetadataRecord, Setting,
-    TopicSettings,
+    ClusterConfigChange, ClusterSetting, Config, ConfigSource, Image, MetadataRecord, Setting,
+    TopicSettings, settings::Domain,
 };
 use crate::rejection::DetailedRejection;
 
@@ -194,5 +195,20 @@ fn misspelled_setting_gets_a_suggestion() {
     }
     for name in ["cores", "data_dir", &"é".repeat(32), &"x".repeat(65)] {
         assert!(!error(name).contains("did you mean"), "{name}");
+    }
+}
+
+#[test]
+fn each_field_holds_the_whole_range_of_its_setting() {
+    let mut config = Config::default();
+    for &setting in ClusterSetting::ALL {
+        if let Domain::Integer { min, max, .. } = setting.domain()
+            && config.get(setting).is_some()
+        {
+            for value in [min, max].map(|bound| bound.to_string()) {
+                config.set(setting, &value).unwrap();
+                assert_eq!(config.get(setting), Some(value));
+            }
+        }
     }
 }

@@ -456,7 +456,7 @@ fn dead_letter_topic_obeys_a_lowered_partition_limit() {
     let source = shop.topic("wide", 6);
     let retry = shop.subscribe("billing", source).unwrap();
     let mut defaults = TopicDefaults::default();
-    defaults.limits.partitions_per_topic_max = 4;
+    defaults.config.partitions_per_topic_max = 4;
     let plan = create_dead_letter_topic(&shop.image, retry, &defaults, &mut shop.ids);
     shop.commit(plan).unwrap();
     let topic = shop.image.topic_named("shop", "wide.billing.dlq").unwrap();
@@ -619,7 +619,7 @@ fn error_at_the_limit_of_a_broker_counts_all_new_replicas() {
     let (mut shop, orders) = Shop::new();
     shop.subscribe("workers", orders).unwrap();
     let mut defaults = TopicDefaults::default();
-    defaults.limits.partitions_per_broker_max = 11;
+    defaults.config.partitions_per_broker_max = 11;
     let mut grow = |partitions| {
         let change = TopicChange {
             topic: orders,

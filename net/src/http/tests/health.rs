@@ -72,8 +72,10 @@ fn health_names_a_broker_with_too_many_replicated_partitions() {
     let mut image = Image::new();
     start_broker(&mut image, 1, "a");
     start_broker(&mut image, 2, "b");
-    let mut defaults = TopicDefaults::default();
-    defaults.limits.replicas_per_core_max = u32::MAX;
+    let defaults = TopicDefaults {
+        replicas_per_core_max: u32::MAX,
+        ..TopicDefaults::default()
+    };
     let mut ids = (1_u128..).map(u128::to_be_bytes);
     let mut next_id = || ids.next().unwrap();
     let view = ClusterView::default();

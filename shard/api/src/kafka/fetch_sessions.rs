@@ -16,6 +16,9 @@ use crate::randomness::random_id;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::Shard;
 
+/// Maximum sessions of one connection. A further one replaces the first in the list.
+const SESSIONS_MAX: usize = 4;
+
 struct SessionEntry {
     id: i32,
     session: FetchSession,
@@ -38,20 +41,15 @@ impl FetchSessions {
         }
     }
 
-    /// Opens a session for the partitions of a full fetch. Returns its id, or 0 if sessions are
-    /// disabled or no memory is available.
+    /// Opens a session for the partitions of a full fetch. Returns its id, or 0 if no memory is available.
     pub fn open(&self, request: &FetchRequest, version: i16) -> i32 {
-        let sessions_max = self.shard.settings().fetch_sessions_max;
-        if sessions_max == 0 {
-            return 0;
-        }
         let session = FetchSession::open(request, version);
         let bytes = session.memory_bytes();
         let Some(reservation) = self.reserve(bytes) else {
             return 0;
         };
         let mut entries = self.entries.borrow_mut();
-        if entries.len() == sessions_max {
+        if entries.len() == SESSIONS_MAX {
             entries.remove(0);
         }
         let id = loop {

@@ -21,9 +21,7 @@ impl Cluster<'_> {
 
     /// Whether an unknown topic is created when a client first uses it.
     pub fn auto_creates_topics(self) -> bool {
-        let shard = &self.service.shard;
-        let stored = shard.image(|image| image.config().get(ClusterSetting::AutoCreateTopics));
-        stored.unwrap_or(shard.settings().auto_create_topics)
+        self.service.shard.config().auto_create_topics
     }
 
     /// Changes settings. Completes once every core of this broker uses the new values.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use corelog_batch::payload::{PAYLOAD_BYTES_MAX, PayloadRef};
 use corelog_engine::controller;
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::{ClusterSetting, Image};
+use corelog_engine::metadata::Image;
 use corelog_engine::objects::{self, FindObject, FinishUpload, OpenUpload, Session};
 use corelog_engine::quota::Rate;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
@@ -356,8 +356,7 @@ impl DownloadUrls<'_> {
     pub async fn issue(&mut self, reference: &PayloadRef, origin: &str) -> DownloadUrl {
         yield_if_due().await;
         let (payloads, shard) = (self.payloads, &self.payloads.service.shard);
-        let stored = shard.image(|image| image.config().get(ClusterSetting::ObjectUrlTtlMs));
-        let ttl_ms = stored.unwrap_or(shard.settings().url_ttl_ms);
+        let ttl_ms = shard.config().object_url_ttl_ms;
         let expires_at_ms = shard.now().wall.0.saturating_add(ttl_ms);
         let mut presigned = None;
         if self.may_presign

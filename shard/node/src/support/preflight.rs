@@ -18,13 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_control::Control;
-use corelog_control::handshake::Secret;
 use corelog_engine::controller::last_replicas;
 use corelog_engine::drive::{DriveIndex, DriveState};
 use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
-use corelog_store::StoreOptions;
 use futures_util::future::{join, join_all};
 use tokio::sync::watch;
 use tokio::task::{JoinError, spawn_blocking};
@@ -35,13 +33,13 @@ use super::controller::send_to_broker;
 use super::drive_requests;
 use super::drives::Drives;
 use super::health_monitor::HealthMonitor;
-use super::token_keys::{self, LastLoad, OauthOptions};
+use super::token_keys::{self, LastLoad};
 use crate::data_directory::DataDirectory;
 use crate::data_directory::drives::next_start;
 use crate::data_directory::objects::{DEFAULT_DIRECTORY, contains_files, required_directory};
 use crate::mesh::{CoreSenders, PEER_LISTENER};
 use crate::password_hashing::read_password_file;
-use crate::tls::TlsOptions;
+use crate::settings::{ClusterOptions, Settings, optional_path};
 use crate::tls::files::TlsFiles;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -55,29 +53,22 @@ const STORE_CHECK_ROUNDS: u64 = 20;
 /// Every peer is checked once in this many rounds.
 const PASS_ROUNDS: usize = 10;
 
-/// The settings of a start that can become invalid while the broker runs.
+/// The settings of a start, which can become invalid while the broker runs.
 #[derive(Clone, Debug)]
 pub struct StartSettings {
-    /// The broker id.
-    pub broker: u32,
-    /// The directory of each drive. There is at least one.
-    pub data_dirs: Vec<PathBuf>,
-    /// The ids of drives whose data is given up.
-    pub removed_drives: Vec<String>,
-    /// Whether it has seed brokers, from which it can rebuild its metadata store.
-    pub has_seeds: bool,
-    /// The cluster secret, or `None` for a standalone broker.
-    pub secret: Option<Secret>,
-    /// The host advertised to other brokers, or `None` for a standalone broker.
-    pub peer_host: Option<String>,
-    /// The TLS modes and files.
-    pub tls: TlsOptions,
-    /// The file with the password of the first operator.
-    pub password_file: Option<PathBuf>,
-    /// The validation of bearer tokens.
-    pub oauth: Option<OauthOptions>,
-    /// The object store.
-    pub store: StoreOptions,
+    /// The settings.
+    pub settings: Settings,
+    /// The addresses and the secret that follow from them, or `None` for a standalone broker.
+    pub cluster: Option<ClusterOptions>,
+}
+
+impl StartSettings {
+    /// Whether the broker has seed brokers, from which it can rebuild its metadata store.
+    fn has_seeds(&self) -> bool {
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| !cluster.seed_brokers.is_empty())
+    }
 }
 
 /// Reads the configuration as the next start would. It may block.
@@ -151,15 +142,20 @@ impl Preflight {
             Some(SettingsLoader(load)) => load()?,
             None => running.clone(),
         };
-        if next.broker != running.broker {
+        let settings = &next.settings;
+        if settings.broker_id != running.settings.broker_id {
             return Err(format!(
                 "broker_id is now {}, but the data directory belongs to broker {}",
-                next.broker, running.broker
+                settings.broker_id, running.settings.broker_id
             ));
         }
-        let fingerprint =
-            |secret: &Option<Secret>| secret.as_ref().map(|secret| secret.derive(b"comparison"));
-        if running.secret.is_some() && fingerprint(&next.secret) != fingerprint(&running.secret) {
+        let fingerprint = |start: &StartSettings| {
+            start
+                .cluster
+                .as_ref()
+                .map(|cluster| cluster.secret.derive(b"comparison"))
+        };
+        if running.cluster.is_some() && fingerprint(&next) != fingerprint(running) {
             return Err(String::from(
                 "the configuration no longer has the secret that the running brokers use; restore peer_listen and cluster_secret_file",
             ));
@@ -168,12 +164,12 @@ impl Preflight {
         for (drive, status) in current.iter_mut().zip(drives.statuses()) {
             drive.is_failed = status.state == DriveState::Failed;
         }
-        next_start::check(&current, &next.data_dirs, &next.removed_drives)
+        next_start::check(&current, settings.drive_paths(), &settings.removed_drives)
             .map_err(|error| error.to_string())?;
         if let [only] = drives.list()
-            && next.store.url.is_empty()
+            && settings.object_store_url.is_empty()
         {
-            let has_default_store = next.data_dirs.len() == 1 && next.secret.is_none();
+            let has_default_store = settings.drive_paths().len() == 1 && next.cluster.is_none();
             if !has_default_store && contains_files(&only.path.join(DEFAULT_DIRECTORY)) {
                 return Err(String::from(
                     "the default object store is in use, but a broker with several drives or with peer_listen has none; set object_store_url",
@@ -189,21 +185,24 @@ impl Preflight {
                 ));
             }
         }
-        TlsFiles::check(&next.tls, next.peer_host.clone())?;
-        if let Some(path) = next
-            .password_file
+        let peer_host = next
+            .cluster
             .as_ref()
-            .filter(|path| !is_read_once(path))
+            .map(|cluster| cluster.advertised_host.clone());
+        TlsFiles::check(&settings.tls_options(), peer_host)?;
+        if let Some(path) = optional_path(&settings.initial_operator_password_file)
+            && !is_read_once(path)
         {
             read_password_file(path)
                 .map_err(|error| format!("invalid initial_operator_password_file: {error}"))?;
         }
-        if let Some(oauth) = &next.oauth {
-            token_keys::check(oauth, self.token_keys.as_ref())
+        if settings.accepts_tokens() {
+            token_keys::check(settings, self.token_keys.as_ref())
                 .map_err(|error| format!("failed to load oauth_jwks: {error}"))?;
         }
-        if checks_store && !next.store.url.is_empty() {
-            next.store
+        if checks_store && !settings.object_store_url.is_empty() {
+            settings
+                .store_options()
                 .check()
                 .map_err(|error| format!("failed to configure the object store: {error}"))?;
         }
@@ -263,7 +262,7 @@ pub(super) fn spawn(
     let check = move |checks_store| {
         let (preflight, drives, control, cores) = inputs.clone();
         async move {
-            let store_directory = match preflight.running.secret {
+            let store_directory = match preflight.running.cluster {
                 Some(_) => None,
                 None => control.read(|image| required_directory(image, identity.cluster)),
             };
@@ -273,10 +272,10 @@ pub(super) fn spawn(
             let has_last_replica =
                 || control.read(|image| last_replicas(image, identity.broker).next().is_some());
             Ok(match next.await? {
-                Ok(next) if next.removed_drives.is_empty() => Ok(()),
+                Ok(next) if next.settings.removed_drives.is_empty() => Ok(()),
                 // The other brokers can rebuild the metadata store and all replicas.
-                Ok(next) if next.has_seeds && !has_last_replica() => Ok(()),
-                Ok(next) => reject_undrained(&drives, &next.removed_drives, &cores).await,
+                Ok(next) if next.has_seeds() && !has_last_replica() => Ok(()),
+                Ok(next) => reject_undrained(&drives, &next.settings.removed_drives, &cores).await,
                 Err(error) => Err(error),
             })
         }

@@ -11,20 +11,17 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, Read};
-use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::{fmt, fs, thread};
 
-use corelog_net::operations::schemas::{
-    RegisteredSchema, SchemaError, TENANT_PLACEHOLDER, basic_credentials, look_up,
-};
+use corelog_net::operations::schemas::{RegisteredSchema, SchemaError, basic_credentials, look_up};
 use corelog_runtime::channel::{Receiver, bounded};
 use tokio::sync::Semaphore;
 use ureq::Agent;
-use ureq::http::Uri;
 use ureq::http::header::AUTHORIZATION;
 
 use super::token_keys::tls_config;
+use crate::settings::{Settings, optional_path};
 use crate::support_handles::{LOOKUP_TIMEOUT, Lookup, SchemaRelay, overloaded, timed_out};
 
 const THREADS: usize = 8;
@@ -33,42 +30,24 @@ const TENANT_THREADS: usize = 2;
 const LOOKUPS_MAX: usize = 256;
 const TENANT_LOOKUPS_MAX: usize = 32;
 
-/// The schema registry to which a broker relays lookups.
-#[derive(Clone, Debug, Default)]
-pub struct SchemaRegistryOptions {
-    /// An `http` or `https` URL, in which `{tenant}` stands for the name of the caller's tenant.
-    pub url: String,
-    /// The CA certificates for the URL, or `None` for those of the operating system.
-    pub ca_file: Option<PathBuf>,
-    /// A file with `USER:PASSWORD` for basic authentication.
-    pub credentials_file: Option<PathBuf>,
-}
-
-impl SchemaRegistryOptions {
-    /// Whether the URL has a supported scheme, and no credentials, query or fragment.
-    pub fn has_valid_url(&self) -> bool {
-        let url = self.url.replace(TENANT_PLACEHOLDER, "tenant");
-        (url.starts_with("http://") || url.starts_with("https://"))
-            && !url.contains(['@', '?', '#', '{'])
-            && url.parse::<Uri>().is_ok()
-    }
-}
-
 /// Starts the threads.
-pub(crate) fn start(options: &SchemaRegistryOptions) -> io::Result<SchemaRelay> {
+pub(crate) fn start(settings: &Settings) -> io::Result<SchemaRelay> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .max_blocking_threads(THREADS)
         .thread_name("schemas")
         .build()?;
     let (lookups, inbox) = bounded(LOOKUPS_MAX);
-    let shared = Arc::new(options.clone());
+    let shared = Arc::new(settings.clone());
     thread::Builder::new()
         .name("schemas".into())
         .spawn(move || runtime.block_on(dispatch(inbox, shared)))?;
-    Ok(SchemaRelay::new(options.url.clone(), lookups))
+    Ok(SchemaRelay::new(
+        settings.schema_registry_url.clone(),
+        lookups,
+    ))
 }
 
-async fn dispatch(inbox: Receiver<Lookup>, options: Arc<SchemaRegistryOptions>) {
+async fn dispatch(inbox: Receiver<Lookup>, settings: Arc<Settings>) {
     // Each lookup holds one reference to the semaphore of its registry.
     let mut registries: BTreeMap<String, Weak<Semaphore>> = BTreeMap::new();
     while let Ok(lookup) = inbox.recv().await {
@@ -83,11 +62,11 @@ async fn dispatch(inbox: Receiver<Lookup>, options: Arc<SchemaRegistryOptions>) 
             .upgrade()
             .unwrap_or_else(|| Arc::new(Semaphore::new(TENANT_THREADS)));
         *entry = Arc::downgrade(&threads);
-        let options = Arc::clone(&options);
+        let settings = Arc::clone(&settings);
         tokio::spawn(async move {
             let permit = threads.acquire_owned().await;
             tokio::task::spawn_blocking(move || {
-                let result = run(&options, &lookup);
+                let result = run(&settings, &lookup);
                 drop(permit);
                 let _ = lookup.reply.send(result);
             });
@@ -95,15 +74,13 @@ async fn dispatch(inbox: Receiver<Lookup>, options: Arc<SchemaRegistryOptions>) 
     }
 }
 
-fn run(options: &SchemaRegistryOptions, lookup: &Lookup) -> Result<RegisteredSchema, SchemaError> {
+fn run(settings: &Settings, lookup: &Lookup) -> Result<RegisteredSchema, SchemaError> {
     let unreachable = |error: &dyn fmt::Display| {
         tracing::warn!(url = %lookup.url, %error, "failed to reach the schema registry");
         SchemaError::Failed("the broker cannot reach the schema registry; see its log".into())
     };
-    let agent = agent(options).map_err(|error| unreachable(&error))?;
-    let credentials = options
-        .credentials_file
-        .as_ref()
+    let agent = agent(settings).map_err(|error| unreachable(&error))?;
+    let credentials = optional_path(&settings.schema_registry_credentials_file)
         .map(fs::read_to_string)
         .transpose();
     let credentials = credentials
@@ -138,16 +115,16 @@ fn run(options: &SchemaRegistryOptions, lookup: &Lookup) -> Result<RegisteredSch
     })
 }
 
-fn agent(options: &SchemaRegistryOptions) -> Result<Agent, Box<dyn Error>> {
+fn agent(settings: &Settings) -> Result<Agent, Box<dyn Error>> {
     let mut config = Agent::config_builder()
         .http_status_as_error(false)
         .max_redirects(0)
         .proxy(None)
         .timeout_global(Some(LOOKUP_TIMEOUT));
-    if options.url.starts_with("https://") {
+    if settings.schema_registry_url.starts_with("https://") {
         config = config.tls_config(tls_config(
             "schema_registry_ca_file",
-            options.ca_file.as_deref(),
+            optional_path(&settings.schema_registry_ca_file),
         )?);
     }
     Ok(config.build().into())

@@ -5,7 +5,7 @@
 use std::error::Error;
 use std::fs::File;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
@@ -19,6 +19,7 @@ use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 use crate::mesh::{CoreSenders, ToCore};
+use crate::settings::{Settings, optional_path};
 use crate::support_handles::KeyReloader;
 
 /// Minimum time between loads. Any client can request one by sending a token with an unknown key id.
@@ -29,41 +30,24 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How bearer tokens are validated.
-#[derive(Clone, Debug)]
-pub struct OauthOptions {
-    /// The path or `https` URL of the JSON Web Key Set.
-    pub jwks: String,
-    /// The CA certificates for the URL, or `None` for those of the operating system.
-    pub jwks_ca_file: Option<PathBuf>,
-    /// The interval between reloads of the key set.
-    pub jwks_refresh_ms: u64,
-    /// The required `iss` claim.
-    pub issuer: String,
-    /// The required `aud` claim.
-    pub audience: String,
-    /// The claim that holds the user name.
-    pub subject_claim: String,
-}
-
 /// The outcome of the latest load.
 pub(crate) type LastLoad = watch::Receiver<Result<(), String>>;
 
 struct KeyLoader {
-    options: OauthOptions,
+    settings: Settings,
     /// `None` if the key set is a file.
     https: Option<Agent>,
 }
 
 /// Starts the thread. An unusable file is an error, but an unreachable URL is not.
 pub(crate) fn start(
-    options: &OauthOptions,
+    settings: &Settings,
     cores: CoreSenders,
 ) -> Result<(KeyReloader, LastLoad), Box<dyn Error>> {
-    let is_url = options.jwks.starts_with("https://");
+    let is_url = settings.oauth_jwks.starts_with("https://");
     let loader = KeyLoader {
-        options: options.clone(),
-        https: is_url.then(|| https_client(options)).transpose()?,
+        settings: settings.clone(),
+        https: is_url.then(|| https_client(settings)).transpose()?,
     };
     if !is_url {
         loader.load()?;
@@ -78,18 +62,18 @@ pub(crate) fn start(
 
 /// Checks that a starting broker would get the keys. For a URL, this is `last_load`.
 pub(super) fn check(
-    options: &OauthOptions,
+    settings: &Settings,
     last_load: Option<&LastLoad>,
 ) -> Result<(), Box<dyn Error>> {
-    if !options.jwks.starts_with("https://") {
+    if !settings.oauth_jwks.starts_with("https://") {
         let loader = KeyLoader {
-            options: options.clone(),
+            settings: settings.clone(),
             https: None,
         };
         return loader.load().map(drop);
     }
-    if options.jwks_ca_file.is_some() {
-        https_client(options)?;
+    if optional_path(&settings.oauth_jwks_ca_file).is_some() {
+        https_client(settings)?;
     }
     Ok(last_load.map_or(Ok(()), |outcome| outcome.borrow().clone())?)
 }
@@ -102,7 +86,7 @@ impl KeyLoader {
         outcomes: &watch::Sender<Result<(), String>>,
     ) {
         loop {
-            let mut interval = Duration::from_millis(self.options.jwks_refresh_ms);
+            let mut interval = Duration::from_millis(self.settings.oauth_jwks_refresh_ms);
             let loaded = self.load().map(Arc::new);
             match &loaded {
                 Ok(validator) if validator.key_count() > 0 => {}
@@ -129,19 +113,25 @@ impl KeyLoader {
     }
 
     fn load(&self) -> Result<TokenValidator, Box<dyn Error>> {
-        let options = &self.options;
+        let settings = &self.settings;
         let source: Box<dyn Read> = match &self.https {
-            Some(client) => Box::new(client.get(&options.jwks).call()?.into_body().into_reader()),
-            None => Box::new(File::open(&options.jwks)?),
+            Some(client) => Box::new(
+                client
+                    .get(&settings.oauth_jwks)
+                    .call()?
+                    .into_body()
+                    .into_reader(),
+            ),
+            None => Box::new(File::open(&settings.oauth_jwks)?),
         };
         let mut document = Vec::new();
         source
             .take(KEY_SET_BYTES_MAX as u64 + 1)
             .read_to_end(&mut document)?;
         let policy = TokenPolicy {
-            issuer: options.issuer.clone(),
-            audience: options.audience.clone(),
-            subject_claim: options.subject_claim.clone(),
+            issuer: settings.oauth_issuer.clone(),
+            audience: settings.oauth_audience.clone(),
+            subject_claim: settings.oauth_subject_claim.clone(),
         };
         Ok(TokenValidator::new(policy, &document)?)
     }
@@ -171,8 +161,11 @@ pub(super) fn tls_config(
     Ok(tls.build())
 }
 
-fn https_client(options: &OauthOptions) -> Result<Agent, Box<dyn Error>> {
-    let tls = tls_config("oauth_jwks_ca_file", options.jwks_ca_file.as_deref())?;
+fn https_client(settings: &Settings) -> Result<Agent, Box<dyn Error>> {
+    let tls = tls_config(
+        "oauth_jwks_ca_file",
+        optional_path(&settings.oauth_jwks_ca_file),
+    )?;
     let config = Agent::config_builder()
         .tls_config(tls)
         // This also applies to redirects.

@@ -7,31 +7,33 @@
 
 use std::collections::BTreeMap;
 
-use super::preflight::StartSettings;
+use crate::settings::{Settings, optional_path};
 
 /// The values to compare, by the name of their setting. A setting without effect on this broker is omitted.
-pub(super) fn collect(
-    settings: &StartSettings,
-    requires_authentication: bool,
-    round_trip_ms: u64,
-) -> BTreeMap<String, String> {
-    let has_client_ca = settings.tls.client_ca_file.is_some();
+pub(super) fn collect(settings: &Settings, round_trip_ms: u64) -> BTreeMap<String, String> {
+    let has_client_ca = optional_path(&settings.tls_client_ca_file).is_some();
     let mut values = vec![
-        ("authentication", requires_authentication.to_string()),
+        (
+            "authentication",
+            settings.requires_authentication().to_string(),
+        ),
         // Its URL may contain an access token, or name a cache in the broker's zone.
-        ("oauth_jwks", settings.oauth.is_some().to_string()),
-        ("object_store_url", store_location(&settings.store.url)),
+        ("oauth_jwks", settings.accepts_tokens().to_string()),
+        (
+            "object_store_url",
+            store_location(&settings.object_store_url),
+        ),
         ("peer_round_trip_ms", round_trip_ms.to_string()),
         ("tls_client_ca_file", has_client_ca.to_string()),
     ];
     if has_client_ca {
-        values.push(("tls_client_auth", format!("{:?}", settings.tls.client_auth)));
+        values.push(("tls_client_auth", format!("{:?}", settings.tls_client_auth)));
     }
-    if let Some(oauth) = &settings.oauth {
+    if settings.accepts_tokens() {
         values.extend([
-            ("oauth_audience", oauth.audience.clone()),
-            ("oauth_issuer", oauth.issuer.clone()),
-            ("oauth_subject_claim", oauth.subject_claim.clone()),
+            ("oauth_audience", settings.oauth_audience.clone()),
+            ("oauth_issuer", settings.oauth_issuer.clone()),
+            ("oauth_subject_claim", settings.oauth_subject_claim.clone()),
         ]);
     }
     values

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use corelog_node::BrokerOptions;
+use corelog_node::{MachineShare, Settings};
 use corelog_runtime::{
     check_locked_memory, directory, nearest_existing_directory, probe_direct_io, probe_io_uring,
 };
@@ -22,38 +22,35 @@ use corelog_tuning::sysfs::read_machine;
 /// The interval over which CPU steal time is measured. The kernel counts it in 10 ms ticks.
 const STEAL_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Describes this machine and the problems that a broker with `options` would have on it. Takes one
-/// second. `root` is the canonical path that contains `proc` and `sys`.
+/// Describes this machine and the problems that a broker with `settings` would have on it. Takes one
+/// second. `root` is the canonical path that contains `proc` and `sys`. `cpus` is empty if the broker chooses them.
 ///
 /// The only side effect is that the process raises its resource limits, as a broker does. If a
 /// data directory does not exist, its nearest existing ancestor is probed.
 ///
 /// # Errors
 /// If the path of a data directory is not a directory, or a listed CPU is not usable.
-pub fn probe(options: &BrokerOptions, root: &Path) -> io::Result<Report> {
+pub fn probe(settings: &Settings, cores: usize, cpus: &[usize], root: &Path) -> io::Result<Report> {
     let describe_path = |path: &PathBuf| {
-        describe(path, options)
+        describe(path, settings, cores)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
     };
-    let (first, others) = options
-        .data_dirs
-        .split_first()
-        .unwrap_or((&options.data_dir, &[]));
-    let (directory, device) = describe_path(first)?;
-    let other_directories = others
+    let paths = settings.drive_paths();
+    let (directory, device) = describe_path(&paths[0])?;
+    let other_directories = paths[1..]
         .iter()
         .map(describe_path)
         .collect::<io::Result<_>>()?;
     let readings = read_machine(root);
-    let explicit_placement = (!options.cpus.is_empty())
-        .then(|| Placement::explicit(&Topology::from_readings(&readings), &options.cpus))
+    let explicit_placement = (!cpus.is_empty())
+        .then(|| Placement::explicit(&Topology::from_readings(&readings), cpus))
         .transpose()
         .map_err(io::Error::other)?;
     thread::sleep(STEAL_SAMPLE_INTERVAL);
     let checks = RuntimeChecks {
         stat_later: fs::read_to_string(root.join("proc/stat")).ok(),
         io_uring: ring_support(),
-        limits: limits(options, &options.resolve_resources()?),
+        limits: limits(cores, &settings.resources(cores, MachineShare::WHOLE)?),
         directory,
         device,
         other_directories,
@@ -62,7 +59,11 @@ pub fn probe(options: &BrokerOptions, root: &Path) -> io::Result<Report> {
     Ok(Report::new(&readings, checks))
 }
 
-fn describe(path: &Path, options: &BrokerOptions) -> io::Result<(DataDirectory, DeviceNumber)> {
+fn describe(
+    path: &Path,
+    settings: &Settings,
+    cores: usize,
+) -> io::Result<(DataDirectory, DeviceNumber)> {
     match fs::metadata(path) {
         Ok(metadata) if !metadata.is_dir() => return Err(io::ErrorKind::NotADirectory.into()),
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Err(error),
@@ -73,8 +74,8 @@ fn describe(path: &Path, options: &BrokerOptions) -> io::Result<(DataDirectory, 
         .canonicalize()?;
     let space = directory::space_blocking(&path).ok();
     let total_bytes = space.map(|space| space.total_bytes);
-    let thresholds = options
-        .resolve_resources()?
+    let thresholds = settings
+        .resources(cores, MachineShare::WHOLE)?
         .disk_settings
         .thresholds(total_bytes.unwrap_or(0), 0);
     let directory = DataDirectory {
@@ -121,10 +122,10 @@ fn direct_io_support(directory: &Path) -> DirectIo {
     }
 }
 
-fn limits(options: &BrokerOptions, resources: &Resources) -> Limits {
-    let shortfall = check_locked_memory(options.cores, resources.io_memory_bytes).err();
+fn limits(cores: usize, resources: &Resources) -> Limits {
+    let shortfall = check_locked_memory(cores, resources.io_memory_bytes).err();
     Limits {
-        cores: options.cores,
+        cores,
         memory_bytes_per_core: resources.budget_bytes() as u64,
         locked_memory_shortfall: shortfall.map(|shortfall| Shortfall {
             needed_bytes: shortfall.needed_bytes,
@@ -145,8 +146,11 @@ mod tests {
     fn probe_describes_the_machine_without_creating_files() {
         let parent = std::env::temp_dir().join(format!("tune-probe-{}", std::process::id()));
         fs::create_dir(&parent).unwrap();
-        let options = BrokerOptions::new(parent.join("not-there"));
-        let report = probe(&options, Path::new("/")).unwrap();
+        let settings = Settings {
+            data_dir: parent.join("not-there"),
+            ..Settings::default()
+        };
+        let report = probe(&settings, 1, &[], Path::new("/")).unwrap();
         let remaining = Vec::from_iter(fs::read_dir(&parent).unwrap());
         fs::remove_dir(&parent).unwrap();
         assert!(remaining.is_empty(), "{remaining:?} was left behind");

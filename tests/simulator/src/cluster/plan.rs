@@ -5,7 +5,7 @@ use corelog_engine::core_state::CoreSettings;
 use corelog_engine::group;
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::log::StepBytes;
-use corelog_engine::metadata::{Durability, OFFSETS_TOPIC, TimestampType, TopicSettings};
+use corelog_engine::metadata::{Config, Durability, OFFSETS_TOPIC, TimestampType, TopicSettings};
 
 use super::administrator::AdministratorPlan;
 use super::delivery::{DeliveryPlan, MessagePlan};
@@ -323,10 +323,7 @@ impl Plan {
         let mut core = random_core_settings(rng);
         let expires_groups = faults.contains(&Fault::ClockStep) && rng.one_in(2);
         if expires_groups {
-            core.group = group::Settings {
-                member_session_timeout_ms: INCREMENTAL_SESSION_MS,
-                ..group::Settings::default()
-            };
+            core.group = group::Settings::default();
         }
         let members = rng.pick(&[0, 0, 2, 3]);
         Self {
@@ -446,7 +443,10 @@ fn standalone_topic(name: &'static str, rng: &mut Rng) -> TopicPlan {
 fn controller_settings() -> ControllerSettings {
     ControllerSettings {
         session_ms: 1_500,
-        demotion_recovery_ms: 1_000,
+        config: Config {
+            demotion_recovery_ms: 1_000,
+            ..Config::default()
+        },
         ..ControllerSettings::default()
     }
 }
@@ -458,7 +458,7 @@ fn core_settings() -> CoreSettings {
     // Producer state and offsets must not expire after a clock step or during minutes of retries.
     core.group.offsets_retention_ms = 100 * 365 * 24 * 3_600_000;
     core.group.empty_group_retention_ms = core.group.offsets_retention_ms;
-    core.group.member_session_timeout_ms = INCREMENTAL_SESSION_MS;
+    core.config.group_session_timeout_ms = INCREMENTAL_SESSION_MS;
     core.producer_expiry_ms = u64::MAX;
     core.log.extend_bytes = StepBytes {
         min: 4 << 10,
@@ -506,7 +506,6 @@ fn standalone_core_settings(rng: &mut Rng) -> CoreSettings {
         snapshot_interval_bytes: rng.pick(&[1 << 10, 8 << 10, 16 << 20]),
         snapshot_part_bytes: rng.pick(&[200, 4 << 10]),
         initial_rebalance_delay_ms: rng.pick(&[0, 100]),
-        member_session_timeout_ms: INCREMENTAL_SESSION_MS,
         ..group::Settings::default()
     };
     core

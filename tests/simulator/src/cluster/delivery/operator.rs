@@ -106,7 +106,7 @@ impl World {
 
     pub(in crate::cluster) fn topic_defaults(&self) -> TopicDefaults {
         TopicDefaults {
-            colocate_retry_logs: self.plan.controller.colocate_retry_logs,
+            config: self.plan.controller.config,
             ..TopicDefaults::default()
         }
     }

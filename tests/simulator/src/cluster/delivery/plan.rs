@@ -113,7 +113,7 @@ impl Plan {
         }
         self.event_faults
             .push((Fault::DiskPressure, rng.pick(&[0, 0, 1_500])));
-        self.controller.colocate_retry_logs = rng.one_in(2);
+        self.controller.config.colocate_retry_logs = rng.one_in(2);
         self.core.share = share_settings(rng);
         self.delivery = DeliveryPlan::random(self, rng);
         let policy = &self.delivery.policy;

@@ -75,7 +75,7 @@ impl World {
         // A payload that is released too early is deleted within this time.
         let has_payloads = self.plan.objects.payload_one_in > 0;
         self.run_for_ms(if has_payloads {
-            self.plan.core.store.grace_ms * 2
+            self.plan.core.config.object_grace_ms * 2
         } else {
             500
         })?;

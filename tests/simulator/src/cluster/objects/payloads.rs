@@ -119,7 +119,9 @@ impl World {
             self.objects.store.objects.insert(path, content);
         } else if self.rng.one_in(2) {
             self.trace.cover("late upload");
-            let delay_us = self.rng.below(self.plan.core.store.grace_ms * 3_000);
+            let delay_us = self
+                .rng
+                .below(self.plan.core.config.object_grace_ms * 3_000);
             let parts = vec![content];
             self.send_to_store(delay_us, StoreRequest::Put { path, parts }, None);
         }

@@ -1,7 +1,7 @@
 //! The configuration of a run with object storage.
 
+use corelog_engine::core_state::CoreSettings;
 use corelog_engine::metadata::{OBJECTS_TOPIC, TopicSettings};
-use corelog_engine::store::StoreSettings;
 
 use crate::cluster::faults::Fault;
 use crate::cluster::plan::{Plan, TopicPlan, topic};
@@ -37,7 +37,7 @@ impl Plan {
         let has_payloads = self.features.has(Feature::Payloads);
         self.event_faults
             .push((Fault::StoreOutage, rng.pick(&[0, 0, 1_000])));
-        self.core.store = store_settings(rng);
+        shrink_store(&mut self.core, rng);
         let catalog = topic(OBJECTS_TOPIC, rng.pick(&[1, 1, 2]), self.topics[0].replicas);
         self.objects = ObjectPlan {
             is_enabled: true,
@@ -68,21 +68,18 @@ pub(in crate::cluster) fn configured(
     }
 }
 
-/// Limits and intervals that a run of a few seconds reaches.
-fn store_settings(rng: &mut Rng) -> StoreSettings {
-    let url_ttl_ms = rng.pick(&[1_500, 5_000]);
-    StoreSettings {
-        url_ttl_ms,
-        grace_ms: url_ttl_ms + 1_000,
-        sweep_interval_ms: rng.pick(&[1_000, 8_000]),
-        cache_bytes: rng.pick(&[4 << 10, 256 << 10, 4 << 20]),
-        upload_bytes_per_s: rng.pick(&[0, 0, 50_000]),
-        scrub_bytes_per_s: rng.pick(&[0, 0, 100_000]),
-        scrub_interval_ms: 5_000,
-        part_bytes: rng.pick(&[1 << 10, 4 << 10, 1 << 20]),
-        block_bytes: rng.pick(&[512, 2 << 10, 1 << 20]),
-        page_segments: rng.pick(&[2, 4, 256]),
-        compaction_entries: rng.pick(&[4, 50]),
-        ..StoreSettings::default()
-    }
+/// Sets limits and intervals that a run of a few seconds reaches.
+fn shrink_store(core: &mut CoreSettings, rng: &mut Rng) {
+    let CoreSettings { config, store, .. } = core;
+    config.object_url_ttl_ms = rng.pick(&[1_500, 5_000]);
+    config.object_grace_ms = config.object_url_ttl_ms + 1_000;
+    config.object_sweep_interval_ms = rng.pick(&[1_000, 8_000]);
+    store.cache_bytes = rng.pick(&[4 << 10, 256 << 10, 4 << 20]);
+    config.remote_upload_bytes_per_s_per_core = rng.pick(&[0, 0, 50_000]);
+    config.scrub_bytes_per_s_per_core = rng.pick(&[0, 0, 100_000]);
+    config.scrub_interval_ms = 5_000;
+    store.part_bytes = rng.pick(&[1 << 10, 4 << 10, 1 << 20]);
+    store.block_bytes = rng.pick(&[512, 2 << 10, 1 << 20]);
+    store.page_segments = rng.pick(&[2, 4, 256]);
+    store.compaction_entries = rng.pick(&[4, 50]);
 }

@@ -264,7 +264,7 @@ impl World {
     /// Whether a write arrives later than the grace period of its deleted topic, which the engine assumes
     /// not to happen. The margin covers clock drift.
     pub(super) fn is_after_purge(&self, path: &str) -> bool {
-        let grace_us = self.plan.core.store.grace_ms * 700;
+        let grace_us = self.plan.core.config.object_grace_ms * 700;
         let mut deleted = self.objects.tiers.deleted.iter();
         deleted.any(|(prefix, at_us)| path.starts_with(prefix) && self.now_us > at_us + grace_us)
     }

@@ -69,14 +69,17 @@ fn tiered(mut plan: Plan) -> Plan {
     );
     settings.segment_bytes = 2 << 10;
     (plan.objects.is_enabled, plan.objects.latency_us) = (true, 2_000);
-    (plan.core.store.grace_ms, plan.core.store.sweep_interval_ms) = (2_000, 2_000);
+    (
+        plan.core.config.object_grace_ms,
+        plan.core.config.object_sweep_interval_ms,
+    ) = (2_000, 2_000);
     plan
 }
 
 fn scrubbed() -> Plan {
     let mut plan = Plan::fault_free();
     plan.topics[0].settings.segment_bytes = 2 << 10;
-    plan.core.store.scrub_interval_ms = 2_000;
+    plan.core.config.scrub_interval_ms = 2_000;
     plan
 }
 

@@ -36,7 +36,7 @@ pub fn two_spare_brokers() -> Plan {
         zones: vec!["a", "a", "a", "b", "c", "b", "c"],
         ..Plan::fault_free()
     };
-    plan.controller.replace_after_ms = 8_000;
+    plan.controller.config.replica_replacement_delay_ms = 8_000;
     plan
 }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use corelog_engine::ids::BrokerId;
-use corelog_engine::producer::{ENTRY_BYTES, ProducerLimits};
+use corelog_engine::producer::ENTRY_BYTES;
 use corelog_engine::rejection::Rejection;
 
 use super::Scenario;
@@ -36,10 +36,8 @@ pub const SCENARIOS: &[Scenario] = &[
 
 fn small_budget() -> Plan {
     let mut plan = Plan::fault_free();
-    plan.core.producers = ProducerLimits {
-        horizon_ms: HORIZON_MS,
-        memory_bytes: CAPACITY as usize * ENTRY_BYTES,
-    };
+    plan.core.config.producer_horizon_ms = HORIZON_MS;
+    plan.core.producer_state_bytes = CAPACITY as usize * ENTRY_BYTES;
     plan.core.replication.append_bytes = 1;
     plan.topics[0].settings.segment_bytes = 8 << 10;
     plan.topics[0].settings.retention_bytes = Some(32 << 10);

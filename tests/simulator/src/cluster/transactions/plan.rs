@@ -1,7 +1,6 @@
 //! The configuration of a run with transactions.
 
 use corelog_engine::metadata::TRANSACTIONS_TOPIC;
-use corelog_engine::partition::compaction::CompactionSettings;
 
 use crate::cluster::faults::Fault;
 use crate::cluster::groups::{DYNAMIC_GROUP, STATIC_GROUP};
@@ -58,10 +57,8 @@ impl Plan {
 
     /// Adds the limits of the cleaner, and the faults that matter to it.
     pub(in crate::cluster) fn add_compaction(&mut self, rng: &mut Rng) {
-        self.core.compaction = CompactionSettings {
-            map_bytes: rng.pick(&[200, 500, 1 << 20]),
-            bytes_per_s: rng.pick(&[0, 0, 100_000]),
-        };
+        self.core.compaction_map_bytes = rng.pick(&[200, 500, 1 << 20]);
+        self.core.config.compaction_bytes_per_s_per_core = rng.pick(&[0, 0, 100_000]);
         // The cleaner starts a pass once a second, so the run must span many seconds.
         self.steps += self.steps / 2;
         if !self.is_standalone() {

@@ -1,17 +1,46 @@
 //! Validates the address settings and resolves the addresses to bind.
 
+use std::fs;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use corelog_node::{AuthenticationMode, Endpoint, ListenerAddress, TlsMode, VirtualNodeOptions};
+use corelog_control::handshake::Secret;
+use corelog_net::endpoint::{Endpoint, ListenerAddress};
 
-use super::Settings;
-use crate::failure::Failure;
+use super::{AuthenticationMode, Settings, SettingsError};
+use crate::tls::TlsMode;
+
+/// Minimum length of the cluster secret.
+const SECRET_BYTES_MIN: usize = 16;
 
 /// How often `create_cluster` tries each seed broker. The network of a new container may not be ready at once.
 const SEED_PROBES: usize = 3;
 /// The timeout of each attempt, and the pause between attempts.
 const SEED_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A Kafka listener that presents the broker as several nodes, each backed by one or more cores.
+/// Clients then connect directly to the node that owns a partition.
+#[derive(Clone, Copy, Debug)]
+pub struct VirtualNodeOptions {
+    /// The address of the first node. The other nodes use the following ports.
+    pub first: SocketAddr,
+    /// The number of nodes, from 1 to the number of cores.
+    pub count: u16,
+}
+
+/// How a broker reaches the other brokers of its cluster.
+#[derive(Clone, Debug)]
+pub struct ClusterOptions {
+    /// The control plane's listen address. The cores use the following ports.
+    pub listen: SocketAddr,
+    /// The host name or IP address advertised to other brokers.
+    pub advertised_host: String,
+    /// Control plane addresses (`host:port`) of the seed brokers. Empty for the first broker of a
+    /// cluster. Also used to find members whose addresses changed.
+    pub seed_brokers: Vec<String>,
+    /// The shared secret that authenticates brokers to each other.
+    pub secret: Secret,
+}
 
 /// The key and the value of a setting.
 #[derive(Clone, Copy)]
@@ -26,7 +55,7 @@ const fn setting<'a>(key: &'static str, value: &'a str) -> Setting<'a> {
 
 impl Settings {
     /// The internal Kafka listener.
-    pub fn kafka_listener(&self) -> Result<ListenerAddress, Failure> {
+    pub fn kafka_listener(&self) -> Result<ListenerAddress, SettingsError> {
         let listen = setting("kafka_listen", &self.kafka_listen);
         let host = setting("advertised_host", &self.advertised_host);
         Ok(ListenerAddress {
@@ -36,12 +65,12 @@ impl Settings {
     }
 
     /// The external Kafka listener, if one is configured.
-    pub fn external_listener(&self) -> Result<Option<ListenerAddress>, Failure> {
+    pub fn external_listener(&self) -> Result<Option<ListenerAddress>, SettingsError> {
         let listen = setting("external_kafka_listen", &self.external_kafka_listen);
         let host = setting("external_advertised_host", &self.external_advertised_host);
         match (listen.value, host.value, self.external_advertised_port) {
             ("", "", 0) if self.external_http_advertised_port == 0 => Ok(None),
-            ("", ..) => Err(Failure::usage(
+            ("", ..) => Err(SettingsError::invalid(
                 "external_advertised_host, external_advertised_port and external_http_advertised_port require external_kafka_listen",
             )),
             (.., port) => Ok(Some(ListenerAddress {
@@ -52,7 +81,7 @@ impl Settings {
     }
 
     /// The HTTP listener.
-    pub fn http_listener(&self) -> Result<ListenerAddress, Failure> {
+    pub fn http_listener(&self) -> Result<ListenerAddress, SettingsError> {
         let listen = setting("http_listen", &self.http_listen);
         let host = setting("advertised_host", &self.advertised_host);
         Ok(ListenerAddress {
@@ -62,15 +91,51 @@ impl Settings {
     }
 
     /// The listener for virtual nodes, if one is configured.
-    pub fn nodes(&self) -> Result<Option<VirtualNodeOptions>, Failure> {
+    pub fn nodes(&self) -> Result<Option<VirtualNodeOptions>, SettingsError> {
         let first =
             self.resolve_for_clients(setting("virtual_nodes_listen", &self.virtual_nodes_listen))?;
         let count = self.virtual_nodes;
         Ok((count > 0).then_some(VirtualNodeOptions { first, count }))
     }
 
+    /// The cluster membership options, or `None` for a standalone broker.
+    ///
+    /// # Errors
+    /// Fails if an address is missing or invalid, or if the secret is unreadable or too short.
+    pub(crate) fn cluster(&self) -> Result<Option<ClusterOptions>, SettingsError> {
+        if self.peer_listen.is_empty() {
+            return if self.seed_brokers.is_empty() {
+                Ok(None)
+            } else {
+                Err(SettingsError::invalid(
+                    "seed_brokers requires peer_listen, so that other brokers can connect to this one",
+                ))
+            };
+        }
+        let listener = self.peer_listener()?;
+        let path = self.cluster_secret_file.display();
+        let secret = fs::read(&self.cluster_secret_file).map_err(|error| {
+            SettingsError::invalid(format!(
+                "failed to read cluster_secret_file = {path}: {error}; peer_listen requires a \
+                 shared secret to authenticate brokers"
+            ))
+        })?;
+        if secret.trim_ascii().len() < SECRET_BYTES_MIN {
+            return Err(SettingsError::invalid(format!(
+                "the secret in cluster_secret_file = {path} is too short; use at least \
+                 {SECRET_BYTES_MIN} characters"
+            )));
+        }
+        Ok(Some(ClusterOptions {
+            listen: listener.bind,
+            advertised_host: listener.advertised.host,
+            seed_brokers: self.seeds_to_join()?,
+            secret: Secret::new(&secret),
+        }))
+    }
+
     /// The listener for other brokers.
-    pub(super) fn peer_listener(&self) -> Result<ListenerAddress, Failure> {
+    pub fn peer_listener(&self) -> Result<ListenerAddress, SettingsError> {
         let listen = setting("peer_listen", &self.peer_listen);
         let host = setting("peer_advertised_host", &self.peer_advertised_host);
         Ok(ListenerAddress {
@@ -80,15 +145,15 @@ impl Settings {
     }
 
     /// The addresses in `seed_brokers`. They are resolved on each connection attempt, since a name may not exist yet.
-    pub(super) fn seeds(&self) -> Result<Vec<String>, Failure> {
+    pub(super) fn seeds(&self) -> Result<Vec<String>, SettingsError> {
         let seeds = Endpoint::parse_list(&self.seed_brokers)
-            .map_err(|error| Failure::usage(format!("seed_brokers: {error}")))?;
+            .map_err(|error| SettingsError::invalid(format!("seed_brokers: {error}")))?;
         Ok(seeds.iter().map(Endpoint::to_string).collect())
     }
 
     /// The seed brokers, or none if this broker may create a cluster. A broker listens on its peer address only
     /// once it belongs to a cluster, so any connection proves that one exists.
-    pub(super) fn seeds_to_join(&self) -> Result<Vec<String>, Failure> {
+    fn seeds_to_join(&self) -> Result<Vec<String>, SettingsError> {
         let seeds = self.seeds()?;
         if !self.create_cluster || seeds.is_empty() {
             return Ok(seeds);
@@ -118,7 +183,7 @@ impl Settings {
         listen: Setting<'_>,
         host: Setting<'_>,
         port: u16,
-    ) -> Result<Endpoint, Failure> {
+    ) -> Result<Endpoint, SettingsError> {
         if host.value.is_empty() && parse(listen)?.is_wildcard() {
             let host = self.kafka_listener()?.advertised.host;
             return Ok(Endpoint { host, port });
@@ -126,19 +191,19 @@ impl Settings {
         advertised(listen, host, port)
     }
 
-    fn resolve_for_clients(&self, listen: Setting<'_>) -> Result<SocketAddr, Failure> {
+    fn resolve_for_clients(&self, listen: Setting<'_>) -> Result<SocketAddr, SettingsError> {
         let Setting { key, value } = listen;
         let address = resolve(listen)?;
         let is_open = self.authentication == AuthenticationMode::Optional;
         let is_exposed = !address.ip().to_canonical().is_loopback();
         if is_exposed && is_open && !self.allow_unauthenticated {
-            return Err(Failure::usage(format!(
+            return Err(SettingsError::invalid(format!(
                 "{key} = {value} is reachable from other machines without authentication; listen on \
                  127.0.0.1, set authentication = \"required\", or set allow_unauthenticated = true"
             )));
         }
         if is_exposed && !is_open && self.tls == TlsMode::Off && !self.allow_plaintext_credentials {
-            return Err(Failure::usage(format!(
+            return Err(SettingsError::invalid(format!(
                 "{key} = {value} would receive credentials in plaintext; set tls = \"required\", or set \
                  allow_plaintext_credentials = true"
             )));
@@ -147,19 +212,22 @@ impl Settings {
     }
 }
 
-fn parse(Setting { key, value }: Setting<'_>) -> Result<Endpoint, Failure> {
+fn parse(Setting { key, value }: Setting<'_>) -> Result<Endpoint, SettingsError> {
     value
         .parse()
-        .map_err(|error| Failure::usage(format!("{key}: {error}")))
+        .map_err(|error| SettingsError::invalid(format!("{key}: {error}")))
 }
 
 /// Prefers IPv4, so that the bound address does not depend on the resolver's order.
-fn resolve(listen: Setting<'_>) -> Result<SocketAddr, Failure> {
+fn resolve(listen: Setting<'_>) -> Result<SocketAddr, SettingsError> {
     let Setting { key, value } = listen;
     let found = parse(listen)?.to_string().to_socket_addrs();
-    let found = found.map_err(|error| Failure::io(format!("{key} = {value}"), &error))?;
+    let found =
+        found.map_err(|error| SettingsError::Unresolved(format!("{key} = {value}: {error}")))?;
     let first = found.min_by_key(SocketAddr::is_ipv6);
-    first.ok_or_else(|| Failure::new(format!("{key} = {value}: the host has no address")))
+    first.ok_or_else(|| {
+        SettingsError::Unresolved(format!("{key} = {value}: the host has no address"))
+    })
 }
 
 /// The configured host, or the host of `listen` if none is configured.
@@ -167,17 +235,18 @@ fn advertised(
     listen: Setting<'_>,
     Setting { key, value: host }: Setting<'_>,
     port: u16,
-) -> Result<Endpoint, Failure> {
+) -> Result<Endpoint, SettingsError> {
     let endpoint = match host {
         "" => Endpoint {
             port,
             ..parse(listen)?
         },
-        _ => Endpoint::new(host, port)
-            .map_err(|error| Failure::usage(format!("{key}: {error}; omit any scheme or port")))?,
+        _ => Endpoint::new(host, port).map_err(|error| {
+            SettingsError::invalid(format!("{key}: {error}; omit any scheme or port"))
+        })?,
     };
     if endpoint.is_wildcard() {
-        return Err(Failure::usage(format!(
+        return Err(SettingsError::invalid(format!(
             "cannot advertise the wildcard address {} for {}; set {key} to a reachable host",
             endpoint.host, listen.key
         )));
