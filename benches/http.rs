@@ -111,7 +111,8 @@ impl Server {
 
     /// Runs one round. Returns requests per second and CPU microseconds per request.
     fn load(&self, request: &str, pipeline_depth: usize) -> (f64, f64) {
-        let (started_at, cpu) = (Instant::now(), self.cpu_time());
+        let started_at = Instant::now();
+        let cpu = self.cpu_time();
         let count: usize = thread::scope(|scope| {
             let client_task = || {
                 client_task(
@@ -201,7 +202,8 @@ fn compare(program: &str) {
     let directory = std::env::temp_dir().join(format!("corelog-http-{}", std::process::id()));
     let broker = Server::start(program, |port| {
         let data = directory.display().to_string();
-        let (http, kafka) = (port.to_string(), free_port().to_string());
+        let http = port.to_string();
+        let kafka = free_port().to_string();
         let flags = [
             "--data-dir",
             &data,
@@ -245,10 +247,8 @@ fn compare(program: &str) {
         ] {
             let mut ratios: Vec<(f64, f64)> = Vec::new();
             for _ in 0..ROUNDS {
-                let (baseline, measured) = (
-                    echo.load(&echo_request, pipeline_depth),
-                    broker.load(request, pipeline_depth),
-                );
+                let baseline = echo.load(&echo_request, pipeline_depth);
+                let measured = broker.load(request, pipeline_depth);
                 ratios.push((measured.0 / baseline.0, measured.1 / baseline.1));
                 eprintln!("{name}, {pipeline_depth}: hyper {baseline:.1?}, corelog {measured:.1?}");
             }
@@ -257,7 +257,8 @@ fn compare(program: &str) {
                 values.sort_by(f64::total_cmp);
                 values[ROUNDS / 2]
             };
-            let (rate, cpu) = (median(|ratio| ratio.0), median(|ratio| ratio.1));
+            let rate = median(|ratio| ratio.0);
+            let cpu = median(|ratio| ratio.1);
             println!("| {name} | {pipeline_depth} | {rate:.2} | {cpu:.2} |");
         }
     }

@@ -199,12 +199,10 @@ async fn append(
     let latencies = Rc::new(RefCell::new(Vec::new()));
     let writers: Vec<Task<io::Result<()>>> = (0..in_flight)
         .map(|_| {
-            let (file, next, latencies, preallocator) = (
-                file.clone(),
-                Rc::clone(&next),
-                Rc::clone(&latencies),
-                Rc::clone(&preallocator),
-            );
+            let file = file.clone();
+            let next = Rc::clone(&next);
+            let latencies = Rc::clone(&latencies);
+            let preallocator = Rc::clone(&preallocator);
             spawn_local(async move {
                 loop {
                     let position = next.get();
@@ -625,16 +623,15 @@ async fn publish(
 ) -> io::Result<Sample> {
     let started_at = clock::monotonic().0;
     let latencies = Rc::new(RefCell::new(Vec::new()));
-    let (logs, copies) = (Rc::new(logs), Rc::new(copies));
+    let logs = Rc::new(logs);
+    let copies = Rc::new(copies);
     let next = Rc::new(Cell::new(0_usize));
     let tasks: Vec<Task<io::Result<()>>> = (0..publishers)
         .map(|_| {
-            let (logs, copies, next, latencies) = (
-                Rc::clone(&logs),
-                Rc::clone(&copies),
-                Rc::clone(&next),
-                Rc::clone(&latencies),
-            );
+            let logs = Rc::clone(&logs);
+            let copies = Rc::clone(&copies);
+            let next = Rc::clone(&next);
+            let latencies = Rc::clone(&latencies);
             spawn_local(async move {
                 loop {
                     let start = clock::monotonic().0;

@@ -35,7 +35,8 @@ fn main() -> io::Result<()> {
                 )?;
                 let _ = address_sender.send(listener.local_address());
                 let stream = listener.accept().await?.into_stream()?;
-                let (started_at, cpu_before) = (clock::monotonic().0, cpu_us()?);
+                let started_at = clock::monotonic().0;
+                let cpu_before = cpu_us()?;
                 let mut frame = BytesMut::with_capacity(FRAME_BYTES);
                 for _ in 0..frames {
                     frame.clear();

@@ -16,10 +16,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             "usage: share_workers BOOTSTRAP TOPIC GROUP WORKERS POISONED_PERCENT SECONDS".into(),
         );
     };
-    let (poisoned_percent, duration) = (
-        poisoned_percent.parse::<u64>()?,
-        Duration::from_secs(seconds.parse()?),
-    );
+    let poisoned_percent = poisoned_percent.parse::<u64>()?;
+    let duration = Duration::from_secs(seconds.parse()?);
     let client = Client::connect(bootstrap, ClientSettings::default()).await?;
     let settings = ShareSettings {
         start: Some(StartAt::Earliest),

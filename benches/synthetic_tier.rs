@@ -95,7 +95,8 @@ fn write_partition(
     for base in (0..count).step_by(page_segments) {
         let end = count.min(base + page_segments as u64);
         let segments = Vec::from_iter((base..end).map(|offset| extent(offset, offset + 1)));
-        let (first, batch) = (segments[0], batch_at(base)?);
+        let first = segments[0];
+        let batch = batch_at(base)?;
         let block = Block {
             end: first.end,
             part_base: first.base,

@@ -132,7 +132,8 @@ fn main() -> io::Result<()> {
         }));
     }
     let prober = {
-        let (path, stop) = (directory.join("probe"), Arc::clone(&stop));
+        let path = directory.join("probe");
+        let stop = Arc::clone(&stop);
         fs::create_dir_all(&directory)?;
         std::thread::spawn(move || probe_disk(&path, &stop))
     };

@@ -107,7 +107,8 @@ mod futures_are_send {
 
     fn producer(producer: Producer) -> impl Future + Send {
         async move {
-            let (record, source) = (ProducerRecord::to(""), io::empty());
+            let record = ProducerRecord::to("");
+            let source = io::empty();
             let _ = producer.publish(&record).await;
             let _ = producer.enqueue_from(&record, source, |_, _| {}).await;
         }

@@ -329,11 +329,13 @@ impl Admission {
     /// # Errors
     /// [`ControlError::RolledBack`], [`ControlError::DuplicateBrokerId`], [`ControlError::Storage`].
     pub(crate) async fn check(&self) -> Result<(), ControlError> {
-        let (stored, position) = (self.stored(), self.position().await?);
+        let stored = self.stored();
+        let position = self.position().await?;
         let mut responses = BTreeMap::new();
         // Addresses of other processes that may have this broker id, by the broker that reported them.
         let mut rivals = BTreeMap::new();
-        let (mut duplicate_since, mut contacted_at) = (None, None);
+        let mut duplicate_since = None;
+        let mut contacted_at = None;
         let mut logged_at = Instant::now();
         loop {
             let addresses = self.addresses();
@@ -535,7 +537,8 @@ impl Admission {
             self.update_candidacy();
         }
         loop {
-            let (membership, is_voter) = (self.membership(), self.status().is_voter);
+            let membership = self.membership();
+            let is_voter = self.status().is_voter;
             let is_target = |id: u64| {
                 id != self.node && (is_voter || membership.voter_ids().any(|voter| voter == id))
             };

@@ -165,10 +165,8 @@ impl Database {
     /// Atomically replaces the closed file with one that contains only `member`, and keeps the old one for inspection.
     pub(crate) fn replace(path: &Path, member: &MemberState) -> Result<(), ControlError> {
         let storage = |error: io::Error| storage_failure(path, &error);
-        let (temp_path, discarded) = (
-            path.with_extension(TEMP_EXTENSION),
-            path.with_extension(DISCARDED_EXTENSION),
-        );
+        let temp_path = path.with_extension(TEMP_EXTENSION);
+        let discarded = path.with_extension(DISCARDED_EXTENSION);
         remove_if_present(&temp_path).map_err(storage)?;
         let saved = Self::open_or_create(&temp_path, None)?.save_member_state(member);
         saved.map_err(ControlError::Storage)?;
@@ -395,7 +393,8 @@ impl Database {
         let bounds: (Bound<u64>, Bound<u64>) =
             (range.start_bound().cloned(), range.end_bound().cloned());
         let stored = log.range::<u64>(bounds).map_err(failure)?;
-        let (mut entries, mut total_bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut total_bytes = 0;
         for entry in stored {
             let (index, bytes) = entry.map_err(failure)?;
             entries.push(entry_codec::decode(index.value(), bytes.value())?);
@@ -438,7 +437,8 @@ impl Database {
 
     /// Stores a snapshot, replacing the previous one.
     pub(crate) fn save_snapshot(&self, meta: &SnapshotMeta, image: &[u8]) -> Result<(), Failure> {
-        let (last, meta) = (meta.last_log_id, to_bytes(meta)?);
+        let last = meta.last_log_id;
+        let meta = to_bytes(meta)?;
         self.write(|tables| {
             // A snapshot built here can finish after a newer one from the leader was installed.
             if let Some(stored) = tables.state.get(SNAPSHOT_META).map_err(failure)?

@@ -82,7 +82,8 @@ async fn campaign(
     let Some(rank) = followers.position(|id| id == before.id) else {
         return;
     };
-    let (start, mut previous_ms) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut previous_ms = 0;
     for (round_ms, stagger_ms) in rounds_ms(timeouts) {
         let due_ms = round_ms + stagger_ms * rank as u64;
         // Between regions, a voter's second round can be later than its third.

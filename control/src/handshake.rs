@@ -405,7 +405,8 @@ mod tests {
 
     #[test]
     fn invalid_request_is_rejected_with_its_reason() {
-        let (server_secret, client_secret) = (Secret::new(b"a"), Secret::new(b"b"));
+        let server_secret = Secret::new(b"a");
+        let client_secret = Secret::new(b"b");
         let rejected = |error| (Err(error), Err(error));
         assert_eq!(
             run_handshake(&client_secret, &server_secret, CLUSTER, |_| {}),

@@ -102,7 +102,8 @@ mod tests {
     #[test]
     fn first_incarnation_keeps_broker_id_until_timeout_or_removal() {
         let incarnations = Incarnations::default();
-        let (broker, started_at) = (BrokerId(3), Instant::now());
+        let broker = BrokerId(3);
+        let started_at = Instant::now();
         let [first, second] = [IncarnationId([1; 16]), IncarnationId([2; 16])];
         incarnations.record_activity(broker, first, started_at);
         incarnations.record_activity(broker, second, started_at);

@@ -10,9 +10,11 @@ use crate::types::TypeConfig;
 /// previous one. At least one interval therefore remains for lagging brokers. Returns when Raft stops.
 pub(crate) async fn run(raft: Raft<TypeConfig>, shared: Shared, interval_bytes: u64) {
     let mut applied = shared.applied();
-    let (mut previous_index, mut previous_bytes) = (None, 0);
+    let mut previous_index = None;
+    let mut previous_bytes = 0;
     while applied.changed().await.is_ok() {
-        let (index, bytes) = (applied.borrow().0, shared.applied_bytes());
+        let index = applied.borrow().0;
+        let bytes = shared.applied_bytes();
         if bytes - previous_bytes < interval_bytes {
             continue;
         }

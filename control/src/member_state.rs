@@ -51,7 +51,8 @@ impl Status {
         generation: u64,
         position: Position,
     ) -> Option<String> {
-        let (peer, seen) = (self.broker, self.recipient?);
+        let peer = self.broker;
+        let seen = self.recipient?;
         if seen.generation > generation {
             let seen = seen.generation;
             return Some(format!(

@@ -157,7 +157,8 @@ impl Members {
 
     async fn add_voters(&self, joining: u64) -> Result<(), ChangeError> {
         let _guard = self.change_lock.lock().await;
-        let (missing, learners) = (self.voters_missing(), self.promotable(joining));
+        let missing = self.voters_missing();
+        let learners = self.promotable(joining);
         if missing > 0 && learners.len() >= missing {
             let next = learners.into_iter().take(missing).collect();
             let change = ChangeMembers::AddVoterIds(next);
@@ -218,10 +219,12 @@ impl Members {
             .filter(|(_, broker)| broker.fenced && broker.stopping);
         let stopped = stopped.filter_map(|(_, broker)| broker.incarnation);
         let restarting = restarts.update(stopped.collect(), Instant::now());
-        let (voters, learners) = (self.voters(), self.caught_up_learners());
+        let voters = self.voters();
+        let learners = self.caught_up_learners();
         let mut candidates = Vec::new();
         for node in self.nodes().into_keys() {
-            let (id, is_voter) = (broker_id(node), voters.contains(&node));
+            let id = broker_id(node);
+            let is_voter = voters.contains(&node);
             match image.broker(id) {
                 Some(broker) => candidates.push(Candidate {
                     id,
@@ -246,7 +249,8 @@ impl Members {
     /// Whether a majority of `target` responds now, including every new voter. The image lags behind failures, and a change
     /// to voters without a majority could be neither completed nor undone.
     async fn can_commit(&self, target: &BTreeSet<u64>, leader: BrokerId) -> bool {
-        let (mut responding, mut probes) = (BTreeSet::new(), JoinSet::new());
+        let mut responding = BTreeSet::new();
+        let mut probes = JoinSet::new();
         for (id, node) in self
             .nodes()
             .into_iter()
@@ -376,7 +380,8 @@ mod tests {
     #[test]
     fn each_shutdown_counts_as_a_restart_for_a_limited_time() {
         let [first, second] = [1, 2].map(|byte| IncarnationId([byte; 16]));
-        let (mut restarts, start) = (Restarts::default(), Instant::now());
+        let mut restarts = Restarts::default();
+        let start = Instant::now();
         assert_eq!(restarts.update(vec![first], start), [first]);
         assert_eq!(
             restarts.update(vec![first, second], start + RESTART_TIMEOUT),

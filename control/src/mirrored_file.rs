@@ -232,7 +232,8 @@ struct Mirror {
 impl Mirror {
     fn start(directory: &Path, file: Option<File>, fence: Arc<Mutex<Fence>>) -> io::Result<Self> {
         let (jobs, queue) = sync_channel::<Job>(JOBS_MAX);
-        let (directory, is_current) = (directory.to_owned(), file.is_some());
+        let directory = directory.to_owned();
+        let is_current = file.is_some();
         let mut target = Target {
             directory: directory.clone(),
             file,
@@ -321,7 +322,8 @@ impl Mirrors {
         let (sender, results) = sync_channel(self.all.len());
         for (index, mirror) in self.all.iter().enumerate() {
             if mirror.is_current {
-                let (sender, operation) = (sender.clone(), operation.clone());
+                let sender = sender.clone();
+                let operation = operation.clone();
                 mirror.submit(move |target| drop(sender.send((index, operation(target)))));
             }
         }
@@ -584,7 +586,8 @@ mod tests {
     #[test]
     fn rebuilt_store_outranks_an_absent_copy() {
         let root = std::env::temp_dir().join(format!("corelog-rebuilt-{}", std::process::id()));
-        let (rebuilt, absent) = (root.join("rebuilt"), root.join("absent"));
+        let rebuilt = root.join("rebuilt");
+        let absent = root.join("absent");
         for (directory, generation) in [(&rebuilt, 2), (&absent, 9)] {
             fs::create_dir_all(directory).unwrap();
             write_generation(directory, generation).unwrap();

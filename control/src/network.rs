@@ -273,7 +273,8 @@ impl RaftNetwork<TypeConfig> for RaftClient {
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RpcError<InstallSnapshotError>> {
         self.pending = None;
-        let (sent, is_last) = (request.vote, request.done);
+        let sent = request.vote;
+        let is_last = request.done;
         let installed = Position {
             vote: sent.leader_id,
             log: request.meta.last_log_id,

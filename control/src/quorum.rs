@@ -119,13 +119,12 @@ mod tests {
 
     #[tokio::test]
     async fn callers_share_the_first_query_that_starts_after_their_arrival() {
-        let (shared, arrivals) = (
-            Arc::new(SharedQuery::default()),
-            Arc::new(AtomicU64::new(0)),
-        );
+        let shared = Arc::new(SharedQuery::default());
+        let arrivals = Arc::new(AtomicU64::new(0));
         let mut callers = JoinSet::new();
         for _ in 0..64 {
-            let (shared, arrivals) = (Arc::clone(&shared), Arc::clone(&arrivals));
+            let shared = Arc::clone(&shared);
+            let arrivals = Arc::clone(&arrivals);
             callers.spawn(async move {
                 let own = arrivals.fetch_add(1, Ordering::SeqCst) + 1;
                 let query = async {

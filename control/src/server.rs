@@ -177,7 +177,8 @@ impl Server {
             let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
                 break io::ErrorKind::BrokenPipe.into();
             };
-            let (server, response_tx) = (self.clone(), response_tx.clone());
+            let server = self.clone();
+            let response_tx = response_tx.clone();
             while requests.try_join_next().is_some() {}
             requests.spawn(async move {
                 let response = server.handle(caller, request).await;

@@ -373,7 +373,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             snapshot_id,
         };
         let bytes = self.image.encode_snapshot();
-        let (stored, copy) = (meta.clone(), bytes.clone());
+        let stored = meta.clone();
+        let copy = bytes.clone();
         let saved = blocking(&self.database, move |database| {
             database.save_snapshot(&stored, &copy)
         });

@@ -533,7 +533,8 @@ async fn delay_responses(
 #[tokio::test]
 async fn entries_commit_although_responses_take_longer_than_a_heartbeat() {
     static DELAY_MS: AtomicU32 = AtomicU32::new(0);
-    let (nodes, mut controls) = (nodes(3), Vec::new());
+    let nodes = nodes(3);
+    let mut controls = Vec::new();
     for node in &nodes {
         let proxy = tokio::net::TcpListener::bind((node.address.ip(), 0))
             .await
@@ -576,7 +577,8 @@ async fn transfer_under_load(controls: &[Control]) -> bool {
         }
     };
     let index = timeout(TIMEOUT, find_leader).await.unwrap();
-    let (old, mut streams) = (&controls[index], tokio::task::JoinSet::new());
+    let old = &controls[index];
+    let mut streams = tokio::task::JoinSet::new();
     for control in controls {
         let control = control.clone();
         streams.spawn(async move {

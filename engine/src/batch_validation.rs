@@ -200,7 +200,8 @@ impl VerifiedBatches {
                 .into());
             }
             batch.header = BatchHeader::parse(&encoded)?;
-            (batch.start, batch.end) = (bytes.len(), bytes.len() + batch_bytes);
+            batch.start = bytes.len();
+            batch.end = bytes.len() + batch_bytes;
             bytes.unsplit(encoded);
         }
         self.bytes = bytes.freeze();
@@ -272,7 +273,8 @@ impl<C> Decode<'_, C> for VerifiedBatches {
         let bytes = Bytes::copy_from_slice(decoder.bytes()?);
         let mut references = None;
         if has_references {
-            let (are_copies, count) = (decoder.bool()?, decoder.array()?.unwrap_or(u64::MAX));
+            let are_copies = decoder.bool()?;
+            let count = decoder.array()?.unwrap_or(u64::MAX);
             crate::encoding::check_limit("reference count", count, UPLOADS_PER_BATCH_MAX as u64)?;
             let payloads = (0..count).map(|_| reference::decode(decoder, &mut ()));
             let payloads = payloads.collect::<Result<_, _>>()?;
@@ -701,7 +703,8 @@ impl BatchValidator {
                 .zip(corelog_batch::record_lengths(body))
                 .find(|(_, bytes)| *bytes > limit)
         {
-            let (bytes, bytes_max) = (bytes as u32, limit as u32);
+            let bytes = bytes as u32;
+            let bytes_max = limit as u32;
             let cause = RecordError::TooLarge { bytes, bytes_max };
             return Err(BatchError::Record { index, cause }.into());
         }
@@ -759,7 +762,8 @@ impl BatchValidator {
                     return Err(Rejection::InvalidRecord.into());
                 }
             }
-            let (before, after) = (&self.bytes[..batch.start], &self.bytes[batch.end..]);
+            let before = &self.bytes[..batch.start];
+            let after = &self.bytes[batch.end..];
             self.bytes = if before.is_empty() && after.is_empty() {
                 stored.clone()
             } else {

@@ -302,7 +302,8 @@ impl SpaceTracker {
         let middle = complete / 2;
         let least = |range| self.periods.range(range).map(|(_, bytes)| *bytes).min();
         let used_bytes = least(0..middle)?.checked_sub(least(middle..complete)?)?;
-        let ((from, _), (to, _)) = (self.periods[middle], self.periods[complete]);
+        let (from, _) = self.periods[middle];
+        let (to, _) = self.periods[complete];
         let scaled = u128::from(self.report.headroom_bytes()) * u128::from(to.ms_since(from));
         let full_in_ms = u64::try_from(scaled.checked_div(used_bytes.into())?).ok()?;
         (full_in_ms <= FULL_IN_MS_MAX).then_some(full_in_ms)

@@ -247,7 +247,8 @@ mod tests {
     fn effects_of_all_layers_keep_their_order() {
         let mut effects = Effects::new();
         for number in 0..6 {
-            let (id, rejection) = (RequestId(number), Rejection::NotLeader);
+            let id = RequestId(number);
+            let rejection = Rejection::NotLeader;
             if number % 2 == 0 {
                 effects.ordered.push(PartitionEffect::Reply {
                     id,

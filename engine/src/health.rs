@@ -248,7 +248,8 @@ impl Member {
     /// Returns whether the health has changed.
     fn update(&mut self, mut health: BrokerHealth) -> bool {
         let reports = core::mem::take(&mut health.degraded);
-        let (known, mut has_changed) = (self.health.degraded_version, false);
+        let known = self.health.degraded_version;
+        let mut has_changed = false;
         if health.degraded_version.is_some()
             && (reports.is_empty() || health.degraded_version == known)
         {

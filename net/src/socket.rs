@@ -65,7 +65,9 @@ impl fmt::Display for ListenError {
             io::ErrorKind::PermissionDenied => "; choose a port above 1023",
             _ => "",
         };
-        let (step, address, source) = (self.step, self.address, &self.source);
+        let step = self.step;
+        let address = self.address;
+        let source = &self.source;
         write!(f, "cannot {step} {address}: {source}{hint}")
     }
 }

@@ -100,10 +100,8 @@ impl Disk {
                     .read_buffer
                     .take()
                     .unwrap_or_else(|| DirectBuffer::with_capacity(end));
-                let (start, expected) = (
-                    position.get() - skip as u64 + buffer.len() as u64,
-                    buffer.len() + bytes,
-                );
+                let start = position.get() - skip as u64 + buffer.len() as u64;
+                let expected = buffer.len() + bytes;
                 let blocks = bytes.next_multiple_of(BLOCK_BYTES);
                 let read = async {
                     self.file(file)

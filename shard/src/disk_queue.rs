@@ -215,7 +215,8 @@ impl DiskQueue {
     /// [`DiskQueue::start_next`] returns. Returns whether to report the operation's tenant to the
     /// other cores, which use the same device.
     pub fn push(&mut self, work: DiskOperation, now: Monotonic) -> bool {
-        let (share, background) = (work.share, work.background);
+        let share = work.share;
+        let background = work.background;
         let tenant = share.tenant;
         match work.class() {
             IoClass::Foreground => self.ready.push_back(tenant, work),
@@ -281,7 +282,8 @@ impl DiskQueue {
             0..CREDIT_IN_FLIGHT_WINDOWS => self.ready.pop_with_credit(),
             _ => None,
         }?;
-        let (class, mut bytes) = (work.class(), work.remaining_bytes());
+        let class = work.class();
+        let mut bytes = work.remaining_bytes();
         if self.is_contended {
             bytes = bytes.min(self.window_bytes);
         }

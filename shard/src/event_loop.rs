@@ -140,7 +140,9 @@ async fn log_recovery_progress(shard: Rc<Shard>) {
         if report.is_ready || shard.is_stopping() {
             return;
         }
-        let (core, opened, logs) = (shard.core(), report.open_logs, report.logs);
+        let core = shard.core();
+        let opened = report.open_logs;
+        let logs = report.logs;
         tracing::info!(%core, opened, logs, "waiting for logs to open and group coordinators to load");
     }
 }
@@ -166,7 +168,8 @@ impl Server {
             self.accept_round_robin(bound, protocol)?;
         }
         if let Some(bound) = addresses.node {
-            let (server, node) = (Rc::clone(self), shard.core().get());
+            let server = Rc::clone(self);
+            let node = shard.core().get();
             accept(shard, bound, move |shard, accepted| {
                 server.serve(accepted, Protocol::Kafka, Some(node));
                 shard.core()
@@ -182,7 +185,8 @@ impl Server {
         bound: BoundAddress,
         protocol: Protocol,
     ) -> io::Result<()> {
-        let (server, mut index) = (Rc::clone(self), 0);
+        let server = Rc::clone(self);
+        let mut index = 0;
         accept(&self.shard, bound, move |shard, accepted| {
             let cores = shard.core_senders();
             if index == usize::from(shard.core().get()) {

@@ -152,7 +152,8 @@ impl SendQueue {
 
     /// Returns `false` if the tenant's part of the queue is full.
     fn push(&mut self, share: Share, message: PeerMessage) -> bool {
-        let (tenant, bytes) = (share.tenant, estimated_size(&message));
+        let tenant = share.tenant;
+        let bytes = estimated_size(&message);
         if !self.count.fits(tenant, 1) || !self.bytes.fits(tenant, bytes) {
             return false;
         }
@@ -242,7 +243,8 @@ async fn run_link(
 async fn send_messages(stream: &Stream, queue: &RefCell<SendQueue>) -> io::Error {
     queue.borrow_mut().connection = Some((stream.clone(), SegmentCounters::default()));
     let is_closed = Rc::new(Cell::new(false));
-    let (reader, closed_flag) = (stream.clone(), Rc::clone(&is_closed));
+    let reader = stream.clone();
+    let closed_flag = Rc::clone(&is_closed);
     let close_watcher = spawn_local(async move {
         // The peer sends nothing on this connection, so the read completes only when it closes.
         let _ = reader.read(&mut [0; 1]).await;
@@ -394,7 +396,8 @@ mod tests {
     #[test]
     fn idle_link_closes_its_connection() -> io::Result<()> {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
-        let (address, clock) = (listener.local_addr()?, TestClock::start());
+        let address = listener.local_addr()?;
+        let clock = TestClock::start();
         let (started, has_started) = std::sync::mpsc::channel();
         let (finish, finished) = corelog_runtime::channel::reply::<()>();
         let link = move || async move {

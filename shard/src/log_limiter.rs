@@ -114,7 +114,8 @@ impl LogLimiter {
             Level::INFO => INFO_LINES_MAX,
             _ => return true,
         };
-        let (mut message, mut fields) = (String::new(), String::new());
+        let mut message = String::new();
+        let mut fields = String::new();
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             let _ = match field.name() {
                 "message" => write!(message, "{value:?}"),

@@ -30,7 +30,9 @@ pub fn listen(
     let identity = identity.clone();
     let handlers = Rc::clone(handlers);
     accept(shard, bound, move |shard, accepted| {
-        let (core, shard, identity) = (shard.core(), Rc::clone(shard), identity.clone());
+        let core = shard.core();
+        let shard = Rc::clone(shard);
+        let identity = identity.clone();
         let handlers = Rc::clone(&handlers);
         spawn_local(async move {
             let served = match accepted.into_stream() {
@@ -67,7 +69,8 @@ async fn serve(
 
 /// Passes replication messages to the engine until the connection closes.
 async fn serve_replicas(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
-    let (mut received, mut events) = (BytesMut::new(), Vec::new());
+    let mut received = BytesMut::new();
+    let mut events = Vec::new();
     loop {
         let mut next = Some(read_frame(&shard.pools, stream, &mut received).await?);
         while let Some(frame) = next {

@@ -173,7 +173,8 @@ impl Pools {
 
     /// Asserts that the total covers what the pools have granted, and invariant 4.
     fn check_invariants(&self, has_several_tenants: bool) {
-        let (reserved, charged) = (self.reserved_bytes.get(), self.charged_bytes.get());
+        let reserved = self.reserved_bytes.get();
+        let charged = self.charged_bytes.get();
         let granted: usize = self
             .pools
             .iter()

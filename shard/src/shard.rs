@@ -175,7 +175,8 @@ impl Shard {
         let mut effects = Effects::new();
         let state = CoreState::new(core, image, clock::now(), &mut effects);
         let context = CoreContext::new(index, state, support, settings);
-        let (settings, pools) = (&context.settings, Pools::new(&context));
+        let settings = &context.settings;
+        let pools = Pools::new(&context);
         let shard = Rc::new(Self {
             responders: RefCell::new(HashMap::with_hasher(ahash::RandomState::with_seeds(
                 1, 2, 3, 4,
@@ -512,7 +513,8 @@ impl Shard {
             ToCore::MoveReplica(id, to, reply) => drop(reply.send(self.queue_move(id, to))),
             ToCore::Ping(reply) => drop(reply.send(())),
             ToCore::IsHandingOver(partition, epoch, reply) => {
-                let (state, now) = (self.context.state.borrow(), clock::monotonic());
+                let state = self.context.state.borrow();
+                let now = clock::monotonic();
                 let replica = state.replica(partition);
                 let _ = reply.send(replica.is_some_and(|led| led.is_leaving_epoch(epoch, now)));
             }
@@ -527,7 +529,8 @@ impl Shard {
             }
             ToCore::TenantLatency(tenant, sample) => self.record_tenant_latency(tenant, sample),
             ToCore::ObserveLags(lags, reply) => {
-                let (mut history, now) = (self.lag_history.borrow_mut(), clock::monotonic());
+                let mut history = self.lag_history.borrow_mut();
+                let now = clock::monotonic();
                 let rates = lags
                     .into_iter()
                     .map(|(series, records)| history.observe(series, records, now));

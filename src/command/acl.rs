@@ -249,7 +249,8 @@ pub fn run(command: &AclCommand, output: &Output) -> Result<(), Failure> {
     use AclCommand::{Create, Delete, List};
 
     let (Create(arguments) | List(arguments) | Delete(arguments)) = command;
-    let (no_user, no_resource) = (arguments.user.is_empty(), arguments.resources().is_empty());
+    let no_user = arguments.user.is_empty();
+    let no_resource = arguments.resources().is_empty();
     match command {
         Create(_) if no_user || no_resource || arguments.operation.is_empty() => {
             return Err(Failure::usage(

@@ -174,7 +174,8 @@ pub struct ServeArguments {
 
 fn parse_machine_share(text: &str) -> Result<MachineShare, String> {
     let numbers = text.split_once('/').and_then(|(number, brokers)| {
-        let (number, brokers) = (number.parse::<usize>().ok()?, brokers.parse().ok()?);
+        let number = number.parse::<usize>().ok()?;
+        let brokers = brokers.parse().ok()?;
         Some((number.checked_sub(1)?, brokers))
     });
     match numbers {

@@ -214,7 +214,8 @@ fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Entry>
         connection,
     } = &arguments.subscription;
     let query = DeadLetterQuery::from(arguments.filter.selection(topic));
-    let (limit, mut entries) = (arguments.max_records, Vec::new());
+    let limit = arguments.max_records;
+    let mut entries = Vec::new();
     let brokers = connection.discover()?;
     let decoder = SchemaDecoder::new(brokers.clone());
     for (index, page) in brokers
@@ -455,7 +456,8 @@ fn format_preview(preview: &RedrivePreview) -> String {
 }
 
 fn status(arguments: &StatusArguments, output: &Output) -> Result<(), Failure> {
-    let (brokers, group) = (arguments.connection.discover()?, &arguments.group);
+    let brokers = arguments.connection.discover()?;
+    let group = &arguments.group;
     let redrives = match &arguments.id {
         Some(id) if arguments.wait => return wait(&brokers, group, id, output),
         Some(id) => vec![brokers.call(&operations::describe_redrive(group, id).verbatim())?],
@@ -476,8 +478,10 @@ fn control(
 
 /// Waits until a redrive completes, and fails if it is canceled.
 fn wait(brokers: &AdminClient, group: &str, id: &str, output: &Output) -> Result<(), Failure> {
-    let (stop, bar) = (stop_on_signal()?, output.progress(None, Unit::Steps));
-    let (mut progress, mut changed_at) = (None, None);
+    let stop = stop_on_signal()?;
+    let bar = output.progress(None, Unit::Steps);
+    let mut progress = None;
+    let mut changed_at = None;
     while !stop.is_requested() {
         let redrive = brokers.call(&operations::describe_redrive(group, id).verbatim())?;
         let state = redrive.state.clone();
@@ -493,7 +497,8 @@ fn wait(brokers: &AdminClient, group: &str, id: &str, output: &Output) -> Result
             return output.list(&[redrive], redrive_table);
         }
         if progress.as_ref() != Some(&redrive.progress) {
-            (progress, changed_at) = (Some(redrive.progress.clone()), Some(Instant::now()));
+            progress = Some(redrive.progress.clone());
+            changed_at = Some(Instant::now());
         }
         if state == RedriveState::Running
             && changed_at

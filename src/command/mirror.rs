@@ -253,7 +253,8 @@ async fn show_status(arguments: &StatusArguments, output: &Output) -> Result<(),
     output.list(&topics, |topics| {
         if !arguments.partitions {
             let rows = topics.iter().map(|topic| {
-                let (records, bytes) = (optional_cell(topic.records), optional_cell(topic.bytes));
+                let records = optional_cell(topic.records);
+                let bytes = optional_cell(topic.bytes);
                 [
                     cell(&topic.topic),
                     cell(topic.state),
@@ -347,7 +348,8 @@ async fn promote(arguments: &PromoteArguments, output: &Output) -> Result<(), Fa
         ));
     }
     let cluster = connect("--target", &arguments.target.target).await?;
-    let (selection, mut promotions) = (arguments.target.selection(), Vec::new());
+    let selection = arguments.target.selection();
+    let mut promotions = Vec::new();
     let promoted = promotion::promote(
         &cluster,
         &selection,

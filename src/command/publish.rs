@@ -436,7 +436,8 @@ impl Publisher<'_> {
         };
         let mut bytes = 0;
         // A retry starts at zero, and makes progress only once it gets further than the earlier attempts.
-        let (mut sent_max, progressed_at) = (0, Cell::new(Instant::now()));
+        let mut sent_max = 0;
+        let progressed_at = Cell::new(Instant::now());
         let on_progress = |sent, size| {
             if sent > sent_max {
                 sent_max = sent;
@@ -465,7 +466,8 @@ impl Publisher<'_> {
         let delivery = enqueued
             .map_err(|error| Failure::new(format!("{}: {}", path.display(), error.failure())))?;
         self.deliveries.push_back(delivery);
-        (self.summary.records, self.summary.bytes) = (1, bytes);
+        self.summary.records = 1;
+        self.summary.bytes = bytes;
         Ok(())
     }
 
@@ -629,7 +631,8 @@ fn nth_field<'a>(line: &'a [u8], separator: &[u8], number: u32) -> Option<&'a [u
 /// Returns the position of `needle`. This crate is not optimized, so the bytes are scanned by the
 /// standard library's `memchr` and not by an iterator.
 fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
-    let (last, mut end) = (*needle.last()?, 0);
+    let last = *needle.last()?;
+    let mut end = 0;
     while end < bytes.len() {
         end += std::io::BufRead::skip_until(&mut &bytes[end..], last).ok()?;
         if bytes[..end].ends_with(needle) {

@@ -135,7 +135,8 @@ pub fn run(command: &QuotaCommand, output: &Output) -> Result<(), Failure> {
     let (tenant, connection, changes) = match command {
         QuotaCommand::Describe(arguments) => {
             let described = arguments.fetch()?;
-            let (tenant, usage) = (&described.tenant, described.verbatim_usage());
+            let tenant = &described.tenant;
+            let usage = described.verbatim_usage();
             let result = json!({ "tenant": tenant.name, "quotas": tenant.quotas, "usage": usage });
             return output.result(&result, |_| usage_table(&described).to_string());
         }

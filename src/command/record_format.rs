@@ -420,7 +420,8 @@ impl FromStr for RecordFormat {
 
 /// Replaces the escape sequences `\n`, `\r`, `\t` and `\\`.
 pub fn unescape(text: &str) -> Result<String, String> {
-    let (mut result, mut characters) = (String::new(), text.chars());
+    let mut result = String::new();
+    let mut characters = text.chars();
     while let Some(character) = characters.next() {
         result.push(match character {
             '\\' => match characters.next() {

@@ -157,7 +157,8 @@ impl Searcher<'_> {
     }
 
     fn search(&mut self) -> Result<(), Failure> {
-        let (arguments, client) = (self.arguments, self.client);
+        let arguments = self.arguments;
+        let client = self.client;
         let request = SearchRequest {
             filter: Some(arguments.filter()),
             partitions: Some(arguments.partition.clone()).filter(|list| !list.is_empty()),
@@ -169,7 +170,9 @@ impl Searcher<'_> {
             ..SearchRequest::default()
         };
         let bar = self.output.progress(Some(100), Unit::Fraction);
-        let (mut summary, mut is_likely, mut has_gaps) = (String::new(), false, false);
+        let mut summary = String::new();
+        let mut is_likely = false;
+        let mut has_gaps = false;
         for page in client.search(&arguments.topic, request) {
             let page = page?;
             bar.suspend(|| self.print(&page.messages, &page.errors))?;

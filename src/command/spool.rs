@@ -67,7 +67,8 @@ impl Spool {
         payload: &StoredPayload,
         output: &Output,
     ) -> Result<Self, PayloadError> {
-        let (mut spool, mut reader) = (Self::new()?, payloads.open(payload));
+        let mut spool = Self::new()?;
+        let mut reader = payloads.open(payload);
         let bar = output.progress(Some(payload.size), Unit::Bytes);
         while let Some(chunk) = reader.next().await? {
             spool.append(&chunk, &bar).map_err(local_error)?;
@@ -83,7 +84,8 @@ impl Spool {
         output: &Output,
     ) -> Result<Self, ClientError> {
         let size = StoredPayload::of(&batch.topic, &record.headers).map(|payload| payload.size);
-        let (mut spool, bar) = (Self::new()?, output.progress(size, Unit::Bytes));
+        let mut spool = Self::new()?;
+        let bar = output.progress(size, Unit::Bytes);
         consumer
             .read_payload(batch, record, |chunk| spool.append(chunk, &bar))
             .await?;

@@ -145,11 +145,9 @@ fn check(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
     };
     let summary = run_steps(&arguments.connection.discover()?, step, output)?;
     output.result(&summary, |summary| {
-        let (objects, size, orphans) = (
-            counted(summary.objects, "object"),
-            size_text(summary.bytes),
-            counted(summary.orphans, "orphan"),
-        );
+        let objects = counted(summary.objects, "object");
+        let size = size_text(summary.bytes);
+        let orphans = counted(summary.orphans, "orphan");
         format!(
             "checked {objects} ({size}): {} missing, {} corrupt, {orphans}",
             summary.missing, summary.corrupt
@@ -203,7 +201,8 @@ fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure>
 }
 
 fn abort_restore(arguments: &AbortArguments, output: &Output) -> Result<(), Failure> {
-    let (brokers, id) = (arguments.connection.discover()?, &arguments.id);
+    let brokers = arguments.connection.discover()?;
+    let id = &arguments.id;
     let topics = brokers.list(operations::list_stored_topics())?;
     let request = AbortRestoreRequest {
         topic_id: id.clone(),
@@ -284,7 +283,8 @@ fn run_steps(
     request: impl Fn(Option<String>) -> Operation<StoreProgress>,
     output: &Output,
 ) -> Result<Summary, Failure> {
-    let (bar, mut summary) = (output.progress(Some(0), Unit::Bytes), Summary::default());
+    let bar = output.progress(Some(0), Unit::Bytes);
+    let mut summary = Summary::default();
     let mut page_token = None;
     loop {
         let step = brokers.call(&request(page_token).verbatim())?;

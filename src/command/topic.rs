@@ -206,7 +206,8 @@ pub fn run(command: &TopicCommand, output: &Output) -> Result<(), Failure> {
 
 async fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Failure> {
     let mut client = arguments.bootstrap.connect().await?;
-    let (mut errors, mut printed) = (Vec::new(), Ok(()));
+    let mut errors = Vec::new();
+    let mut printed = Ok(());
     for topic in &arguments.topics {
         let new_topic = NewTopic {
             name: topic.clone(),

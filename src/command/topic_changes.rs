@@ -96,7 +96,8 @@ struct PartitionStart {
 
 /// Alters a topic. Uses the HTTP API, which changes settings and partition count atomically.
 pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
-    let (topic, dry_run) = (&arguments.topic, arguments.dry_run);
+    let topic = &arguments.topic;
+    let dry_run = arguments.dry_run;
     let settings = changed_settings(&arguments.configs, &arguments.delete_configs)?;
 
     let mut moved_slots = arguments.move_slots.clone();

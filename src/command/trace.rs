@@ -75,7 +75,9 @@ pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
     let decoder = SchemaDecoder::new(client.clone());
     let flags = arguments.connection.to_flags();
     let bar = output.progress(Some(100), Unit::Fraction);
-    let (mut notes, mut printed, mut is_likely) = (BTreeSet::new(), 0, false);
+    let mut notes = BTreeSet::new();
+    let mut printed = 0;
+    let mut is_likely = false;
     'pages: for page in client.trace(topic, request) {
         let page = page?;
         notes.extend(page.notes);

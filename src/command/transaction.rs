@@ -127,7 +127,8 @@ async fn select_hanging(
     if open.is_empty() {
         return Ok(open);
     }
-    let (brokers, mut hanging) = (address.discover(bootstrap).await?, Vec::new());
+    let brokers = address.discover(bootstrap).await?;
+    let mut hanging = Vec::new();
     for candidates in open.chunk_by(|left, right| left.partition == right.partition) {
         let operation = operations::list_open_transactions(
             &candidates[0].topic,

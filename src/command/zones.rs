@@ -91,7 +91,8 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
                 let BrokerInfo { id, zone, .. } = exited.info;
                 let restart_command =
                     affinity_prefix().unwrap_or_default() + &exited.restart_command;
-                let (running, total) = (cluster.count_running(), usize::from(arguments.zones));
+                let running = cluster.count_running();
+                let total = usize::from(arguments.zones);
                 let impact = if running * 2 > total {
                     String::from("the remaining brokers are still serving")
                 } else {

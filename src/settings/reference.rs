@@ -121,7 +121,8 @@ fn markdown(row: &SettingRow) -> String {
 }
 
 fn cluster_markdown(setting: ClusterSetting) -> String {
-    let (key, default) = (setting.name(), setting.default_value());
+    let key = setting.name();
+    let default = setting.default_value();
     let alias = (setting.kafka_name() != key).then(|| format!("`{}`", setting.kafka_name()));
     let scope = if setting.is_per_broker() {
         "broker"

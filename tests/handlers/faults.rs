@@ -50,7 +50,8 @@ fn large_partition_does_not_starve_others_in_a_fetch() {
     for in_session in [false, true] {
         let mut kafka = broker.kafka().unwrap();
         let mut positions = vec![0; PARTITIONS as usize];
-        let (mut session_id, mut session_epoch) = (0, if in_session { 0 } else { -1 });
+        let mut session_id = 0;
+        let mut session_epoch = if in_session { 0 } else { -1 };
         let mut rounds = 0;
         while positions.contains(&0) {
             rounds += 1;

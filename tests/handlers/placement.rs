@@ -33,7 +33,8 @@ fn one_of_several_racing_partitioners_wins_in_three_zones() {
     let fixture = Fixture::zones();
     create_ordered(&fixture, 6);
     fixture.cluster.spread_leaders("t", 6);
-    let (key, fixture) = (&disputed_keys(6).next().unwrap(), &fixture);
+    let key = &disputed_keys(6).next().unwrap();
+    let fixture = &fixture;
     let results = std::thread::scope(|scope| {
         let publish = |hash| scope.spawn(move || publish_to(fixture, key, partition(hash, key, 6)));
         KeyHash::ALL

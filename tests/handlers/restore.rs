@@ -68,7 +68,8 @@ fn restore_uses_the_manifest_with_the_highest_revision_and_reports_its_retention
     let directory = Scratch::new("corelog-restore").unwrap();
     let write = |partition, revision, retention_ms| {
         write_manifest(directory.path(), partition, |topic| {
-            (topic.partitions, topic.revision) = (2, Some(revision));
+            topic.partitions = 2;
+            topic.revision = Some(revision);
             topic.settings.retention_ms = retention_ms;
         })
     };

@@ -97,7 +97,9 @@ fn pages_return_each_message_once_from_any_broker() {
     fixture.create_topic("orders", 4, json!({}));
     publish_numbers(&fixture, 0..300);
     publish_numbers(&fixture, 300..600);
-    let (mut request, mut positions, mut percent) = (json!({ "max_messages": 70 }), Vec::new(), 0);
+    let mut request = json!({ "max_messages": 70 });
+    let mut positions = Vec::new();
+    let mut percent = 0;
     for broker in fixture.cluster.brokers.iter().cycle() {
         let page = wait::for_value("the broker serves the topic", || {
             let body = request.to_string();

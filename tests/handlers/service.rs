@@ -234,7 +234,8 @@ fn http_join_that_fails_after_a_retry_leaves_no_member() {
         };
         kafka.request(&request, 4).unwrap().groups[0].members.len()
     };
-    let (kafka, mut http) = (&mut fixture.kafka, fixture.http);
+    let kafka = &mut fixture.kafka;
+    let mut http = fixture.http;
     let leader = join(kafka, "", "a").member_id;
     let body = br#"{"topics": ["orders"], "session_timeout_ms": 600000}"#;
     let joining =

@@ -141,7 +141,8 @@ fn guessed_producer_id_does_not_collide_with_next_allocation() {
         let producer = http.post("/v1/producers", &json!({})).unwrap();
         producer["producer_id"].as_u64().unwrap()
     };
-    let (first, second) = (allocate_id(), allocate_id());
+    let first = allocate_id();
+    let second = allocate_id();
     assert!(second > first + 1, "{first}, then {second}");
     let path = format!("/v1/topics/{TOPIC}/messages:publish");
     for (id, payload) in [(second + 1, "guessed"), (allocate_id(), "allocated")] {

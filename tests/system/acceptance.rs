@@ -81,7 +81,8 @@ impl Process {
 
     #[track_caller]
     fn assert_fails(mut self, expected: &str) {
-        let (status, log) = (self.wait(), self.read("stderr"));
+        let status = self.wait();
+        let log = self.read("stderr");
         assert!(!status.success() && log.contains(expected), "{log}");
     }
 

@@ -352,7 +352,8 @@ fn running_canary_reports_a_second_copy() {
     canary.wait_for_broker(1);
     let first = format!("corelog consume {NAME} --from earliest --max-records 1");
     let value = readme::run(&first, &broker.kafka_address());
-    let (value, id) = (value.trim(), value.split(' ').next());
+    let id = value.split(' ').next();
+    let value = value.trim();
     let body = json!({ "messages": [{ "payload": value, "message_id": id }] });
     let path = format!("/v1/topics/{NAME}/messages:publish");
     broker.http().unwrap().post(&path, &body).unwrap();

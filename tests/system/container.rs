@@ -105,7 +105,8 @@ fn cluster_moves_to_epoll_one_broker_at_a_time_under_load() {
 fn other_commands_work_without_io_uring() {
     let mut broker = broker_with("auto", Some(Sandbox::DOCKER));
     broker.restart().unwrap();
-    let (bootstrap, scratch) = (broker.kafka_address(), Scratch::new("container").unwrap());
+    let bootstrap = broker.kafka_address();
+    let scratch = Scratch::new("container").unwrap();
     let run = |arguments: &str| {
         let mut command = Command::new(binary().unwrap());
         command

@@ -194,7 +194,8 @@ fn populate_directory(data: &Path) -> Manifest {
     populate_config(&broker);
     let journaled = || broker.counter("corelog_journal_appends_total").unwrap();
     wait::until("a batch is in the journal", || {
-        let (before, small) = (journaled(), batch(Codec::None, None, -1, &values(0, 1)));
+        let before = journaled();
+        let small = batch(Codec::None, None, -1, &values(0, 1));
         manifest.publish(&mut kafka, "codecs", 0, small);
         journaled() > before
     });
@@ -316,7 +317,9 @@ fn overwrite_key(broker: &Broker, from: u8) {
 
 /// The base offsets of the batches that have records.
 fn compacted_offsets(broker: &Broker) -> Vec<i64> {
-    let (mut kafka, mut offsets, mut next) = (broker.kafka().unwrap(), Vec::new(), 0);
+    let mut kafka = broker.kafka().unwrap();
+    let mut offsets = Vec::new();
+    let mut next = 0;
     loop {
         let fetched = kafka.fetch("table", 0, next).unwrap();
         assert_eq!(fetched.error_code, ErrorCode::NONE);
@@ -452,7 +455,8 @@ fn populate_tenant(broker: &Broker) -> Manifest {
             .request("POST", path, body.to_string().as_bytes());
         assert!(response.unwrap().status < 300, "{path}");
     }
-    let (mut manifest, mut kafka) = (Manifest::default(), connect_as(broker, "alice"));
+    let mut manifest = Manifest::default();
+    let mut kafka = connect_as(broker, "alice");
     create_topics(&mut kafka, "1048576");
     let (id, epoch) = kafka.init_producer().unwrap();
     let records = batch(Codec::None, Some((id, epoch)), 0, &values(900, 2));

@@ -68,7 +68,8 @@ fn short_soak_uses_the_features_and_does_not_judge_resources() {
         return;
     }
     let (report, _) = run("--soak 90s --seed 1", 3);
-    let (rounds, soak) = (report["rows"].as_array().unwrap().len(), &report["soak"]);
+    let rounds = report["rows"].as_array().unwrap().len();
+    let soak = &report["soak"];
     assert!(soak["features"]["corelog_transactions_committed_total"].as_u64() > Some(0));
     assert!(soak["canary"]["verified"].as_u64() > Some(0), "{soak}");
     assert!(soak["mirrored_records"].as_u64() > Some(0), "{soak}");

@@ -154,7 +154,8 @@ fn committed(fixture: &Fixture, group: &str) -> Value {
 
 #[test]
 fn mirror_preserves_offsets_ids_groups_settings_and_payloads() {
-    let (source, target) = (Fixture::standalone(), Fixture::standalone());
+    let source = Fixture::standalone();
+    let target = Fixture::standalone();
     source.create_topic("orders", 1, json!({ "retention.ms": "86400123" }));
     source.publish(
         "orders",
@@ -258,7 +259,8 @@ fn mirror_preserves_offsets_ids_groups_settings_and_payloads() {
 
 #[test]
 fn switchover_loses_nothing_in_either_direction() {
-    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
     east.create_topic("orders", 1, json!({ "corelog.partitioner": "routed" }));
     east.publish("orders", &[("a", "1"), ("b", "2")]);
     let forward = start(&east, &west);
@@ -324,9 +326,11 @@ fn switchover_loses_nothing_in_either_direction() {
 
 #[test]
 fn switchover_repeats_the_messages_of_a_moved_key_in_order() {
-    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
     east.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
-    let (paused, moved) = (key_of(0, 2), key_of(1, 2));
+    let paused = key_of(0, 2);
+    let moved = key_of(1, 2);
     east.publish("t", &[(&paused, "poison"), (&moved, "first")]);
     let leased = east.lease("g", "t", 2);
     east.nack("g", &leased[..1], "permanent", "invalid");
@@ -347,7 +351,8 @@ fn switchover_repeats_the_messages_of_a_moved_key_in_order() {
 
 #[test]
 fn switchover_repeats_a_skipped_message_only_if_that_is_accepted() {
-    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
     let skip = |topic, key| {
         east.post(
             "/v1/groups/g/keys:skip",
@@ -381,7 +386,8 @@ fn switchover_repeats_a_skipped_message_only_if_that_is_accepted() {
 
 #[test]
 fn switchover_ignores_skips_and_resets_that_it_would_not_repeat() {
-    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
     east.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
     let pause = |payload| {
         east.publish("t", &[("a", payload)]);
@@ -407,7 +413,8 @@ fn switchover_ignores_skips_and_resets_that_it_would_not_repeat() {
 
 #[test]
 fn forced_promotion_reports_the_tail_and_failback_detects_divergence() {
-    let (mut east, west) = (Fixture::standalone(), Fixture::standalone());
+    let mut east = Fixture::standalone();
+    let west = Fixture::standalone();
     for topic in ["complete", "orders"] {
         east.create_topic(topic, 1, json!({}));
         east.publish(topic, &[("a", "copied")]);
@@ -478,9 +485,11 @@ fn forced_promotion_reports_the_tail_and_failback_detects_divergence() {
 
 #[test]
 fn mirror_copies_backlogs_of_local_tiered_and_compacted_topics() {
-    let (source, target) = (Fixture::standalone(), Fixture::standalone());
+    let source = Fixture::standalone();
+    let target = Fixture::standalone();
     let tiered = json!({ "remote.storage.enable": "true", "local.retention.bytes": "0", "segment.bytes": "3000000" });
-    let (mut kafka, mut end) = (source.broker().kafka().unwrap(), 0);
+    let mut kafka = source.broker().kafka().unwrap();
+    let mut end = 0;
     source.create_topic("local", 1, json!({}));
     source.create_topic("tiered", 1, tiered);
     // The changes of the record size make the estimated offsets first too high and then too low.
@@ -573,18 +582,17 @@ fn documented_permissions_suffice_for_a_mirror_and_a_switchover() {
         command.arg("--target").arg(&profiles[1]);
         command
     };
-    let (video, file) = ("frame ".repeat(100_000), east.file("video"));
+    let file = east.file("video");
+    let video = "frame ".repeat(100_000);
     fs::write(&file, &video).unwrap();
     let mut upload = east.cli(OPERATOR, "publish orders --payload-file");
     let mut download = west.cli(OPERATOR, "consume orders --from earliest -n 1 --format %v");
-    let (source, target) = (
-        Fixture {
-            cluster: east.cluster,
-        },
-        Fixture {
-            cluster: west.cluster,
-        },
-    );
+    let source = Fixture {
+        cluster: east.cluster,
+    };
+    let target = Fixture {
+        cluster: west.cluster,
+    };
 
     source.create_topic("orders", 1, json!({}));
     source.publish("orders", &[("a", "deleted")]);
@@ -623,7 +631,8 @@ fn documented_permissions_suffice_for_a_mirror_and_a_switchover() {
 
 #[test]
 fn promotion_extends_a_partition_to_its_cutover_offset() {
-    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
     // Under this contract, the added partition waits until its source has reached the cutover offset.
     let configs =
         json!({ "corelog.partitioner": "routed", "corelog.on_failure": "pause-partition" });
@@ -659,7 +668,8 @@ fn promotion_extends_a_partition_to_its_cutover_offset() {
 
 #[test]
 fn interrupted_switchover_is_completed_once_the_dead_letters_are_stored() {
-    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
     for topic in ["audit", "failed", "jobs"] {
         east.create_topic(topic, 1, json!({}));
     }
@@ -721,7 +731,8 @@ fn interrupted_switchover_is_completed_once_the_dead_letters_are_stored() {
 
 #[test]
 fn switchover_that_is_killed_while_its_target_is_frozen_can_be_repeated() {
-    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
     east.create_topic("orders", 1, json!({}));
     let _mirror = start(&east, &west);
     wait_until_copied(&east, &west);
@@ -767,12 +778,11 @@ fn backlog_with_payloads_in_consecutive_responses_is_copied() {
     if !crate::is_long() {
         return;
     }
-    let (source, target) = (Fixture::standalone(), Fixture::standalone());
+    let source = Fixture::standalone();
+    let target = Fixture::standalone();
     source.create_topic("videos", 1, json!({ "corelog.inline.max.bytes": "1024" }));
-    let (mut http, mut kafka) = (
-        source.broker().http().unwrap(),
-        source.broker().kafka().unwrap(),
-    );
+    let mut http = source.broker().http().unwrap();
+    let mut kafka = source.broker().kafka().unwrap();
     // Ordinary records come first, so that the mirror has many fetches in flight when it reaches the payloads.
     for round in 0..24 {
         kafka.produce("videos", 0, batch(100, 9_000)).unwrap();
@@ -803,7 +813,8 @@ fn backlog_with_payloads_in_consecutive_responses_is_copied() {
 
 #[test]
 fn mirror_stops_if_the_source_loses_copied_records() {
-    let (mut source, target) = (Fixture::standalone(), Fixture::standalone());
+    let mut source = Fixture::standalone();
+    let target = Fixture::standalone();
     source.create_topic("orders", 1, json!({}));
     source.publish("orders", &[("a", "kept")]);
     let data = source.broker().data_directory();
@@ -837,7 +848,8 @@ fn mirror_stops_if_the_source_loses_copied_records() {
 
 #[test]
 fn switchover_requires_a_complete_target_that_can_store_its_promotion() {
-    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
     for topic in ["expired", "orders"] {
         east.create_topic(topic, 1, json!({}));
     }
@@ -896,7 +908,8 @@ fn switchover_requires_a_complete_target_that_can_store_its_promotion() {
 
 #[test]
 fn switchover_is_canceled_by_a_new_topic_or_a_forced_promotion() {
-    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
     for topic in ["orders", "visits"] {
         east.create_topic(topic, 1, json!({}));
     }
@@ -1045,14 +1058,16 @@ fn write_setting(fixture: &Fixture, source: &str, value: Option<&str>, expected:
 
 #[test]
 fn promoted_topic_rejects_the_group_offsets_of_a_mirror() {
-    let (east, mut west) = (Fixture::standalone(), Fixture::zones());
+    let east = Fixture::standalone();
+    let mut west = Fixture::zones();
     east.create_topic("orders", 3, json!({}));
     let messages = (0..6).map(|index| json!({ "partition": index % 3, "payload": "order" }));
     east.publish_json("orders", messages.collect());
     let mirror = start(&east, &west);
     wait_until_copied(&east, &west);
     drop(mirror);
-    let (source, frozen) = (source_id(&east), "0".repeat(32));
+    let source = source_id(&east);
+    let frozen = "0".repeat(32);
     let offsets = |west: &Fixture| ["billing", "workers"].map(|group| committed(west, group));
     write_offsets(&west, &source, 3, 1, ErrorCode::NONE);
     write_setting(&west, &source, None, ErrorCode::NONE);
@@ -1090,7 +1105,8 @@ fn promoted_topic_rejects_the_group_offsets_of_a_mirror() {
 
 #[test]
 fn switchover_copies_groups_completely_or_fails() {
-    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
     let settings = json!({ "settings": { "share.auto.offset.reset": "earliest" } });
     for group in ["reminders", "unstarted"] {
         east.call("PATCH", &format!("/v1/groups/{group}/settings"), &settings);
@@ -1153,7 +1169,8 @@ fn switchover_copies_groups_completely_or_fails() {
 
 #[test]
 fn mirror_stores_each_record_once_despite_crashes_and_a_second_process() {
-    let (mut source, mut target) = (Fixture::zones(), Fixture::zones());
+    let mut source = Fixture::zones();
+    let mut target = Fixture::zones();
     source.create_topic("orders", 3, json!({}));
     let load = Load::start(&source.cluster.addresses(), "orders", 3);
     let mut mirrors = vec![start(&source, &target), start(&source, &target)];

@@ -31,7 +31,8 @@ fn items(array: &Value) -> &[Value] {
 fn stale_publishes_are_rejected_or_recognized_as_duplicates() {
     let mut fixture = Fixture::standalone();
     fixture.create_topic("t", 2, json!({ "corelog.key_order": "strict" }));
-    let (key, mut request) = (key_of(2, 4), fixture.post("/v1/producers", json!({})));
+    let key = key_of(2, 4);
+    let mut request = fixture.post("/v1/producers", json!({}));
     request["messages"] =
         json!([{ "partition": 0, "sequence": 0, "message_key": key, "payload": "1" }]);
     fixture.post(PUBLISH, request.clone());
@@ -268,7 +269,8 @@ impl Load {
             for _ in 0..4 {
                 round += 1;
                 for key in 0..KEYS {
-                    let (key, value) = (format!("native-{key}"), round.to_string());
+                    let key = format!("native-{key}");
+                    let value = round.to_string();
                     let record = ProducerRecord {
                         key: Some(key.as_bytes()),
                         value: Some(value.as_bytes()),
@@ -366,8 +368,8 @@ impl Load {
             }
             join["member_id"] = member["member_id"].clone();
             let with_fence = |mut body: Value| {
-                (body["member_id"], body["generation"]) =
-                    (member["member_id"].clone(), member["generation"].clone());
+                body["member_id"] = member["member_id"].clone();
+                body["generation"] = member["generation"].clone();
                 body
             };
             while !self.stops_consumers.load(Ordering::Relaxed) {

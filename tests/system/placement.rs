@@ -221,7 +221,8 @@ fn checks_start_with_the_contract() {
 
 #[test]
 fn mirror_has_the_candidates_of_its_source() {
-    let (source, target) = (Fixture::standalone(), Fixture::standalone());
+    let source = Fixture::standalone();
+    let target = Fixture::standalone();
     create_ordered(&source, 2);
     let _mirror = crate::mirror::start(&source, &target);
     wait_for_partitioners(&target, &["murmur2", "crc32", "fnv1a"]);

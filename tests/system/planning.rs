@@ -47,7 +47,8 @@ fn write_calibration(directory: &Scratch, name: &str, cpu_model: &str, scale: f6
             for partitions in [1, 8] {
                 let mb_per_s = 40.0 * scale * if partitions == 8 { 3.0 } else { 1.0 };
                 let rate = mb_per_s * 1e6 / f64::from(record_bytes);
-                let (low, high) = (rate * 0.95, rate * 1.05);
+                let low = rate * 0.95;
+                let high = rate * 1.05;
                 text += &format!(
                     "[[cells]]\nrecord_bytes = {record_bytes}\nbatch_bytes = {batch_bytes}\nproducers = 4\nkeys = 0\n\
                      partitions = {partitions}\nack_p50_us = 4000\nack_p99_us = 41000\nbroker_cpu_s_per_gb = 2.5\n\

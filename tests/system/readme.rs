@@ -76,10 +76,8 @@ fn poison_message_is_retried_dead_lettered_and_redriven_in_key_order() {
 
 #[test]
 fn large_payload_is_read_back() {
-    let (broker, scratch) = (
-        Broker::start(Options::default()).unwrap(),
-        Scratch::new("readme").unwrap(),
-    );
+    let broker = Broker::start(Options::default()).unwrap();
+    let scratch = Scratch::new("readme").unwrap();
     let script = examples(QUICK_START, "## Store large payloads and old records").concat();
     run(
         &format!("cd {:?}\n{script}", scratch.path()),

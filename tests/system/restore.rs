@@ -284,7 +284,8 @@ fn topic_is_restored_from_s3() {
 #[test]
 fn incomplete_restore_keeps_its_payloads_and_resumes() {
     let scratch = Scratch::new("corelog-restore").unwrap();
-    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let directory = scratch.path();
+    let arguments = directory_arguments(scratch.path());
     drop(create_source(arguments.clone()));
     let part = files_named(directory, ".log").pop().unwrap();
     fs::remove_file(&part).unwrap();
@@ -334,7 +335,8 @@ fn restore_request(target: &Fixture) -> Value {
 #[test]
 fn resumed_restore_replaces_the_copy_of_a_repaired_object() {
     let scratch = Scratch::new("corelog-restore").unwrap();
-    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let directory = scratch.path();
+    let arguments = directory_arguments(scratch.path());
     drop(create_source(arguments.clone()));
     let part = files_named(directory, ".log").pop().unwrap();
     let intact = fs::read(&part).unwrap();
@@ -360,7 +362,8 @@ fn resumed_restore_replaces_the_copy_of_a_repaired_object() {
 #[test]
 fn unfinished_restore_is_listed_and_aborted() {
     let scratch = Scratch::new("corelog-restore").unwrap();
-    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let directory = scratch.path();
+    let arguments = directory_arguments(scratch.path());
     drop(create_source(arguments.clone()));
     let originals = files(directory);
     let target = start(arguments, &[]);
@@ -400,7 +403,8 @@ fn unfinished_restore_is_listed_and_aborted() {
 #[test]
 fn restore_with_a_corrupt_manifest_or_without_its_marker_is_aborted() {
     let scratch = Scratch::new("corelog-restore").unwrap();
-    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let directory = scratch.path();
+    let arguments = directory_arguments(scratch.path());
     drop(create_source(arguments.clone()));
     let originals = files(directory);
     let target = start(arguments, &[]);
@@ -452,7 +456,8 @@ fn topic_that_the_metadata_has_lost_is_not_an_unfinished_restore() {
     fixture.cluster.brokers[0].kill9().unwrap();
     let state = files_named(directory, ".state").remove(0);
     let topic = state.ancestors().nth(3).unwrap();
-    let (id, mut objects) = ("f".repeat(32), files(topic));
+    let id = "f".repeat(32);
+    let mut objects = files(topic);
     let lost = topic.with_file_name(&id);
     objects.retain(|path| path.parent() != state.parent());
     for path in objects {
@@ -567,7 +572,8 @@ fn wait_for_topic_state(directory: &Path, condition: impl Fn(&TopicState) -> boo
 #[test]
 fn restore_keeps_the_partitioner_that_placed_the_keys() {
     let scratch = Scratch::new("corelog-restore").unwrap();
-    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let directory = scratch.path();
+    let arguments = directory_arguments(scratch.path());
     let mut source = start(arguments.clone(), &[]);
     let settings = json!({
         "remote.storage.enable": "true",
@@ -596,7 +602,8 @@ fn restore_keeps_the_partitioner_that_placed_the_keys() {
 #[test]
 fn restore_has_the_last_state_of_an_idle_topic() {
     let scratch = Scratch::new("corelog-restore").unwrap();
-    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let directory = scratch.path();
+    let arguments = directory_arguments(scratch.path());
     let mut source = start(arguments.clone(), &[]);
     let settings = json!({
         "remote.storage.enable": "true",
@@ -678,7 +685,8 @@ fn restore_has_the_last_state_of_an_idle_topic() {
 #[test]
 fn restore_reports_a_lost_manifest_and_omits_topics_that_were_being_removed() {
     let scratch = Scratch::new("corelog-restore").unwrap();
-    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let directory = scratch.path();
+    let arguments = directory_arguments(scratch.path());
     let source = start(arguments.clone(), &[]);
     let settings = json!({ "remote.storage.enable": "true", "segment.bytes": "65536" });
     source.create_topic("events", 1, settings);
@@ -735,7 +743,8 @@ fn restore_reports_a_lost_manifest_and_omits_topics_that_were_being_removed() {
 #[test]
 fn corrupt_or_missing_state_is_a_finding() {
     let scratch = Scratch::new("corelog-restore").unwrap();
-    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let directory = scratch.path();
+    let arguments = directory_arguments(scratch.path());
     let source = start(arguments.clone(), &[]);
     let settings = json!({ "remote.storage.enable": "true", "segment.bytes": "65536" });
     source.create_topic("events", 1, settings);
@@ -774,7 +783,8 @@ fn corrupt_or_missing_state_is_a_finding() {
 #[test]
 fn corrupt_state_is_reported_without_an_upload_of_partition_0_and_is_replaced() {
     let scratch = Scratch::new("corelog-restore").unwrap();
-    let (directory, mut arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let directory = scratch.path();
+    let mut arguments = directory_arguments(scratch.path());
     arguments.push("--object-sweep-interval-ms=2s".into());
     let source = start(arguments, &[]);
     let settings = json!({ "remote.storage.enable": "true", "local.retention.ms": "1" });
@@ -804,10 +814,8 @@ fn check_reports_missing_corrupt_and_orphaned_objects() {
     files(directory).iter().for_each(make_old);
     assert_eq!(succeed(&source, "check --deep").len(), 1);
 
-    let (mut parts, payload) = (
-        files_named(directory, ".log"),
-        files_named(directory, "/payloads/").remove(0),
-    );
+    let mut parts = files_named(directory, ".log");
+    let payload = files_named(directory, "/payloads/").remove(0);
     let [truncated, flipped, missing] = [(); 3].map(|()| parts.pop().unwrap());
     fs::remove_file(&missing).unwrap();
     fs::write(&truncated, "short").unwrap();

@@ -92,7 +92,8 @@ fn commands_show_frames_as_json_or_give_the_reason() {
         let records = json_lines(&run(&broker, command));
         assert_eq!(records.len(), cases.len(), "{command}");
         for (record, case) in records.iter().zip(&cases) {
-            let (decoded, name) = (&record["value_decoded"], &case["name"]);
+            let decoded = &record["value_decoded"];
+            let name = &case["name"];
             assert_eq!(record["key_decoded"]["json"], *first);
             assert_eq!(decoded.get("json"), case.get("json"), "{name}: {decoded}");
             if let Some(reason) = case["error"].as_str() {

@@ -341,13 +341,15 @@ fn rest_of_a_batch_that_fits_only_in_its_original_compression_is_mirrored() {
     builder.append(1, None, Some(&value), &[]).unwrap();
     let plain = builder.build().unwrap();
     let compress = |level| {
-        let (header, codec) = (BatchHeader::parse(&plain).unwrap(), Codec::Zstd);
+        let header = BatchHeader::parse(&plain).unwrap();
+        let codec = Codec::Zstd;
         recompress(header, &plain[HEADER_BYTES..], Compression { codec, level }).unwrap()
     };
     assert!(compress(None).len() > BATCH_BYTES_MAX);
 
     let start = || start_broker(vec!["--memory-bytes-per-core=128MiB".into()]);
-    let (source, target) = (start(), start());
+    let source = start();
+    let target = start();
     source.create_topic(
         "large",
         1,

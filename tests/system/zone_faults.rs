@@ -536,7 +536,8 @@ fn regions_80_ms_apart_keep_their_leaders_and_survive_the_loss_of_one() {
     let _slow = fixture.delay_links(Duration::from_millis(40));
     let zones = &mut fixture.zones;
     // The region that fails has the controller and all leaders.
-    let (topic, home) = ("payments", zones.controller_index().unwrap());
+    let topic = "payments";
+    let home = zones.controller_index().unwrap();
     create_topic_led_by(zones, topic, home);
 
     let load = Load::start(&zones.addresses(), topic, PARTITIONS);
@@ -704,7 +705,8 @@ fn last_surviving_zone_returns_only_retriable_errors() {
         }
         let mut connection = Connection::open(&zones.addresses()[survivor]).unwrap();
         let started_at = Instant::now();
-        let (mut rejected, mut served) = (0, 0);
+        let mut rejected = 0;
+        let mut served = 0;
         // Keep fetching until after the survivor has given up its leaderships.
         while rejected == 0 || started_at.elapsed() < Duration::from_secs(5) {
             assert!(

@@ -71,7 +71,8 @@ pub struct Clients {
 
 impl Clients {
     pub fn new(scenario: Scenario, leaders: Vec<BrokerId>) -> Self {
-        let (producers, partitions) = (scenario.producers as usize, leaders.len());
+        let producers = scenario.producers as usize;
+        let partitions = leaders.len();
         Self {
             scenario,
             leaders,
@@ -87,7 +88,8 @@ impl Clients {
 
     /// Returns one request for each leader of the records that a producer has collected in its linger time.
     pub fn flush(&mut self, producer: u32, now: Now) -> Vec<Frame> {
-        let (index, scenario) = (producer as usize, self.scenario);
+        let index = producer as usize;
+        let scenario = self.scenario;
         self.flushes[index] += 1;
         let due = self.flushes[index] * scenario.linger_us * scenario.rate
             / 1_000_000

@@ -116,7 +116,8 @@ impl Cluster {
         self.cores
             .iter_mut()
             .for_each(|core| core.counts = Counts::default());
-        (self.clients.acknowledged, self.profile) = (Default::default(), profile);
+        self.clients.acknowledged = Default::default();
+        self.profile = profile;
         let unflushed = Vec::from_iter(
             self.cores
                 .iter()
@@ -212,7 +213,8 @@ impl Cluster {
     }
 
     fn run_core(&mut self, index: usize, input: Input) {
-        let (now, mut outputs) = (self.now(), std::mem::take(&mut self.outputs));
+        let now = self.now();
+        let mut outputs = std::mem::take(&mut self.outputs);
         let metered = &mut self.cores[index];
         if !metered.core.sleeps_through(&input, now.monotonic) {
             metered.counts.wakeups += u64::from(metered.awake_at_us < self.now_us);

@@ -72,7 +72,8 @@ impl Scenario {
     /// Under `valgrind --tool=callgrind --instr-atstart=no --collect-atstart=no`, dumps the instructions of all cores, and then
     /// those of the busiest core in a second period. Returns the reports of both.
     pub fn profile(&self) -> [Report; 2] {
-        let (mut cluster, duration_us) = (self.warm_up(), self.duration_us(self.records));
+        let mut cluster = self.warm_up();
+        let duration_us = self.duration_us(self.records);
         meter::start_instrumentation();
         let all = cluster.measure(duration_us, Profile::AllCores);
         meter::dump_profile();

@@ -111,7 +111,8 @@ impl fmt::Display for Report {
         for ((name, total), (_, busiest)) in
             self.total.named().into_iter().zip(self.busiest.named())
         {
-            let (total, busiest) = (self.per_replica(total), self.per_second(busiest));
+            let total = self.per_replica(total);
+            let busiest = self.per_second(busiest);
             write!(f, "\n{name:<14} {total:>22.3} {busiest:>24.0}")?;
         }
         Ok(())

@@ -229,7 +229,8 @@ impl AdminClient {
         operation: &Operation<T>,
         rank: impl Fn(&T) -> u8,
     ) -> Result<T, AdminError> {
-        let (mut responses, mut failures) = (Vec::new(), Vec::new());
+        let mut responses = Vec::new();
+        let mut failures = Vec::new();
         for address in &self.addresses {
             let cause =
                 match self.send_until_admitted(address, Outgoing::of(operation), STATUS_TIMEOUT) {

@@ -165,7 +165,8 @@ impl<R: Runtime> Client<R> {
     /// The backoff after `attempts` failures, in milliseconds.
     pub(super) fn backoff_ms(&mut self, attempts: u32) -> u64 {
         let settings = &self.settings;
-        let (initial_ms, max_ms) = (settings.retry_backoff_ms, settings.retry_backoff_ms_max);
+        let initial_ms = settings.retry_backoff_ms;
+        let max_ms = settings.retry_backoff_ms_max;
         backoff_ms(initial_ms, max_ms, attempts, &mut self.rng)
     }
 

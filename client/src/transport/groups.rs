@@ -284,7 +284,8 @@ impl<R: Runtime> Client<R> {
         request: &Q,
         read: impl Fn(Q::Response) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let (mut retry, timeout_ms) = (self.new_retry_state(), self.settings.request_timeout_ms);
+        let mut retry = self.new_retry_state();
+        let timeout_ms = self.settings.request_timeout_ms;
         let key = key.into();
         loop {
             let response = async {

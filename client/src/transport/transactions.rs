@@ -89,7 +89,8 @@ impl<R: Runtime> Client<R> {
             || "listing transactions".to_owned(),
             self.call(&probe).await?.error_code,
         )?;
-        let (request, mut listed) = (ListTransactionsRequest::default(), Vec::new());
+        let request = ListTransactionsRequest::default();
+        let mut listed = Vec::new();
         for broker in brokers {
             let response = self.call_broker(broker, &request).await?;
             ClientError::check(|| "listing transactions".to_owned(), response.error_code)?;
@@ -245,7 +246,8 @@ impl<R: Runtime> Client<R> {
         &mut self,
         transaction: &OpenTransaction,
     ) -> Result<(), ClientError> {
-        let (topic, partition) = (transaction.topic.as_str(), transaction.partition);
+        let topic = transaction.topic.as_str();
+        let partition = transaction.partition;
         let markers = vec![WritableTxnMarker {
             producer_id: transaction.producer_id,
             producer_epoch: transaction.producer_epoch,

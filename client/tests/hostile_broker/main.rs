@@ -99,7 +99,8 @@ fn serve_with(next_fault: impl Fn(ApiKey) -> Option<Fault> + Send + Sync + 'stat
     let next_fault = Arc::new(next_fault);
     thread::spawn(move || {
         for stream in listener.incoming() {
-            let (stream, next_fault) = (stream.unwrap(), next_fault.clone());
+            let stream = stream.unwrap();
+            let next_fault = next_fault.clone();
             // Disconnects are expected in these tests, so the result is ignored.
             thread::spawn(move || serve_connection(stream, address.port(), &*next_fault));
         }
@@ -112,7 +113,8 @@ fn serve_connection(
     port: u16,
     next_fault: impl Fn(ApiKey) -> Option<Fault>,
 ) -> io::Result<()> {
-    let (mut received, mut chunk) = (BytesMut::new(), [0; 4_096]);
+    let mut received = BytesMut::new();
+    let mut chunk = [0; 4_096];
     loop {
         while let Some(frame) = take_frame(&mut received, 1 << 20).unwrap() {
             let (header, body) = decode_request_header(frame, DecodeLimits::REQUEST).unwrap();
@@ -449,7 +451,8 @@ async fn group_member_recovers_from_every_fault<R: Runtime>() {
 
 on_both_runtimes!(member_waits_for_a_broker_that_fails_after_the_assignment());
 async fn member_waits_for_a_broker_that_fails_after_the_assignment<R: Runtime>() {
-    let (is_assigned, lookups) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let is_assigned = AtomicBool::new(false);
+    let lookups = AtomicUsize::new(0);
     let address = serve_with(move |api| {
         let is_assigned = is_assigned.fetch_or(api == ApiKey::SyncGroup, Ordering::Relaxed);
         let is_lookup = is_assigned && api == ApiKey::Metadata;
@@ -650,7 +653,8 @@ async fn connections_under_throttling<R: Runtime>(
 ) -> Result<usize, ClientError> {
     let muted_ms = timeout_ms * 3 / 2;
     let connections = Arc::new(AtomicUsize::new(0));
-    let (counter, is_first) = (connections.clone(), AtomicBool::new(true));
+    let counter = connections.clone();
+    let is_first = AtomicBool::new(true);
     let address = serve_with(move |api| {
         counter.fetch_add(usize::from(api == ApiKey::ApiVersions), Ordering::Relaxed);
         (api == target && is_first.swap(false, Ordering::Relaxed))

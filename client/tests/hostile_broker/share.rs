@@ -140,7 +140,8 @@ async fn handler_runs_until_extensions_fail<R: Runtime>() {
         (api == ApiKey::ShareAcknowledge && count.fetch_add(1, Ordering::Relaxed) >= 3)
             .then_some(Fault::NoResponse)
     });
-    let (resource, lost) = (Rc::new(()), Cell::new(None));
+    let resource = Rc::new(());
+    let lost = Cell::new(None);
     let handler = |_| {
         let held = resource.clone();
         async move {

@@ -39,10 +39,8 @@ async fn follower(name: &str) -> Receiver {
         .await
         .unwrap();
     std::fs::remove_dir_all(directory).unwrap();
-    let (network, log) = (
-        Network::new(None, Arc::default()),
-        LogStorage(store.database.clone()),
-    );
+    let network = Network::new(None, Arc::default());
+    let log = LogStorage(store.database.clone());
     let raft = Raft::new(
         1,
         Arc::new(Config::default()),
@@ -115,7 +113,8 @@ async fn only_a_complete_and_valid_snapshot_is_installed() {
         data: data.to_vec(),
         done,
     };
-    let (image, last) = (Image::new().encode_snapshot(), id(5, 9));
+    let image = Image::new().encode_snapshot();
+    let last = id(5, 9);
     for invalid in [
         chunk(last, 0, b"garbage", true),
         chunk(last, 1 << 50, &image, true),

@@ -130,7 +130,8 @@ impl Launch {
                 state.failure = Some(failure);
                 return;
             }
-            (state.control, state.has_claimed_id) = (None, false);
+            state.control = None;
+            state.has_claimed_id = false;
         }
     }
 
@@ -243,7 +244,8 @@ impl Member {
             thread.join().unwrap();
         }
         let mut state = self.state.lock().unwrap();
-        (state.control, state.has_claimed_id) = (None, false);
+        state.control = None;
+        state.has_claimed_id = false;
     }
 
     /// Kills the member and returns the content of its store.

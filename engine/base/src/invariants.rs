@@ -35,7 +35,8 @@ macro_rules! __invariant {
 #[macro_export]
 macro_rules! __invariant_eq {
     ($number:literal, $actual:expr, $expected:expr $(,)?) => {{
-        let (actual, expected) = ($actual, $expected);
+        let actual = $actual;
+        let expected = $expected;
         $crate::__invariant!(
             $number,
             actual == expected,

@@ -379,7 +379,8 @@ impl<C> Decode<'_, C> for Rejection {
         if decoder.array()? != Some(3) {
             return Err(decode::Error::message("a rejection must have three fields"));
         }
-        let (label, code) = (decoder.str()?, decoder.i16()?);
+        let label = decoder.str()?;
+        let code = decoder.i16()?;
         if let Some(known) = Self::ALL
             .iter()
             .find(|rejection| rejection.label() == label)

@@ -355,7 +355,8 @@ impl BatchBuilder {
         if self.record_count == 0 {
             return Err(BuildError::Empty);
         }
-        let (codec, batch) = (self.options.codec, self.buffer);
+        let codec = self.options.codec;
+        let batch = self.buffer;
         let header = BatchHeader {
             base_offset: 0,
             // Appending and compressing both limit the size to `i32::MAX`.

@@ -76,7 +76,8 @@ pub fn without_transaction(mut header: BatchHeader, batch: &[u8]) -> Bytes {
 /// Like [`without_transaction`], and also without the producer id, epoch and sequence.
 pub fn without_producer(mut header: BatchHeader, batch: &[u8]) -> Bytes {
     header.producer_id = NO_PRODUCER_ID;
-    (header.producer_epoch, header.base_sequence) = (NO_PRODUCER_EPOCH, NO_SEQUENCE);
+    header.producer_epoch = NO_PRODUCER_EPOCH;
+    header.base_sequence = NO_SEQUENCE;
     without_transaction(header, batch)
 }
 
@@ -187,8 +188,8 @@ impl BatchFilter {
                         cost = encoded.len() + RECORD_COST_BYTES;
                         let is_changed = !self.retained.is_empty();
                         if retains(&record) {
-                            let (header, time_ms) =
-                                (&mut self.header, record.timestamp_ms(&self.source));
+                            let header = &mut self.header;
+                            let time_ms = record.timestamp_ms(&self.source);
                             header.record_count += 1;
                             header.max_timestamp_ms = header.max_timestamp_ms.max(time_ms);
                             if is_changed {
@@ -209,7 +210,8 @@ impl BatchFilter {
                     let end = self.retained.len().min(*position + COMPRESS_STEP_BYTES);
                     let input = &self.retained[*position..end];
                     encoder.write(input).map_err(encoder_failed)?;
-                    (*position, cost) = (end, input.len() * COMPRESS_COST);
+                    *position = end;
+                    cost = input.len() * COMPRESS_COST;
                 }
                 Stage::Compressing(..) | Stage::Finished => {
                     let Stage::Compressing(encoder, _) =
@@ -285,7 +287,8 @@ mod tests {
             panic!("the batch was not encoded");
         };
 
-        let (mut filter, mut budget) = (BatchFilter::new(&source, 64 << 20).unwrap(), isize::MAX);
+        let mut filter = BatchFilter::new(&source, 64 << 20).unwrap();
+        let mut budget = isize::MAX;
         let Ok(Some(Filtered::Changed(batch))) =
             filter.advance(&mut budget, |record| record.offset_delta > 0)
         else {

@@ -149,7 +149,8 @@ fn unique_index(name: &[u8]) -> Option<usize> {
 /// [`RecordError::RepeatedHeader`] or [`RecordError::TooManyHeaders`].
 pub fn check<'a>(headers: impl IntoIterator<Item = HeaderRef<'a>>) -> Result<(), RecordError> {
     let mut is_present = [false; UNIQUE_COUNT];
-    let (mut application_headers, mut dead_letter_headers) = (0, 0);
+    let mut application_headers = 0;
+    let mut dead_letter_headers = 0;
     for header in headers {
         if let Some((index, name)) = find_unique(header.key) {
             if std::mem::replace(&mut is_present[index], true) {

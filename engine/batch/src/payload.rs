@@ -61,7 +61,9 @@ impl PayloadRef {
     /// The text form: `{id}.{size}.{sha256}`, followed by `.{encryption}` unless that is empty.
     pub fn upload_id(&self) -> String {
         let separator = if self.encryption.is_empty() { "" } else { "." };
-        let (id, size, sha256) = (self.id, self.size, hex(&self.sha256));
+        let id = self.id;
+        let size = self.size;
+        let sha256 = hex(&self.sha256);
         format!("{id}.{size}.{sha256}{separator}{}", self.encryption)
     }
 
@@ -91,7 +93,9 @@ impl PayloadRef {
     /// The value of a stored record: `{"id", "size", "sha256", "encryption"}`. The last is null if
     /// the store does not encrypt.
     pub fn to_json(&self) -> String {
-        let (id, size, sha256) = (self.id, self.size, hex(&self.sha256));
+        let id = self.id;
+        let size = self.size;
+        let sha256 = hex(&self.sha256);
         let encryption = match self.encryption.as_str() {
             "" => "null".into(),
             text => format!("\"{text}\""),

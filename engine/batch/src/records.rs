@@ -126,7 +126,8 @@ pub struct RecordHeaders {
 
 impl<'a> FromIterator<HeaderRef<'a>> for RecordHeaders {
     fn from_iter<I: IntoIterator<Item = HeaderRef<'a>>>(headers: I) -> Self {
-        let (mut bytes, mut count) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut count = 0;
         for header in headers {
             crate::varint::put_nullable(&mut bytes, Some(header.key));
             crate::varint::put_nullable(&mut bytes, header.value);
@@ -140,7 +141,8 @@ impl<'a> FromIterator<HeaderRef<'a>> for RecordHeaders {
 impl RecordHeaders {
     /// Validates the output of [`Self::encoded`]. Returns `None` if it is malformed.
     pub fn from_encoded(bytes: Bytes) -> Option<Self> {
-        let (mut reader, mut count) = (Reader::new(&bytes), 0);
+        let mut reader = Reader::new(&bytes);
+        let mut count = 0;
         while reader.remaining() > 0 {
             read_header(&mut reader).ok()?;
             count += 1;
@@ -167,7 +169,8 @@ impl RecordHeaders {
     /// A copy without the headers that have this name.
     #[must_use]
     pub fn without(&self, name: &str) -> Self {
-        let (mut bytes, mut count) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut count = 0;
         for header in self.refs().filter(|header| header.key != name.as_bytes()) {
             put_nullable(&mut bytes, Some(header.key));
             put_nullable(&mut bytes, header.value);

@@ -74,7 +74,8 @@ fn build(samples: &[Sample], codec: Codec) -> BytesMut {
     });
     for sample in samples {
         let headers = sample.headers();
-        let (key, value) = (sample.key.as_deref(), sample.value.as_deref());
+        let key = sample.key.as_deref();
+        let value = sample.value.as_deref();
         let bytes_with = builder.bytes_with(sample.timestamp_ms, key, value, &headers);
         builder
             .append(sample.timestamp_ms, key, value, &headers)
@@ -441,7 +442,8 @@ fn small_batch_does_not_keep_the_buffer_of_a_block() {
                 DecompressStatus::Pending => {}
             }
         };
-        let (capacity, length) = (body.capacity(), body.len());
+        let capacity = body.capacity();
+        let length = body.len();
         assert!(capacity <= 2 * length, "{codec}: {capacity} for {length}");
     }
 }

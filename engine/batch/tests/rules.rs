@@ -92,7 +92,8 @@ fn small_batch_with_huge_record_count_is_rejected() {
     let error = assert_rejected(
         |h| {
             h.attributes = Attributes::with_codec(Codec::Zstd);
-            (h.record_count, h.last_offset_delta) = (i32::MAX, i32::MAX - 1);
+            h.record_count = i32::MAX;
+            h.last_offset_delta = i32::MAX - 1;
         },
         BatchErrorKind::MessageTooLarge,
     );
@@ -138,7 +139,9 @@ fn idempotent_batch_requires_epoch_and_sequence() {
         BatchErrorKind::InvalidRecord,
     );
     let accepted = modify_header(&batch_with_records(3), |h| {
-        (h.producer_id, h.producer_epoch, h.base_sequence) = (5, 0, 0);
+        h.producer_id = 5;
+        h.producer_epoch = 0;
+        h.base_sequence = 0;
         h.attributes = Attributes::default().with_transactional(true);
     });
     assert!(
@@ -152,7 +155,8 @@ fn idempotent_batch_requires_epoch_and_sequence() {
 #[test]
 fn sequence_zero_without_producer_id_is_accepted() {
     let batch = modify_header(&batch_with_records(1), |h| {
-        (h.producer_epoch, h.base_sequence) = (0, 0);
+        h.producer_epoch = 0;
+        h.base_sequence = 0;
     });
     assert!(!verify_produced(&batch).unwrap().has_producer_id());
 }
@@ -278,7 +282,8 @@ fn tail_for_zero_crc(crc_of: impl Fn(u32) -> u32) -> u32 {
     let mut rows: Vec<(u32, u32)> = (0..32)
         .map(|bit| (crc_of(1 << bit) ^ constant, 1 << bit))
         .collect();
-    let (mut target, mut tail) = (constant, 0);
+    let mut target = constant;
+    let mut tail = 0;
     for bit in (0..32).rev() {
         let pivot = rows
             .iter()

@@ -129,7 +129,9 @@ impl SegmentAppender {
         crc: Option<u32>,
         first_append_ms: Option<u64>,
     ) -> Self {
-        let (base, end_offset, end) = (end.base, end.offset, end.position);
+        let base = end.base;
+        let end_offset = end.offset;
+        let end = end.position;
         Self {
             base,
             created: true,
@@ -420,7 +422,8 @@ impl SegmentAppender {
             .take_while(|batch| batch.end() <= written_to)
             .count();
         let last = &self.staged[durable_batches.checked_sub(1)?];
-        let (durable_position, durable_offset) = (last.end(), last.end_offset);
+        let durable_position = last.end();
+        let durable_offset = last.end_offset;
         self.last_batch = Some((last.start.offset, last.start.position));
         // Copy, so that a few bytes do not keep a large batch buffer alive.
         let start = block_start(durable_position);
@@ -575,7 +578,8 @@ impl SegmentAppender {
     /// write may be in flight.
     pub fn truncate(&mut self, end: Cursor) {
         assert_eq!(end.base, self.base, "truncation of another segment");
-        let (end_offset, end) = (end.offset, end.position);
+        let end_offset = end.offset;
+        let end = end.position;
         assert!(
             self.in_flight.is_empty(),
             "truncation with a write in flight"

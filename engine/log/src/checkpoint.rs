@@ -205,8 +205,10 @@ impl PendingCheckpoint {
 
     fn may_write(&self, is_sealing: bool, store: &Store) -> bool {
         let segments = &store.segments;
-        let (base, offset) = (self.checkpoint.segment, self.checkpoint.offset);
-        let (closing, appender) = (segments.first_closing(), segments.appender(base));
+        let base = self.checkpoint.segment;
+        let offset = self.checkpoint.offset;
+        let closing = segments.first_closing();
+        let appender = segments.appender(base);
         let is_quiescent = !is_sealing
             && store.obsolete.is_idle()
             && segments.appenders().len() == 1
@@ -229,7 +231,8 @@ impl PendingCheckpoint {
         store: &mut Store,
         queue: &mut dyn DiskQueue,
     ) {
-        let (task, base) = (Task::CheckpointFile, self.checkpoint.segment);
+        let task = Task::CheckpointFile;
+        let base = self.checkpoint.segment;
         if let Some(file) = self.checkpoint.snapshot_file()
             && (self.is_new_offset(&store.state) || is_snapshot_lost)
         {
@@ -250,7 +253,8 @@ impl PendingCheckpoint {
     }
 
     fn commit(&mut self, is_snapshot_lost: bool, state: &mut StateFile) {
-        let (old, is_new_offset) = (state.latest().checkpoint, self.is_new_offset(state));
+        let old = state.latest().checkpoint;
+        let is_new_offset = self.is_new_offset(state);
         // The snapshot of an offset is written once, unless it is lost.
         if !is_new_offset && !is_snapshot_lost {
             self.checkpoint.has_snapshot = old.has_snapshot;

@@ -73,7 +73,8 @@ pub(super) fn decode<'a>(format: &Format, bytes: &'a [u8]) -> Result<&'a [u8], F
         .first_chunk::<FRAME_HEADER_BYTES>()
         .ok_or_else(|| truncated(FRAME_HEADER_BYTES))?;
     if header[..8] != format.magic {
-        let (found, expected) = (header[..8].escape_ascii(), format.magic.escape_ascii());
+        let found = header[..8].escape_ascii();
+        let expected = format.magic.escape_ascii();
         return Err(invalid(format!("magic is {found}, expected {expected}")));
     }
     let version = u16::from_be_bytes([header[8], header[9]]);

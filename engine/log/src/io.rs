@@ -209,7 +209,8 @@ impl LogIo {
 
     /// Truncates the segment at `base` to `length` bytes.
     pub fn truncate(&mut self, queue: &mut dyn DiskQueue, task: Task, base: Offset, length: u64) {
-        let (file, length_bytes) = (self.file(LogFile::Segment(base)), length);
+        let file = self.file(LogFile::Segment(base));
+        let length_bytes = length;
         self.submit(queue, task, DiskRequest::Truncate { file, length_bytes });
     }
 

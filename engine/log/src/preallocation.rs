@@ -152,7 +152,8 @@ impl PreallocationBudget {
     /// Panics if an invariant is violated.
     pub fn check_invariants(&self, checker: &mut Checker) {
         self.accounts.check_invariants();
-        let (mut demand, mut charge) = (0, 0);
+        let mut demand = 0;
+        let mut charge = 0;
         for (partition, account) in checker.walk(self.accounts.iter()) {
             invariant!(
                 1,

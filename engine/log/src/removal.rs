@@ -11,7 +11,8 @@ use super::{DiskQueue, LogPhase, LogProgress};
 impl Removal {
     /// Issues this step once no other request is in flight.
     pub fn advance(self, store: &mut Store, queue: &mut dyn DiskQueue) {
-        let (io, task) = (&mut store.io, Task::Removal(self));
+        let io = &mut store.io;
+        let task = Task::Removal(self);
         if io.is_idle() && !io.is_backing_off() && store.status.phase() != LogPhase::Removed {
             match self {
                 Self::State => io.remove(queue, task, alloc::vec![LogFile::State]),

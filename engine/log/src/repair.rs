@@ -132,7 +132,8 @@ impl Repairer {
             && !store.io.is_running(Task::RepairRead)
             && !store.io.is_running(Task::RepairWrite)
         {
-            let (cursor, base) = (repair.cursor, repair.cursor.base);
+            let cursor = repair.cursor;
+            let base = repair.cursor.base;
             if store.segments.get(base).is_none() {
                 assert!(!self.pins(base), "segment {base} was removed during repair");
                 return self.cancel();
@@ -140,7 +141,8 @@ impl Repairer {
             if !store.segments.is_closed(base) || !store.status.is_ready() {
                 return;
             }
-            let (end, io) = (store.segments.durable_end_of(base), &mut store.io);
+            let end = store.segments.durable_end_of(base);
+            let io = &mut store.io;
             match repair.step {
                 Step::AwaitingBatch(_) => return,
                 Step::Checking(_) if cursor.position >= end.position => {
@@ -223,7 +225,8 @@ impl Repairer {
                 }
             }
             Step::Received(batch, at) => {
-                let (blocks, from) = (chunk.bytes, chunk.position);
+                let blocks = chunk.bytes;
+                let from = chunk.position;
                 let start = (at.position - from) as usize;
                 let end = start + batch.len();
                 if chunk.is_end_of_file || end > blocks.len() || !store.status.is_ready() {
@@ -242,7 +245,8 @@ impl Repairer {
 impl Repair {
     /// Where a received batch belongs, if it is the awaited one.
     fn location_of(&self, batch: &[u8]) -> Option<Cursor> {
-        let (corrupt, header) = (self.cursor, BatchHeader::parse(batch).ok()?);
+        let corrupt = self.cursor;
+        let header = BatchHeader::parse(batch).ok()?;
         let offset = Offset::from_wire(header.base_offset)?;
         match self.step {
             Step::AwaitingBatch(_) if offset == corrupt.offset => Some(corrupt),

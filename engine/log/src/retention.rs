@@ -126,7 +126,8 @@ pub(super) fn expire_first(
     is_pinned: impl Fn(Offset) -> bool,
     store: &mut Store,
 ) -> Option<Offset> {
-    let (base, durable) = (store.segments.first_base()?, store.state.durable());
+    let base = store.segments.first_base()?;
+    let durable = store.state.durable();
     let is_obsolete = store.segments.iter().nth(1)?.base() <= durable.start.offset
         && base < durable.checkpoint_segment
         && store.segments.is_closed(base)

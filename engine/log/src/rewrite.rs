@@ -171,14 +171,10 @@ impl Rewriter {
             .current
             .as_mut()
             .filter(|rewrite| rewrite.phase == Phase::Filling);
-        let (rewrite, state) = (
-            rewrite.expect("no rewrite accepts batches"),
-            store.state.latest(),
-        );
-        let (first, end) = (
-            Offset(header.base_offset.unsigned_abs()),
-            next_offset(header),
-        );
+        let rewrite = rewrite.expect("no rewrite accepts batches");
+        let state = store.state.latest();
+        let first = Offset(header.base_offset.unsigned_abs());
+        let end = next_offset(header);
         let is_continuous = if is_placeholder(header) {
             (first..end).contains(&rewrite.end())
         } else {
@@ -214,11 +210,9 @@ impl Rewriter {
             .current
             .as_mut()
             .filter(|rewrite| rewrite.phase == Phase::Filling);
-        let (rewrite, segments, io) = (
-            rewrite.expect("no rewrite to commit"),
-            &store.segments,
-            &store.io,
-        );
+        let rewrite = rewrite.expect("no rewrite to commit");
+        let segments = &store.segments;
+        let io = &store.io;
         rewrite.close_gap();
         let Cursor {
             base,
@@ -249,15 +243,14 @@ impl Rewriter {
                 content,
             })
         };
-        let (file, length_bytes) = (io.file(LogFile::StagedSegment(base)), position);
+        let file = io.file(LogFile::StagedSegment(base));
+        let length_bytes = position;
         let (offsets, times) = rewrite.index.encode(position);
         let write = (!rewrite.buffer.is_empty()).then(|| rewrite.write(rewrite.buffer.len(), io));
         let [unindex, rename, remove, rename_seal] =
             swap_requests(base, run.iter().map(|segment| segment.base()), io).map(Step::Submit);
-        let (trim, install) = (
-            Step::Submit(DiskRequest::Truncate { file, length_bytes }),
-            Step::Install(seal),
-        );
+        let trim = Step::Submit(DiskRequest::Truncate { file, length_bytes });
+        let install = Step::Install(seal);
         let commit = replace(LogFile::StagedSeal(base), seal.encode());
         rewrite.phase = Phase::Finishing;
         let steps = &mut rewrite.steps;
@@ -436,7 +429,8 @@ impl Rewrite {
 }
 
 fn removal(files: impl Into<Vec<LogFile>>, io: &LogIo) -> Step {
-    let (partition, files) = (io.partition(), files.into());
+    let partition = io.partition();
+    let files = files.into();
     Step::Submit(DiskRequest::Remove { partition, files })
 }
 

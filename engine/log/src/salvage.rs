@@ -84,7 +84,8 @@ impl OfflineLog<'_> {
             let IssuedRequest {
                 operation, request, ..
             } = queue.requests.remove(0);
-            let (result, mut progress) = ((self.disk)(request), Vec::new());
+            let result = (self.disk)(request);
+            let mut progress = Vec::new();
             let ignore_batch = &mut |_: &_, _: &[u8]| {};
             log.on_disk(
                 operation,
@@ -277,7 +278,8 @@ impl OfflineLog<'_> {
             epochs: Vec::new(),
             is_compacted: false,
         };
-        let (mut cursor, mut chunk) = (Cursor::start_of(base), Chunk::default());
+        let mut cursor = Cursor::start_of(base);
+        let mut chunk = Chunk::default();
         loop {
             let (header, bytes) = match chunk.check(cursor, None, u64::MAX) {
                 BatchCheck::Valid(header, bytes) => (header, bytes),
@@ -308,7 +310,8 @@ impl OfflineLog<'_> {
             seal.max_timestamp_ms = seal.max_timestamp_ms.max(header.max_timestamp_ms);
             prefix.is_compacted |= header.record_count <= header.last_offset_delta;
             cursor.skip(&header);
-            (seal.end, seal.length_bytes) = (cursor.offset, cursor.position);
+            seal.end = cursor.offset;
+            seal.length_bytes = cursor.position;
             let contradicts = |checkpoint: Checkpoint| {
                 checkpoint.segment == base
                     && (checkpoint.offset == cursor.offset)
@@ -339,7 +342,8 @@ impl OfflineLog<'_> {
             state.begin_epoch(epoch, start);
         }
         if start > state.start {
-            (state.start, state.start_epoch) = (start, state.epoch());
+            state.start_epoch = state.epoch();
+            state.start = start;
         }
         salvaged.end = start;
         start
@@ -431,7 +435,8 @@ impl OfflineLog<'_> {
     }
 
     fn create(&mut self, file: LogFile) -> Result<(), DiskError> {
-        let (file, zeroed_bytes) = (self.file(file), 0);
+        let file = self.file(file);
+        let zeroed_bytes = 0;
         (self.disk)(DiskRequest::Create { file, zeroed_bytes }).map(drop)
     }
 

@@ -54,7 +54,8 @@ impl Sealer {
 
     /// Continues the current close. Otherwise starts the next one, if `may_start` is set.
     pub fn advance(&mut self, may_start: bool, store: &mut Store, queue: &mut dyn DiskQueue) {
-        let (io, segments) = (&mut store.io, &store.segments);
+        let io = &mut store.io;
+        let segments = &store.segments;
         if !store.state.allows_changes() || io.is_running(Task::Close) {
             return;
         }
@@ -68,7 +69,8 @@ impl Sealer {
             && let Some(segment) = segments.first_closing()
             && let Some(remaining) = closing_files(segment, segments)
         {
-            let (base, length_bytes) = (segment.base(), segment.bytes());
+            let base = segment.base();
+            let length_bytes = segment.bytes();
             self.pending = Some(Box::new(PendingClose { base, remaining }));
             io.truncate(queue, Task::Close, base, length_bytes);
         }
@@ -101,7 +103,8 @@ fn closing_files(segment: &Segment, segments: &SegmentSet) -> Option<Vec<(LogFil
     let (Some(index), Some(crc)) = (segment.index(), segment.crc()) else {
         return segment.skips_seal().then(Vec::new);
     };
-    let (base, length_bytes) = (segment.base(), segment.bytes());
+    let base = segment.base();
+    let length_bytes = segment.bytes();
     let (offsets, times) = index.encode(length_bytes);
     let seal = Seal {
         base,

@@ -207,7 +207,8 @@ impl Segment {
 
     /// Creates an empty in-memory index for the batches from `position`.
     pub fn start_index(&mut self, position: u64) {
-        let (index, from_file) = (SparseIndex::new(self.base), false);
+        let index = SparseIndex::new(self.base);
+        let from_file = false;
         self.index = match position {
             0 => Index::Complete { index, from_file },
             _ => Index::Partial { position, index },

@@ -249,7 +249,8 @@ impl SegmentSet {
     /// Drops the appenders of full segments that are durable, and marks those segments for sealing.
     pub fn retire_appenders(&mut self) {
         while self.appenders.len() > 1 && self.appenders[0].is_flushed() {
-            let (base, crc) = (self.appenders[0].base(), self.appenders[0].crc());
+            let base = self.appenders[0].base();
+            let crc = self.appenders[0].crc();
             self.appenders.pop_front();
             self[base].start_closing(crc);
             self.filled = self.filled.saturating_add(1);

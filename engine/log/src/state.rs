@@ -151,7 +151,8 @@ impl Compacted {
     }
 
     fn decode(body: &mut Fields<'_>) -> Result<Self, String> {
-        let (clean_offset, mut tombstones) = (body.offset("clean offset")?, Vec::new());
+        let clean_offset = body.offset("clean offset")?;
+        let mut tombstones = Vec::new();
         let goal = body.offset("compaction goal")?;
         let incomplete_from = Some(Offset(body.u64("incomplete offset", u64::MAX)?))
             .filter(|offset| offset.get() != u64::MAX);
@@ -247,7 +248,8 @@ impl DurableState {
     /// The newest epoch at or below `epoch` and its end offset, in a log that ends at `end`.
     pub fn end_of_epoch(&self, epoch: LeaderEpoch, end: Offset) -> Option<EpochEnd> {
         let after = self.history.partition_point(|entry| entry.epoch <= epoch);
-        let (found, next) = (self.history[..after].last()?, self.history.get(after));
+        let found = self.history[..after].last()?;
+        let next = self.history.get(after);
         Some(EpochEnd {
             epoch: found.epoch,
             end: next.map_or(end, |next| next.first_offset),
@@ -429,8 +431,11 @@ impl DurableState {
 
     /// Checks the relations between the fields of a decoded state.
     fn validate(&self) -> Result<(), String> {
-        let (checkpoint, start, target) = (self.checkpoint.cursor(), self.start, self.truncate_to);
-        let (base, offset) = (checkpoint.base.get(), checkpoint.offset.get());
+        let checkpoint = self.checkpoint.cursor();
+        let start = self.start;
+        let target = self.truncate_to;
+        let base = checkpoint.base.get();
+        let offset = checkpoint.offset.get();
         at_most("checkpoint segment", base, offset)?;
         at_most("checkpoint offset", offset, base + INDEX_DELTA_MAX)?;
         if self.resetting && (checkpoint != Cursor::start_of(start) || target.is_some()) {

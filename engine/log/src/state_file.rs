@@ -197,7 +197,8 @@ impl StateFile {
     /// Changes the state and returns the version that carries the change.
     fn update(&mut self, update: impl FnOnce(&mut DurableState)) -> u64 {
         self.state.clean = false;
-        let (newest, promised) = (self.state.history.last().copied(), self.state.promised);
+        let newest = self.state.history.last().copied();
+        let promised = self.state.promised;
         update(&mut self.state);
         assert!(
             self.state.promised >= promised,

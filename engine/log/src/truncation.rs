@@ -110,10 +110,8 @@ impl Truncation {
         store.state.mark_dirty();
         if store.state.allows_changes() {
             let base = store.segments.first_base().expect("log has no segment");
-            let (file, content) = (
-                LogFile::Producers(base),
-                encode_producers(base, &self.snapshot),
-            );
+            let file = LogFile::Producers(base);
+            let content = encode_producers(base, &self.snapshot);
             store.obsolete.keep(file);
             store.io.replace(queue, Task::StartSnapshot, file, content);
             self.is_snapshot_issued = true;
@@ -143,7 +141,8 @@ impl Truncation {
             return TruncationStatus::Pending;
         }
         let active = store.segments.active().expect("log has no active segment");
-        let (end, has_file) = (active.end(), active.is_created());
+        let end = active.end();
+        let has_file = active.is_created();
         match self.step {
             Step::Deferred(to) => {
                 self.step = Self::first_step(to, reader, store);

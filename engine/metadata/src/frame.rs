@@ -43,7 +43,8 @@ impl fmt::Display for DecodeError {
                 version,
                 supported,
             } => {
-                let (min, max) = (supported.start(), supported.end());
+                let min = supported.start();
+                let max = supported.end();
                 write!(f, "{context} has format version {version}, but this build ")?;
                 if version > max {
                     return write!(f, "supports up to {max}; use a newer corelog");
@@ -130,7 +131,8 @@ impl Format {
                 supported: self.versions.clone(),
             });
         }
-        let (length, crc) = (next_field()?, next_field()?);
+        let length = next_field()?;
+        let crc = next_field()?;
         encoding::check_limit("length", length.into(), self.body_bytes_max as u64)
             .map_err(|error| self.invalid(error))?;
         let (body, rest) = rest

@@ -118,7 +118,8 @@ impl KeyRouting {
         if let Some(hashes) = &mut check.hashes
             && !hashes.fitting.contains(hashes.candidates.preferred())
         {
-            (hashes.fitting, hashes.fitted_earlier) = (KeyHashes::NONE, hashes.candidates);
+            hashes.fitting = KeyHashes::NONE;
+            hashes.fitted_earlier = hashes.candidates;
             check.has_foreign_key = true;
         }
         check
@@ -247,7 +248,8 @@ impl KeyChecker {
 
     /// A hash is dropped at its first mismatch, so a batch costs about one hash per key.
     pub fn observe<'k>(&mut self, mut keys: impl Iterator<Item = &'k [u8]>) {
-        let (count, partition) = (self.routing.table.partitions(), self.partition);
+        let count = self.routing.table.partitions();
+        let partition = self.partition;
         if count == NonZeroU32::MIN || matches!(self.routing.rule, KeyRule::Unchecked) {
             return;
         }
@@ -323,10 +325,8 @@ mod tests {
 
     #[test]
     fn batch_that_may_predate_a_cutover_narrows_only_toward_the_default_of_its_client() {
-        let (murmur2, crc32) = (
-            KeyHashes::only(KeyHash::Murmur2),
-            KeyHashes::only(KeyHash::Crc32),
-        );
+        let murmur2 = KeyHashes::only(KeyHash::Murmur2);
+        let crc32 = KeyHashes::only(KeyHash::Crc32);
         let verdict = |fitting, client_default| {
             let check = HashCheck {
                 candidates: KeyHashes::ALL,

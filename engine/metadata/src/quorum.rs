@@ -153,9 +153,11 @@ mod tests {
     #[test]
     fn planned_restart_moves_a_vote_only_if_the_zones_stay_even() {
         let mut all = brokers("abcabc", &[1, 2, 3]);
-        (all[1].is_live, all[1].is_restarting) = (false, true);
+        all[1].is_live = false;
+        all[1].is_restarting = true;
         assert_eq!(chosen(&all, 3), [1, 3, 5]);
-        (all[4].is_live, all[4].is_restarting) = (false, true);
+        all[4].is_live = false;
+        all[4].is_restarting = true;
         assert_eq!(chosen(&all, 3), [1, 2, 3]);
         all[1].is_leaving = true;
         assert_eq!(chosen(&all, 3), [1, 3, 4]);

@@ -82,7 +82,8 @@ impl Image {
 
         let survives =
             |replica: &Replica| !replica.marked_lost && survivors.contains(&replica.broker);
-        let (mut unclean_partitions, mut offline_partitions) = (0, 0);
+        let mut unclean_partitions = 0;
+        let mut offline_partitions = 0;
         let mut topics = core::mem::take(&mut self.topics);
         for topic in topics.values_mut() {
             topic.revise(REVISION_GAP);

@@ -84,7 +84,8 @@ impl RemoteLog {
     pub fn advance_start(&mut self, start: Offset, epoch: Option<LeaderEpoch>) {
         self.start = self.start.max(start);
         if self.start > self.end {
-            (self.end, self.end_epoch) = (self.start, epoch);
+            self.end = self.start;
+            self.end_epoch = epoch;
         } else if self.start < self.end || self.manifest.is_none() {
             return;
         }

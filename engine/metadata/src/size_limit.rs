@@ -97,7 +97,8 @@ impl SizeLimit {
             }
         }
         let bytes = encoding::encoded_bytes(image);
-        (self.measured_bytes, self.added_bytes) = (Some(bytes), 0);
+        self.measured_bytes = Some(bytes);
+        self.added_bytes = 0;
         bytes
     }
 }

@@ -55,7 +55,9 @@ struct Cutover {
 fn decode_cutovers<C>(decoder: &mut Decoder<'_>, _: &mut C) -> Result<Vec<Cutover>, decode::Error> {
     // A source has up to three entries. This only bounds the memory; `SlotMap::is_bounded` has the exact limit.
     const ENTRIES_MAX: usize = 4 * SOURCES_PER_TOPIC_MAX;
-    let (mut cutovers, mut partitions, mut entries) = (Vec::new(), 0, 0);
+    let mut cutovers = Vec::new();
+    let mut partitions = 0;
+    let mut entries = 0;
     for cutover in decoder.array_iter::<Cutover>()? {
         let cutover = cutover?;
         partitions += cutover.sources.len().max(1);
@@ -325,7 +327,8 @@ impl SlotMap {
 
     /// The map after a cutover to `table`, if that keeps the invariants.
     pub fn after(mut self, table: Arc<SlotTable>) -> Result<Self, DetailedRejection> {
-        let (first, total) = (self.table.partitions().get(), table.partitions().get());
+        let first = self.table.partitions().get();
+        let total = table.partitions().get();
         if let Some(RetainedCutover { source, .. }) = self
             .retained_cutovers()
             .find(|cutover| cutover.offset.is_none())
@@ -336,7 +339,8 @@ impl SlotMap {
             );
             return Err(DetailedRejection::new(Rejection::SlotPaused, detail));
         }
-        let (old, new) = (owners(&self.table), owners(&table));
+        let old = owners(&self.table);
+        let new = owners(&table);
         if total <= first
             || total as usize > PARTITIONS_MAX
             || (old.len(), self.table.seed()) != (new.len(), table.seed())
@@ -500,7 +504,8 @@ mod tests {
             for total in totals {
                 let next = cut_over(map.clone(), map.grown(total));
                 for key in (0..2_000_u32).map(u32::to_le_bytes) {
-                    let (old, new) = (map.table.partition_of(&key), next.table.partition_of(&key));
+                    let old = map.table.partition_of(&key);
+                    let new = next.table.partition_of(&key);
                     assert!(old == new || next.sources(new).any(|source| source.0 == old));
                     assert!(old == new || next.epoch_of(new) > next.epoch_of(old));
                 }
@@ -520,7 +525,8 @@ mod tests {
             TopicCreated, TopicRestored, TopicSettings,
         };
 
-        let (epoch, offset) = (LeaderEpoch(i32::MAX as u32), Offset(u64::MAX));
+        let epoch = LeaderEpoch(i32::MAX as u32);
+        let offset = Offset(u64::MAX);
         let total = PARTITIONS_MAX as u32;
         // Each added partition has a cutover of its own, with as many sources as the limit allows.
         let sources = 1_000..1_000 + SOURCES_PER_TOPIC_MAX.div_ceil(8_000) as u32;

@@ -77,7 +77,8 @@ impl Image {
                 .iter()
                 .filter(|replica| !replica.marked_lost)
             {
-                let (broker, core) = (replica.broker, replica.core);
+                let broker = replica.broker;
+                let core = replica.core;
                 let unknown =
                     || format!("partition {id} is on unknown core {core} of broker {broker}");
                 *self.core_count_mut(broker, core).ok_or_else(unknown)? += 1;

@@ -238,7 +238,8 @@ impl Image {
         settings: &TopicSettings,
         added: usize,
     ) -> Result<(), DetailedRejection> {
-        let (old, new) = (source.settings.contract(), settings.contract());
+        let old = source.settings.contract();
+        let new = settings.contract();
         let count = self.retry_topics_on(source.id).count();
         if count > 0 && old != new && (old.is_ordered() || new.is_ordered()) {
             let detail = format!(

@@ -46,7 +46,8 @@ impl InvalidRecords {
         rules: &PublishRules,
         limit: InvalidRecordLimit,
     ) -> (Self, Option<PublishRejection>) {
-        let (mut found, mut timestamp_error) = (Self::default(), None);
+        let mut found = Self::default();
+        let mut timestamp_error = None;
         let mut lengths = corelog_batch::record_lengths(body);
         let indexes = 0..header.record_count.unsigned_abs();
         for (index, record) in indexes.zip(corelog_batch::record_refs(header, body)) {

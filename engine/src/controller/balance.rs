@@ -83,7 +83,8 @@ impl PartitionScan {
         // The leaders that return after a zone failure grow with the cluster.
         let moves_max = view.settings.leader_moves_max * (view.image.brokers().count() / 3).max(1);
         let partitions = view.image.partitions_after(self.cursor);
-        let (mut visited, mut last) = (0, None);
+        let mut visited = 0;
+        let mut last = None;
         for (id, partition) in partitions.take(PARTITIONS_PER_STEP_MAX) {
             visited += 1;
             last = Some(id);

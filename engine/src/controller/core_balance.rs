@@ -36,7 +36,8 @@ impl CoreBalancer {
         queue: &WorkQueue,
         out: &mut Decisions<'a>,
     ) {
-        let (now, delay_ms) = (view.now, view.settings.balance_after_ms);
+        let now = view.now;
+        let delay_ms = view.settings.balance_after_ms;
         if now < self.next_round || !view.settings.config.balance_replicas {
             return;
         }

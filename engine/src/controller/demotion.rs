@@ -130,7 +130,8 @@ struct Baseline {
 
 impl Baseline {
     fn outside(zone: FailureDomain<'_>, image: &Image, reports: &ClusterVitals) -> Self {
-        let (mut live_zones, mut reporting_zones) = (BTreeSet::new(), BTreeSet::new());
+        let mut live_zones = BTreeSet::new();
+        let mut reporting_zones = BTreeSet::new();
         let mut others = BTreeMap::new();
         for (id, broker) in image
             .brokers()
@@ -273,7 +274,8 @@ impl Demotions {
     fn observe(&mut self, image: &Image, reports: &ClusterVitals, now: Monotonic) -> Vec<BrokerId> {
         self.links.observe(reports);
         let link_ends = ends_to_demote(&self.links, image, reports);
-        let (mut baselines, mut with_space) = (BTreeMap::new(), Vec::new());
+        let mut baselines = BTreeMap::new();
+        let mut with_space = Vec::new();
         for (id, broker) in image.brokers() {
             let evidence = self.brokers.entry(id).or_default();
             evidence.is_reporting = reports.contains_key(&id);

@@ -151,7 +151,8 @@ impl Evacuation {
     pub(super) fn on_broker_changed(&mut self, id: BrokerId, image: &Image, now: Monotonic) {
         let broker = image.broker(id);
         self.origins.retain(|id, origin| {
-            (origin.attempts, origin.retry_at) = (0, now);
+            origin.attempts = 0;
+            origin.retry_at = now;
             image
                 .partition(*id)
                 .is_some_and(|partition| partition.leader != origin.broker)
@@ -204,7 +205,8 @@ impl Evacuation {
     /// Searches for leaders to move in the next step.
     pub(super) fn restart(&mut self, now: Monotonic) {
         self.pending.clear();
-        (self.next_search, self.wake) = (now, Some(now));
+        self.next_search = now;
+        self.wake = Some(now);
     }
 
     /// `None` while no leaders are moving. The partition scan then triggers the searches.
@@ -280,7 +282,8 @@ impl Evacuation {
             SEARCH_INTERVAL_MS
         };
         self.next_search = view.now.plus_ms(interval_ms);
-        (self.searched_at, self.wave_size) = (view.now, 0);
+        self.searched_at = view.now;
+        self.wave_size = 0;
     }
 
     /// Chooses partitions to return to the `missed` brokers, so that they end with as many leaders as the others.
@@ -485,11 +488,13 @@ mod tests {
         };
         let mut evacuation = Evacuation::default();
         evacuation.pending.resize(partitions, id);
-        let (mut now, mut durations) = (Monotonic::default(), Vec::new());
+        let mut now = Monotonic::default();
+        let mut durations = Vec::new();
         while !evacuation.pending.is_empty() {
             let size = evacuation.paced_size(32, now).min(evacuation.pending.len());
             evacuation.pending.drain(..size);
-            (evacuation.wave_size, evacuation.wave_started_at) = (size, now);
+            evacuation.wave_size = size;
+            evacuation.wave_started_at = now;
             let duration_ms = 20 + 4 * size as u64;
             durations.push(duration_ms);
             now = now.plus_ms(duration_ms);

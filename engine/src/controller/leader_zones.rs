@@ -54,7 +54,8 @@ pub(super) struct ZoneMove<'a> {
 impl<'a> ZoneMove<'a> {
     /// Returns the move if it is needed and has a target.
     pub(super) fn find(id: PartitionId, partition: &'a Partition, view: &View<'a>) -> Option<Self> {
-        let (image, replicas) = (view.image, &partition.replicas);
+        let image = view.image;
+        let replicas = &partition.replicas;
         let topic = image.topic(id.topic)?;
         let zone = leader_zone(image, topic)?;
         let is_inside = |replica: &Replica| !is_outside_leader_zone(image, id, replica.broker);

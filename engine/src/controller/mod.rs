@@ -770,7 +770,8 @@ impl Controller {
         let view = View::new(&self.image, &term.sessions, &self.settings, now);
         let mut settled_retry_logs = Vec::new();
         term.load.step(&view, &mut term.queue);
-        let (scan, load) = (&mut term.scan, &term.load);
+        let scan = &mut term.scan;
+        let load = &term.load;
         let scan_started = scan.step(
             &view,
             load,

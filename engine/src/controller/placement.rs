@@ -274,7 +274,8 @@ impl<'a> BrokerLoads<'a> {
         core: CoreIndex,
         slack: u32,
     ) -> Option<CoreIndex> {
-        let (load, tenant) = (self.brokers.get(&broker)?, &self.tenants[self.tenant]);
+        let load = self.brokers.get(&broker)?;
+        let tenant = &self.tenants[self.tenant];
         if load.cores.len() != self.brokers.get(&other)?.cores.len() {
             return None;
         }
@@ -296,10 +297,8 @@ impl<'a> BrokerLoads<'a> {
         broker: BrokerId,
         partition: &Partition,
     ) -> Option<CoreIndex> {
-        let (core, leader) = (
-            partition.core_on(partition.leader)?,
-            self.brokers.get(&partition.leader)?,
-        );
+        let core = partition.core_on(partition.leader)?;
+        let leader = self.brokers.get(&partition.leader)?;
         // An empty broker receives its replicas in any order, and will have about as many as the leader's.
         let slack = leader.replicas / leader.cores.len() as u32 / 4;
         self.aligned_core(broker, partition.leader, core, slack)
@@ -536,7 +535,8 @@ mod tests {
 
     #[test]
     fn broker_with_full_cores_is_the_last_candidate() {
-        let (mut image, small) = (image_with_broker(2), BrokerId(2));
+        let mut image = image_with_broker(2);
+        let small = BrokerId(2);
         let records = start_broker(&image, &start(small, 1, 1)).unwrap();
         apply_all(&mut image, &records);
         let limits = ReplicaLimits {
@@ -553,7 +553,8 @@ mod tests {
 
     #[test]
     fn partitions_of_a_large_tenant_are_not_counted() {
-        let (mut image, ids) = (image_with_broker(2), &mut sequential_ids());
+        let mut image = image_with_broker(2);
+        let ids = &mut sequential_ids();
         apply_all(&mut image, &[create_tenant("shop").into()]);
         let small = TopicRequest {
             tenant: "shop".into(),

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn simultaneous_elections_are_spaced_up_to_the_longest_delay() {
-        let (mut pace, now) = (PromotionPace::default(), Monotonic(1_000_000));
+        let mut pace = PromotionPace::default();
+        let now = Monotonic(1_000_000);
         let mut reserve = |now| {
             pace.reserve(
                 [(BrokerId(1), 2), (BrokerId(2), 8)].into_iter(),

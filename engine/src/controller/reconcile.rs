@@ -209,7 +209,8 @@ impl PartitionReconciler {
                 if let Some(handover) = &mut self.handover
                     && (handover.to == to || self.failed_target == Some(to))
                 {
-                    (handover.to, handover.is_ready) = (to, true);
+                    handover.to = to;
+                    handover.is_ready = true;
                 }
             }
         }
@@ -446,7 +447,8 @@ impl PartitionReconciler {
 
     /// Transfers the leadership without the backoff that balancing observes.
     pub(super) fn request_urgent_handover(&mut self, to: LogId) {
-        (self.handover_target, self.is_handover_urgent) = (Some(to), true);
+        self.handover_target = Some(to);
+        self.is_handover_urgent = true;
     }
 
     /// Requests, completes or times out a leadership transfer. Returns `None` if there is no
@@ -480,7 +482,9 @@ impl PartitionReconciler {
                 return Some(Requeue::At(due));
             }
             if repeat_ms.is_some() {
-                let (epoch, to, repeats) = (self.epoch, handover.to, handover.repeats + 1);
+                let epoch = self.epoch;
+                let to = handover.to;
+                let repeats = handover.repeats + 1;
                 self.handover = Some(Handover {
                     repeats,
                     ..handover

@@ -37,7 +37,8 @@ pub(super) fn request(
         ))
     };
     let topic = image.topic(id).ok_or(Rejection::UnknownTopicOrPartition)?;
-    let (name, current) = (&topic.name, topic.min_replication_factor());
+    let name = &topic.name;
+    let current = topic.min_replication_factor();
     let max = image.replicas_max(topic.settings.durability);
     if topic.internal {
         reject(format!(
@@ -300,7 +301,8 @@ mod tests {
 
     #[test]
     fn raise_requires_room_in_enough_zones() {
-        let (mut image, ids) = (image_with_broker(2), &mut sequential_ids());
+        let mut image = image_with_broker(2);
+        let ids = &mut sequential_ids();
         for (broker, cores) in [(2, 1), (3, 2)] {
             let records = start_broker(&image, &start(BrokerId(broker), 1, cores));
             apply_all(&mut image, &records.unwrap());
@@ -340,7 +342,8 @@ mod tests {
     /// Broker 1 holds two topics of 10,000 partitions, and broker 2 has room for 12,000 replicas. The first topic has
     /// a target of two replicas. Returns the second.
     fn cluster_with_a_small_second_zone() -> (Image, TopicId) {
-        let (mut image, ids) = (image_with_broker(2), &mut sequential_ids());
+        let mut image = image_with_broker(2);
+        let ids = &mut sequential_ids();
         let [first, second] = ["first", "second"].map(|name| {
             create(&mut image, &metadata::request(name, 10_000), ids);
             image.topic_named(DEFAULT_TENANT, name).unwrap().id

@@ -88,7 +88,8 @@ fn follow_source<'a>(
     out: &mut Decisions<'a>,
 ) -> Option<()> {
     let source_id = source_of(view.image, id)?;
-    let (log, source) = (view.image.partition(id)?, view.image.partition(source_id)?);
+    let log = view.image.partition(id)?;
+    let source = view.image.partition(source_id)?;
     if queue.contains(id) || !view.is_settled(source) {
         return None;
     }

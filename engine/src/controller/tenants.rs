@@ -50,7 +50,9 @@ pub fn reset_initial_operator(
     image: &Image,
     credentials: &[ScramCredential],
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    let (name, tenant, role) = (INITIAL_OPERATOR.into(), TenantId::ZERO, Role::Operator);
+    let name = INITIAL_OPERATOR.into();
+    let tenant = TenantId::ZERO;
+    let role = Role::Operator;
     let change = match image.registry().user(INITIAL_OPERATOR) {
         None => RegistryChange::CreateUser {
             name,

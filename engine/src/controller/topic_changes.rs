@@ -412,7 +412,8 @@ fn place_new_partitions(
     defaults: &TopicDefaults,
     random_id: RandomId<'_>,
 ) -> Result<Vec<PartitionAssignment>, DetailedRejection> {
-    let (added, factor) = (total - topic.partition_count(), replication_factor(topic));
+    let added = total - topic.partition_count();
+    let factor = replication_factor(topic);
     let placement = if assignments.is_empty() {
         Placement::Counts {
             partitions: added,

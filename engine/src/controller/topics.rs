@@ -625,7 +625,8 @@ pub(super) fn check_settings_size(
 ) -> Result<(), DetailedRejection> {
     const EXCESS_BYTES_MAX: usize = 64 << 20;
     let allowance = |partitions: usize| 1_024 + 128 * partitions;
-    let (bytes, mut max) = (settings.explicit.value_bytes(), allowance(partitions));
+    let bytes = settings.explicit.value_bytes();
+    let mut max = allowance(partitions);
     if bytes > max && tenant == DEFAULT_TENANT {
         let excess = |topic: &crate::metadata::Topic| {
             let bytes = topic.settings.explicit.value_bytes();

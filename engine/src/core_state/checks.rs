@@ -34,7 +34,9 @@ impl CoreState {
     }
 
     fn check_invariants(&self, checker: &mut Checker) {
-        let (env, resources, subsystems) = (&self.env, &self.resources, &self.subsystems);
+        let env = &self.env;
+        let resources = &self.resources;
+        let subsystems = &self.subsystems;
         let partitions = &subsystems.partitions;
         resources.scheduler.check_invariants();
         partitions.check_invariants(env, resources, checker);

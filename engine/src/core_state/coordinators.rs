@@ -87,7 +87,8 @@ impl Coordinators {
         partitions: &mut Partitions,
         cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
-        let (partition, env) = (request.coordinator, cx.env);
+        let partition = request.coordinator;
+        let env = cx.env;
         let Some(state) = self.states.get(&partition) else {
             return Err(missing_coordinator_error(partition, partitions, env));
         };
@@ -181,7 +182,8 @@ impl Coordinators {
         partitions: &mut Partitions,
         cx: &mut CoreContext,
     ) {
-        let (env, result) = (cx.env, ProbeRequest::result(result));
+        let env = cx.env;
+        let result = ProbeRequest::result(result);
         if self.states.contains_key(&id) {
             self.run(id, partitions, cx, |coordinator, effects| {
                 coordinator.complete_probe(probe, result, &env.image, env.now, effects);
@@ -526,7 +528,8 @@ impl CoordinatorState {
             }
             result => result.map_err(|error| error.to_string()),
         };
-        let (from, coordinator) = (self.loader.replayed().end, &mut self.coordinator);
+        let from = self.loader.replayed().end;
+        let coordinator = &mut self.coordinator;
         let replay = |header: &BatchHeader, batch| replay_batch(coordinator, header, &batch, from);
         self.loader
             .on_read(result.map_err(ReadError::Unreadable), cx, replay);

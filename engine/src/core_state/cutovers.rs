@@ -38,7 +38,8 @@ struct Fence {
 impl Cutovers {
     /// Proposes the missing offsets of all topics. Called once a second, which repeats lost proposals.
     pub fn maintain(&mut self, partitions: &Partitions, cx: &mut Context) {
-        let (env, previous) = (cx.env, core::mem::take(&mut self.waiting));
+        let env = cx.env;
+        let previous = core::mem::take(&mut self.waiting);
         for topic in env.image.topics() {
             self.advance(topic, &previous, partitions, cx);
         }
@@ -74,7 +75,8 @@ impl Cutovers {
                 Some(offset) if offset > leader.store.log_start() => {}
                 Some(_) => propose(id, slot_epoch, Offset::ZERO, cx),
                 None => {
-                    let (leader_epoch, end) = (leader.epoch(), leader.log().end());
+                    let leader_epoch = leader.epoch();
+                    let end = leader.log().end();
                     let earlier = previous.get(&id);
                     let earlier = earlier.filter(|fence| {
                         (fence.slot_epoch, fence.leader_epoch) == (slot_epoch, leader_epoch)
@@ -124,7 +126,8 @@ fn propose(source: PartitionId, slot_epoch: u32, offset: Offset, cx: &mut Contex
 /// Decides whether a partition of `topic` owns the keys of a publish.
 pub(super) fn judge_keys(publish: &Publish, topic: &Topic) -> Verdict {
     let check = publish.key_check.unwrap_or_default();
-    let (map, candidates) = (topic.slot_map.as_deref(), topic.checked_hashes());
+    let map = topic.slot_map.as_deref();
+    let candidates = topic.checked_hashes();
     if map.is_none() && candidates.is_none() {
         // The receiving core may know of a cutover or a contract that this core has not applied yet.
         return if check.has_foreign_key {

@@ -122,7 +122,8 @@ impl Subsystems {
             }
             (Some(applied), _) => self.on_metadata(&applied, cx),
             (None, Event::Disk { operation, result }) => {
-                let (now, queue) = (cx.now, cx.disk_without_poll());
+                let now = cx.now;
+                let queue = cx.disk_without_poll();
                 self.journal.on_disk(operation, result, now, queue);
                 first_log_effect = queue.effects.len();
             }
@@ -155,7 +156,9 @@ impl Subsystems {
     }
 
     fn on_event(&mut self, event: Event, cx: &mut CoreContext) {
-        let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
+        let partitions = &mut self.partitions;
+        let cache = &mut self.cache;
+        let tier = &mut self.tier;
         match event {
             Event::Request { id, request } => {
                 if let Some(response) = self.on_request(id, request, cx).transpose() {
@@ -346,7 +349,8 @@ impl Subsystems {
         request: GroupRequest,
         cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
-        let (coordinator, tenant) = (request.coordinator, request.tenant());
+        let coordinator = request.coordinator;
+        let tenant = request.tenant();
         if let GroupAction::CommitInTransaction(commit) = request.action {
             let write = Write::Commit(OffsetCommit {
                 coordinator,
@@ -372,7 +376,9 @@ impl Subsystems {
         request: Request,
         cx: &mut CoreContext,
     ) -> Result<Option<Response>, Rejection> {
-        let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
+        let partitions = &mut self.partitions;
+        let cache = &mut self.cache;
+        let tier = &mut self.tier;
         let env = cx.env;
         match request {
             Request::Publish(publish) => self.on_publish(id, publish, cx),
@@ -469,7 +475,9 @@ impl Subsystems {
 
     /// Repeats the lookups and fetches that wait for the remote tier, if that is due.
     fn retry_remote_reads(&mut self, cx: &mut CoreContext) {
-        let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
+        let partitions = &mut self.partitions;
+        let cache = &mut self.cache;
+        let tier = &mut self.tier;
         let Some(woken) = tier.cache.take_woken(cx.now) else {
             return;
         };
@@ -487,7 +495,9 @@ impl Subsystems {
 
     fn on_tick(&mut self, cx: &mut CoreContext) {
         self.retry_remote_reads(cx);
-        let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
+        let partitions = &mut self.partitions;
+        let cache = &mut self.cache;
+        let tier = &mut self.tier;
         partitions.fire_timers(cx);
         send_link_heartbeats(cx);
         self.fetches.expire(
@@ -540,7 +550,8 @@ impl Subsystems {
 
     /// Delivers disk completions, performs the scheduled work, and passes the logs' disk requests to the journal.
     fn finish_step(&mut self, mut first: usize, cx: &mut CoreContext) {
-        let (now, env) = (cx.now, cx.env);
+        let now = cx.now;
+        let env = cx.env;
         let is_enabled = !env.is_stopping;
         let is_shared = env.image.has_several_tenants();
         loop {

@@ -182,7 +182,8 @@ impl Fetches {
     /// Reads each partition once.
     fn serve(&mut self, mut state: PendingFetch, sources: &mut Sources, cx: &mut CoreContext) {
         state.spare_bytes = state.fetch.bytes_max.min(FETCH_BYTES_MAX);
-        (state.started_at, state.is_loading) = (cx.now, false);
+        state.started_at = cx.now;
+        state.is_loading = false;
         state.slots.reserve(state.fetch.partitions.len());
         for index in 0..state.fetch.partitions.len() {
             let slot = self.serve_partition(&mut state, index, sources, cx);
@@ -207,7 +208,8 @@ impl Fetches {
             requested.offset = requested.offset.max(replica.store.log_start());
         }
         let requested = *requested;
-        let (partition, offset) = (requested.partition, requested.offset);
+        let partition = requested.partition;
+        let offset = requested.offset;
         if let Some(reader) = state.fetch.reader {
             // Such a fetch replaces a lookup of the earliest offset.
             if requested.skips_deleted
@@ -375,7 +377,8 @@ impl Fetches {
     ) {
         let read = self.reads.remove(&(partition, read)).expect("unknown read");
         let mut state = self.pending.remove(&read.fetch).expect("unknown fetch");
-        let (index, reserved_bytes) = (read.index, read.reserved_bytes);
+        let index = read.index;
+        let reserved_bytes = read.reserved_bytes;
         assert!(state.slots[index].is_none(), "fetch slot completed twice");
         cx.memory.budget.release(reserved_bytes);
         state.pending_reads -= 1;
@@ -516,7 +519,8 @@ impl Fetches {
         sources: &mut Sources,
         cx: &mut CoreContext,
     ) -> usize {
-        let (mut retried, mut visits) = (BTreeSet::new(), 0);
+        let mut retried = BTreeSet::new();
+        let mut visits = 0;
         for partition in partitions {
             for id in self.parked_on(*partition) {
                 let state = &self.pending[&id];
@@ -725,7 +729,8 @@ impl PendingFetch {
 
     fn respond_to_search(self, partitions: &mut Partitions, cx: &mut CoreContext) {
         let isolation = self.fetch.isolation;
-        let (mut scanner, mut found) = (Scanner::new(isolation), Vec::new());
+        let mut scanner = Scanner::new(isolation);
+        let mut found = Vec::new();
         for (requested, slot) in self.fetch.partitions.iter().zip(self.slots) {
             let Some(Ok(fetched)) = slot else { continue };
             let next = scanner.next_record(requested, &fetched);

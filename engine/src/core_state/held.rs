@@ -144,7 +144,9 @@ impl HeldWrites {
 
     /// Queues a write, or rejects it.
     pub fn hold(&mut self, id: RequestId, write: Write, to: &mut Appenders, cx: &mut CoreContext) {
-        let (queue, tenant, bytes) = (write.queue(), write.tenant(cx.env), write.bytes());
+        let queue = write.queue();
+        let tenant = write.tenant(cx.env);
+        let bytes = write.bytes();
         if let Err(rejection) = self.check_admission(&write, bytes, cx.env) {
             return to.reject(id, &write, rejection, cx);
         }

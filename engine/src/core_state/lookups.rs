@@ -157,14 +157,12 @@ impl Lookups {
                     return Ok(None);
                 }
             };
-        let (lookup, disk) = (
-            Lookup {
-                id,
-                is_partial,
-                remote,
-            },
-            cx.disk(partition),
-        );
+        let lookup = Lookup {
+            id,
+            is_partial,
+            remote,
+        };
+        let disk = cx.disk(partition);
         if remote.is_some() && query != TimeQuery::Largest {
             return lookup.result(None).map(Some);
         }

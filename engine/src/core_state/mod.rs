@@ -333,7 +333,8 @@ impl CoreState {
 
     /// The health of this core and of the partitions it leads, as of the last step.
     pub fn health(&self) -> BrokerHealth {
-        let (env, partitions) = (&self.env, &self.subsystems.partitions);
+        let env = &self.env;
+        let partitions = &self.subsystems.partitions;
         let degradation = |replica: &Replica| replica.degradation(env);
         let mut degraded = partitions.offline_leaders(env);
         if env.has_control_lease() {
@@ -377,7 +378,8 @@ impl CoreState {
 
     /// The sizes of this core's leaders and learners. Takes time proportional to the number of replicas.
     pub fn log_sizes(&self) -> LogSizes {
-        let (mut sizes, broker) = (LogSizes::default(), self.env.settings.broker);
+        let mut sizes = LogSizes::default();
+        let broker = self.env.settings.broker;
         for replica in self.replicas() {
             let size = LogSize {
                 partition: replica.partition(),
@@ -404,7 +406,8 @@ impl CoreState {
     }
 
     fn reported_role(&self, replica: &Replica) -> ReportedRole {
-        let (image, topic) = (self.image(), replica.partition().topic);
+        let image = self.image();
+        let topic = replica.partition().topic;
         let is_leader = replica.check_leader().is_ok();
         if is_leader && image.subscription(topic).is_none() {
             ReportedRole::Leader
@@ -480,7 +483,8 @@ impl CoreState {
     }
 
     fn evict_for(&mut self, bytes: usize) {
-        let (subsystems, memory) = (&mut self.subsystems, &mut self.resources.memory);
+        let subsystems = &mut self.subsystems;
+        let memory = &mut self.resources.memory;
         subsystems
             .cache
             .evict_for(bytes, &mut subsystems.partitions, memory);

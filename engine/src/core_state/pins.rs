@@ -125,7 +125,8 @@ impl Pins {
         to: &mut Appenders,
         cx: &mut CoreContext,
     ) {
-        let (partition, ticket) = (publish.partition, self.ticket);
+        let partition = publish.partition;
+        let ticket = self.ticket;
         let references = publish.batches.references()[..self.requested].iter();
         let objects: Vec<ObjectId> = references.map(|reference| reference.id).collect();
         let log_end =

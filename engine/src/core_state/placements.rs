@@ -185,7 +185,8 @@ impl Placements {
         leader: &mut Replica,
         cx: &mut Context,
     ) {
-        let (partition, time_ms) = (leader.partition(), cx.env.now.wall.0);
+        let partition = leader.partition();
+        let time_ms = cx.env.now.wall.0;
         leader.recent_conflict = Some(RecentConflict { conflict, time_ms });
         cx.counters.partitioner_conflicts[conflict.suspect()] += 1;
         let next_report = self.next_reports.entry(partition.topic).or_insert(cx.now);

@@ -44,7 +44,8 @@ impl ProducerAdmission {
         partitions: &mut Partitions,
         cx: &mut Context,
     ) {
-        let (partition, start) = (publish.partition, publish.batches.start());
+        let partition = publish.partition;
+        let start = publish.batches.start();
         let deadline = publish.deadline;
         let waiter = if publish.ignores_min_insync {
             Waiter::Request(id)
@@ -110,7 +111,8 @@ impl ProducerAdmission {
             admit(drive.level, RequestClass::Publish)?;
             return Err(Rejection::StorageError);
         }
-        let (id, replica_count) = (publish.partition, partitions.iter().len());
+        let id = publish.partition;
+        let replica_count = partitions.iter().len();
         let replica = partitions.resolve(id, cx.env)?;
         replica.check_publish(publish, cx.env)?;
         replica.check_mirror(&publish.batches)?;

@@ -29,7 +29,8 @@ impl CoreState {
             Some(from) => Some(from.partition),
             None => partitions.iter().next().map(|replica| replica.partition()),
         };
-        let (mut files, mut drives) = (Vec::new(), BTreeMap::new());
+        let mut files = Vec::new();
+        let mut drives = BTreeMap::new();
         for (visited, partition) in successors(first, |id| partitions.after(*id)).enumerate() {
             let identify = |file| FileId { partition, file };
             if visited == limit {

@@ -115,7 +115,8 @@ impl Scrubber {
         cx: &mut Context,
     ) -> Option<()> {
         let replica = partitions.get_mut(id)?;
-        let (log, committed) = (replica.log(), replica.high_watermark());
+        let log = replica.log();
+        let committed = replica.high_watermark();
         let offset = offset.max(log.start());
         let end = log.closed_end(offset)?.min(committed);
         if log.phase() != LogPhase::Ready || end <= offset {

@@ -119,7 +119,8 @@ impl Watches {
         let ended = self
             .watches
             .extract_if(keys_of(partition), |(_, watcher), watch| {
-                let (round, bytes) = (watch.round, new_bytes(watch));
+                let round = watch.round;
+                let bytes = new_bytes(watch);
                 if bytes > 0 {
                     self.unsent.push((
                         *watcher,

@@ -74,7 +74,8 @@ impl<T> Writer<T> {
     }
 
     pub fn append(&mut self, batch: Bytes, now: Monotonic) {
-        let (first, bytes) = (self.end, batch.len());
+        let first = self.end;
+        let bytes = batch.len();
         let batches = VerifiedBatches::from_internal(batch);
         self.end = first.plus(batches.record_count());
         self.uncommitted.push_back(Uncommitted {

@@ -161,7 +161,9 @@ impl FetchInterest {
                 Some(slot) => {
                     let is_same = (slot.requested, slot.core) == (*requested, core);
                     slot.watch.take_if(|_| !is_same);
-                    (slot.requested, slot.core, slot.requested_in) = (*requested, core, self.round);
+                    slot.requested = *requested;
+                    slot.core = core;
+                    slot.requested_in = self.round;
                 }
             }
             self.order.push(index);
@@ -169,13 +171,16 @@ impl FetchInterest {
         if self.slots.len() > partitions.len() {
             self.drop_other_partitions(&partitions);
         }
-        (self.fetch, self.phase) = (Some(fetch), Phase::Starting);
+        self.fetch = Some(fetch);
+        self.phase = Phase::Starting;
         true
     }
 
     /// Forgets all partitions, and frees their memory.
     pub fn clear(&mut self) {
-        (self.slots, self.order, self.phase) = (Vec::new(), Vec::new(), Phase::Idle);
+        self.slots = Vec::new();
+        self.order = Vec::new();
+        self.phase = Phase::Idle;
         self.slot_indexes.clear();
         self.slot_indexes.shrink_to_fit();
         self.unread_bytes = 0;
@@ -274,14 +279,17 @@ impl FetchInterest {
             round: self.round,
             until: self.expires_at,
         };
-        let (mut reads, mut reads_all): (Vec<(CoreIndex, Fetch)>, _) = (Vec::new(), true);
+        let mut reads: Vec<(CoreIndex, Fetch)> = Vec::new();
+        let mut reads_all = true;
         for &index in &self.order {
             let slot = &mut self.slots[index];
             if !is_needed(slot) {
                 reads_all = false;
                 continue;
             }
-            (slot.read_in, slot.watch, slot.unread_bytes) = (self.round, None, 0);
+            slot.read_in = self.round;
+            slot.watch = None;
+            slot.unread_bytes = 0;
             slot.result = Err(Rejection::NotLeader.into());
             let position = reads
                 .iter()
@@ -305,7 +313,8 @@ impl FetchInterest {
         reads
             .iter_mut()
             .for_each(|(_, read)| read.bytes_max = bytes_max);
-        (self.unread_bytes, self.phase) = (0, Phase::Reading { reads_all });
+        self.unread_bytes = 0;
+        self.phase = Phase::Reading { reads_all };
         Next::Read(reads)
     }
 
@@ -371,7 +380,8 @@ impl Slot {
             self.unread_bytes = self
                 .unread_bytes
                 .saturating_add(total_bytes(&fetched.batches));
-            (fetched.batches, fetched.aborted) = (Vec::new(), Vec::new());
+            fetched.batches = Vec::new();
+            fetched.aborted = Vec::new();
         }
     }
 
@@ -379,7 +389,8 @@ impl Slot {
     fn take_result(&mut self) -> PartitionResult {
         let fetched = self.result.as_mut().map_err(|error| *error)?;
         if let Some(offset) = self.watch.filter(|_| !fetched.batches.is_empty()) {
-            (self.requested.offset, self.requested.skips_deleted) = (offset, false);
+            self.requested.offset = offset;
+            self.requested.skips_deleted = false;
         }
         Ok(Fetched {
             batches: core::mem::take(&mut fetched.batches),

@@ -44,7 +44,8 @@ const PARTITION_BYTES: usize = 16;
 
 pub(super) fn withheld_bytes(withheld: &Withheld) -> usize {
     let topic_bytes = |indexes: &BTreeSet<u32>| TOPIC_BYTES + indexes.len() * PARTITION_BYTES;
-    let (known, unknown) = (withheld.partitions.values(), withheld.unknown_topics.iter());
+    let known = withheld.partitions.values();
+    let unknown = withheld.unknown_topics.iter();
     let unknown = unknown.map(|name| TOPIC_BYTES + name.len());
     known.map(topic_bytes).chain(unknown).sum()
 }
@@ -176,7 +177,8 @@ impl Group {
     }
 
     fn remove_undrained(&self, assignments: &mut [(String, Bytes)], image: &Image) -> Withheld {
-        let (mut removed, mut by_topic) = (Withheld::default(), BTreeMap::new());
+        let mut removed = Withheld::default();
+        let mut by_topic = BTreeMap::new();
         for (_, assignment) in assignments {
             let Some((mut topics, _)) = decode_assignment(assignment) else {
                 continue;
@@ -232,7 +234,8 @@ impl Group {
         // That coordinator may not have known the partitions after the last assigned one. The first stands for all of them:
         // if it is undrained, the others were added too, and are listed above. This core may not know them yet either, so
         // the next partition that the topic can get is included.
-        let (mut trailing, mut unknown_topics) = (BTreeMap::new(), BTreeSet::new());
+        let mut trailing = BTreeMap::new();
+        let mut unknown_topics = BTreeSet::new();
         for member in self.consumers() {
             for (name, indexes) in decode_assignment(&member.assignment).unwrap_or_default().0 {
                 let Some(last) = indexes.iter().max() else {

@@ -175,7 +175,8 @@ impl Coordinator {
             self.status == Status::Loading,
             "a record was replayed into a serving coordinator"
         );
-        let (groups, modified) = (&mut self.groups, &mut self.modified);
+        let groups = &mut self.groups;
+        let modified = &mut self.modified;
         replay::apply(groups, modified, &mut self.snapshots, key, value)
     }
 
@@ -559,7 +560,8 @@ impl Coordinator {
     /// Lists the tenant's groups that follow `after`, until they have reached `bytes_max`.
     fn list(&self, tenant: TenantId, after: &str, bytes_max: usize) -> GroupResponse {
         let start = Bound::Excluded(GroupId::new(tenant, after));
-        let (mut listed, mut bytes) = (Vec::new(), 0);
+        let mut listed = Vec::new();
+        let mut bytes = 0;
         for (id, group) in self.groups.range((start, Bound::Unbounded)) {
             if id.tenant != tenant || bytes >= bytes_max {
                 break;
@@ -910,7 +912,8 @@ impl Coordinator {
     /// Panics if an invariant of the coordinator or one of its groups is violated.
     pub fn check_invariants(&self, checker: &mut Checker) {
         self.outstanding.check_invariants(checker);
-        let (mut total, mut scheduled) = (GroupLoad::default(), 0);
+        let mut total = GroupLoad::default();
+        let mut scheduled = 0;
         for group in checker.walk(self.groups.values()) {
             group.check_invariants(checker);
             total.add_group(group.bytes);

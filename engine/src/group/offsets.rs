@@ -166,14 +166,16 @@ impl Group {
             return ctx.reject(id, Rejection::RecordListTooLarge);
         }
         let mut records = Vec::with_capacity(offsets.len() + 1);
-        let (mut recorded, mut emptied) = (None, None);
+        let mut recorded = None;
+        let mut emptied = None;
         if self.empty_unrecorded {
             // This commit is valid only because the group is empty, so persist the empty state with
             // it. Otherwise a restart could restore former members, which could overwrite the
             // commit.
             let value = self.to_recorded().encode();
             records.push(self.record(value.clone()));
-            (recorded, emptied) = (Some(value), Some(self.generation));
+            recorded = Some(value);
+            emptied = Some(self.generation);
         }
         let partitions = offsets.iter().map(|commit| commit.0);
         let mut changes = self.pending_offsets.superseded_by(partitions);

@@ -203,7 +203,8 @@ impl Probe {
 
     /// The request, whose result goes to [`super::Coordinator::complete_probe`].
     pub fn request(&self, now: Monotonic) -> ProbeRequest {
-        let (partition, isolation) = (self.partition, Isolation::ReadCommitted);
+        let partition = self.partition;
+        let isolation = Isolation::ReadCommitted;
         match self.question {
             Question::End => ProbeRequest::FindOffset(FindOffset {
                 partition,
@@ -248,7 +249,8 @@ impl Positions<'_> {
 
     /// The offset up to which the group has nothing left to process.
     fn finished(self, id: PartitionId) -> Offset {
-        let (gap, start) = (self.progress.gaps.get(&id), self.progress.start_of(id));
+        let gap = self.progress.gaps.get(&id);
+        let start = self.progress.start_of(id);
         let position = match (self.committed(id), start) {
             (Some(committed), Some(start))
                 if gap.is_some_and(|gap| committed < gap.log_start_offset) =>
@@ -364,7 +366,8 @@ impl Progress {
     }
 
     fn on_scanned(&mut self, scanned: Range<Offset>, next: NextRecord, now: Monotonic) {
-        let (id, end) = (next.partition, next.offset);
+        let id = next.partition;
+        let end = next.offset;
         let earlier = self.gaps.get(&id);
         let earlier = earlier.filter(|gap| gap.offsets.end == scanned.start);
         let gap = Gap {
@@ -428,7 +431,8 @@ impl Group {
         }
         let since = ctx.now.monotonic;
         let mut free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
-        let (mut unfinished, mut read_topics) = (None, None);
+        let mut unfinished = None;
+        let mut read_topics = None;
         for &id in requested {
             let Some(topic) = image.topic(id.topic) else {
                 continue;
@@ -609,7 +613,8 @@ impl Group {
         image: &Image,
         now: Monotonic,
     ) {
-        let (id, progress) = (probe.partition, &mut self.progress);
+        let id = probe.partition;
+        let progress = &mut self.progress;
         // The group may have been deleted and created again.
         progress.in_flight = progress.in_flight.saturating_sub(1);
         match (probe.question, result) {

@@ -341,7 +341,8 @@ impl PendingOffset {
 
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, ReplayError> {
         let mut reader = Reader::open(bytes, VALUE_MAGIC, "pending offset record")?;
-        let (serial, order) = (TransactionSerial(reader.varint()?), reader.varint()?);
+        let serial = TransactionSerial(reader.varint()?);
+        let order = reader.varint()?;
         if order > i64::MAX as u64 {
             return Err(reader.malformed());
         }

@@ -202,7 +202,8 @@ impl SnapshotSchedule {
 /// record of a key for the current one. The copies are still written, because that append may fail.
 fn mark_superseded(records: &mut [GroupRecord], outstanding: &PendingOperations) {
     let mut offsets = BTreeSet::new();
-    let (mut changed_groups, mut deleted_groups) = (BTreeSet::new(), BTreeSet::new());
+    let mut changed_groups = BTreeSet::new();
+    let mut deleted_groups = BTreeSet::new();
     for append in outstanding.appends() {
         let Some(group) = &append.group else {
             continue;

@@ -615,7 +615,9 @@ impl Group {
                 .and_then(|member| member.instance_id.as_ref());
             invariant_eq!(1, held, Some(instance));
         }
-        let (mut members_bytes, mut joining, mut protocols) = (0, 0, 0);
+        let mut members_bytes = 0;
+        let mut joining = 0;
+        let mut protocols = 0;
         for (id, member) in checker.walk(&self.members) {
             checker.count(member.protocols.len());
             members_bytes += member.bytes(id);

@@ -145,7 +145,8 @@ impl Group {
         request: TransactionalCommit,
         ctx: &mut Context<'_>,
     ) {
-        let (producer, commit) = (request.producer.id, request.commit);
+        let producer = request.producer.id;
+        let commit = request.commit;
         if let Err(rejection) = self.admit_transactional_commit(self.fence_of(&commit)) {
             return ctx.reject(id, rejection);
         }
@@ -167,7 +168,8 @@ impl Group {
         self.pending_offsets.next_order += 1;
         let mut changes = OffsetChanges::default();
         let mut results = Vec::with_capacity(commit.offsets.len());
-        let (requested, starts) = (commit.offsets.len(), self.unstored_starts(&commit.offsets));
+        let requested = commit.offsets.len();
+        let starts = self.unstored_starts(&commit.offsets);
         for entry in commit.offsets.into_iter().chain(starts) {
             let partition = entry.partition;
             let result = self
@@ -308,10 +310,8 @@ impl Group {
 
     pub(super) fn put_pending_offset(&mut self, key: PendingKey, added: PendingOffset) {
         self.remove_pending_offset(key);
-        let (pending, bytes) = (
-            &mut self.pending_offsets,
-            pending_bytes(&self.id, &added.offset),
-        );
+        let pending = &mut self.pending_offsets;
+        let bytes = pending_bytes(&self.id, &added.offset);
         self.bytes += bytes;
         pending.bytes += bytes;
         pending.next_order = pending.next_order.max(added.order + 1);

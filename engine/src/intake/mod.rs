@@ -174,7 +174,8 @@ impl<R> Intake<R> {
             .window
             .observe(collector.unanswered_groups > 0, at);
         collector.unanswered_groups += 1;
-        let (is_first, mut has_large) = (collector.events.is_empty(), false);
+        let is_first = collector.events.is_empty();
+        let mut has_large = false;
         for (index, publish) in (0..).zip(publishes) {
             let bytes = publish.batches.bytes().len();
             collector.bytes += bytes;
@@ -260,10 +261,8 @@ impl<R> Intake<R> {
         id: RequestId,
         response: RequestResult,
     ) -> Option<(R, PublishResults)> {
-        let (number, index) = (
-            (id.0 & !GROUP_FLAG) >> INDEX_BITS,
-            id.0 as usize % GROUP_PUBLISHES_MAX,
-        );
+        let number = (id.0 & !GROUP_FLAG) >> INDEX_BITS;
+        let index = id.0 as usize % GROUP_PUBLISHES_MAX;
         let group = self
             .groups
             .get_mut(&number)

@@ -91,7 +91,8 @@ impl CommitWindow {
         }
         let is_used = self.was_busy && self.credit > 0;
         self.midpoint = is_used.then_some(Monotonic(at.0 + self.width_us / 2));
-        (self.early_publishes, self.late_publishes) = (0, 0);
+        self.early_publishes = 0;
+        self.late_publishes = 0;
         is_used.then_some(Monotonic(at.0 + self.width_us))
     }
 
@@ -150,7 +151,10 @@ mod tests {
                 .map(|index| Reverse(index * interval_us))
                 .collect(),
         };
-        let (mut open_until, mut answered_at, mut requests, mut waiting) = (None, 0, 0, 0);
+        let mut open_until = None;
+        let mut answered_at = 0;
+        let mut requests = 0;
+        let mut waiting = 0;
         while let Some(Reverse(at_us)) = arrivals.pop().filter(|at| at.0 < 4_000_000) {
             let at = Monotonic(at_us);
             if open_until.take_if(|until| *until <= at).is_some() {

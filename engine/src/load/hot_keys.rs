@@ -109,7 +109,8 @@ impl KeySketch {
 
     /// Counts the keys of a selected batch in `batches`. Returns the work, in the unit of [`WORK_BYTES_PER_S`].
     pub fn sample(&mut self, batch: &VerifiedBatch, batches: &Bytes) -> usize {
-        let (header, traffic) = (&batch.header, traffic_of(batch));
+        let header = &batch.header;
+        let traffic = traffic_of(batch);
         if header.codec() == Ok(Codec::None) {
             let body = &batches[batch.start + HEADER_BYTES..batch.end];
             return self.count_records(header, body, traffic);
@@ -167,8 +168,9 @@ impl KeySketch {
             return;
         };
         if !is_same(counter) {
-            (counter.fingerprint, counter.traffic, counter.samples) =
-                (fingerprint, Traffic::default(), 0);
+            counter.fingerprint = fingerprint;
+            counter.traffic = Traffic::default();
+            counter.samples = 0;
             prefix.clone_into(&mut counter.prefix);
         }
         counter.rank = counter.rank.saturating_add(traffic.load());

@@ -217,7 +217,8 @@ pub enum ReportedRole {
 impl BrokerLoad {
     /// The report of one core. Idle replicas may be omitted.
     pub fn of_core(replicas: impl Iterator<Item = ReplicaLoad>) -> Self {
-        let (mut report, mut total) = (Self::default(), 0_u64);
+        let mut report = Self::default();
+        let mut total = 0_u64;
         for ReplicaLoad {
             partition,
             load,

@@ -33,9 +33,11 @@ fn key(name: impl core::fmt::Display) -> Option<Vec<u8>> {
 
 /// Appends `count` batches evenly over one window, and ends the window.
 fn measure(count: u64, mut next: impl FnMut(u64) -> VerifiedBatches) -> LoadMeter {
-    let (mut meter, mut pacer) = (LoadMeter::default(), Pacer::default());
+    let mut meter = LoadMeter::default();
+    let mut pacer = Pacer::default();
     for index in 0..count {
-        let (batches, now) = (next(index), Monotonic(index * WINDOW_MS * 1_000 / count));
+        let batches = next(index);
+        let now = Monotonic(index * WINDOW_MS * 1_000 / count);
         meter.record(batches.record_count(), batches.bytes().len(), now);
         meter.sample_keys(&batches, || true, &mut pacer, now);
     }
@@ -123,7 +125,8 @@ fn long_keys_are_truncated_but_not_confused() {
 
 #[test]
 fn sampling_stops_when_the_budget_of_the_core_is_spent() {
-    let (mut meter, mut pacer) = (LoadMeter::default(), Pacer::default());
+    let mut meter = LoadMeter::default();
+    let mut pacer = Pacer::default();
     let batches = batch(Codec::Gzip, 1_000, (0..900).map(key));
     let sampled = core::cell::Cell::new(0);
     let count = || {

@@ -168,10 +168,8 @@ impl StateMachine for Catalog {
 
 impl Catalog {
     fn open(&mut self, open: OpenUpload, cx: &mut StateContext) -> Result<Session, Rejection> {
-        let (tenant, id) = (
-            cx.tenant_of(open.topic)?,
-            new_id(cx.log, cx.epoch, open.nonce),
-        );
+        let tenant = cx.tenant_of(open.topic)?;
+        let id = new_id(cx.log, cx.epoch, open.nonce);
         if open.size > PAYLOAD_BYTES_MAX {
             return Err(Rejection::PayloadTooLarge);
         }
@@ -218,7 +216,8 @@ impl Catalog {
         topic: TopicId,
         cx: &StateContext,
     ) -> Result<Option<&Object>, Rejection> {
-        let (tenant, object) = (cx.tenant_of(topic)?, self.table.get(id));
+        let tenant = cx.tenant_of(topic)?;
+        let object = self.table.get(id);
         // This leader may have been deposed. A forged id must not delay its sender for long, so the
         // epoch must be plausible.
         let is_newer =
@@ -252,7 +251,8 @@ impl Catalog {
         let reference = &finish.reference;
         let mut object = self.session(reference.id, finish.topic, cx)?.clone();
         if object.sha256.is_none() && reference.size <= object.size {
-            (object.size, object.sha256) = (reference.size, Some(reference.sha256));
+            object.size = reference.size;
+            object.sha256 = Some(reference.sha256);
         }
         if !object.matches(reference) {
             return Err(Rejection::PayloadMismatch);
@@ -300,7 +300,8 @@ impl Catalog {
     /// Returns the object to pin. A copy of a reference that is already dangling needs no pin, and rejecting it would
     /// block all later dead letters.
     fn check_pin(&self, pin: &PinObject, cx: &StateContext) -> Result<Option<&Object>, Rejection> {
-        let (id, topic) = (pin.reference.id, pin.partition.topic);
+        let id = pin.reference.id;
+        let topic = pin.partition.topic;
         if pin.is_copy {
             let object = self.object(id, topic, cx)?;
             return Ok(object.filter(|object| !object.is_deleted() && !object.pins.is_empty()));
@@ -348,7 +349,8 @@ impl Catalog {
     }
 
     fn adopt(&mut self, adopt: &AdoptObject, cx: &StateContext) -> Result<(), Rejection> {
-        let (reference, partition) = (&adopt.reference, adopt.partition);
+        let reference = &adopt.reference;
+        let partition = adopt.partition;
         if cx.is_deleted(partition.topic) {
             return Err(Rejection::InvalidRequest);
         }
@@ -381,10 +383,8 @@ impl Catalog {
         if cx.image.topic(object.topic).is_none() {
             object.topic = partition.topic;
         }
-        let (first, end) = (
-            adopt.offset,
-            Offset(adopt.offset.0.saturating_add(1).min(i64::MAX as u64)),
-        );
+        let first = adopt.offset;
+        let end = Offset(adopt.offset.0.saturating_add(1).min(i64::MAX as u64));
         match object
             .pins
             .iter_mut()

@@ -180,7 +180,8 @@ impl Collector {
             ObjectState::Unpinned(since_ms) if now_ms < since_ms.saturating_add(grace_ms) => {}
             ObjectState::Pinned if object.pins.iter().any(|pin| pin.awaits_topic) => {}
             ObjectState::Pinned | ObjectState::Unpinned(_) => {
-                let (mut is_released, mut settled) = (true, None);
+                let mut is_released = true;
+                let mut settled = None;
                 for pin in &object.pins {
                     // The catalog knew the topic when it accepted the pin, so the topic is deleted.
                     if cx.image.partition(pin.partition).is_none() {

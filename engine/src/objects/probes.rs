@@ -80,14 +80,12 @@ impl Probes {
         else {
             return false;
         };
-        let (key, horizon, epoch) = (
-            Key {
-                partition: pin.partition,
-                object: id,
-            },
-            compaction.horizon,
-            bounds.oldest_ticket.epoch,
-        );
+        let key = Key {
+            partition: pin.partition,
+            object: id,
+        };
+        let horizon = compaction.horizon;
+        let epoch = bounds.oldest_ticket.epoch;
         if self.probes.get(&key).is_some_and(|probe| probe.pin != *pin) {
             self.probes.remove(&key);
         }
@@ -106,7 +104,9 @@ impl Probes {
                 is_visited: true,
             }
         });
-        (probe.epoch, probe.horizon, probe.is_visited) = (epoch, horizon, true);
+        probe.epoch = epoch;
+        probe.horizon = horizon;
+        probe.is_visited = true;
         probe.unchecked.start = probe.unchecked.start.max(bounds.start);
         probe.unchecked.is_empty() && probe.required_horizon <= horizon
     }
@@ -210,7 +210,8 @@ impl Probe {
 /// Returns the offset below which the batches have no reference to `id` in `offsets`, and whether the scan stopped at
 /// one. An unreadable batch counts as a reference.
 fn scan(chunks: &[Bytes], id: ObjectId, offsets: Range<Offset>) -> (Offset, bool) {
-    let (mut end, mut bytes) = (offsets.start, 0);
+    let mut end = offsets.start;
+    let mut bytes = 0;
     for batch in chunks.iter().cloned().flat_map(batches) {
         let Ok((header, batch)) = batch else {
             return (end, true);
@@ -254,7 +255,9 @@ mod tests {
     use crate::partition::operation::{Fetched, FetchedPartition};
 
     fn bounds(epoch: u32, horizon: u64) -> ReferenceBounds {
-        let (epoch, horizon, reach) = (LeaderEpoch(epoch), Offset(horizon), Offset(20));
+        let epoch = LeaderEpoch(epoch);
+        let horizon = Offset(horizon);
+        let reach = Offset(20);
         ReferenceBounds {
             oldest_ticket: Ticket { epoch, sequence: 0 },
             start: Offset::ZERO,
@@ -300,7 +303,8 @@ mod tests {
             last_token: &mut 0,
         };
         for confirming_epoch in [1, 2] {
-            let (mut probes, id) = (Probes::default(), ObjectId::default());
+            let mut probes = Probes::default();
+            let id = ObjectId::default();
             assert!(!probes.is_removed(id, &pin, &bounds(1, 10)));
             probes.maintain(cx);
             let result = Ok(fetched.clone());

@@ -97,7 +97,8 @@ impl Object {
             pin.offsets = ranges.reduce(|(first, end), (other_first, other_end)| {
                 (first.min(other_first), end.max(other_end))
             });
-            (pin.pending_from, pin.has_several_pending) = (None, false);
+            pin.pending_from = None;
+            pin.has_several_pending = false;
         }
         self.pins
             .retain(|pin| pin.offsets.is_some() || pin.pending_from.is_some());

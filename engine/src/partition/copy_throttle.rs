@@ -105,7 +105,8 @@ impl CopyThrottle {
         let is_up = |broker| image.broker(broker).is_some_and(|broker| !broker.fenced);
         for replica in &partition.replicas {
             if !replica.votes.any() && !replica.marked_lost && !partition.is_leaving(replica) {
-                let (from, to) = (partition.leader, replica.broker);
+                let from = partition.leader;
+                let to = replica.broker;
                 let copies = self.copies.entry(id).or_default();
                 if image.active_leader(partition).is_none() || !is_up(from) || !is_up(to) {
                     continue;
@@ -167,7 +168,8 @@ impl CopyThrottle {
 
     /// The bytes per second for the copy to a replica, or `None` if it has no limit.
     pub fn rate(&self, id: PartitionId, log: LogId, image: &Image, now: Monotonic) -> Option<u64> {
-        let (settings, partition) = (&image.topic(id.topic)?.settings, image.partition(id)?);
+        let settings = &image.topic(id.topic)?.settings;
+        let partition = image.partition(id)?;
         let learner = partition
             .replica_of(log)
             .filter(|replica| !replica.votes.any())?;

@@ -36,7 +36,8 @@ pub(super) struct CoreMove {
 impl CoreMove {
     /// Starts to stop the replica, if it may move to the core `to`.
     pub fn start(replica: &mut Replica, to: CoreIndex, cx: &mut Context) -> Option<Self> {
-        let (env, store) = (cx.env, &mut replica.store);
+        let env = cx.env;
+        let store = &mut replica.store;
         let log_id = store.log.log_id();
         let is_follower = matches!(store.metadata(env).leadership, Leadership::Held { log_id: leader, .. } if leader != log_id);
         let may_move = is_follower
@@ -58,7 +59,8 @@ impl CoreMove {
 
     /// Performs the next step, or repeats one that has failed.
     pub fn advance(&mut self, replica: &Replica, cx: &mut Context) {
-        let (partition, settings) = (self.partition, &cx.env.settings);
+        let partition = self.partition;
+        let settings = &cx.env.settings;
         match self.phase {
             Phase::Stopping if replica.store.log.phase() == LogPhase::Stopped => {
                 let request = DiskRequest::Release { partition };

@@ -54,7 +54,8 @@ pub(super) fn start_queued(
     is_opening: bool,
     cx: &mut Context,
 ) {
-    let (now, limit) = (cx.now, cx.env.settings.replication.background_starts_max);
+    let now = cx.now;
+    let limit = cx.env.settings.replication.background_starts_max;
     let is_over = |start: &mut Start| {
         start.until <= now
             || replicas
@@ -91,7 +92,8 @@ impl Replica {
     }
 
     fn may_defer(&self, env: &Environment) -> bool {
-        let (partition, settings) = (self.store.metadata(env), &env.settings.replication);
+        let partition = self.store.metadata(env);
+        let settings = &env.settings.replication;
         let topic = env.image.topic(self.partition().topic);
         topic.is_some_and(|topic| {
             !topic.internal && topic.partition_count() > settings.eager_partitions_max
@@ -107,7 +109,8 @@ impl Replica {
 
     /// Creates the files of a new leader's log, or queues their creation.
     pub(super) fn initialize_or_defer(&mut self, cx: &mut Context) {
-        let (id, may_defer) = (self.partition(), self.may_defer(cx.env));
+        let id = self.partition();
+        let may_defer = self.may_defer(cx.env);
         match self.role.leader_mut().filter(|_| may_defer) {
             Some(leader) => {
                 leader.startup = Startup::Deferred;
@@ -127,7 +130,8 @@ impl Replica {
 
     /// Starts a deferred leader, regardless of the core's limit. A rejected first write could be overtaken by a later one.
     pub(super) fn start_if_deferred(&mut self, cx: &mut Context) {
-        let (id, leader) = (self.partition(), self.role.leader_mut());
+        let id = self.partition();
+        let leader = self.role.leader_mut();
         let Some(leader) = leader.filter(|leader| leader.startup == Startup::Deferred) else {
             return;
         };

@@ -67,7 +67,8 @@ impl Deletions {
             }
             _ => store.advance_log_start(target, cx),
         }
-        let (start, env) = (store.log.start().min(store.log_start()), cx.env);
+        let start = store.log.start().min(store.log_start());
+        let env = cx.env;
         let is_exempt = |follower: &FollowerProgress| {
             !follower.is_voter || store.live_broker_of(follower.log_id, env).is_none()
         };

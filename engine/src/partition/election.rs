@@ -98,7 +98,8 @@ impl Replica {
         }
         self.is_role_stale = false;
         let partition = self.store.metadata(cx.env);
-        let (epoch, log_id) = (partition.leader_epoch, self.store.log.log_id());
+        let epoch = partition.leader_epoch;
+        let log_id = self.store.log.log_id();
         let target = TargetRole::new(partition, log_id, self.leadership_epochs, cx.env);
         let leads = matches!(
             target,
@@ -161,7 +162,8 @@ impl Replica {
     /// report stays accurate because the log does not change until the epoch has a leader.
     pub(super) fn poll_promise(&mut self, cx: &mut Context) -> Option<Promised> {
         let epoch = self.election_epoch?;
-        let (env, queue) = (cx.env, cx.disk(self.store.partition));
+        let env = cx.env;
+        let queue = cx.disk(self.store.partition);
         if self.store.log.phase() != LogPhase::Ready {
             return None;
         }
@@ -203,7 +205,8 @@ impl Replica {
     /// followers. Returns `false` if the replica cannot lead yet.
     fn try_become_leader(&mut self, cx: &mut Context) -> bool {
         let partition = self.store.metadata(cx.env);
-        let (epoch, now) = (partition.leader_epoch, cx.now);
+        let epoch = partition.leader_epoch;
+        let now = cx.now;
         let is_only_voter = partition.has_sole_voter_on(cx.env.settings.broker);
         // The replica has missed a deletion, and must not serve those records again.
         let start = partition
@@ -216,7 +219,8 @@ impl Replica {
         }
         let queue = cx.disk(self.store.partition);
         let has_led = self.leadership_epochs.last_led >= Some(epoch) && holds(Rule::LeadershipOnce);
-        let (promised, log) = (self.store.log.promised(), &self.store.log);
+        let promised = self.store.log.promised();
+        let log = &self.store.log;
         let can_lead = if log.phase() != LogPhase::Ready || has_led {
             false
         } else if is_only_voter {

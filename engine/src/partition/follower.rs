@@ -170,7 +170,8 @@ impl FollowerState {
                 leader: from,
                 sent_at: request.sent_at,
             });
-            (self.last_message_at, self.quiesced_peer) = (now, Some(peer));
+            self.last_message_at = now;
+            self.quiesced_peer = Some(peer);
         }
         agrees
     }
@@ -194,8 +195,10 @@ impl FollowerState {
 
     /// Processes queued appends until the queue is empty or one has to wait.
     pub(super) fn apply(&mut self, store: &mut Store, reporter: &mut Reporter, cx: &mut Context) {
-        let (id, mut cached_bytes) = (store.partition, 0);
-        let (metadata, epoch) = (store.metadata(cx.env), self.epoch);
+        let id = store.partition;
+        let mut cached_bytes = 0;
+        let metadata = store.metadata(cx.env);
+        let epoch = self.epoch;
         let lacks_space = store.lacks_space(cx.env);
         while let Some(mut message) = self.queue.pop_front() {
             let matched = &mut self.match_offset;
@@ -213,7 +216,8 @@ impl FollowerState {
                 _ => (Offset::ZERO, false),
             };
             let check = needs_check.then(|| store.check_truncation(to, *matched, epoch, metadata));
-            let (from, rejected_offset) = (message.from, message.preceding.offset);
+            let from = message.from;
+            let rejected_offset = message.preceding.offset;
             let diverge = |last_epoch, end| {
                 PeerBody::Diverge(Diverge {
                     epoch: message.epoch,
@@ -281,7 +285,8 @@ impl FollowerState {
                     let append_time_ms = message.append_time_ms;
                     cached_bytes +=
                         store.append_as_follower(message.take_batches(count), append_time_ms, cx);
-                    (message.steps, self.match_offset) = (0, message.preceding.offset);
+                    message.steps = 0;
+                    self.match_offset = message.preceding.offset;
                     self.queue.push_front(message);
                 }
                 (Step::Done, _) => self.finish_append(store, &message, cx),

@@ -268,7 +268,8 @@ mod tests {
 
     #[test]
     fn gaps_merge_and_apply_only_to_their_epoch_and_isolation_level() {
-        let (mut gaps, epoch) = (Gaps::default(), LeaderEpoch(1));
+        let mut gaps = Gaps::default();
+        let epoch = LeaderEpoch(1);
         for (start, end) in [(2, 4), (6, 8), (9, 10), (4, 6)] {
             gaps.insert(epoch, ReadCommitted, Offset(start)..Offset(end));
         }

@@ -143,7 +143,8 @@ impl Activity {
         env: &Environment,
         checker: &mut Checker,
     ) {
-        let (mut totals, mut idle) = (BTreeMap::new(), 0);
+        let mut totals = BTreeMap::new();
+        let mut idle = 0;
         for (id, replica) in checker.walk(replicas.iter()) {
             invariant_eq!(1, self.active.contains(&id), replica.idle_summary.is_none());
             if let Some(summary) = &replica.idle_summary {
@@ -196,7 +197,8 @@ impl Replica {
     /// The tenant of a leader, and its amounts.
     fn usage<'a>(&self, env: &'a Environment) -> Option<(&'a str, Amounts)> {
         self.check_leader().ok()?;
-        let (image, id) = (&env.image, self.partition());
+        let image = &env.image;
+        let id = self.partition();
         let topic = image
             .topic(id.topic)
             .filter(|topic| !topic.is_cluster_wide())?;

@@ -108,7 +108,8 @@ impl LeaderState {
     /// Updates the followers from the metadata. Within an epoch the voter set is fixed, but
     /// learners can change and logs can be marked lost.
     pub(super) fn sync_followers(&mut self, store: &Store, partition: &Partition) {
-        let (log_id, end) = (store.log.log_id(), store.log.end());
+        let log_id = store.log.log_id();
+        let end = store.log.end();
         self.voters = partition.voters(VoterSet::Elected).count();
         self.quorum = commit_quorum(self.voters);
         let replicas = || {
@@ -120,7 +121,8 @@ impl LeaderState {
         let is_listed = |log_id| replicas().any(|replica| replica.log_id == log_id);
         self.followers.retain(|follower| is_listed(follower.log_id));
         for replica in replicas().filter(|replica| replica.log_id != log_id) {
-            let (id, is_voter) = (replica.log_id, replica.votes.elected);
+            let id = replica.log_id;
+            let is_voter = replica.votes.elected;
             match self.follower_mut(id) {
                 Some(follower) => follower.is_voter = is_voter,
                 None => self
@@ -255,7 +257,9 @@ impl LeaderState {
 
     /// Ends the deferral, and starts the timeouts of a new leader.
     pub(super) fn start(&mut self, now: Monotonic) {
-        (self.startup, self.elected_at, self.committed_at) = (Startup::Starting, now, now);
+        self.startup = Startup::Starting;
+        self.elected_at = now;
+        self.committed_at = now;
     }
 
     pub(super) fn set_established(&mut self, is_established: bool) {
@@ -287,7 +291,8 @@ impl LeaderState {
         let local_epoch_end = reply
             .last_epoch
             .and_then(|epoch| store.log.end_of_epoch(epoch));
-        let (start, oldest) = (store.log.start(), store.log.history().next());
+        let start = store.log.start();
+        let oldest = store.log.history().next();
         let history_start = oldest.map_or(start, |oldest| oldest.first_offset);
         if let Some(follower) = self.follower_mut(from) {
             follower.on_diverge(reply, local_epoch_end, start, history_start, now);
@@ -300,7 +305,8 @@ impl LeaderState {
         self.handover.take_if(|handover| handover.deadline <= now);
         let quorum_end = self.end_replicated_to(self.quorum, store.local_match_offset());
         let is_fenced = store.log.promised() > store.epoch && holds(Rule::FencedLeader);
-        let (committed, end) = (store.committed(), store.log.end());
+        let committed = store.committed();
+        let end = store.log.end();
         let Some(quorum_end) = quorum_end.filter(|_| !is_fenced) else {
             return false;
         };
@@ -332,7 +338,8 @@ impl LeaderState {
         let Some(HandoverRequest { to, received_at }) = self.handover_request else {
             return;
         };
-        let (now, settings) = (env.now.monotonic, &env.settings.replication);
+        let now = env.now.monotonic;
+        let settings = &env.settings.replication;
         // The progress of a follower that has restarted looks current until it responds.
         let recently = Monotonic(received_at.0.saturating_sub(2_000 * settings.heartbeat_ms));
         let is_ready = |follower: &FollowerProgress| {
@@ -378,9 +385,11 @@ impl LeaderState {
         has_pending_publishes: bool,
         env: &Environment,
     ) -> Vec<ReplicaReport> {
-        let (now, settings) = (env.now.monotonic, &env.settings.replication);
+        let now = env.now.monotonic;
+        let settings = &env.settings.replication;
         let partition = store.metadata(env);
-        let (epoch, mut reports) = (self.epoch, Vec::new());
+        let epoch = self.epoch;
+        let mut reports = Vec::new();
         let target = self.promotion_target(store);
         if self.is_entry_committed && !self.is_established {
             reports.push(ReplicaReport::Established { epoch });
@@ -504,7 +513,9 @@ impl LeaderState {
     }
 
     pub(super) fn check_invariants(&self, store: &Store, checker: &mut Checker) {
-        let (partition, end, promised) = (store.partition, store.log.end(), store.log.promised());
+        let partition = store.partition;
+        let end = store.log.end();
+        let promised = store.log.promised();
         invariant_eq!(3, self.epoch, store.epoch);
         invariant!(
             3,

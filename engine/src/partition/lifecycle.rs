@@ -145,7 +145,8 @@ impl Replica {
     /// Whether recovery has failed because acknowledged data is lost that no other replica has. What
     /// remains of the log is then kept for an operator.
     pub(super) fn has_lost_last_copy(&self, error: &LogError, env: &Environment) -> bool {
-        let (metadata, broker) = (self.store.metadata(env), env.settings.broker);
+        let metadata = self.store.metadata(env);
+        let broker = env.settings.broker;
         matches!(error, LogError::Corruption(_))
             && self.store.is_initialized()
             && !metadata.has_voter_besides(broker)
@@ -171,7 +172,8 @@ impl Replica {
         if self.store.log.phase() != LogPhase::Ready {
             return;
         }
-        let (env, settings) = (cx.env, &cx.env.settings);
+        let env = cx.env;
+        let settings = &cx.env.settings;
         let disk = cx.disk(self.store.partition);
         self.store.log.tick(env.now, disk);
         let now = env.now.for_expiry();
@@ -187,7 +189,8 @@ impl Replica {
                 .apply_retention_below(end.min(deletable), now, disk);
             self.follow_remote_start(cx);
         }
-        let (end, log_time_ms) = (self.store.log.end(), self.store.log.last_append_ms());
+        let end = self.store.log.end();
+        let log_time_ms = self.store.log.last_append_ms();
         let start = self.store.log.start();
         self.store.prune_transactions();
         let producers = self.store.producers_mut();

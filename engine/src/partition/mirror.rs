@@ -77,7 +77,8 @@ impl Replica {
 
     /// Enforces the invariants for a publish.
     pub(crate) fn check_mirror(&self, batches: &VerifiedBatches) -> Result<(), Rejection> {
-        let (source, claimed) = (self.publishes.mirror_source(), batches.mirror_source());
+        let source = self.publishes.mirror_source();
+        let claimed = batches.mirror_source();
         if source.is_none() && claimed.is_none() {
             return Ok(());
         }

@@ -193,7 +193,8 @@ impl Replica {
         leadership_epochs: LeadershipEpochs,
         cx: &mut Context,
     ) -> Self {
-        let (env, base) = (cx.env, &cx.env.settings.log);
+        let env = cx.env;
+        let base = &cx.env.settings.log;
         let topic = env.image.topic(partition.topic).expect(NOT_IN_METADATA);
         let metadata = topic.partition(partition.partition).expect(NOT_IN_METADATA);
         let target = TargetRole::new(metadata, replica.log_id, leadership_epochs, env);
@@ -211,7 +212,8 @@ impl Replica {
         // The creator check does not apply to the only replica.
         let creator = Some(replica.creator)
             .filter(|creator| *creator != IncarnationId::ZERO && !is_unreplicated);
-        let (log_id, disk) = (replica.log_id, cx.disk(partition));
+        let log_id = replica.log_id;
+        let disk = cx.disk(partition);
         let log = Log::open(partition, log_id, replica.initialized, settings, disk);
         let floor = env.settings.floors.required_end(
             partition,

@@ -73,10 +73,8 @@ impl PeerReadThrottle {
         follower: &FollowerProgress,
         env: &Environment,
     ) -> usize {
-        let (now, unit) = (
-            env.now.monotonic,
-            env.settings.replication.append_bytes.max(1),
-        );
+        let now = env.now.monotonic;
+        let unit = env.settings.replication.append_bytes.max(1);
         self.extensions
             .retain(|log_id, extension| *log_id != follower.log_id && now < extension.expires_at);
         // If the link stalls, these bytes wait in its queue.

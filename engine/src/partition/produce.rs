@@ -272,7 +272,8 @@ impl Publishes {
 
     /// Fails the publishes whose deadline has passed.
     pub fn expire(&mut self, store: &Store, cx: &mut Context) {
-        let (now, pending) = (cx.now, self.pending.len());
+        let now = cx.now;
+        let pending = self.pending.len();
         let is_expired = |publish: &PendingPublish| publish.deadline <= now;
         self.reject(store, is_expired, Rejection::RequestTimedOut, cx);
         cx.counters.publish_timeouts += (pending - self.pending.len()) as u64;

@@ -39,7 +39,8 @@ impl Store {
 impl Replica {
     /// Whether the replica acts in its newest epoch, with a working log.
     fn is_active(&self) -> bool {
-        let (log, epoch) = (&self.store.log, self.store.epoch);
+        let log = &self.store.log;
+        let epoch = self.store.epoch;
         let has_role = match &self.role {
             Role::Leader(_) => true,
             Role::Follower(follower) => follower.epoch() == epoch,
@@ -159,7 +160,8 @@ impl Replica {
 
 /// Sends the heartbeats of the core, if they are due.
 pub(crate) fn send_link_heartbeats(cx: &mut Context) {
-    let (env, now) = (cx.env, cx.now);
+    let env = cx.env;
+    let now = cx.now;
     let due = cx
         .links
         .take_due(&env.link_contacts, &env.settings.replication, now);

@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn lookup_of_the_end_is_a_start_only_if_the_client_reads_from_there() {
-        let (reader, other) = (ReaderId::of_member("a"), ReaderId::of_member("b"));
+        let reader = ReaderId::of_member("a");
+        let other = ReaderId::of_member("b");
         let mut readers = Readers::default();
         readers.on_lookup(reader, Some(Offset(5)), Monotonic(0));
         readers.on_fetch(other, Offset(0));

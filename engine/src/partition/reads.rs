@@ -98,7 +98,8 @@ impl Store {
         bytes_max: usize,
         cx: &mut Context,
     ) -> ReadStatus<BatchChunks> {
-        let (up_to, disk) = (self.high_watermark(), cx.disk(self.partition));
+        let up_to = self.high_watermark();
+        let disk = cx.disk(self.partition);
         self.log.read_bounded(offset, bytes_max, up_to, disk)
     }
 
@@ -131,7 +132,8 @@ impl Replica {
     /// The number of committed records that the slowest follower has not acknowledged, or 0 if this
     /// replica is not the leader.
     pub fn follower_lag(&self) -> u64 {
-        let (start, end) = (self.store.log.start(), self.store.high_watermark());
+        let start = self.store.log.start();
+        let end = self.store.high_watermark();
         let followers = self.role.followers().iter();
         let matched = followers.map(|follower| follower.match_offset().unwrap_or(start).max(start));
         end.get().saturating_sub(matched.min().unwrap_or(end).get())
@@ -306,7 +308,8 @@ impl Replica {
 
     /// An offset below which no replica serves records again, even after an election.
     pub(crate) fn replicated_start(&self) -> Offset {
-        let (start, store) = (self.store.log_start(), &self.store);
+        let start = self.store.log_start();
+        let store = &self.store;
         let recorded = store.tiering().remote.unwrap_or_default().start;
         let since = store.start_confirmable_at();
         let mut followers = self.role.followers().iter();

@@ -59,7 +59,8 @@ impl FailedLogs {
             }
             LogError::Disk { .. } => false,
         };
-        let (id, log_id) = (replica.store.partition, replica.store.log.log_id());
+        let id = replica.store.partition;
+        let log_id = replica.store.log.log_id();
         if is_permanent || replica.store.is_marked_corrupt() {
             return self.remove(id);
         }

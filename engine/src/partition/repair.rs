@@ -47,7 +47,8 @@ impl Repair {
 impl Replica {
     /// Requests a corrupt, committed batch from the next peer, if an attempt is due.
     pub(super) fn request_repair(&mut self, cx: &mut Context) {
-        let (store, request) = (&mut self.store, &mut self.repair.request);
+        let store = &mut self.store;
+        let request = &mut self.repair.request;
         let retry_ms = cx.env.settings.replication.report_retry_ms;
         let copy = self
             .segment_repair
@@ -119,10 +120,8 @@ pub fn serve_copy_request(
     cx: &mut Context,
 ) {
     if store.can_read_committed(offset) && cx.peer_reads.admits(cx.env) {
-        let (up_to, bytes) = (
-            store.high_watermark(),
-            cx.env.settings.replication.append_bytes,
-        );
+        let up_to = store.high_watermark();
+        let bytes = cx.env.settings.replication.append_bytes;
         match store.read(offset..up_to, bytes, cx) {
             ReadStatus::Ready(chunks) => send_copy(store, to, &chunks, cx),
             ReadStatus::Pending(read) => reads.track(store, read, PeerRead::Copy { to }, cx),
@@ -143,7 +142,8 @@ pub fn send_repair(store: &Store, to: LogId, chunks: &BatchChunks, cx: &mut Cont
 
 /// Overwrites the corrupt batch with the one received from a peer.
 pub fn apply_repair(store: &mut Store, batch: Bytes, cx: &mut Context) {
-    let (id, offset) = (store.partition, store.log.batch_to_repair());
+    let id = store.partition;
+    let offset = store.log.batch_to_repair();
     match (offset, store.log.apply_repair(batch, cx.disk(id))) {
         (Some(offset), true) => {
             cx.counters.batches_repaired += 1;

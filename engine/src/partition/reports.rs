@@ -31,7 +31,8 @@ impl Reporter {
     /// Sends the controller the reports that are new or due for a retry. Stops tracking reports
     /// that no longer apply.
     pub fn submit(&mut self, store: &Store, reports: Vec<ReplicaReport>, cx: &mut Context) {
-        let (id, settings) = (store.partition, &cx.env.settings);
+        let id = store.partition;
+        let settings = &cx.env.settings;
         self.sent_reports
             .retain(|sent| reports.contains(&sent.report));
         let retry_ms = settings.replication.report_retry_ms;

@@ -59,7 +59,8 @@ impl Replica {
     /// Checks that the log accepts appends. Until it does, the producer table may be incomplete, and an error
     /// derived from it would tell a producer that a stored batch is missing.
     pub(crate) fn check_appendable(&self) -> Result<(), Rejection> {
-        let (log, epoch) = (&self.store.log, self.store.epoch);
+        let log = &self.store.log;
+        let epoch = self.store.epoch;
         // A leader may only append while its epoch is its newest promised epoch.
         let has_newer_promise = log.promised() > epoch && holds(Rule::FencedLeader);
         match log.phase() {

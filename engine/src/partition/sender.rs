@@ -26,7 +26,8 @@ impl<'a> Sender<'a> {
 
     /// Sends a request to quiesce, if a heartbeat is due and the follower has nothing left to learn.
     pub fn try_quiesce(&mut self, cx: &mut Context) -> bool {
-        let (log, to) = (self.store.leader_offsets(), self.follower.log_id);
+        let log = self.store.leader_offsets();
+        let to = self.follower.log_id;
         let is_due = || {
             self.follower
                 .next_deadline(&log, &cx.env.settings.replication)
@@ -53,7 +54,8 @@ impl<'a> Sender<'a> {
 
     /// Sends the next message to a follower. Returns whether there may be more to send.
     pub fn send_next(&mut self, reads: &mut PeerReads, cx: &mut Context) -> bool {
-        let (now, settings) = (cx.now, &cx.env.settings.replication);
+        let now = cx.now;
+        let settings = &cx.env.settings.replication;
         let log = self.store.leader_offsets();
         if self.follower.copy.poll_resume(now) {
             self.follower.set_paused(false);
@@ -120,7 +122,8 @@ impl<'a> Sender<'a> {
         if self.follower.is_voter {
             return Some(bytes_max);
         }
-        let (partition, to) = (self.store.partition, self.follower.log_id);
+        let partition = self.store.partition;
+        let to = self.follower.log_id;
         let Some(rate) = cx.copies.rate(partition, to, &cx.env.image, cx.now) else {
             self.follower.copy = CopyPacer::default();
             return Some(bytes_max);
@@ -137,7 +140,8 @@ impl<'a> Sender<'a> {
             self.follower.set_paused(true);
             return true;
         };
-        let (end, epoch) = (self.store.log.end(), self.store.epoch);
+        let end = self.store.log.end();
+        let epoch = self.store.epoch;
         // A message has one append time, so it must end with its segment, as a read from disk does.
         let segment_end = self.store.log.closed_end(from).unwrap_or(end);
         if let Some(chunks) = self.store.tail().read(from, bytes, segment_end) {
@@ -171,11 +175,14 @@ impl<'a> Sender<'a> {
     /// Sends batches that were read for a follower. Returns `false` if it no longer needs them, or if they must be read
     /// again because their append time is not known yet.
     pub fn send_batches(&mut self, chunks: BatchChunks, cx: &mut Context) -> bool {
-        let (to, start) = (self.follower.log_id, self.store.log.start());
+        let to = self.follower.log_id;
+        let start = self.store.log.start();
         let Some(span) = span_of(&chunks) else {
             return false;
         };
-        let (first, first_end, end) = (span.first, span.first_end, span.last.offset);
+        let first = span.first;
+        let first_end = span.first_end;
+        let end = span.last.offset;
         if self.needs_lookup() {
             let is_found = (first.plus(1)..=first_end).contains(&self.follower.next_offset());
             if is_found {
@@ -265,7 +272,9 @@ struct Span {
 }
 
 fn span_of(chunks: &BatchChunks) -> Option<Span> {
-    let (mut first, mut last, mut bytes) = (None, None, 0);
+    let mut first = None;
+    let mut last = None;
+    let mut bytes = 0;
     for chunk in chunks {
         for batch in corelog_batch::batches(chunk.clone()) {
             let (header, encoded) = batch.ok()?;
@@ -274,7 +283,8 @@ fn span_of(chunks: &BatchChunks) -> Option<Span> {
             bytes += encoded.len();
         }
     }
-    let (first, last) = (first?, last?);
+    let first = first?;
+    let last = last?;
     Some(Span {
         first: Offset::from_wire(first.base_offset)?,
         first_end: Offset::from_wire(first.next_offset())?,

@@ -348,15 +348,19 @@ impl Store {
         timestamp_type: TimestampType,
         cx: &mut Context,
     ) -> (Offset, Option<u64>) {
-        let (records, bytes) = (batches.record_count(), batches.bytes().len() as u64);
+        let records = batches.record_count();
+        let bytes = batches.bytes().len() as u64;
         cx.counters.records_in += records;
         cx.counters.bytes_in += bytes;
         self.ingress.add(Traffic { records, bytes });
-        let (meter, image, topic) = (&mut self.meter, &cx.env.image, self.partition.topic);
+        let meter = &mut self.meter;
+        let image = &cx.env.image;
+        let topic = self.partition.topic;
         meter.record(batches.record_count(), batches.bytes().len(), cx.now);
         let has_user_keys = || image.topic(topic).is_some_and(|topic| !topic.internal);
         meter.sample_keys(&batches, has_user_keys, cx.key_sampling, cx.now);
-        let (now, queue) = (cx.env.now, cx.disk(self.partition));
+        let now = cx.env.now;
+        let queue = cx.disk(self.partition);
         if self.log.epoch() != Some(self.epoch) {
             self.log.begin_epoch(self.epoch, queue);
         }
@@ -381,7 +385,8 @@ impl Store {
             appended.end_offset, first,
             "the log and the producer table assigned different offsets"
         );
-        let (mut first, mut tail_bytes) = (appended.first_offset, 0);
+        let mut first = appended.first_offset;
+        let mut tail_bytes = 0;
         for batch in corelog_batch::batches(appended.bytes) {
             let (header, bytes) = batch.expect("an appended batch is invalid");
             let end = first.plus(u64::from(header.last_offset_delta.unsigned_abs()) + 1);
@@ -515,7 +520,8 @@ impl Store {
         let producers = message.reset.clone().unwrap_or_default();
         let snapshot = encode_producers(&producers);
         self.reset_producers = Some(producers);
-        let (start, time_ms) = (message.log_start_offset, message.append_time_ms);
+        let start = message.log_start_offset;
+        let time_ms = message.append_time_ms;
         self.log
             .reset(start, &message.history, snapshot, time_ms, queue);
     }
@@ -528,10 +534,12 @@ impl Store {
         cx: &mut Context,
     ) {
         self.clear_tail(cx.memory);
-        let (now_ms, queue) = (cx.env.now.wall.0, cx.disk(self.partition));
+        let now_ms = cx.env.now.wall.0;
+        let queue = cx.disk(self.partition);
         self.make_promise(epoch, queue);
         self.reset_producers = Some(ProducerTable::default());
-        let (offset, epoch) = (remote.end, Some(remote.end_epoch.unwrap_or_default()));
+        let offset = remote.end;
+        let epoch = Some(remote.end_epoch.unwrap_or_default());
         let entry = epoch.map(|epoch| EpochStart {
             epoch,
             first_offset: offset,
@@ -569,14 +577,13 @@ impl Store {
         result: DiskResult,
         cx: &mut Context,
     ) -> Vec<LogProgress> {
-        let (now, scanned) = (cx.env.now, &mut self.scanned_producers);
+        let now = cx.env.now;
+        let scanned = &mut self.scanned_producers;
         // The append time of a scanned batch is unknown. Overestimate it so that the producer does
         // not expire early.
         let last_append_ms = self.log.last_append_ms().max(now.wall.0);
-        let (snapshot, transactions) = (
-            self.log.recovering_snapshot(),
-            &mut self.scanned_transactions,
-        );
+        let snapshot = self.log.recovering_snapshot();
+        let transactions = &mut self.scanned_transactions;
         let mut on_scanned = |header: &BatchHeader, batch: &[u8]| {
             if let Some(first) = Offset::from_wire(header.base_offset) {
                 if header.attributes.is_transactional() {
@@ -595,7 +602,8 @@ impl Store {
                 scanned.replay(header, first, epoch, last_append_ms);
             }
         };
-        let (disk, mut progress) = (cx.disk_without_poll(), Vec::new());
+        let disk = cx.disk_without_poll();
+        let mut progress = Vec::new();
         self.log
             .on_disk(operation, result, now, &mut on_scanned, disk, &mut progress);
         self.follow_truncation(cx.memory);
@@ -648,7 +656,8 @@ impl Store {
 
     /// Drops the state of transactions that neither a truncation nor a read can need.
     pub(super) fn prune_transactions(&mut self) {
-        let (start, high_watermark) = (self.log.start(), self.high_watermark());
+        let start = self.log.start();
+        let high_watermark = self.high_watermark();
         let transactions = self.producers.transactions_mut();
         transactions.settle(high_watermark);
         transactions.forget_aborted_below(start);
@@ -676,7 +685,9 @@ impl Store {
         self.producers.check_invariants(checker);
         self.tail.check_invariants(&self.log, checker);
         if self.log.phase() == LogPhase::Ready {
-            let (committed, start, end) = (self.committed, self.log.start(), self.log.end());
+            let committed = self.committed;
+            let start = self.log.start();
+            let end = self.log.end();
             invariant!(
                 1,
                 committed <= end.max(start),

@@ -704,7 +704,8 @@ impl Partitions {
     /// full drive, that can last until space is freed.
     fn report_closed_leaders(&self, cx: &mut Context) {
         for replica in self.removing.values() {
-            let (id, log_id) = (replica.partition(), replica.log().log_id());
+            let id = replica.partition();
+            let log_id = replica.log().log_id();
             if let Some(epoch) = led_epoch(id, log_id, cx.env)
                 && replica.leadership_epochs.last_led >= Some(epoch)
             {
@@ -713,7 +714,8 @@ impl Partitions {
             }
         }
         for (id, log_id) in self.reopening() {
-            let (image, broker) = (&cx.env.image, cx.env.settings.broker);
+            let image = &cx.env.image;
+            let broker = cx.env.settings.broker;
             // Unlike a resignation, this starts no election that would need the promise of this log.
             if let Some(epoch) = led_epoch(id, log_id, cx.env)
                 && image
@@ -894,10 +896,13 @@ impl Partitions {
         for budget in &self.preallocation {
             budget.check_invariants(checker);
         }
-        let (mut tail_bytes, mut deletions, mut peer_reads) = (0, 0, 0);
+        let mut tail_bytes = 0;
+        let mut deletions = 0;
+        let mut peer_reads = 0;
         for replica in checker.walk(self.iter()) {
             replica.check_invariants(env, scheduler, checker);
-            let (id, drive) = (replica.partition(), replica.store.drive);
+            let id = replica.partition();
+            let drive = replica.store.drive;
             invariant_eq!(5, self.locations.get(id), Some(drive));
             invariant!(
                 5,
@@ -966,7 +971,8 @@ fn is_last_voter(id: PartitionId, env: &Environment) -> bool {
 
 /// Frees the directory of a closed replica. After a restart, a successor can find the files of the lost log there.
 fn discard_log(replica: &mut Replica, cx: &mut Context) {
-    let (id, broker) = (replica.partition(), cx.env.settings.broker);
+    let id = replica.partition();
+    let broker = cx.env.settings.broker;
     let partition = cx.env.image.partition(id);
     if partition.is_some_and(|partition| partition.has_lost_replica_on(broker)) {
         replica.store.log.set_aside(cx.disk(id));

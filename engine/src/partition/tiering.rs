@@ -98,7 +98,8 @@ impl Store {
 
     /// The log start offset that the limits of both tiers give if they apply to the local segments.
     pub(crate) fn retention_start(&mut self, now: Now, cx: &mut Context) -> Offset {
-        let (limits, committed) = (self.tiering().retention, self.high_watermark());
+        let limits = self.tiering().retention;
+        let committed = self.high_watermark();
         let disk = cx.disk(self.partition);
         self.log.retention_start(limits, committed, now, disk)
     }
@@ -170,7 +171,8 @@ impl Replica {
 
     /// Whether the log ends below the remote log, or has other records at its end.
     pub(super) fn lacks_remote_records(&self, env: &Environment) -> bool {
-        let (remote, log) = (self.store.tiering().remote.unwrap_or_default(), self.log());
+        let remote = self.store.tiering().remote.unwrap_or_default();
+        let log = self.log();
         let loss_epoch = self.store.metadata(env).loss_epoch;
         if log.end() < remote.end {
             return loss_epoch.is_some() || log.end() == Offset::ZERO;

@@ -20,8 +20,8 @@ const MARKER_TIMEOUT_MS: u64 = 5_000;
 impl Store {
     /// The offset below which every transaction has a committed marker.
     pub fn last_stable_offset(&self) -> Offset {
-        let (transactions, high_watermark) =
-            (self.producers().transactions(), self.high_watermark());
+        let transactions = self.producers().transactions();
+        let high_watermark = self.high_watermark();
         match transactions.last_stable_offset(high_watermark) {
             stable if stable == high_watermark => stable,
             stable => stable.max(self.log_start()).min(high_watermark),
@@ -84,7 +84,8 @@ impl Replica {
         if !header.attributes.is_transactional() {
             return None;
         }
-        let (producers, producer) = (self.producers(), publish.batches.start()?.producer);
+        let producers = self.producers();
+        let producer = publish.batches.start()?.producer;
         let is_appended = matches!(
             producers.check(header),
             SequenceCheck::Next | SequenceCheck::UnknownProducer
@@ -98,10 +99,8 @@ impl Replica {
         let Some(start) = publish.batches.start() else {
             return Ok(());
         };
-        let (transactions, header) = (
-            self.producers().transactions(),
-            &publish.batches.batches()[0].header,
-        );
+        let transactions = self.producers().transactions();
+        let header = &publish.batches.batches()[0].header;
         let is_open = transactions.open_epoch(start.producer.id).is_some();
         if self.opens_transaction(publish).is_none() {
             let leaves_transaction = is_open && !header.attributes.is_transactional();
@@ -141,7 +140,8 @@ impl Replica {
         cx: &mut Context,
     ) -> Result<(), Rejection> {
         self.check_appendable()?;
-        let (producer, high_watermark) = (marker.producer, self.high_watermark());
+        let producer = marker.producer;
+        let high_watermark = self.high_watermark();
         self.store
             .producers_mut()
             .transactions_mut()

@@ -192,7 +192,8 @@ impl ProducerBudget {
     }
 
     pub(crate) fn check_invariants(&self, checker: &mut Checker) {
-        let (mut used, mut transactions_used) = (0, 0);
+        let mut used = 0;
+        let mut transactions_used = 0;
         for (partition, usage) in checker.walk(&self.tables) {
             let is_indexed = self.by_age.contains(&(usage.oldest_ms, *partition));
             invariant!(

@@ -87,7 +87,8 @@ pub fn aborted_in(
     chunks: &[Bytes],
     is_aborted: impl Fn(ProducerId, Offset) -> bool,
 ) -> Vec<AbortedTransaction> {
-    let (mut aborted, mut started) = (Vec::new(), alloc::collections::BTreeSet::new());
+    let mut aborted = Vec::new();
+    let mut started = alloc::collections::BTreeSet::new();
     for (header, batch) in chunks
         .iter()
         .cloned()

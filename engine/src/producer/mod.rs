@@ -794,7 +794,8 @@ mod tests {
     #[test]
     fn replicated_producers_are_newer_than_recovered_ones() {
         let mut table = ProducerTable::default();
-        let (recovered_ms, appended_ms) = (900, 500);
+        let recovered_ms = 900;
+        let appended_ms = 500;
         table.replay(&batch(2, 0, 0, 1), Offset(0), LeaderEpoch(1), recovered_ms);
         table.replay(&batch(1, 0, 0, 1), Offset(1), LeaderEpoch(1), appended_ms);
         assert!(table.evict_idle(501));

@@ -165,8 +165,9 @@ mod tests {
 
     #[test]
     fn behaves_like_a_sorted_set() {
-        let (mut order, mut expected, mut random) =
-            (AppendOrder::default(), BTreeSet::new(), Rng::new(1));
+        let mut order = AppendOrder::default();
+        let mut expected = BTreeSet::new();
+        let mut random = Rng::new(1);
         for _ in 0..20_000 {
             let key = LastAppend {
                 appended_ms: random.below(6),

@@ -384,7 +384,8 @@ mod tests {
 
     #[test]
     fn producers_that_keep_failing_do_not_block_a_resend() {
-        let (mut rejected, first) = (RejectedBatches::new(2), start(7, 0, 9));
+        let mut rejected = RejectedBatches::new(2);
+        let first = start(7, 0, 9);
         for id in 0..4 {
             rejected.record('q', start(id, 0, 0), NOW);
         }

@@ -85,7 +85,8 @@ impl TransactionTable {
     /// Upper bound of the encoded size, in bytes. A number takes at most nine bytes, so an entry of a map takes at most 32.
     /// Each transaction that is open at the limit of aborted ranges can add another.
     pub(crate) const ENCODED_BYTES_MAX: usize = {
-        let (open, markers) = (PRODUCERS_PER_PARTITION_MAX, 2 * PRODUCERS_PER_PARTITION_MAX);
+        let open = PRODUCERS_PER_PARTITION_MAX;
+        let markers = 2 * PRODUCERS_PER_PARTITION_MAX;
         32 * (open + markers + ABORTED_MAX + open) + 64 * UNSETTLED_MAX
     };
 
@@ -132,10 +133,8 @@ impl TransactionTable {
     }
 
     fn end(&mut self, producer: ProducerId, marker: EndMarker, offset: Offset) {
-        let (open, previous) = (
-            self.open.remove(&producer),
-            self.markers.get(&producer).copied(),
-        );
+        let open = self.open.remove(&producer);
+        let previous = self.markers.get(&producer).copied();
         let follows_abort = previous.is_some_and(|previous| previous.follows_abort);
         if let Some(Open { mut first, .. }) = open {
             self.starts.remove(&first);
@@ -394,8 +393,10 @@ mod tests {
     #[test]
     fn table_agrees_with_a_scan_of_the_log_after_truncations_and_snapshots() {
         for seed in 0..200 {
-            let (mut rng, mut table) = (Rng::new(seed), TransactionTable::default());
-            let (mut log, mut committed) = (Vec::<Step>::new(), 0);
+            let mut rng = Rng::new(seed);
+            let mut table = TransactionTable::default();
+            let mut log = Vec::<Step>::new();
+            let mut committed = 0;
             for _ in 0..80 {
                 let uncommitted = rng.between(committed as u64, log.len() as u64) as usize;
                 match rng.below(12) {

@@ -142,7 +142,8 @@ impl BrokerBucket {
         now: Monotonic,
     ) -> TokenGrant {
         self.advance(now);
-        (self.limit, self.requested_at) = (request.limit, now);
+        self.limit = request.limit;
+        self.requested_at = now;
         self.balance += request.returned as f64;
         self.refill(0.0);
         self.waiting.retain(|waiter| now < waiter.expires);
@@ -203,11 +204,13 @@ impl BrokerBucket {
     /// Recomputes the share from the demand of every peer.
     pub fn rebalance(&mut self, peers: &mut [Demand], now: Monotonic) {
         self.advance(now);
-        let (total, brokers) = (self.compensation(), peers.len() as f64 + 1.0);
+        let total = self.compensation();
+        let brokers = peers.len() as f64 + 1.0;
         peers.sort_unstable_by(|a, b| a.expected().total_cmp(&b.expected()));
         // A bucket that only restores its burst must not grow its share.
         let own = self.demand(now).refill().min(self.grant_rate).max(0.0) / total;
-        let (mut fair, mut unused) = (1.0, 1.0 - own);
+        let mut fair = 1.0;
+        let mut unused = 1.0 - own;
         for (served, peer) in peers.iter().enumerate() {
             let demand = peer.expected() / total;
             fair -= demand.min(fair / (brokers - served as f64));

@@ -64,7 +64,8 @@ impl CoreBucket {
         now: Monotonic,
         send: impl FnOnce(TokenRequest) -> bool,
     ) {
-        let (target, held) = (self.target(limit, now), self.balance.max(0).unsigned_abs());
+        let target = self.target(limit, now);
+        let held = self.balance.max(0).unsigned_abs();
         let may_prefetch =
             self.last_grant.tokens > 0 || now.ms_since(self.granted_at) >= PREFETCH_BACKOFF_MS;
         if !self.is_denied(now) && (waiting.is_some() || may_prefetch && held < target / 2) {
@@ -102,7 +103,8 @@ impl CoreBucket {
     pub fn on_grant(&mut self, grant: TokenGrant, now: Monotonic) {
         self.is_requesting = false;
         self.balance = self.balance.saturating_add(signed(grant.tokens));
-        (self.last_grant, self.granted_at) = (grant, now);
+        self.last_grant = grant;
+        self.granted_at = now;
         self.throttled_until = match grant.delay_ms {
             0 => self.throttled_until.map(|until| until.min(now)),
             delay_ms => Some(now.plus_ms(delay_ms)),

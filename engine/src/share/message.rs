@@ -218,7 +218,8 @@ impl Message {
 
     /// The header with the derived id, if the message has no id of its own.
     pub(super) fn derived_id_header(&self, source: PartitionId) -> Option<AddedHeader> {
-        let (topic, partition) = (source.topic.bytes(), source.partition.get());
+        let topic = source.topic.bytes();
+        let partition = source.partition.get();
         self.id().is_none().then(|| {
             (
                 headers::MESSAGE_ID,
@@ -308,7 +309,8 @@ impl DeliveryEncoder {
     pub fn push(&mut self, message: &Message) {
         let added = self.delivery_headers(message);
         let append = |builder: &mut BatchBuilder| {
-            let (key, value) = (message.key.as_deref(), message.value.as_deref());
+            let key = message.key.as_deref();
+            let value = message.value.as_deref();
             let timestamp_ms = message.timestamp_ms.max(NO_TIMESTAMP);
             builder.append_with(timestamp_ms, key, value, message.headers_with(&added))
         };

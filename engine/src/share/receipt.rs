@@ -49,7 +49,8 @@ impl Receipt {
         let (partition, rest) = rest.split_first_chunk()?;
         let (offset, rest) = rest.split_first_chunk()?;
         let (lease, tag) = rest.split_first_chunk()?;
-        let (topic, tag) = (TopicId(*topic), u64::from_be_bytes(tag.try_into().ok()?));
+        let topic = TopicId(*topic);
+        let tag = u64::from_be_bytes(tag.try_into().ok()?);
         (mac(secret(topic)?, &bytes[..FIELD_BYTES]) == tag).then_some(Self {
             log: PartitionId {
                 topic,

@@ -424,7 +424,8 @@ impl Cache {
     }
 
     pub(super) fn check_invariants(&self, checker: &mut Checker) {
-        let (mut pool_bytes, mut unread_bytes) = ([0; 2], 0);
+        let mut pool_bytes = [0; 2];
+        let mut unread_bytes = 0;
         for (key, entry) in checker.walk(&self.entries) {
             invariant_eq!(
                 5,

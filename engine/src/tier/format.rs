@@ -127,8 +127,12 @@ impl ObjectName {
 
     /// The path in the store.
     pub fn path(&self, id: PartitionId) -> String {
-        let (base, end, epoch, attempt) = (self.base, self.end, self.epoch.0, self.attempt);
-        let (prefix, (_, extension)) = (self.kind.prefix(id), Kind::EXTENSIONS[self.kind as usize]);
+        let base = self.base;
+        let end = self.end;
+        let epoch = self.epoch.0;
+        let attempt = self.attempt;
+        let prefix = self.kind.prefix(id);
+        let (_, extension) = Kind::EXTENSIONS[self.kind as usize];
         format!("{prefix}{base:020}-{end:020}-{epoch:010}-{attempt:016x}.{extension}")
     }
 

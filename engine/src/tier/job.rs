@@ -119,7 +119,8 @@ impl Job {
     /// Forgets a read of a log that was closed, which never completes.
     pub fn on_closed(&mut self) {
         if let Some(Wait::Read(_)) = self.wait {
-            (self.wait, self.stage) = (None, Stage::Done(Outcome::Failed));
+            self.wait = None;
+            self.stage = Stage::Done(Outcome::Failed);
         }
     }
 
@@ -154,7 +155,8 @@ impl Job {
     ) -> Option<Outcome> {
         while self.wait.is_none() {
             if let Some((name, parts)) = self.writes.front() {
-                let (path, bytes) = (name.path(self.id), total_bytes(parts));
+                let path = name.path(self.id);
+                let bytes = total_bytes(parts);
                 let is_decoded = !matches!(name.kind, Kind::Part | Kind::Producers);
                 if is_decoded && bytes as u64 > METADATA_BYTES_MAX {
                     return Some(Outcome::Failed);
@@ -196,7 +198,8 @@ impl Job {
         let id = self.id;
         match &mut self.stage {
             Stage::Upload(upload) => {
-                let (settings, unread) = (&cx.env.settings, upload.unread());
+                let settings = &cx.env.settings;
+                let unread = upload.unread();
                 let part_bytes = settings.store.part_bytes.min(settings.memory_bytes / 16);
                 if let Some(part) = upload.take_part(part_bytes) {
                     self.writes.push_back(part);
@@ -247,7 +250,8 @@ impl Job {
                 self.stage = Stage::Done(Outcome::StateStored);
             }
             Stage::CheckState(name) => {
-                let (path, range) = (name.path(id), 0..METADATA_BYTES_MAX);
+                let path = name.path(id);
+                let range = 0..METADATA_BYTES_MAX;
                 self.request(StoreRequest::Get { path, range }, cx);
             }
             Stage::Sweep(sweeps, None) => {
@@ -333,7 +337,8 @@ impl Job {
                     self.stored_state = Some(*name);
                 }
                 self.writes.pop_front();
-                (self.is_written, self.write_failures) = (false, 0);
+                self.is_written = false;
+                self.write_failures = 0;
             } else if !self.is_written && result.is_ok() {
                 self.is_written = true;
             } else if result.is_err() && self.write_failures + 1 < WRITE_ATTEMPTS_MAX {

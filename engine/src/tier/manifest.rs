@@ -47,13 +47,15 @@ pub(super) fn plan(
 ) -> Result<Plan, Miss> {
     let mut log = reader.log;
     let (pages, segments) = reader.extents()?;
-    let (mut pages, mut segments) = (pages.to_vec(), segments.to_vec());
+    let mut pages = pages.to_vec();
+    let mut segments = segments.to_vec();
     let mut end_position = (segments.last().or(pages.last())).map_or(0, Extent::end_position);
     if let Some((mut segment, end_epoch)) = added {
         assert_eq!(segment.base, log.end, "gap in the remote log");
         segment.position = end_position;
         end_position = segment.end_position();
-        (log.end, log.end_epoch) = (segment.end, end_epoch);
+        log.end = segment.end;
+        log.end_epoch = end_epoch;
         segments.push(segment);
     }
 

@@ -90,7 +90,8 @@ impl Purger {
     }
 
     pub fn advance(&mut self, cx: &mut Context) {
-        let (image, settings) = (&cx.env.image, &cx.env.settings);
+        let image = &cx.env.image;
+        let settings = &cx.env.settings;
         if self.request.is_some() || settings.core != CoreIndex::ZERO {
             return;
         }

@@ -38,8 +38,10 @@ impl Cache {
         cx: &mut Context,
     ) -> Result<(BatchChunks, Vec<AbortedTransaction>), Miss> {
         let mut reader = Reader::new(self, id, cx);
-        let (mut chunks, mut aborted) = (BatchChunks::new(), BTreeSet::new());
-        let (mut next, mut spare_bytes) = (offset, bytes_max);
+        let mut chunks = BatchChunks::new();
+        let mut aborted = BTreeSet::new();
+        let mut next = offset;
+        let mut spare_bytes = bytes_max;
         let mut outcome = Ok(());
         while outcome.is_ok() && spare_bytes > 0 && (next == offset || next < up_to) {
             outcome = reader.block_at(next).and_then(|location| {
@@ -242,14 +244,16 @@ fn slice(
     bytes_max: usize,
     is_first: bool,
 ) -> (Bytes, Offset) {
-    let (mut range, mut end) = (0..0, offsets.start);
+    let mut range = 0..0;
+    let mut end = offsets.start;
     for (header, batch) in corelog_batch::batches(block.clone()).map_while(Result::ok) {
         let next = Offset::from_wire(header.next_offset()).unwrap_or_default();
         let fits = range.len() + batch.len() <= bytes_max && next <= offsets.end;
         if next <= offsets.start {
             range = range.end + batch.len()..range.end + batch.len();
         } else if fits || (is_first && range.is_empty()) {
-            (range.end, end) = (range.end + batch.len(), next);
+            range.end = range.end + batch.len();
+            end = next;
         } else {
             break;
         }

@@ -214,7 +214,8 @@ impl Tier {
             None => None,
         };
         self.candidates.insert(id);
-        let (job, state) = (self.jobs.remove(&id), self.led.get_mut(&id));
+        let job = self.jobs.remove(&id);
+        let state = self.led.get_mut(&id);
         if let Some((job, state)) = job
             .zip(state)
             .filter(|(job, state)| job.epoch == state.epoch)
@@ -313,7 +314,8 @@ impl Leadership {
     fn new(replica: &Replica, cx: &Context) -> Self {
         let id = replica.partition();
         let config = &cx.env.settings.config;
-        let (remote, mut sweeps) = (cx.env.image.remote_log(id), Sweeps::default());
+        let remote = cx.env.image.remote_log(id);
+        let mut sweeps = Sweeps::default();
         if let Some(log) = remote {
             sweeps.on_changed(true);
             sweeps.search_from(id, log.end);
@@ -370,7 +372,8 @@ impl Leadership {
         else {
             return;
         };
-        let (tiering, local_start) = (replica.store.tiering(), replica.log().start());
+        let tiering = replica.store.tiering();
+        let local_start = replica.log().start();
         if log.is_stale || self.proposal.is_some() {
             return;
         }

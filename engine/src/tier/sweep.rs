@@ -101,7 +101,8 @@ impl Sweeps {
     ) -> Result<(Vec<String>, u64), Miss> {
         // The start of the manifest, not of the log, keeps the manifest complete for a restore.
         let start = (reader.log.manifest).map_or(reader.log.start, |manifest| manifest.start);
-        let (mut garbage, mut orphans) = (Vec::new(), 0);
+        let mut garbage = Vec::new();
+        let mut orphans = 0;
         for path in listed {
             let name = ObjectName::parse(path);
             let Some(name) =

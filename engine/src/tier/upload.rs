@@ -147,7 +147,8 @@ impl Upload {
         for block in blocks.take_while(|block| block.part_base == self.part_base) {
             block.part_end = self.next;
         }
-        (self.part_base, self.part_bytes) = (self.next, 0);
+        self.part_base = self.next;
+        self.part_bytes = 0;
         self.open_batches = None;
         let name = self.segment.part_name(self.index.blocks.last()?);
         Some((name, core::mem::take(&mut self.part)))

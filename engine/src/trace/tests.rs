@@ -186,7 +186,8 @@ fn stalls_transactions_and_cutovers_block_a_message() {
     story.subject.transaction = Some(Transaction::Undecided);
     story.expect(State::Blocked, &[Remedy::ListTransactions]);
 
-    let (mut story, source) = (consumer(None), position(Offset(3)));
+    let mut story = consumer(None);
+    let source = position(Offset(3));
     story.evidence.reader = Reader::Consumer {
         committed: None,
         waits_for: Some(source),
@@ -196,7 +197,8 @@ fn stalls_transactions_and_cutovers_block_a_message() {
 
 #[test]
 fn dead_letter_gets_only_the_remedies_that_work() {
-    let (redrive, skip) = (Remedy::Redrive(OFFSET), Remedy::SkipKey(OFFSET));
+    let redrive = Remedy::Redrive(OFFSET);
+    let skip = Remedy::SkipKey(OFFSET);
     let paused = share(Contract::PauseKey, Stage::Paused);
     paused.expect(State::DeadLettered, &[skip]);
     let mut paused = paused.with_dead_letter(2, false);

@@ -6,7 +6,8 @@ use super::{Event, Evidence};
 use crate::share::{History, Stage};
 
 pub(super) fn events(evidence: &Evidence) -> Vec<Event> {
-    let (inspection, copy) = (&evidence.inspection, evidence.history.as_ref());
+    let inspection = &evidence.inspection;
+    let copy = evidence.history.as_ref();
     let mut events = Vec::new();
     for dead_letter in &evidence.dead_letters {
         let history = &dead_letter.history;

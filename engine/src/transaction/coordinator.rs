@@ -493,7 +493,8 @@ impl Coordinator {
             self.rewriting_from = Some(cx.log_end);
         }
         let now_ms = cx.now.for_expiry().wall.0;
-        let (mut changes, mut last) = (Vec::new(), None);
+        let mut changes = Vec::new();
+        let mut last = None;
         for (key, transaction) in self.journal.after(self.cursor.as_ref()).take(SWEPT_MAX) {
             let is_expired = transaction.updated_ms.saturating_add(EXPIRY_MS) <= now_ms
                 || cx.image.registry().tenant(key.tenant).is_none();
@@ -599,7 +600,9 @@ impl StateMachine for Coordinator {
     }
 
     fn tick(&mut self, cx: &mut StateContext) {
-        let (mut retried, mut next, now) = (Vec::new(), None, cx.now.monotonic);
+        let mut retried = Vec::new();
+        let mut next = None;
+        let now = cx.now.monotonic;
         for (key, ending) in &mut self.endings {
             for HeldRequest { id, .. } in ending.held.extract_if(.., |request| request.until <= now)
             {
@@ -666,7 +669,8 @@ impl StateMachine for Coordinator {
                 state_of(key)
             );
         }
-        let (mut held, mut in_flight) = (0, 0);
+        let mut held = 0;
+        let mut in_flight = 0;
         for (key, ending) in checker.walk(&self.endings) {
             invariant!(
                 1,

@@ -92,7 +92,8 @@ impl DriveHistory {
         };
         self.contrary_samples += 1;
         if seems_slow == self.is_slow || self.contrary_samples >= required {
-            (self.is_slow, self.contrary_samples) = (seems_slow, 0);
+            self.is_slow = seems_slow;
+            self.contrary_samples = 0;
         }
     }
 }
@@ -122,7 +123,8 @@ impl DriveHistories {
                 ..Vitals::default()
             };
         };
-        (fastest.is_slow, fastest.contrary_samples) = (false, 0);
+        fastest.is_slow = false;
+        fastest.contrary_samples = 0;
         let fastest = *fastest;
         for drive in self.0.iter_mut().flatten() {
             drive.compare_with(&fastest);

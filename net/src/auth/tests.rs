@@ -49,7 +49,8 @@ fn scram_matches_the_rfc_and_checks_the_password_and_the_binding() {
 
 #[test]
 fn scram_rejects_a_valid_proof_with_another_nonce() {
-    let (client, server) = (CLIENT_NONCE, SERVER_NONCE);
+    let client = CLIENT_NONCE;
+    let server = SERVER_NONCE;
     for parts in [
         ["", client, ""],
         ["", "", server],

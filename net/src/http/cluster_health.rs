@@ -335,7 +335,8 @@ impl ClusterHealth {
 
     fn check_vitals(&mut self, view: &ClusterView) {
         for link in view.lossy_links.iter().take(NAMED_LINKS_MAX) {
-            let (first, second) = (link.from.min(link.to), link.from.max(link.to));
+            let first = link.from.min(link.to);
+            let second = link.from.max(link.to);
             self.degrade(
                 format!("the link between brokers {first} and {second} loses packets"),
                 format!("repair the network; `corelog cluster drain {second}` moves the leaders away from one end"),
@@ -354,7 +355,8 @@ impl ClusterHealth {
     /// Reports a quorum that would not survive a restart or a zone failure, although the cluster is large enough.
     fn check_voters(&mut self, image: &Image, view: &ClusterView) {
         let staying = || image.brokers().filter(|(_, broker)| !broker.draining);
-        let (voters, reachable) = (view.voters.len(), view.reachable_voters);
+        let voters = view.voters.len();
+        let reachable = view.reachable_voters;
         let quorum = commit_quorum(voters);
         let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
         for (id, broker) in staying() {

@@ -176,7 +176,8 @@ fn check_limits(body: &[u8]) -> Result<usize, Problem> {
         ));
     }
     let mut open = [Container::default(); DEPTH_MAX + 1];
-    let (mut depth, mut memory_bytes) = (0, 0);
+    let mut depth = 0;
+    let mut memory_bytes = 0;
     while let Some(&byte) = rest.first() {
         let current = &mut open[depth];
         if depth == LIST_DEPTH && current.is_list && matches!(byte, b'"' | b'{' | b'[') {

@@ -397,7 +397,8 @@ impl MessageReader {
         body: Bytes,
     ) -> Result<Offset, BatchReadError> {
         let header = &batch.header;
-        let (count_before, bytes_before) = (self.messages.len(), self.bytes);
+        let count_before = self.messages.len();
+        let bytes_before = self.bytes;
         self.scanned.bytes += body.len().max(header.batch_bytes()) as u64;
         for record in records(header, body) {
             let record = record.map_err(|error| {
@@ -525,7 +526,8 @@ fn record_to_message(
     header: &BatchHeader,
     record: Record,
 ) -> Message {
-    let (topic_id, partition) = (source.topic.bytes(), source.partition);
+    let topic_id = source.topic.bytes();
+    let partition = source.partition;
     let id = headers::stable_message_id(
         record.headers.refs(),
         topic_id,

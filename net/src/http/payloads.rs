@@ -70,7 +70,9 @@ impl UrlSigner {
         let (mut fields, signature) = token.split_at_checked(GRANT_BYTES)?;
         hmac::verify(&self.0, fields, signature).ok()?;
         (fields.get_u8() == direction as u8).then(|| {
-            let (tenant, id, size) = (fields.get_u32(), fields.get_u128(), fields.get_u64());
+            let tenant = fields.get_u32();
+            let id = fields.get_u128();
+            let size = fields.get_u64();
             let mut sha256 = [0; 32];
             fields.copy_to_slice(&mut sha256);
             Grant {

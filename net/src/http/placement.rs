@@ -47,7 +47,8 @@ pub fn placement_response(image: &Image, view: &ClusterView, page: &Page) -> Htt
         .filter(|(name, _)| Some(&**name) > page.after.as_deref())
         .collect();
     remaining.sort_unstable_by(|(name, _), (other, _)| name.cmp(other));
-    let (mut topics, mut partitions) = (Vec::new(), 0);
+    let mut topics = Vec::new();
+    let mut partitions = 0;
     for (name, topic) in remaining.iter().take(page.size) {
         if partitions >= PAGE_PARTITIONS {
             break;

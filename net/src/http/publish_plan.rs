@@ -473,7 +473,8 @@ impl PartitionWriter {
         });
         let timestamp_ms = i64::try_from(record.created_at_ms).unwrap_or(i64::MAX);
         let append_to = |builder: &mut BatchBuilder| {
-            let (key, payload) = (record.key.as_deref(), record.payload.as_deref());
+            let key = record.key.as_deref();
+            let payload = record.payload.as_deref();
             builder.append(timestamp_ms, key, payload, &headers)
         };
         if let Some(open) = &mut self.open

@@ -147,7 +147,8 @@ impl<'a> Redundancy<'a> {
     }
 
     fn examine(&mut self, topic: &Topic, id: PartitionId, partition: &Partition, is_growing: bool) {
-        let (image, view) = (self.image, self.view);
+        let image = self.image;
+        let view = self.view;
         let mut weaknesses = Vec::new();
         let mut working = Vec::new();
         for voter in partition.voters(VoterSet::Established) {
@@ -205,7 +206,8 @@ impl<'a> Redundancy<'a> {
                 Weakness::Replica(other, state) => format!("broker {other} {state}"),
                 Weakness::Partition(state) => String::from(*state),
             };
-            let (count, names) = (sample.count, sample.names(self.image));
+            let count = sample.count;
+            let names = sample.names(self.image);
             blockers.push(format!(
                 "{cause}, which affects {count} of its partitions: {names}"
             ));
@@ -219,7 +221,8 @@ impl<'a> Redundancy<'a> {
             return quorum_problem(view);
         }
         let staying = self.image.brokers().filter(|(_, broker)| !broker.draining);
-        let (voters, reachable) = (view.voters.len(), view.reachable_voters);
+        let voters = view.voters.len();
+        let reachable = view.reachable_voters;
         let is_essential = view.voters.contains(&broker)
             && !view.unreachable.contains(&broker)
             && reachable <= commit_quorum(voters);

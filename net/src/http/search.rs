@@ -299,7 +299,8 @@ impl<'a> Scan<'a> {
 
     fn lookups(&self) -> Vec<(OffsetQuery, Isolation)> {
         let by_time = |time_ms: u64| OffsetQuery::AtOrAfterMs(time_ms.min(i64::MAX as u64));
-        let (from_ms, isolation) = (self.search.filter.from_ms, self.search.isolation);
+        let from_ms = self.search.filter.from_ms;
+        let isolation = self.search.isolation;
         let mut lookups = vec![
             (from_ms.map_or(OffsetQuery::Earliest, by_time), isolation),
             (OffsetQuery::Latest, isolation),
@@ -398,7 +399,8 @@ impl<'a> Scan<'a> {
             scanned_bytes: self.cursor.scanned_bytes.saturating_add(scanned.bytes),
             ..self.cursor
         };
-        let (done, count) = (self.partitions_done() as u32, self.partitions.len() as u32);
+        let done = self.partitions_done() as u32;
+        let count = self.partitions.len() as u32;
         let percent_of_current = cursor.range.map_or(0, |range| {
             let since_start = |offset: Offset| u128::from(offset.get() - range.start.get());
             (100 * since_start(range.next) / since_start(range.end)) as u32

@@ -213,7 +213,8 @@ fn event_view(event: &Event) -> api::TraceEvent {
 }
 
 fn remedy_view(remedy: Remedy, topic: &str, group: &str, subject: &Subject) -> api::TraceRemedy {
-    let (partition, topic_flag) = (subject.position.partition, flag("topic", topic));
+    let partition = subject.position.partition;
+    let topic_flag = flag("topic", topic);
     let select = |offset| format!("{topic_flag} --partition {partition} --offset {offset}");
     let (description, command) = match remedy {
         Remedy::Redrive(offset) => (

@@ -218,7 +218,8 @@ pub fn ongoing_reassignment(
     if !is_reassigning(partition) {
         return None;
     }
-    let (current, target) = (voters(partition), partition.target_brokers());
+    let current = voters(partition);
+    let target = partition.target_brokers();
     let ids = |brokers: Vec<BrokerId>| brokers.into_iter().map(node_id).collect();
     Some(OngoingPartitionReassignment {
         partition_index,

@@ -111,7 +111,8 @@ pub fn acknowledged_ranges(
     batches: &[AcknowledgementBatch],
     renewal_ms: Option<u32>,
 ) -> Result<Vec<(Range<u64>, Outcome)>, DetailedRejection> {
-    let (mut ranges, mut next) = (Vec::new(), 0);
+    let mut ranges = Vec::new();
+    let mut next = 0;
     for batch in batches {
         let invalid = |reason| {
             invalid_request(format!(
@@ -122,7 +123,8 @@ pub fn acknowledged_ranges(
         let offsets = offsets(batch)
             .filter(|offsets| offsets.start >= next)
             .ok_or_else(|| invalid("is not in ascending order"))?;
-        let (types, count) = (&batch.acknowledge_types, offsets.end - offsets.start);
+        let types = &batch.acknowledge_types;
+        let count = offsets.end - offsets.start;
         if types.len() != 1 && types.len() as u64 != count {
             return Err(invalid("needs one type, or one for each offset"));
         }
@@ -184,10 +186,8 @@ pub fn receipt_settlement(
 }
 
 fn offsets(batch: &AcknowledgementBatch) -> Option<Range<u64>> {
-    let (first, last) = (
-        u64::try_from(batch.first_offset).ok()?,
-        u64::try_from(batch.last_offset).ok()?,
-    );
+    let first = u64::try_from(batch.first_offset).ok()?;
+    let last = u64::try_from(batch.last_offset).ok()?;
     (first <= last).then_some(first..last + 1)
 }
 

@@ -216,7 +216,8 @@ pub fn described_transaction(
 /// The state that has Kafka's name `name`.
 pub fn state_named(name: &str) -> Option<TransactionState> {
     use TransactionState::{Complete, Empty, Ongoing, Prepare};
-    let (commit, abort) = (Outcome::Commit, Outcome::Abort);
+    let commit = Outcome::Commit;
+    let abort = Outcome::Abort;
     [
         Empty,
         Ongoing,

@@ -155,7 +155,9 @@ pub(super) mod tests {
             ReplicaReport::LogLost { log_id: LOG },
             ReplicaReport::HandoverReady { epoch, to: LOG },
         ];
-        let (partition, from, to) = (PARTITION, BrokerId(1), BrokerId(2));
+        let partition = PARTITION;
+        let from = BrokerId(1);
+        let to = BrokerId(2);
         let commands = [
             AdminCommand::MoveLeader { partition, to },
             AdminCommand::MoveReplica {

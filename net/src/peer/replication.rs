@@ -606,7 +606,8 @@ pub(super) mod tests {
         let mut frames = Frames::default();
         sent.iter()
             .for_each(|message| frames.push(message.clone()).unwrap());
-        let (bytes, mut stream) = (frames.bytes(), Bytes::from(frames.take().concat()));
+        let bytes = frames.bytes();
+        let mut stream = Bytes::from(frames.take().concat());
         assert_eq!(bytes, stream.len());
         for message in sent {
             let length = frame_length(&stream).unwrap().unwrap();

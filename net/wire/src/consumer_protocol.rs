@@ -237,7 +237,8 @@ impl Assignor {
 /// Returns the number of partitions for the subscriber at `rank`. The first subscribers receive the
 /// remainder.
 fn range_share(count: u32, subscribers: usize, rank: usize) -> u32 {
-    let (count, subscribers) = (count as usize, subscribers.max(1));
+    let count = count as usize;
+    let subscribers = subscribers.max(1);
     let share = count / subscribers + usize::from(rank < count % subscribers);
     u32::try_from(share).unwrap_or(u32::MAX)
 }

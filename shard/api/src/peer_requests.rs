@@ -92,7 +92,8 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
         local_ids
             .borrow_mut()
             .extend(local_id.map(|local_id| (id, local_id)));
-        let (responses, local_ids) = (responses.clone(), Rc::clone(&local_ids));
+        let responses = responses.clone();
+        let local_ids = Rc::clone(&local_ids);
         spawn_local(async move {
             let result = pending.await;
             local_ids.borrow_mut().remove(&id);

@@ -269,7 +269,8 @@ impl Broker {
             .transpose()?;
         check_ports(&options).map_err(|message| BrokerError::new("failed to listen", message))?;
         let mut client_sockets = bind_client_listeners(&mut options)?;
-        let (kafka, http) = (options.kafka.bind, options.http.bind);
+        let kafka = options.kafka.bind;
+        let http = options.http.bind;
         let core_addresses = (0..options.cores).map(|index| bind_core_addresses(&options, index));
         let core_addresses = core_addresses.collect::<Result<Vec<_>, _>>()?;
         let startup_server = client_sockets
@@ -654,7 +655,8 @@ fn check_ports(options: &BrokerOptions) -> Result<(), String> {
         ));
     }
     // The local port of a connection identifies its listener.
-    let (port, external) = (kafka.port(), options.external_kafka.as_ref());
+    let port = kafka.port();
+    let external = options.external_kafka.as_ref();
     if port != 0 && external.is_some_and(|listener| listener.bind.port() == port) {
         return Err(format!(
             "kafka_listen and external_kafka_listen both use port {port}: give each its own port"

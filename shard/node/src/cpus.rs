@@ -74,7 +74,8 @@ impl Cpus {
     /// Moves all threads of the process to the support CPUs, which later threads inherit. Call it before the cores
     /// start. Returns a warning for the operator.
     pub fn reserve_for_cores(&self) -> Option<String> {
-        let (cores, usable) = (self.cores, self.topology.usable());
+        let cores = self.cores;
+        let usable = self.topology.usable();
         if cores > usable.len() {
             return Some(format!(
                 "{cores} cores are configured, but this process may use only {} CPUs ({}): \

@@ -143,7 +143,8 @@ impl DataDirectory {
         let identify =
             move |path: &Path| read_or_create_identity(path, broker, joined_cluster, now);
         let drives = DriveSet::open(paths, removed, broken, broker, find_cluster, identify)?;
-        let (home, has_seeds) = (&drives.members.drives[0], find_cluster.is_some());
+        let home = &drives.members.drives[0];
+        let has_seeds = find_cluster.is_some();
         for drive in drives.members.working().skip(1) {
             let home = home.path.clone();
             drive.run(move |path| LossList::reject_misplaced(path, Some(&home)))?;
@@ -404,7 +405,8 @@ pub fn move_unassigned_logs(
     root: &Path,
     is_reassigned: impl Fn(PartitionId) -> bool,
 ) -> io::Result<usize> {
-    let (topics, removed) = (root.join(TOPICS_NAME), root.join(REMOVED_NAME));
+    let topics = root.join(TOPICS_NAME);
+    let removed = root.join(REMOVED_NAME);
     let mut count = 0;
     for topic in list_names(&topics)?
         .iter()

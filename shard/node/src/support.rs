@@ -332,7 +332,8 @@ async fn register(
     inbound_receiver: mpsc::Receiver<Inbound>,
 ) -> Result<Opened, ControlError> {
     let progress = tokio::spawn(startup::log_registration_wait(control.clone()));
-    let (start, accepted) = (options.start.clone(), options.losses.accepted.clone());
+    let start = options.start.clone();
+    let accepted = options.losses.accepted.clone();
     let levels = options.feature_levels;
     let (registered, ()) = decide_with_retry(&control, None, move |image| {
         let loss = accepted.accepted_loss(image);
@@ -683,7 +684,8 @@ impl Support {
                 let _ = reply.send(());
             }
             ToSupport::Transfer(core, transfer, interest, reply) => {
-                let (control, broker) = (self.control.clone(), self.options.start.broker);
+                let control = self.control.clone();
+                let broker = self.options.start.broker;
                 let limit = move |image: &Image| {
                     image
                         .config_of(broker)
@@ -912,7 +914,8 @@ impl Support {
         tenant: TenantId,
         previous: Option<Producer>,
     ) -> Result<Producer, ControlError> {
-        let (broker, timeout) = (self.options.start.broker, Some(PROPOSAL_TIMEOUT));
+        let broker = self.options.start.broker;
+        let timeout = Some(PROPOSAL_TIMEOUT);
         if let Some(previous) = previous {
             let plan = move |image: &Image| {
                 Ok(ProducerIdAllocator::plan_epoch_bump(

@@ -235,7 +235,8 @@ impl ThreadPool {
     }
 
     fn start_thread(&self) -> io::Result<JoinHandle<()>> {
-        let (receiver, cpus) = (Arc::clone(&self.receiver), self.cpus);
+        let receiver = Arc::clone(&self.receiver);
+        let cpus = self.cpus;
         let builder = thread::Builder::new().name(self.name.clone());
         builder.spawn(move || {
             set_affinity(&cpus);

@@ -88,7 +88,8 @@ pub fn deferrable<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
         deferred_key: AtomicU64::new(NO_KEY),
         deferred_max: capacity / 4,
     });
-    (sender.bell, receiver.bell) = (Some(Arc::clone(&bell)), Some(bell));
+    sender.bell = Some(Arc::clone(&bell));
+    receiver.bell = Some(bell);
     (sender, receiver)
 }
 

@@ -140,7 +140,8 @@ impl Epoll {
     }
 
     fn arm(&mut self, registration: Registration) {
-        let (socket, waiters) = (&*registration.socket, registration.waiters.iter());
+        let socket = &*registration.socket;
+        let waiters = registration.waiters.iter();
         let flags = waiters
             .clone()
             .fold(EventFlags::ONESHOT, |all, (_, interest)| all | *interest);

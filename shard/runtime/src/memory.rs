@@ -233,7 +233,8 @@ impl FreeList {
     }
 
     fn release(&mut self, extent: Extent) {
-        let (mut first, mut end) = (extent.first, extent.first + extent.blocks);
+        let mut first = extent.first;
+        let mut end = extent.first + extent.blocks;
         let previous = self.extents.range(..end).next_back();
         if let Some((&start, &length)) = previous {
             assert!(
@@ -288,7 +289,8 @@ mod tests {
     #[test]
     fn pool_falls_back_to_the_heap_and_accepts_frees_from_other_threads() {
         open(8 * BLOCK_BYTES);
-        let (large, small) = (IoMemory::allocate(6 * BLOCK_BYTES), IoMemory::allocate(1));
+        let large = IoMemory::allocate(6 * BLOCK_BYTES);
+        let small = IoMemory::allocate(1);
         assert!(large.is_pooled() && small.is_pooled());
         assert!(!IoMemory::allocate(2 * BLOCK_BYTES).is_pooled());
         std::thread::spawn(move || drop(large)).join().unwrap();

@@ -100,7 +100,8 @@ mod tests {
             operations,
         } = probe_io_uring().expect("these tests need io_uring");
         assert_ne!(features, 0);
-        let (nop, recv) = (0, 27);
+        let nop = 0;
+        let recv = 27;
         assert!(operations.contains(&nop) && operations.contains(&recv));
         assert!(check_io_uring().is_ok());
     }

@@ -587,7 +587,8 @@ impl Operation {
     ) -> Self {
         let descriptor = Fd(file.as_raw_fd());
         let flags = if is_durable { libc::RWF_DSYNC } else { 0 };
-        let (memory, length) = (content.buffer().memory(), content.buffer().len() as u32);
+        let memory = content.buffer().memory();
+        let length = content.buffer().len() as u32;
         let start = memory.start().as_ptr().cast_const();
         Self::new(|ring| {
             let entry = if ring.registered.contains(&(start as usize)) {

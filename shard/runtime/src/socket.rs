@@ -103,7 +103,8 @@ pub(super) fn segment_counters(socket: &Socket) -> io::Result<SegmentCounters> {
     const DSACK_DUPS: usize = 54;
     let mut words = [0_u32; DSACK_DUPS + 1];
     let mut length = size_of_val(&words) as libc::socklen_t;
-    let (descriptor, buffer) = (socket.as_raw_fd(), words.as_mut_ptr().cast());
+    let descriptor = socket.as_raw_fd();
+    let buffer = words.as_mut_ptr().cast();
     // SAFETY: the kernel writes at most `length` bytes, which is the size of `words`.
     if unsafe {
         libc::getsockopt(

@@ -112,7 +112,8 @@ fn run_paced(jobs: Receiver<Job>) {
     // The time at which the CPU time used so far is within the duty cycle.
     let mut repaid_at = now();
     for job in jobs {
-        let (started_at, used_before_ns) = (now(), clock::thread_cpu_ns());
+        let started_at = now();
+        let used_before_ns = clock::thread_cpu_ns();
         job();
         let used = Duration::from_nanos(clock::thread_cpu_ns().saturating_sub(used_before_ns));
         repaid_at = repaid_at.max(started_at) + used * DUTY_CYCLE;

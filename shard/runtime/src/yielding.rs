@@ -50,7 +50,9 @@ mod tests {
 
     /// The number of yields in ten seconds of tasks that take 20 µs, if each yield takes `yield_ns`.
     fn count_yields(yield_ns: u64) -> u64 {
-        let (mut schedule, mut now_ns, mut yields) = (YieldSchedule::default(), 0, 0);
+        let mut schedule = YieldSchedule::default();
+        let mut now_ns = 0;
+        let mut yields = 0;
         for _ in 0..500_000 {
             now_ns += 20_000;
             if schedule.record_run(now_ns - 20_000, now_ns) {
@@ -75,7 +77,8 @@ mod tests {
 
     #[test]
     fn single_long_yield_causes_no_pause() {
-        let (mut schedule, now_ns) = (YieldSchedule::default(), 5_000_000_000);
+        let mut schedule = YieldSchedule::default();
+        let now_ns = 5_000_000_000;
         schedule.record_yield(now_ns - 6_000_000, now_ns);
         assert!(schedule.record_run(now_ns, now_ns + RUN_NS));
     }

@@ -22,10 +22,8 @@ impl Locations {
         let mut directories = self.0();
         let last = directories.pop().ok_or(io::ErrorKind::NotFound)?;
         for directory in directories {
-            let (file, lines) = (
-                RotatingFile::new(&directory, name, bytes_max),
-                lines.to_owned(),
-            );
+            let file = RotatingFile::new(&directory, name, bytes_max);
+            let lines = lines.to_owned();
             let write = thread::Builder::new().spawn(move || file.append(&lines))?;
             while !write.is_finished() && self.0().contains(&directory) {
                 thread::sleep(POLL_INTERVAL);

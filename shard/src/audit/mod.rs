@@ -106,7 +106,8 @@ impl Queue {
     }
 
     fn format(&self, event: &str, fields: &[(&str, &dyn Display)]) -> String {
-        let (time_ms, broker) = (clock::wall().0, self.broker);
+        let time_ms = clock::wall().0;
+        let broker = self.broker;
         // One request can cause thousands of entries, so the buffers rarely grow.
         let mut line = String::with_capacity(TYPICAL_LINE_BYTES);
         let mut buffer = BoundedText {
@@ -138,7 +139,8 @@ impl Queue {
         locations
             .append(name, FILE_BYTES_MAX, &lines.concat())
             .unwrap_or_else(|error| {
-                let (log, entries) = (self.kind.name, lines.len() as u64);
+                let log = self.kind.name;
+                let entries = lines.len() as u64;
                 self.dropped.fetch_add(entries, Ordering::Relaxed);
                 tracing::warn!(log, entries, %error, "failed to write to the audit log");
                 false
@@ -150,7 +152,9 @@ impl Queue {
         let mut shares: BTreeMap<TenantId, u64> = BTreeMap::new();
         while let Ok(first) = receiver.recv_blocking() {
             let queued = std::iter::from_fn(|| receiver.try_recv().ok().flatten());
-            let (mut lines, mut excess, mut is_stopping) = (Vec::new(), Vec::new(), false);
+            let mut lines = Vec::new();
+            let mut excess = Vec::new();
+            let mut is_stopping = false;
             for message in [first]
                 .into_iter()
                 .chain(queued)
@@ -228,13 +232,15 @@ impl AuditLog {
         let mut writers = AuditWriters(Vec::new());
         let mut start = |kind: &'static Kind| {
             let (queue, receiver) = Queue::new(kind, broker);
-            let (writer, locations) = (queue.clone(), locations.clone());
+            let writer = queue.clone();
+            let locations = locations.clone();
             let thread = thread::Builder::new().name(format!("audit-{}", kind.name));
             let thread = thread.spawn(move || writer.drain(&receiver, &locations))?;
             writers.0.push((queue.sender.clone(), thread));
             io::Result::Ok(queue)
         };
-        let (admin, denied) = (start(&ADMIN)?, start(&DENIED)?);
+        let admin = start(&ADMIN)?;
+        let denied = start(&DENIED)?;
         Ok((Self { admin, denied }, writers))
     }
 
@@ -345,7 +351,8 @@ mod tests {
     fn denial_flood_is_counted_and_does_not_displace_actions() {
         let [(admin, actions), (denied, _denials)] =
             [&ADMIN, &DENIED].map(|kind| Queue::new(kind, BrokerId(1)));
-        let (log, principal) = (AuditLog { admin, denied }, Principal::anonymous());
+        let log = AuditLog { admin, denied };
+        let principal = Principal::anonymous();
         for _ in 0..DENIED.queued_entries_max + 50_000 {
             log.denial(&principal, Action::AlterCluster);
         }

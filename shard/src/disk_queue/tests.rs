@@ -210,7 +210,8 @@ fn one_partition_gets_its_weight_against_many_and_a_quiet_tenant_does_not_wait()
         queue.push(zero_fill(1, 1, 100 << 10), NOW);
     }
     // The device completes chunks in order, and the operations never end.
-    let (mut device, mut bytes) = (std::collections::VecDeque::new(), [0; 2]);
+    let mut device = std::collections::VecDeque::new();
+    let mut bytes = [0; 2];
     for _ in 0..10_000 {
         device.extend(std::iter::from_fn(|| queue.start_next()));
         let (work, chunk) = device.pop_front().unwrap();

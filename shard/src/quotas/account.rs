@@ -119,7 +119,8 @@ impl Account {
             let mut must_fail =
                 quotas.context.is_stopping() || now >= deadline.plus_ms(GRANT_TIMEOUT_MS);
             if state.waiting.is_empty() || ticket.as_ref().is_some_and(|ticket| ticket.is_first()) {
-                let (mut bucket, cost) = (state.bucket.borrow_mut(), cost(limit).max(1));
+                let mut bucket = state.bucket.borrow_mut();
+                let cost = cost(limit).max(1);
                 if bucket.take(cost, now) {
                     bucket.refill(limit, None, now, send);
                     return Ok(cost);
@@ -186,7 +187,8 @@ impl Account {
         quotas: &CoreQuotas,
         Wait { overflow, deadline }: Wait,
     ) -> Result<(), Rejection> {
-        let (quota, queue) = (Quota::InFlightRequests, &self.waiting_to_start);
+        let quota = Quota::InFlightRequests;
+        let queue = &self.waiting_to_start;
         let mut ticket: Option<Ticket<'_>> = None;
         while let Some(limit) = self.quota(quotas, quota) {
             let remote = quotas.remote_amount(self.tenant, quota);

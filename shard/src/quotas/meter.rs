@@ -109,7 +109,8 @@ impl Meter {
         &self,
         permit: &Cell<Option<ConnectionPermit>>,
     ) -> Result<(), Rejection> {
-        let (quotas, account) = (&self.quotas, &self.account);
+        let quotas = &self.quotas;
+        let account = &self.account;
         if let Some(held) = permit
             .take()
             .filter(|permit| permit.account.tenant == account.tenant)
@@ -193,12 +194,14 @@ impl Meter {
         bytes: u64,
         Wait { overflow, deadline }: Wait,
     ) -> Result<(), Rejection> {
-        let (quotas, account) = (&self.quotas, &self.account);
+        let quotas = &self.quotas;
+        let account = &self.account;
         account.charge_cpu();
         if account.limit(quotas, Rate::Cpu).is_none() {
             return Ok(());
         }
-        let (now, mut remaining) = (clock::monotonic(), self.allowance.get());
+        let now = clock::monotonic();
+        let mut remaining = self.allowance.get();
         // The records of a rejected publish are not processed.
         let covered_at = remaining.take(
             if kind == RequestKind::Publish {
@@ -294,8 +297,11 @@ impl Meter {
     /// # Errors
     /// [`Rejection::Throttled`] once the request may wait no longer. The error is not [counted](Self::count).
     pub async fn charge_expansion(&self, bytes: usize, may_wait: bool) -> Result<(), Rejection> {
-        let (quotas, account, wait) = (&self.quotas, &self.account, self.wait.get());
-        let (bytes, mut acquired) = (bytes as u64, 0);
+        let quotas = &self.quotas;
+        let account = &self.account;
+        let wait = self.wait.get();
+        let bytes = bytes as u64;
+        let mut acquired = 0;
         let paid = async {
             if may_wait {
                 account.charge_cpu();
@@ -382,7 +388,8 @@ impl Meter {
         read: impl AsyncFn(usize, bool) -> (T, usize),
     ) -> Result<T, Rejection> {
         const RATE: Rate = Rate::EgressBytes;
-        let (account, wait) = (&self.account, self.wait.get());
+        let account = &self.account;
+        let wait = self.wait.get();
         let expected = &account.fetch_bytes;
         let mut pays_first = account.throttle_time_ms(RATE) > 0;
         loop {
@@ -400,7 +407,8 @@ impl Meter {
                 limit.map_or(usize::MAX, |limit| limit.tokens_in(FETCH_MS_MAX) as usize);
             // A fetch must not hold tokens while it waits for data.
             let (result, bytes) = read(bytes_max.max(1), !pays_first).await;
-            let (bytes, paid) = (bytes as u64, self.prepaid[RATE as usize].get());
+            let bytes = bytes as u64;
+            let paid = self.prepaid[RATE as usize].get();
             expected.set(bytes.max(expected.get() / 2));
             if pays_first && bytes == 0 {
                 pays_first = false;
@@ -441,7 +449,8 @@ impl Meter {
 
     /// Checks the quota of stored bytes and the disk pressure.
     pub fn admit_storage(&self) -> Result<(), Rejection> {
-        let (view, account) = (self.quotas.view.borrow(), &self.account);
+        let view = self.quotas.view.borrow();
+        let account = &self.account;
         let rejection = account.read(&self.quotas, |tenant| {
             view.admit_publish(tenant, account.recent_bytes.get()).err()
         });

@@ -56,7 +56,8 @@ impl Drop for AckTimer {
         let Some(sample) = self.sample.get() else {
             return;
         };
-        let (shard, tenant) = (&self.shard, self.tenant);
+        let shard = &self.shard;
+        let tenant = self.tenant;
         shard.latencies.borrow_mut().record_publish(sample);
         let home = home_core(tenant, shard.cores.len());
         if home == usize::from(shard.core().get()) || shard.latencies.borrow().has_room_for(tenant)

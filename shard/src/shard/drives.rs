@@ -98,10 +98,8 @@ impl Shard {
 
     /// Records a report. The last core relays them, so that not every core has to send to every other.
     pub(super) fn on_disk_activity(&self, drive: DriveIndex, share: Share) {
-        let (mut queue, now) = (
-            self.drives[drive.get()].queue.borrow_mut(),
-            clock::monotonic(),
-        );
+        let mut queue = self.drives[drive.get()].queue.borrow_mut();
+        let now = clock::monotonic();
         queue.record_activity(share, now);
         let others = &self.cores[..self.cores.len() - 1];
         if usize::from(self.core().get()) == others.len() && queue.must_relay(share, now) {
@@ -127,7 +125,9 @@ impl Shard {
             let shard = Rc::clone(self);
             // A system task, because it holds a part of the disk window that other tenants wait for.
             let task = async move {
-                let (drive, operation, share) = (&shard.drives[index], work.operation, work.share);
+                let drive = &shard.drives[index];
+                let operation = work.operation;
+                let share = work.share;
                 tenants::charge_to(share);
                 let performed = pin!(drive.disk.perform_chunk(work, chunk.bytes));
                 let progress = drive.pools.scope(performed).await;

@@ -88,7 +88,8 @@ impl Sessions {
 async fn expire_sessions(idle: Rc<IdleSessions>) {
     loop {
         sleep(Duration::from_millis(WATCH_MS)).await;
-        let (mut sessions, now) = (idle.borrow_mut(), clock::monotonic());
+        let mut sessions = idle.borrow_mut();
+        let now = clock::monotonic();
         sessions.retain(|_, watchers| {
             watchers.retain(|(_, used_at)| now.ms_since(*used_at) < WATCH_MS);
             !watchers.is_empty()
@@ -134,7 +135,8 @@ impl Shard {
         fetch: &Fetch,
         interrupted: impl Future<Output = ()>,
     ) -> Vec<FetchedPartition> {
-        let (broker, mut interrupted) = (self.settings().broker, pin!(interrupted));
+        let broker = self.settings().broker;
+        let mut interrupted = pin!(interrupted);
         let partitions = || fetch.partitions.iter().map(|entry| entry.partition);
         let (share, owners) = self.image(|image| {
             let share = partitions()
@@ -272,7 +274,8 @@ pub async fn read_parked(
     send: impl Fn(Owner, Fetch) -> PendingResponse,
     interrupted: impl Future<Output = ()>,
 ) -> Vec<PartitionResult> {
-    let (mut parts, mut positions) = (Vec::new(), BTreeMap::new());
+    let mut parts = Vec::new();
+    let mut positions = BTreeMap::new();
     for (index, &owner) in owners.iter().enumerate() {
         let position = *positions.entry(owner).or_insert_with(|| {
             parts.push(ParkedPart {

@@ -64,10 +64,8 @@ impl Shard {
         tenants::assign(share);
         if let Some(end) = end {
             self.counters.increment(Counter::CommitWindow);
-            let (inbox, key) = (
-                &self.cores[usize::from(self.core().get())],
-                share.tenant.get(),
-            );
+            let inbox = &self.cores[usize::from(self.core().get())];
+            let key = share.tenant.get();
             inbox.defer(key);
             sleep(Duration::from_micros(
                 end.0.saturating_sub(clock::monotonic().0),

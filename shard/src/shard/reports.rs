@@ -56,8 +56,9 @@ fn log_report(report: &Report) {
             tracing::error!(%partition, path, "an object of the remote tier is missing or corrupt; restore it (docs/tiered-storage.md)");
         }
         Report::Rebalance(event) => {
-            let (group, generation, members) =
-                (&event.group, event.generation.get(), event.members);
+            let group = &event.group;
+            let generation = event.generation.get();
+            let members = event.members;
             let tenant_id = event.tenant.get();
             match event.reason {
                 Some(reason) => {

@@ -137,7 +137,8 @@ impl Shard {
         if core == self.core() {
             return self.send_as(share, core, request, None);
         }
-        let (id, (reply, receiver)) = (self.next_request_id(), reply());
+        let id = self.next_request_id();
+        let (reply, receiver) = reply();
         let message = match request {
             Request::Publishes(_, publishes) => ToCore::Publishes {
                 publishes,
@@ -168,7 +169,8 @@ impl Shard {
         if core == self.context.core {
             return self.send_to_core(core, Request::Publishes(core, publishes));
         }
-        let (share, sent_at) = (tenants::current(), clock::monotonic());
+        let share = tenants::current();
+        let sent_at = clock::monotonic();
         let (reply, receiver) = reply();
         let message = ToCore::Publishes {
             publishes,

@@ -97,7 +97,8 @@ impl ShareWatches {
         }
         self.log_count.set(log_count);
         self.waiters.borrow_mut().insert(key.clone(), Vec::new());
-        let (watches, response) = (Rc::clone(self), send());
+        let watches = Rc::clone(self);
+        let response = send();
         spawn_local(async move {
             // A stalled broker does not respond.
             let response = timeout(Duration::from_millis(2 * WATCH_MS), response).await;

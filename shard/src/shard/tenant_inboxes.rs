@@ -45,7 +45,8 @@ impl TenantInboxes {
             Entry::Vacant(_) if !is_contended => return Some(message),
             Entry::Vacant(entry) => {
                 let (sender, receiver) = bounded(INBOX_MESSAGES_MAX);
-                let (shard, queues) = (Rc::clone(shard), Rc::clone(&self.0));
+                let shard = Rc::clone(shard);
+                let queues = Rc::clone(&self.0);
                 spawn_local(async move {
                     drain(&shard, &receiver).await;
                     queues.borrow_mut().remove(&share.tenant);

@@ -20,9 +20,11 @@ impl Shard {
     /// Sends samples to the support thread until that exits.
     pub(crate) async fn report_vitals(self: Rc<Self>) {
         loop {
-            let (interval, mut stall_ms) = (Stopwatch::start(), 0);
+            let interval = Stopwatch::start();
+            let mut stall_ms = 0;
             while interval.elapsed_ms() < SAMPLE_INTERVAL_MS {
-                let (tick, cpu_ns) = (Stopwatch::start(), thread_cpu_ns());
+                let tick = Stopwatch::start();
+                let cpu_ns = thread_cpu_ns();
                 sleep(Duration::from_millis(TICK_MS.into())).await;
                 let busy_ms = thread_cpu_ns().saturating_sub(cpu_ns) * BUSY_DIVISOR / 1_000_000;
                 let late_ms = tick.elapsed_ms().saturating_sub(TICK_MS);

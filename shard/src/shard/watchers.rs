@@ -77,8 +77,8 @@ impl FetchWatcher {
 
     /// Adjusts the reservation to a fetch of this many partitions. Forgets all partitions if the memory is not available.
     pub fn reserve(&self, partitions: usize) -> bool {
-        let (mut reservation, bytes) =
-            (self.reservation.borrow_mut(), partitions * PARTITION_BYTES);
+        let mut reservation = self.reservation.borrow_mut();
+        let bytes = partitions * PARTITION_BYTES;
         let fits = reservation.try_grow_if_idle(bytes);
         if !fits {
             self.interest().clear();

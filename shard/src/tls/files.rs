@@ -213,7 +213,8 @@ impl<T> Watched<T> {
     fn poll(&mut self, listener: &str) -> bool {
         let files = self.last_read.read_again();
         if files != self.last_read {
-            (self.last_read, self.is_new) = (files, true);
+            self.last_read = files;
+            self.is_new = true;
             return false;
         }
         let is_new = std::mem::take(&mut self.is_new);

@@ -88,10 +88,8 @@ impl TlsOptions {
     /// # Errors
     /// A message that names the settings.
     pub fn check(&self) -> Result<(), &'static str> {
-        let (has_tls, has_peer_tls) = (
-            self.mode != TlsMode::Off,
-            self.peer_mode != PeerTlsMode::Off,
-        );
+        let has_tls = self.mode != TlsMode::Off;
+        let has_peer_tls = self.peer_mode != PeerTlsMode::Off;
         let has_certificate = self.certificate_file.is_some();
         let has_peer_certificate = self.peer_certificate_file.is_some();
         let violations = [

@@ -146,7 +146,8 @@ fn sign_put(mut url: Url, mut headers: Headers, secret_key: &str) -> String {
     let lines = headers
         .iter()
         .map(|(name, value)| format!("{name}:{value}\n"));
-    let (path, lines) = (url.path(), lines.collect::<String>());
+    let path = url.path();
+    let lines = lines.collect::<String>();
     let request = format!("PUT\n{path}\n{query}\n{lines}\n{names}\nUNSIGNED-PAYLOAD");
 
     // The credential is KEY_ID/DATE/REGION/SERVICE/aws4_request, and its last four parts are the scope.

@@ -127,8 +127,10 @@ async fn find_defect(
     client: &Client,
     paths: &[String; 2],
 ) -> Result<Option<String>, Error> {
-    let (path, copy) = (&client.locate(&paths[0])?, &client.locate(&paths[1])?);
-    let (size, hash) = (PROBE_BODY.len() as u64, digest(&SHA256, PROBE_BODY));
+    let path = &client.locate(&paths[0])?;
+    let copy = &client.locate(&paths[1])?;
+    let size = PROBE_BODY.len() as u64;
+    let hash = digest(&SHA256, PROBE_BODY);
     let sign = async |path: &Path, size| {
         let result = presigner
             .put(path, size, hash.as_ref(), PROBE_LIFETIME)

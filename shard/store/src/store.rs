@@ -214,7 +214,8 @@ impl Store {
     /// Writes the concatenation of `parts` as one object, replacing any existing one.
     pub async fn put(&self, path: &str, parts: Vec<Bytes>) -> Result<(), Error> {
         let is_manifest = marker::is_manifest(path);
-        let (path, payload) = (String::from(path), PutPayload::from_iter(parts));
+        let path = String::from(path);
+        let payload = PutPayload::from_iter(parts);
         let bytes = payload.content_length();
         self.request(Operation::Put, |client| async move {
             let result = client.objects.put(&client.locate(&path)?, payload).await;
@@ -288,9 +289,11 @@ impl Store {
     /// # Errors
     /// [`Error::NotFound`] if `from` does not exist.
     pub async fn copy(&self, from: &str, to: &str) -> Result<(), Error> {
-        let (from, to) = (String::from(from), String::from(to));
+        let to = String::from(to);
+        let from = String::from(from);
         self.request(Operation::Copy, |client| async move {
-            let (from, to) = (client.locate(&from)?, client.locate(&to)?);
+            let from = client.locate(&from)?;
+            let to = client.locate(&to)?;
             let result = client.objects.copy(&from, &to).await;
             result.map_err(|error| client.classify(error))
         })
@@ -331,7 +334,8 @@ impl Store {
         if !client.has_passed_probe.load(Ordering::Relaxed) || !self.shared.located.initialized() {
             return None;
         }
-        let (path, timeout) = (client.locate(path).ok()?, self.shared.options.timeout);
+        let path = client.locate(path).ok()?;
+        let timeout = self.shared.options.timeout;
         let signing = sign(client, path);
         let task = async move { Ok(tokio::time::timeout(timeout, signing).await.ok().flatten()) };
         Task(self.handle.spawn(task)).join().await.ok().flatten()
@@ -345,7 +349,8 @@ impl Store {
         operation: Operation,
         send: impl FnOnce(Arc<Client>) -> F + Send + 'static,
     ) -> Result<T, Error> {
-        let (shared, client) = (Arc::clone(&self.shared), self.client());
+        let shared = Arc::clone(&self.shared);
+        let client = self.client();
         let task = async move {
             let permits = match operation {
                 Operation::Get | Operation::Head => &shared.reads,
@@ -432,7 +437,8 @@ async fn reload_periodically(shared: Arc<Shared>, entries: Entries) {
     let mut last = Ok(entries);
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
-        let (options, previous) = (shared.options.clone(), last.clone());
+        let options = shared.options.clone();
+        let previous = last.clone();
         let reload = spawn_blocking(move || {
             let entries = options.read_entries();
             let build = || Client::new(&options, &entries.clone()?);

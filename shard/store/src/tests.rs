@@ -87,7 +87,9 @@ async fn only_a_verified_upload_is_stored() {
         let _ = upload.write(body.clone()).await;
         upload.finish().await
     };
-    let (size_max, expected, actual) = (size - 1, size + 1, size);
+    let size_max = size - 1;
+    let expected = size + 1;
+    let actual = size;
     assert_eq!(
         upload(size_max, None).await,
         Err(Error::TooLarge { size_max })

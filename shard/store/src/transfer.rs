@@ -54,7 +54,9 @@ impl Store {
     /// [`Upload::finish`], and only if it has the `expected` size and SHA-256 hash.
     pub fn upload(&self, path: &str, size_max: u64, expected: Option<(u64, [u8; 32])>) -> Upload {
         let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
-        let (shared, client, path) = (Arc::clone(&self.shared), self.client(), String::from(path));
+        let shared = Arc::clone(&self.shared);
+        let client = self.client();
+        let path = String::from(path);
         let task = self.handle.spawn(async move {
             let permit = async { shared.uploads.acquire().await.map_err(Error::unavailable) };
             let _permit = shared.supervise(Operation::Put, permit).await?;
@@ -82,14 +84,16 @@ impl Store {
     /// # Errors
     /// [`Error::NotFound`] if the object does not exist.
     pub async fn compare(&self, path: &str, parts: Vec<Bytes>) -> Result<bool, Error> {
-        let (shared, path) = (Arc::clone(&self.shared), String::from(path));
+        let shared = Arc::clone(&self.shared);
+        let path = String::from(path);
         self.request(Operation::Get, |client| async move {
             let expected_size: usize = parts.iter().map(Bytes::len).sum();
             let (size, response) = client.get(&path, None).await?;
             let Some(response) = response.filter(|_| size == expected_size as u64) else {
                 return Ok(false);
             };
-            let (mut body, mut chunk) = (body_of(response, client), Bytes::new());
+            let mut body = body_of(response, client);
+            let mut chunk = Bytes::new();
             for mut part in parts {
                 while !part.is_empty() {
                     if chunk.is_empty() {
@@ -135,7 +139,9 @@ impl Store {
     pub async fn download(&self, path: &str, range: Option<Range<u64>>) -> Result<Download, Error> {
         let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
         let (started, size) = oneshot::channel();
-        let (shared, client, path) = (Arc::clone(&self.shared), self.client(), String::from(path));
+        let shared = Arc::clone(&self.shared);
+        let client = self.client();
+        let path = String::from(path);
         let task = Task(self.handle.spawn(async move {
             let start = async {
                 Ok((
@@ -244,7 +250,9 @@ impl Writer {
         let capacity = expected
             .map_or(size_max, |(size, _)| size)
             .min(PART_BYTES as u64) as usize;
-        let (mut actual, mut hasher, mut part) = (0, Context::new(&SHA256), Vec::new());
+        let mut actual = 0;
+        let mut hasher = Context::new(&SHA256);
+        let mut part = Vec::new();
         let canceled = || Error::unavailable("the upload was canceled");
         while let Some(chunk) = chunks.recv().await.ok_or_else(canceled)? {
             actual += chunk.len() as u64;
@@ -279,7 +287,8 @@ impl Writer {
 
     /// Starts to send a part, and waits until there is memory for the next one.
     async fn send_part(&mut self, part: Vec<u8>) -> Result<(), Error> {
-        let (shared, client) = (Arc::clone(&self.shared), Arc::clone(&self.client));
+        let shared = Arc::clone(&self.shared);
+        let client = Arc::clone(&self.client);
         let multipart = match &mut self.multipart {
             Some(multipart) => multipart,
             none => {
@@ -287,7 +296,8 @@ impl Writer {
                 none.insert(put(&shared, &client, 0, start).await?)
             }
         };
-        let (bytes, request) = (part.len(), multipart.put_part(part.into()));
+        let bytes = part.len();
+        let request = multipart.put_part(part.into());
         let task = async move { put(&shared, &client, bytes, request).await };
         self.parts.push_back(Task(tokio::spawn(task)));
         while self.parts.len() >= PARTS_MAX

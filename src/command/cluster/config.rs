@@ -165,7 +165,8 @@ pub(super) fn finalize_upgrade(
         .discover()?
         .call(&operations::finalize_upgrade())?;
     output.result(&finalized, |finalized| {
-        let (previous, level) = (finalized.previous_feature_level, finalized.feature_level);
+        let previous = finalized.previous_feature_level;
+        let level = finalized.feature_level;
         if previous == level {
             format!("nothing to finalize: the cluster is at feature level {level}")
         } else {

@@ -25,8 +25,10 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Waits until broker `id` has no replicas and no part in the controller quorum.
 pub(super) fn wait(brokers: &AdminClient, id: u32, output: &Output) -> Result<(), Failure> {
     let progress = output.progress(Some(0), Unit::Steps);
-    let (mut total, mut absent_polls) = (0, 0);
-    let (mut last_note, mut next_note_at) = (String::new(), Instant::now());
+    let mut total = 0;
+    let mut absent_polls = 0;
+    let mut last_note = String::new();
+    let mut next_note_at = Instant::now();
     while absent_polls < ABSENT_POLLS_MAX {
         let status = status_with_retries(brokers)?;
         let broker = status.brokers.iter().find(|broker| broker.id == id);
@@ -50,7 +52,8 @@ pub(super) fn wait(brokers: &AdminClient, id: u32, output: &Output) -> Result<()
                 let note = describe(id, &waits);
                 if note != last_note && Instant::now() >= next_note_at {
                     progress.suspend(|| output.note(&note));
-                    (last_note, next_note_at) = (note, Instant::now() + NOTE_INTERVAL);
+                    last_note = note;
+                    next_note_at = Instant::now() + NOTE_INTERVAL;
                 }
             }
         }

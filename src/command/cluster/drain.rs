@@ -60,7 +60,8 @@ fn move_leaders(brokers: &AdminClient, id: u32, output: &Output) -> Result<Clust
     brokers.call(&operations::change_cluster(&ClusterChange::Drain {
         broker: id,
     }))?;
-    let (mut fewest, mut progress_at) = (u32::MAX, Instant::now());
+    let mut fewest = u32::MAX;
+    let mut progress_at = Instant::now();
     loop {
         let status = status(brokers)?;
         let broker = status.brokers.iter().find(|broker| broker.id == id);
@@ -74,7 +75,8 @@ fn move_leaders(brokers: &AdminClient, id: u32, output: &Output) -> Result<Clust
             _ => counted(u64::from(leaders), "partition"),
         };
         if leaders < fewest {
-            (fewest, progress_at) = (leaders, Instant::now());
+            fewest = leaders;
+            progress_at = Instant::now();
             output.note(&format!("waiting: broker {id} leads {remaining}"));
         }
         if progress_at.elapsed() >= PROGRESS_TIMEOUT {

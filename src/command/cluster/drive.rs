@@ -161,7 +161,8 @@ fn format_directory(path: &Path, output: &Output) -> Result<(), Failure> {
 }
 
 fn drain(target: &DriveArguments, no_wait: bool, output: &Output) -> Result<(), Failure> {
-    let (brokers, broker) = (target.connection.discover()?, target.broker);
+    let brokers = target.connection.discover()?;
+    let broker = target.broker;
     let change = DriveChange::Drain {
         broker,
         drive: target.drive.clone(),
@@ -193,7 +194,8 @@ fn drain(target: &DriveArguments, no_wait: bool, output: &Output) -> Result<(), 
 
 fn move_replica(arguments: &MoveArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.connection.discover()?;
-    let (topic, partition) = (&arguments.topic, arguments.partition);
+    let topic = &arguments.topic;
+    let partition = arguments.partition;
     let change = DriveChange::MoveReplica {
         broker: arguments.broker,
         drive: arguments.to.clone(),
@@ -233,8 +235,10 @@ fn wait(
     remaining: impl Fn(&Drive) -> (u64, String),
 ) -> Result<Drive, Failure> {
     let bar = output.progress(Some(1), Unit::Fraction);
-    let (mut most, mut least) = (0, u64::MAX);
-    let (mut progress_at, mut noted_at) = (Instant::now(), Instant::now());
+    let mut most = 0;
+    let mut least = u64::MAX;
+    let mut progress_at = Instant::now();
+    let mut noted_at = Instant::now();
     loop {
         let drives = brokers.call(&operations::list_drives(query))?.drives;
         let is_moving = drives.iter().any(|drive| drive.incoming_replicas > 0);
@@ -266,7 +270,8 @@ fn wait(
             noted_at = Instant::now();
             output.note(&text);
         }
-        (most, least) = (amount.max(most), amount.min(least));
+        most = amount.max(most);
+        least = amount.min(least);
         bar.set_length(most);
         bar.set_position(most - amount);
         bar.set_message(text);

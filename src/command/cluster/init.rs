@@ -106,7 +106,8 @@ impl InitArguments {
 
 /// Writes the files, and prints how to install them.
 pub fn run(arguments: &InitArguments, output: &Output) -> Result<(), Failure> {
-    let (plan, directory) = (arguments.plan()?, &arguments.directory);
+    let plan = arguments.plan()?;
+    let directory = &arguments.directory;
     let created = write_files(&plan, directory)?;
     let summary = json!({
         "directory": directory.to_string_lossy(),
@@ -140,10 +141,8 @@ fn instructions(plan: &ClusterPlan, created: &Created, directory: &Path) -> Stri
     } else {
         String::new()
     };
-    let (count, hosts) = (
-        counted(created.hosts.len(), "broker"),
-        created.hosts.join(" "),
-    );
+    let count = counted(created.hosts.len(), "broker");
+    let hosts = created.hosts.join(" ");
     // Without brackets, scp ends an IPv6 address at its first colon.
     let target = if hosts.contains(':') {
         "\"[$host]\""

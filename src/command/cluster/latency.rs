@@ -122,7 +122,8 @@ fn sample(broker: &AdminClient, query: &LatencyQuery) -> Result<(u32, Sample), A
 }
 
 fn summarize(before: &BTreeMap<u32, Sample>, after: &BTreeMap<u32, Sample>) -> Report {
-    let (mut sum, mut brokers) = (PublishLatency::default(), Vec::new());
+    let mut sum = PublishLatency::default();
+    let mut brokers = Vec::new();
     for (id, earlier) in before {
         let Some(sample) = after.get(id) else {
             continue;

@@ -111,7 +111,8 @@ fn cancel(brokers: &AdminClient) -> Result<Rebalance, Failure> {
 
 fn wait(brokers: &AdminClient, output: &Output) -> Result<Rebalance, Failure> {
     let bar = output.progress(Some(1), Unit::Fraction);
-    let (mut answered_at, mut noted_at) = (Instant::now(), Instant::now());
+    let mut answered_at = Instant::now();
+    let mut noted_at = Instant::now();
     let result = loop {
         match brokers.call(&operations::describe_rebalance()) {
             Ok(progress) if progress.state == RebalanceState::Running => {
@@ -211,7 +212,8 @@ fn format_plan(plan: &RebalancePlan) -> String {
         return summary;
     }
     let rows = plan.brokers.iter().map(|broker| {
-        let (before, after) = (broker.before, broker.after);
+        let before = broker.before;
+        let after = broker.after;
         let sizes = |before, after| cell(format!("{} -> {}", ByteSize(before), ByteSize(after)));
         [
             cell(broker.id),

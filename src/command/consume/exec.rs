@@ -53,7 +53,8 @@ pub async fn run(
         .stderr(Stdio::piped());
     set_variables(&mut command, group, message);
     let mut child = ProcessGroup(command.spawn()?);
-    let (stdin, stderr) = (child.0.stdin.take(), child.0.stderr.take());
+    let stdin = child.0.stdin.take();
+    let stderr = child.0.stderr.take();
     let mut tail = Vec::new();
     let write = async {
         if let Some(mut stdin) = stdin {
@@ -123,7 +124,8 @@ fn set_variables(command: &mut Command, group: &str, message: &Message) {
 /// Copies the command's standard error to that of this process, and keeps its end in `tail`.
 async fn forward_stderr(pipe: Option<ChildStderr>, tail: &mut Vec<u8>) {
     let Some(mut pipe) = pipe else { return };
-    let (mut chunk, mut stderr) = (vec![0; 16 << 10], tokio::io::stderr());
+    let mut chunk = vec![0; 16 << 10];
+    let mut stderr = tokio::io::stderr();
     while let Ok(length @ 1..) = pipe.read(&mut chunk).await {
         tail.extend_from_slice(&chunk[..length]);
         tail.drain(..tail.len().saturating_sub(ERROR_BYTES_MAX));

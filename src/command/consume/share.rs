@@ -85,21 +85,22 @@ fn settings(arguments: &ConsumeArguments, group: &str) -> Result<ShareSettings, 
 
 /// Runs the worker until a signal, a limit or a local I/O error.
 pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure> {
-    let (flags, group) = (
-        &arguments.share,
-        arguments.group.as_deref().unwrap_or_default(),
-    );
+    let flags = &arguments.share;
+    let group = arguments.group.as_deref().unwrap_or_default();
     let settings = settings(arguments, group)?;
     let stop = stop_on_signal()?;
     let mut client = arguments.bootstrap.connect().await?;
     client.topic(arguments.topic()).await?;
 
     // Writes are asynchronous, so that leases are extended while the reader is slow.
-    let (format, printer) = (arguments.record_format(output), Printer::new());
-    let (payloads, downloads) = (client.payloads(), Semaphore::new(DOWNLOADS_MAX));
+    let format = arguments.record_format(output);
+    let printer = Printer::new();
+    let payloads = client.payloads();
+    let downloads = Semaphore::new(DOWNLOADS_MAX);
     let decoder = RecordDecoder::new(arguments, &format, *output);
     let process = async |message: &Message| {
-        let (mut spool, mut permit) = (None, None);
+        let mut spool = None;
+        let mut permit = None;
         if let Some(payload) = message.stored_payload().filter(|_| format.has_value()) {
             // While the store is down, a waiting message must not use up its lease and an attempt.
             let Ok(acquired) = timeout(DOWNLOAD_WAIT_MAX, downloads.acquire()).await else {
@@ -114,7 +115,8 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
             match downloaded {
                 Ok(downloaded) => spool = Some(downloaded),
                 Err(error) => {
-                    let (topic, partition) = (&message.topic, message.partition);
+                    let topic = &message.topic;
+                    let partition = message.partition;
                     let text = format!("{topic}/{partition} offset {}: {error}", message.offset);
                     if let PayloadErrorKind::Local | PayloadErrorKind::Rejected(_) = error.kind() {
                         return Err(Failure::new(text));

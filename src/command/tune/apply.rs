@@ -84,7 +84,9 @@ fn format_change(change: &Change) -> String {
         Some(text) => text.trim().replace('\n', "; "),
         None => String::from("(no file)"),
     };
-    let (path, from, to) = (&change.path, value(&change.from), value(&change.to));
+    let path = &change.path;
+    let from = value(&change.from);
+    let to = value(&change.to);
     match &change.outcome {
         Outcome::Planned => format!("planned  {path}: {from} -> {to}"),
         Outcome::Changed => format!("changed  {path}: {from} -> {to}"),

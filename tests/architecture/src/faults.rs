@@ -63,7 +63,8 @@ fn check_tests_cell(tests: &str, files: &[SourceFile]) -> Option<String> {
         return Some("expected tests as `path` `name` pairs".to_owned());
     }
     spans.chunks(2).find_map(|pair| {
-        let (path, name) = (pair[0], pair[1]);
+        let path = pair[0];
+        let name = pair[1];
         let Some(file) = files.iter().find(|file| file.path == path) else {
             return Some(format!("`{path}` does not exist"));
         };

@@ -84,10 +84,8 @@ impl History {
     }
 
     fn unfinished(&self, invariant: &'static str, offset: u64) -> Violation {
-        let (message, last) = (
-            self.messages.get(&offset),
-            self.deliveries_of(offset).last(),
-        );
+        let message = self.messages.get(&offset);
+        let last = self.deliveries_of(offset).last();
         let details = format!("offset {offset} is unfinished: {message:?}, last delivery {last:?}");
         Violation::new(invariant, details)
     }

@@ -37,7 +37,8 @@ impl History {
     }
 
     fn check_contents(&self) -> CheckResult {
-        let (mut ids, mut offsets) = (BTreeMap::new(), BTreeMap::new());
+        let mut ids = BTreeMap::new();
+        let mut offsets = BTreeMap::new();
         let delivered = self.deliveries.iter().map(|delivery| &delivery.message);
         for received in delivered.chain(self.dead_letters.iter().map(|letter| &letter.message)) {
             let offset = received.offset;
@@ -110,8 +111,10 @@ impl History {
     }
 
     fn check_delivery(&self, delivery: &Delivery) -> CheckResult {
-        let (policy, message) = (&self.policy, &delivery.message);
-        let (offset, end_us) = (message.offset, delivery.span.end_us);
+        let policy = &self.policy;
+        let message = &delivery.message;
+        let offset = message.offset;
+        let end_us = delivery.span.end_us;
         let details = || format!("{delivery:?}");
         let has_version = !policy.has_versions
             || delivery.version == Some((self.slot_epoch, offset))
@@ -160,7 +163,9 @@ impl History {
     /// Checks that `next` can have been leased after `first`.
     fn check_succession(&self, first: &Delivery, next: &Delivery) -> CheckResult {
         let details = || format!("{first:?} is followed by {next:?}");
-        let (old, new, end_us) = (&first.message, &next.message, next.span.end_us);
+        let old = &first.message;
+        let new = &next.message;
+        let end_us = next.span.end_us;
         ensure(self.release_us(first) <= end_us, LEASES, details)?;
         ensure(first.accepted_until_us() <= end_us, RECEIPTS, details)?;
         let mut resets = self.resets_since(first.span.start_us);

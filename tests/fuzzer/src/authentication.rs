@@ -249,7 +249,8 @@ fn peer_messages() -> [Vec<u8>; 3] {
 
 fn peer(input: &[u8]) {
     let [challenge, request, response] = peer_messages();
-    let (as_request, as_response) = (sized(input), sized(input));
+    let as_request = sized(input);
+    let as_response = sized(input);
     record_result(&handshake::request(&SECRET, &sized(input), &CALLER, NONCE));
     let (_, accepted) = handshake::accept(&SECRET, NONCE, &as_request, CALLER.cluster, BrokerId(1));
     assert_eq!(accepted.is_ok(), request == as_request);

@@ -192,7 +192,8 @@ fn routes(bytes: &[u8]) {
 fn head(bytes: &[u8]) {
     let mut lines = bytes.splitn(4, |byte| *byte == b'\n');
     let mut line = || lines.next().filter(|line| !line.is_empty());
-    let (content_type, content_encoding) = (line(), line());
+    let content_type = line();
+    let content_encoding = line();
     let length = line().and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
     let head = RequestHead {
         content_type,

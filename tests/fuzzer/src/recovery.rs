@@ -103,7 +103,8 @@ fn recover(input: &[u8]) {
         LogPhase::Corrupt | LogPhase::Failed => return,
         phase => unreachable!("recovery ended in phase {phase:?}"),
     }
-    let (start, end) = (log.log.start(), log.log.end());
+    let start = log.log.start();
+    let end = log.log.end();
     assert!(start <= end, "log start {start} exceeds log end {end}");
     assert_eq!(log.log.durable_end(), end, "recovery left unsynced data");
     let read = read_all(&mut log);
@@ -314,7 +315,8 @@ fn overwrite(bytes: &mut [u8], position: usize, value: usize) {
 }
 
 fn copy_block(bytes: &mut [u8], position: usize, value: usize) {
-    let (from, to) = (position / 512 * 512, value % bytes.len().max(1) / 512 * 512);
+    let from = position / 512 * 512;
+    let to = value % bytes.len().max(1) / 512 * 512;
     let length = bytes.len() - from.max(to);
     bytes.copy_within(from..from + length.min(512 << (value % 4)), to);
 }

@@ -83,7 +83,9 @@ fn retry_samples() -> Vec<Vec<u8>> {
 
 /// A transaction that starts, gains a participant and is removed.
 fn transaction_sample() -> Vec<u8> {
-    let (key, producer, state) = ((0, "id"), (7, 0), TransactionState::Ongoing);
+    let key = (0, "id");
+    let producer = (7, 0);
+    let state = TransactionState::Ongoing;
     let participants = [(PARTITION, None::<&str>)];
     let transaction = (
         producer,

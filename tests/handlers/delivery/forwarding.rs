@@ -22,10 +22,8 @@ fn kafka_record_is_stored_without_the_headers_of_the_broker() {
     let producer = wait::for_value("the producer has an id", || {
         Some(kafka.request(&request, 4).unwrap()).filter(|response| response.error_code.is_none())
     });
-    let (derived_id, reference) = (
-        headers::derived_message_id(&[7; 16], 0, 9),
-        PayloadRef::default().upload_id(),
-    );
+    let derived_id = headers::derived_message_id(&[7; 16], 0, 9);
+    let reference = PayloadRef::default().upload_id();
     let forwarded = [
         ("trace", "1"),
         (headers::OBJECT, &reference),

@@ -257,7 +257,8 @@ fn publish_to_each(fixture: &Fixture, topic: &str, partitions: usize, count: usi
 fn limits_hold_and_no_partition_starves(fixture: &Fixture) {
     Queue::create(fixture, "spread", 6, "dead-letter");
     publish_to_each(fixture, "spread", 6, 200);
-    let (mut partitions, mut leased) = (BTreeSet::new(), Vec::new());
+    let mut partitions = BTreeSet::new();
+    let mut leased = Vec::new();
     while partitions.len() < 6 {
         let message = fixture.lease("spread", "spread", 1).remove(0);
         partitions.insert(message["partition"].as_u64());

@@ -50,7 +50,8 @@ fn share_fetch_of_one_message_asks_few_cores() {
             .counter("corelog_share_core_requests_total")
             .unwrap() as usize
     };
-    let (before, started_at) = (requests(), Instant::now());
+    let before = requests();
+    let started_at = Instant::now();
     for number in 0..FETCHES {
         publish(&fixture, number % PARTITIONS, "next");
         assert_eq!(payloads(&worker.lease_one()), ["next"]);
@@ -98,7 +99,8 @@ fn serve_another_broker_during_a_backlog(cluster: Cluster) {
             states.position(|state| state["replicas"].as_array().unwrap().iter().any(is_leader))
         })
     };
-    let (near, other) = (led_by(1), led_by(3));
+    let near = led_by(1);
+    let other = led_by(3);
     let message = json!({ "partition": near, "payload": "backlog" });
     fixture.publish_json("jobs", json!(vec![message; 100]));
     // The other cores are watched from now on.

@@ -151,7 +151,8 @@ async fn lease_at_its_limit_stays_valid<R: Runtime>(fixture: &Fixture) {
 
 async fn shutdown_finishes_the_only_leased_messages<R: Runtime>(fixture: &Fixture) {
     fill(fixture, "full", 1, 100, 100);
-    let (started, is_stopping) = (&Cell::new(0), &Cell::new(false));
+    let started = &Cell::new(0);
+    let is_stopping = &Cell::new(false);
     let handler = |_| async move {
         started.set(started.get() + 1);
         until::<R>(|| is_stopping.get()).await;

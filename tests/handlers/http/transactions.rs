@@ -127,7 +127,8 @@ fn fetch_waits_for_stable_offsets() {
     on_tokio(async {
         let address = fixture.broker.kafka_address();
         let client = Client::connect(&address, ClientSettings::default()).await;
-        let (settings, id) = (ProducerSettings::default(), TransactionSettings::new("a"));
+        let settings = ProducerSettings::default();
+        let id = TransactionSettings::new("a");
         let producer = TransactionalProducer::init(client.unwrap(), settings, id);
         let mut producer = producer.await.unwrap();
         let mut transaction = producer.begin().await.unwrap();
@@ -137,7 +138,8 @@ fn fetch_waits_for_stable_offsets() {
             offsets: vec![("orders".into(), 0, 1)],
         };
         transaction.send_offsets(&offsets).await.unwrap();
-        let (path, body) = ("/v1/groups/g/messages:fetch", json!({ "topic": "orders" }));
+        let path = "/v1/groups/g/messages:fetch";
+        let body = json!({ "topic": "orders" });
         assert_eq!(
             fixture.expect_error("POST", path, body).1,
             "unstable_offset_commit"
@@ -176,7 +178,8 @@ fn commit_that_is_fenced_after_its_writes_has_an_unknown_outcome() {
     fixture.post(A, Value::Null);
     let mut successor = fixture.broker.http().unwrap();
     let body = json!({ "messages": [{ "topic": "orders", "payload": "1" }] });
-    let (mut committed, mut attempt) = (0, 0);
+    let mut committed = 0;
+    let mut attempt = 0;
     // The successor starts at varying times, until it arrives between the write and the commit.
     let response = wait::for_value("an outcome is unknown", || {
         let started = Instant::now();

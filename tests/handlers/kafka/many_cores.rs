@@ -129,7 +129,8 @@ fn fetch_of_one_record_visits_one_core() {
     const FETCHES: u64 = 40;
     for cores in [4, 64] {
         let broker = start(cores, 128);
-        let (mut producer, batch) = (broker.kafka().unwrap(), record(BatchOptions::default()));
+        let mut producer = broker.kafka().unwrap();
+        let batch = record(BatchOptions::default());
         let mut consumer = Consumer::new(&broker, 128);
         let started_at = Instant::now();
         publish(&mut producer, [0], &batch);
@@ -152,7 +153,8 @@ fn fetch_of_one_record_visits_one_core() {
 #[test]
 fn min_bytes_applies_to_the_whole_response() {
     let broker = start(4, 4);
-    let (mut producer, batch) = (broker.kafka().unwrap(), record(BatchOptions::default()));
+    let mut producer = broker.kafka().unwrap();
+    let batch = record(BatchOptions::default());
     let mut consumer = Consumer::new(&broker, 4);
     thread::scope(|scope| {
         let fetch = scope.spawn(|| consumer.fetch(3_000, 20_000));
@@ -168,7 +170,8 @@ fn min_bytes_applies_to_the_whole_response() {
 #[test]
 fn waiting_fetch_returns_all_partitions_of_one_step() {
     let broker = start(1, 40);
-    let (mut producer, batch) = (broker.kafka().unwrap(), record(BatchOptions::default()));
+    let mut producer = broker.kafka().unwrap();
+    let batch = record(BatchOptions::default());
     let mut consumer = Consumer::new(&broker, 40);
     let mut most_partitions = 0;
     // The first writes of the logs allocate space, so they complete in different steps.
@@ -186,7 +189,8 @@ fn waiting_fetch_returns_all_partitions_of_one_step() {
 #[test]
 fn min_bytes_applies_to_the_whole_response_of_a_parked_fetch() {
     let broker = start(4, 4);
-    let (mut producer, batch) = (broker.kafka().unwrap(), record(BatchOptions::default()));
+    let mut producer = broker.kafka().unwrap();
+    let batch = record(BatchOptions::default());
     let mut consumer = Consumer::new(&broker, 4);
     // A fetch that names a partition twice cannot be watched.
     consumer.repeated = Some(3);
@@ -277,7 +281,8 @@ fn lone_forwarded_requests_never_wait() {
 #[test]
 fn http_fetch_without_offsets_starts_at_the_log_start() {
     let broker = start(2, 2);
-    let (mut producer, batch) = (broker.kafka().unwrap(), record(BatchOptions::default()));
+    let mut producer = broker.kafka().unwrap();
+    let batch = record(BatchOptions::default());
     (0..3).for_each(|_| drop(publish(&mut producer, [0, 1], &batch)));
     let mut http = broker.http().unwrap();
     let offsets = json!([{ "partition": 0, "offset": 2 }, { "partition": 1, "offset": 3 }]);
@@ -459,6 +464,7 @@ fn http_fetch_of_one_record_visits_one_core_of_the_cluster() {
     round(0);
     let before = reads();
     (1..=FETCHES).for_each(&mut round);
-    let (visits, renewals) = (reads() - before, started_at.elapsed().as_secs() / 5);
+    let visits = reads() - before;
+    let renewals = started_at.elapsed().as_secs() / 5;
     assert!(visits <= FETCHES + renewals * 12, "{visits} visits");
 }

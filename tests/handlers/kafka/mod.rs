@@ -223,10 +223,8 @@ fn not_leader_response_includes_current_leader() {
         .iter()
         .find(|topic| topic.name == name)
         .unwrap();
-    let (leader, epoch) = (
-        topic.partitions[0].leader_id,
-        topic.partitions[0].leader_epoch,
-    );
+    let leader = topic.partitions[0].leader_id;
+    let epoch = topic.partitions[0].leader_epoch;
     let leader_node = metadata
         .brokers
         .iter()

@@ -105,7 +105,8 @@ fn reader_of_the_offsets_topic_keeps_its_size_limit_and_survives_a_snapshot() {
     let mut http = fixture.broker.http().unwrap();
     message_api::create_topic(&mut http, "wide", 32).unwrap();
     // The keys of this group make the coordinator compress its batches.
-    let (group, metadata) = ("g".repeat(1_000), "m".repeat(4_000));
+    let group = "g".repeat(1_000);
+    let metadata = "m".repeat(4_000);
     let partitions = (0..PARTITIONS).map(|partition_index| OffsetCommitRequestPartition {
         partition_index,
         committed_metadata: Some(metadata.as_str().into()),

@@ -25,14 +25,12 @@ fn fetch_session_reports_a_new_last_stable_offset() {
     let mut producer = Producer::new(&[fixture.broker.kafka_address()], "session", 0);
     producer.run("init write/12");
     let mut request = producer.fetch_request();
-    (
-        request.session_epoch,
-        request.topics[0].partitions[0].fetch_offset,
-    ) = (0, 1);
+    request.session_epoch = 0;
+    request.topics[0].partitions[0].fetch_offset = 1;
     let mut fetch = || {
         let response = fixture.kafka.request(&request, 12).unwrap();
-        (request.session_id, request.session_epoch) =
-            (response.session_id, request.session_epoch + 1);
+        request.session_id = response.session_id;
+        request.session_epoch += 1;
         let partitions = response
             .responses
             .into_iter()

@@ -78,7 +78,8 @@ async fn consumer_joins_despite_canceled_polls<R: Runtime>(broker: Broker) {
     let producer = Producer::<R>::start(connect(&broker).await, ProducerSettings::default());
     publish(&producer, 0..100).await;
     let mut consumer = join_group::<R>(&broker, GroupSettings::new("billing", &[TOPIC])).await;
-    let (started_at, mut count) = (Instant::now(), 0);
+    let started_at = Instant::now();
+    let mut count = 0;
     while count < 100 {
         assert!(
             started_at.elapsed() < TIMEOUT,
@@ -106,7 +107,8 @@ on_both_runtimes!(uncommitted_records_are_redelivered_after_rebalance(
 ));
 async fn uncommitted_records_are_redelivered_after_rebalance<R: Runtime>(broker: Broker) {
     let (mut first, mut second) = active_and_joining_members::<R>(&broker).await;
-    let (started_at, mut numbers) = (Instant::now(), Vec::new());
+    let started_at = Instant::now();
+    let mut numbers = Vec::new();
     while numbers.len() < 700 {
         assert!(
             started_at.elapsed() < TIMEOUT,
@@ -331,14 +333,16 @@ on_both_runtimes!(
 async fn classic_member_consumes_while_its_group_is_converted_and_back<R: Runtime>(broker: Broker) {
     let (mut native, _) = active_and_joining_members::<R>(&broker).await;
     let open = || corelog_harness::http::Connection::open(&broker.http_address()).unwrap();
-    let (mut http, mut joiner) = (open(), open());
+    let mut http = open();
+    let mut joiner = open();
     let join = serde_json::json!({ "topics": [TOPIC], "session_timeout_ms": 600_000, "instance_id": "http" });
     let joining = std::thread::spawn(move || {
         joiner
             .post("/v1/groups/billing/members:join", &join)
             .unwrap()
     });
-    let (all, started_at) = (PARTITIONS as usize, Instant::now());
+    let all = PARTITIONS as usize;
+    let started_at = Instant::now();
     for (group_type, partitions) in [("consumer", all.div_ceil(2)), ("classic", all)] {
         loop {
             native.next(50).await.unwrap();

@@ -17,7 +17,8 @@ use corelog_steps::native_client::{TOPIC, results, sorted};
 use crate::runtimes::{on_both_runtimes, on_tokio};
 
 async fn create<R: Runtime>(address: &str, topic: &str, partitions: i32) -> Client<R> {
-    let (mut client, topic) = (connect(address).await, NewTopic::new(topic, partitions));
+    let mut client = connect(address).await;
+    let topic = NewTopic::new(topic, partitions);
     client.create_topic(&topic).await.unwrap();
     client
 }

@@ -31,10 +31,8 @@ use crate::security::Setup;
 fn large_values_and_tombstones_are_part_of_a_transaction() {
     let fixture = Fixture::start(Setup::standalone());
     on_tokio(async {
-        let (client, id) = (
-            connect::<Tokio>(&fixture).await,
-            TransactionSettings::new("a"),
-        );
+        let client = connect::<Tokio>(&fixture).await;
+        let id = TransactionSettings::new("a");
         let producer = TransactionalProducer::init(client, ProducerSettings::default(), id);
         let mut producer = producer.await.unwrap();
         let values = [1, 2].map(|seed| sample(LARGE_BYTES, seed));
@@ -77,7 +75,8 @@ async fn small_and_large_values_keep_their_order<R: Runtime>() {
     assert_eq!(fixture.objects().len(), 3);
 
     // A download continues across polls that are too short for it.
-    let (mut consumer, mut records) = (member::<R>(&fixture, "readers", true).await, Vec::new());
+    let mut consumer = member::<R>(&fixture, "readers", true).await;
+    let mut records = Vec::new();
     let deadline = Instant::now() + wait::TIMEOUT;
     while records.len() < bodies.len() && Instant::now() < deadline {
         records.extend(
@@ -116,7 +115,8 @@ async fn small_and_large_values_keep_their_order<R: Runtime>() {
         headers: &headers,
         ..record(&bodies[1])
     };
-    let (producer, small) = (producer::<R>(&fixture).await, record(b"later"));
+    let producer = producer::<R>(&fixture).await;
+    let small = record(b"later");
     let other_key = ProducerRecord {
         key: Some(b"b"),
         ..small
@@ -170,10 +170,8 @@ async fn damaged_object_is_not_committed_or_acknowledged<R: Runtime>() {
         }) => error.kind(),
         error => panic!("{error}"),
     };
-    let (mut loading, mut streaming) = (
-        member::<R>(&fixture, "a", true).await,
-        member::<R>(&fixture, "b", false).await,
-    );
+    let mut loading = member::<R>(&fixture, "a", true).await;
+    let mut streaming = member::<R>(&fixture, "b", false).await;
     fs::write(&object, sample(LARGE_BYTES, 2)).unwrap();
     assert_eq!(next(&mut loading).await.next_offset, 1);
     assert_eq!(
@@ -182,7 +180,8 @@ async fn damaged_object_is_not_committed_or_acknowledged<R: Runtime>() {
     );
     assert_eq!(commit(&fixture, &mut loading, "a").await, Some(1));
 
-    let (batch, mut size) = (next(&mut streaming).await, 0);
+    let batch = next(&mut streaming).await;
+    let mut size = 0;
     let count = |chunk: &[u8]| {
         size += chunk.len();
         Ok(())
@@ -235,7 +234,8 @@ fn upload_that_outlasts_its_session_is_repeated() {
             .change("PATCH", "/v1/cluster/config", &change);
     };
     set_lifetime("2000");
-    let (body, mut is_first) = (sample(LARGE_BYTES, 1), true);
+    let body = sample(LARGE_BYTES, 1);
+    let mut is_first = true;
     let stall = |sent, size| {
         if sent == size && std::mem::take(&mut is_first) {
             set_lifetime("900000");
@@ -245,10 +245,8 @@ fn upload_that_outlasts_its_session_is_repeated() {
         }
     };
     on_tokio(async {
-        let (producer, record) = (
-            producer::<Tokio>(&fixture).await,
-            ProducerRecord::to("videos"),
-        );
+        let producer = producer::<Tokio>(&fixture).await;
+        let record = ProducerRecord::to("videos");
         let delivery = producer
             .enqueue_from(&record, Cursor::new(&body), stall)
             .await;

@@ -24,7 +24,8 @@ const TRANSFERS: &str = "corelog_payload_transfers_total";
 /// Sends a PUT request with custom framing, closes the sending side and returns the response.
 fn put_framed(session: &Value, header_lines: &str, body: &[u8]) -> String {
     let (address, path) = split_url(&session["url"]);
-    let (mut socket, mut response) = (TcpStream::connect(address).unwrap(), String::new());
+    let mut socket = TcpStream::connect(address).unwrap();
+    let mut response = String::new();
     write!(
         socket,
         "PUT {path} HTTP/1.1\r\nhost: {address}\r\n{header_lines}\r\n"
@@ -119,7 +120,8 @@ fn invalid_bodies_publish_nothing_and_leave_nothing_behind() {
 
     // The store writes a body of this size in several parts.
     let body = sample(6 << 20, 1);
-    let (session, size) = (fixture.open("videos", &body), body.len());
+    let session = fixture.open("videos", &body);
+    let size = body.len();
     assert_eq!(error(&put(&session, &sample(size, 2))), "payload_mismatch");
     let chunk = |data: &[u8]| {
         [
@@ -129,10 +131,8 @@ fn invalid_bodies_publish_nothing_and_leave_nothing_behind() {
         ]
         .concat()
     };
-    let (length, expect) = (
-        |bytes: usize| format!("content-length: {bytes}\r\n"),
-        "expect: 100-continue\r\n",
-    );
+    let length = |bytes: usize| format!("content-length: {bytes}\r\n");
+    let expect = "expect: 100-continue\r\n";
     for (header_lines, sent, expected) in [
         (length(size - 1) + expect, Vec::new(), "payload_mismatch"),
         (length(size + 1) + expect, Vec::new(), "payload_mismatch"),
@@ -203,10 +203,8 @@ fn damaged_objects_are_never_returned_whole() {
     let fixture = Fixture::start(Setup::standalone());
     let mut body = sample(3 << 20, 1);
     success(&fixture.publish_raw("videos", &body));
-    let (file, url) = (
-        fixture.objects().remove(0),
-        fixture.message("videos", 0)["payload_ref"]["url"].clone(),
-    );
+    let file = fixture.objects().remove(0);
+    let url = fixture.message("videos", 0)["payload_ref"]["url"].clone();
     let read = || [fixture.read_raw("videos", 0), get(&url)];
     body[7] ^= 1;
     fs::write(&file, &body).unwrap();
@@ -245,7 +243,8 @@ fn reader_that_stalls_is_disconnected() {
     success(&fixture.publish_raw("videos", &body));
     let message = fixture.message("videos", 0);
     let (address, path) = split_url(&message["payload_ref"]["url"]);
-    let (mut socket, mut status) = (TcpStream::connect(address).unwrap(), [0; 12]);
+    let mut socket = TcpStream::connect(address).unwrap();
+    let mut status = [0; 12];
     socket.set_read_timeout(Some(wait::TIMEOUT)).unwrap();
     write!(socket, "GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").unwrap();
     socket.read_exact(&mut status).unwrap();

@@ -38,10 +38,8 @@ fn batch(codec: Codec, value: Option<&[u8]>, name: &str, header: &str) -> Bytes 
 #[test]
 fn producers_publish_uploads_but_cannot_forge_references() {
     let fixture = Fixture::start(Setup::standalone());
-    let (mut kafka, body) = (
-        fixture.secured.kafka(0, &fixture.access()),
-        sample(LARGE_BYTES, 1),
-    );
+    let mut kafka = fixture.secured.kafka(0, &fixture.access());
+    let body = sample(LARGE_BYTES, 1);
     let open = OpenUploadRequest {
         topic: "videos".into(),
         size: body.len() as i64,

@@ -61,10 +61,8 @@ fn unreferenced_objects_are_deleted() {
         success(&fixture.publish_raw(topic, &body));
     }
     let removed = fixture.message("videos", 0);
-    let (unpublished, late) = (
-        fixture.upload("videos", &body),
-        fixture.open("videos", &body),
-    );
+    let unpublished = fixture.upload("videos", &body);
+    let late = fixture.open("videos", &body);
     let (address, path) = split_url(&late["url"]);
     let mut socket = TcpStream::connect(address).unwrap();
     write!(
@@ -117,7 +115,8 @@ fn unreferenced_objects_are_deleted() {
 #[test]
 fn payload_survives_retry_dead_letter_source_expiry_and_redrive() {
     let fixture = start(Setup::standalone());
-    let (body, unreferenced) = (sample(LARGE_BYTES, 1), sample(LARGE_BYTES, 2));
+    let body = sample(LARGE_BYTES, 1);
+    let unreferenced = sample(LARGE_BYTES, 2);
     let settle = |verb: &str, message: &Value, mut request: Value| {
         request["receipts"] = json!([message["receipt"]]);
         assert_eq!(

@@ -134,7 +134,8 @@ fn stalled_uploads_time_out_and_leave_transfers_for_other_tenants() {
     let session = fixture.open("videos", &body);
     let (address, path) = split_url(&session["url"]);
     let start_upload = || {
-        let (mut socket, mut status) = (TcpStream::connect(address).unwrap(), [0; 12]);
+        let mut socket = TcpStream::connect(address).unwrap();
+        let mut status = [0; 12];
         write!(socket, "PUT {path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {}\r\nexpect: 100-continue\r\n\r\n", body.len()).unwrap();
         socket.read_exact(&mut status).unwrap();
         (&status == b"HTTP/1.1 100").then_some(socket)

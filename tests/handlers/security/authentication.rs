@@ -184,7 +184,8 @@ fn unauthenticated_connections_are_bounded_and_lock_no_client_out() {
         .cores(1)
         .configure(|options| options.settings.connections_per_core_max = AutoOr::Value(4))
         .start();
-    let (broker, operator) = (secured.broker(0), secured.user(OPERATOR));
+    let broker = secured.broker(0);
+    let operator = secured.user(OPERATOR);
     let mut oversized = raw_handshake(broker);
     oversized.write_all(&20_000_u32.to_be_bytes()).unwrap();
     read_until_closed(&oversized);
@@ -337,7 +338,8 @@ fn wrong_passwords_and_unknown_users_fail_alike_and_are_never_logged() {
     };
     // The fixture may have tried to log in before the operator existed.
     let before = failures();
-    let (users, secret) = ([OPERATOR, "unknown", "unknown"], password(OPERATOR));
+    let users = [OPERATOR, "unknown", "unknown"];
+    let secret = password(OPERATOR);
     let plain = users.map(|user| failed_login(&secured, "PLAIN", format!("\0{user}\0{secret}x")));
     assert_eq!(plain[0], plain[1]);
     let [known, unknown, again] =

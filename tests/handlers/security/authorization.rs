@@ -31,7 +31,8 @@ fn moving_slots_requires_alter() {
     let settings = json!({ "corelog.partitioner": "routed" });
     let topic = json!({ "name": "orders", "partitions": 1, "settings": settings });
     secured.call("shop", "POST", "/v1/topics", &topic);
-    let (path, change) = ("/v1/topics/orders", json!({ "move_slots": [1] }));
+    let path = "/v1/topics/orders";
+    let change = json!({ "move_slots": [1] });
     for (user, operation, status, partitions) in [
         ("tuner", "alter_configs", 403, 1),
         ("owner", "alter", 200, 2),
@@ -212,13 +213,12 @@ fn write_permission_allows_neither_auto_creation_nor_unsafe_recovery() {
 
 /// Revokes an ACL while a Kafka fetch and a forwarded long poll wait for longer than the clients' timeouts.
 fn revoke_during_fetches(secured: &Secured, publishes: bool) {
-    let (bob, leader) = (&secured.user("bob"), secured.leader("shop", "orders", 0));
+    let bob = &secured.user("bob");
+    let leader = secured.leader("shop", "orders", 0);
     secured.allow("shop", "bob", "read", "topic", "orders");
     let mut producer = secured.kafka(leader, &secured.user("shop"));
-    let (mut kafka, mut http) = (
-        secured.kafka(leader, bob),
-        secured.http((leader + 1) % 3, bob),
-    );
+    let mut kafka = secured.kafka(leader, bob);
+    let mut http = secured.http((leader + 1) % 3, bob);
     thread::scope(|scope| {
         let fetch = scope.spawn(|| {
             wait::for_value("the fetch ends for another reason than a failover", || {

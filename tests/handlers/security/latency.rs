@@ -66,7 +66,8 @@ fn forwarded_publish_is_counted_where_it_arrived_with_the_stages_of_its_leader()
     let secured = Setup::zones().start();
     secured.create_topic(OPERATOR, "orders", 1);
     let leader = secured.leader(OPERATOR, "orders", 0);
-    let (follower, access) = ((leader + 1) % 3, secured.user(OPERATOR));
+    let follower = (leader + 1) % 3;
+    let access = secured.user(OPERATOR);
     wait::until("the publish is acknowledged", || {
         secured
             .request(follower, &access, "POST", PUBLISH, &message())

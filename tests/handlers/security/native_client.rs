@@ -127,7 +127,8 @@ on_both_runtimes!(valid_credentials_work_and_invalid_ones_report_the_cause(
     super::start()
 ));
 async fn valid_credentials_work_and_invalid_ones_report_the_cause<R: Runtime>(shop: Shop) {
-    let (authority, other) = (&shop.secured.authority, Authority::new().unwrap());
+    let authority = &shop.secured.authority;
+    let other = Authority::new().unwrap();
     let with_password = |password: &str| {
         MECHANISMS.map(|mechanism| sasl(&shop, Credentials::new(mechanism, "bob", password)))
     };

@@ -69,10 +69,8 @@ impl<'a> Tenant<'a> {
     }
 
     fn publish(&self, broker: usize, bytes: usize) -> http::Response {
-        let (mut http, path) = (
-            self.secured.http(broker, &self.access),
-            format!("{PUBLISH}?partition=0"),
-        );
+        let mut http = self.secured.http(broker, &self.access);
+        let path = format!("{PUBLISH}?partition=0");
         http.request_with(
             "POST",
             &path,

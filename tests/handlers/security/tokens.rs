@@ -22,7 +22,8 @@ use super::Setup;
 
 #[test]
 fn tokens_are_validated_and_sessions_end_unless_they_are_renewed() {
-    let (key, scratch) = (IssuerKey(1), Scratch::new("corelog-jwks").unwrap());
+    let key = IssuerKey(1);
+    let scratch = Scratch::new("corelog-jwks").unwrap();
     let path = scratch.path().join("keys.json");
     fs::write(&path, key.key_set()).unwrap();
     let secured = Setup::standalone()

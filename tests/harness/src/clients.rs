@@ -238,7 +238,8 @@ impl Client {
     /// If the client fails.
     pub fn produce_during(&self, brokers: &str, load: &Load, action: impl FnOnce(&Child)) {
         let codecs = load.codecs.join(",");
-        let (count, pause) = (load.count.to_string(), load.pause_ms.to_string());
+        let count = load.count.to_string();
+        let pause = load.pause_ms.to_string();
         let arguments = [load.topic, load.prefix, &codecs, &count, &pause];
         let mut process = Process::start(self, "produce", brokers, &arguments);
         // Keep the pipe open so that the client's writes to stdout succeed.

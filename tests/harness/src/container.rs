@@ -73,7 +73,8 @@ impl Sandbox {
                 rlim_cur: LOCKED_BYTES,
                 rlim_max: LOCKED_BYTES,
             };
-            let (on, unused): (c_ulong, c_ulong) = (1, 0);
+            let on: c_ulong = 1;
+            let unused: c_ulong = 0;
             // SAFETY: the kernel only reads `limit` and `program`, which outlive the calls.
             let failed = unsafe {
                 for capability in (0..64_u64).filter(|bit| CAPABILITIES >> bit & 1 == 0) {

@@ -80,7 +80,8 @@ impl Network {
     pub fn new(hosts: usize) -> io::Result<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         remove_leftovers();
-        let (pid, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let pid = std::process::id();
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let subnet = pid.wrapping_mul(16).wrapping_add(number) % SUBNET_COUNT;
         let address = |host: u32| Ipv4Addr::from_bits(FIRST_SUBNET + (subnet << 8) + host);
         let name = format!("{NAME_PREFIX}{pid}n{number}");

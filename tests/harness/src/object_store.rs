@@ -67,7 +67,8 @@ impl S3Server {
     /// # Errors
     /// If `minio` is not installed.
     pub fn minio() -> io::Result<Self> {
-        let (scratch, [port]) = (Scratch::new("minio")?, free_ports()?);
+        let scratch = Scratch::new("minio")?;
+        let [port] = free_ports()?;
         fs::create_dir_all(scratch.path().join("data").join(BUCKET))?;
         let secret = String::from("first-secret-key");
         let process = spawn_minio(scratch.path(), port, &secret)?;
@@ -81,7 +82,8 @@ impl S3Server {
     /// # Errors
     /// If `weed` is not installed.
     pub fn seaweedfs() -> io::Result<Self> {
-        let (scratch, ports) = (Scratch::new("seaweedfs")?, free_ports::<8>()?);
+        let scratch = Scratch::new("seaweedfs")?;
+        let ports = free_ports::<8>()?;
         let secret = String::from("first-secret-key");
         let mut command = server_command("weed", scratch.path())?;
         command.args([
@@ -259,7 +261,8 @@ impl Proxy {
     /// If no port can be bound.
     pub fn start(target: u16) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let (port, state) = (listener.local_addr()?.port(), Arc::default());
+        let port = listener.local_addr()?.port();
+        let state = Arc::default();
         let weak: Weak<Mutex<ProxyState>> = Arc::downgrade(&state);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -286,7 +289,8 @@ impl Proxy {
             .map(|pattern| String::from(*pattern))
             .collect();
         let mut state = lock(&self.state);
-        (state.fault, state.affected) = (Some((fault, patterns)), 0);
+        state.fault = Some((fault, patterns));
+        state.affected = 0;
     }
 
     /// Stops rejecting uploads with unsigned trailers, whose signature MinIO did not verify before April 2025.

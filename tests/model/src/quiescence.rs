@@ -122,8 +122,10 @@ impl LinkModel {
     }
 
     fn deliver(&self, state: &mut State, message: Message) {
-        let (leader, follower) = (&mut state.leader, &mut state.follower);
-        let (is_in_role, generation) = (follower.left_role_at.is_none(), follower.generation);
+        let leader = &mut state.leader;
+        let follower = &mut state.follower;
+        let is_in_role = follower.left_role_at.is_none();
+        let generation = follower.generation;
         match message {
             Message::Append { end } if is_in_role => follower.end = follower.end.max(end),
             Message::Quiesce { request, end }
@@ -189,17 +191,22 @@ impl Model for LinkModel {
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut next = state.clone();
-        let (leader, follower) = (&mut next.leader, &mut next.follower);
+        let leader = &mut next.leader;
+        let follower = &mut next.follower;
         match action {
             Action::Append => {
-                (leader.end, leader.has_asked, leader.agreed) = (leader.end + 1, false, None);
+                leader.end = leader.end + 1;
+                leader.has_asked = false;
+                leader.agreed = None;
                 let end = leader.end;
                 next.send(Message::Append { end });
             }
             Action::RequestQuiesce => {
-                (leader.requests, leader.has_asked, leader.agreed) =
-                    (leader.requests + 1, true, None);
-                let (request, end) = (leader.requests, leader.end);
+                leader.requests = leader.requests + 1;
+                leader.has_asked = true;
+                leader.agreed = None;
+                let request = leader.requests;
+                let end = leader.end;
                 next.send(Message::Quiesce { request, end });
             }
             Action::SendHeartbeat => {

@@ -250,7 +250,8 @@ impl fmt::Display for PairCoverage {
                 }
             }
         }
-        let (allowed, missing) = (self.0.len(), self.missing().len());
+        let allowed = self.0.len();
+        let missing = self.missing().len();
         write!(f, "\nreached {} of {allowed} pairs", allowed - missing)
     }
 }

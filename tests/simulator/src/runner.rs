@@ -180,7 +180,8 @@ pub fn search<T: Send + Sync>(
     visit: impl Fn(Run) -> Option<T> + Sync,
 ) -> Option<T> {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let (runs, found) = (Mutex::new(runs), OnceLock::new());
+    let runs = Mutex::new(runs);
+    let found = OnceLock::new();
     let next = || runs.lock().ok()?.next().filter(|_| found.get().is_none());
     std::thread::scope(|scope| {
         for _ in 0..threads.unwrap_or(cpus).max(1) {

@@ -380,7 +380,8 @@ fn same_seed_produces_same_trace() {
         let mut previous_hash = 0;
         for seed in 1..=6 {
             let run = Run::new(workload, seed);
-            let (first, second) = (run.execute(true).trace, run.execute(true).trace);
+            let first = run.execute(true).trace;
+            let second = run.execute(true).trace;
             assert_eq!(first.lines(), second.lines(), "{run}");
             assert_eq!(first.hash(), second.hash(), "{run}");
             assert!(first.events() > 100, "too few steps: {run}");

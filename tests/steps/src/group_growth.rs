@@ -30,7 +30,8 @@ impl<'a, D: Deployment> Member<'a, D> {
 
     pub fn fetch(&self, from: &str) -> Vec<Value> {
         let mut body = self.fence();
-        (body["from"], body["max_wait_ms"]) = (json!(from), json!(0));
+        body["from"] = json!(from);
+        body["max_wait_ms"] = json!(0);
         self.fixture.fetch("g", body)
     }
 

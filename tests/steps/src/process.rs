@@ -198,7 +198,8 @@ impl Secured<TestCluster> {
 
     /// The path of a client profile with the user's [`password`].
     pub fn profile(&self, user: &str) -> PathBuf {
-        let (bootstrap, password) = (self.bootstrap(), password(user));
+        let bootstrap = self.bootstrap();
+        let password = password(user);
         let mut text =
             format!("bootstrap = {bootstrap:?}\nuser = {user:?}\npassword = {password:?}\n");
         if self.anonymous().tls.is_some() {

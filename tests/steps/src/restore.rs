@@ -19,7 +19,8 @@ pub fn write_manifest(
     partition: u32,
     edit: impl FnOnce(&mut TopicDescription),
 ) -> Value {
-    let (cluster, topic) = ("1".repeat(32), TopicId([2; 16]));
+    let cluster = "1".repeat(32);
+    let topic = TopicId([2; 16]);
     let configs = [("remote.storage.enable".into(), Some("true".into()))];
     let mut manifest = Manifest {
         log: RemoteLog {

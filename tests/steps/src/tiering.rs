@@ -124,7 +124,8 @@ impl Partition {
 
     /// Reads and checks at least these offsets, and retries failed fetches.
     pub fn read(&self, fixture: &Fixture<impl Deployment>, offsets: Range<i64>) {
-        let (mut kafka, mut next) = (connect_to_leader(fixture), offsets.start);
+        let mut kafka = connect_to_leader(fixture);
+        let mut next = offsets.start;
         while next < offsets.end {
             next = wait::for_value(&format!("offset {next} is readable"), || {
                 let result = self.try_read(&mut kafka, next);

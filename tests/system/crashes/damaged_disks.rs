@@ -112,10 +112,8 @@ fn settlements_on_a_full_disk_succeed_or_can_be_repeated() {
     disk.power().limit_free_bytes(Some(0));
     fixture.ack("workers", done);
     let nack = |message: &[Value]| json!({ "receipts": receipts(message), "error": "x".repeat(1_000), "delay_ms": 1 });
-    let (path, mut http) = (
-        "/v1/groups/workers/messages:nack",
-        fixture.broker().http().unwrap(),
-    );
+    let path = "/v1/groups/workers/messages:nack";
+    let mut http = fixture.broker().http().unwrap();
     let rejected = failed.chunks(1).enumerate().find_map(|(index, message)| {
         let response = http
             .request("POST", path, nack(message).to_string().as_bytes())

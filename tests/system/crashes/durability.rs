@@ -140,10 +140,8 @@ fn run_kills(seed: u64) {
 #[test]
 fn journal_is_replayed_with_another_core_count_and_its_corruption_stops_the_broker() {
     let scratch = Scratch::new("journal").unwrap();
-    let (data, journal) = (
-        scratch.path().join("data"),
-        scratch.path().join("data/journal"),
-    );
+    let journal = scratch.path().join("data/journal");
+    let data = scratch.path().join("data");
     let with_cores = |cores| Options {
         cores,
         data_directory: Some(data.clone()),

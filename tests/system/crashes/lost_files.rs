@@ -275,7 +275,8 @@ fn produce_value(fixture: &Fixture, topic: &str, partition: usize, value: &[u8])
 
 /// The offsets of the records that a broker itself serves in a partition of `events`, once it serves up to `end`.
 fn stored_offsets(fixture: &Fixture, broker: usize, partition: usize, end: i64) -> Vec<i64> {
-    let (mut offsets, mut next) = (Vec::new(), 0);
+    let mut offsets = Vec::new();
+    let mut next = 0;
     while next < end {
         let partitions = vec![FetchPartition {
             partition: partition as i32,
@@ -369,10 +370,8 @@ fn populate(root: &Path, value_bytes: usize) -> (Directory, Directory) {
         older = Some(directory.copy_to(root.with_extension("older")));
     });
     append_events(&fixture, 1, value_bytes);
-    let (path, binary) = (
-        "/v1/topics/orders/messages:publish",
-        "content-type: application/octet-stream\r\n",
-    );
+    let path = "/v1/topics/orders/messages:publish";
+    let binary = "content-type: application/octet-stream\r\n";
     let mut http = fixture.broker().http().unwrap();
     assert!(
         http.request_with("POST", path, binary, &vec![1; 2 << 20])
@@ -473,10 +472,8 @@ fn check_single_broker(directory: &Directory, damaged: &Path, role: Role, damage
     }
     assert_only_reported_records_are_lost(&fixture, &report);
     if role == Object {
-        let (path, binary) = (
-            "/v1/topics/orders/partitions/0/messages/0",
-            "accept: application/octet-stream\r\n",
-        );
+        let path = "/v1/topics/orders/partitions/0/messages/0";
+        let binary = "accept: application/octet-stream\r\n";
         let response = fixture
             .broker()
             .http()
@@ -502,10 +499,8 @@ fn single_broker_stops_until_the_loss_is_accepted() {
         for &damage in if is_long() { damages } else { &one } {
             eprintln!("{pattern}: {damage:?}");
             let directory = original.copy_to(scratch.path().join("data"));
-            let (path, source) = (
-                directory.resolve(pattern),
-                if damage == Older { &older } else { &foreign },
-            );
+            let path = directory.resolve(pattern);
+            let source = if damage == Older { &older } else { &foreign };
             inflict(damage, &path, || source.resolve(pattern));
             if catch_unwind(|| check_single_broker(&directory, &path, role, damage)).is_err() {
                 failures.push((pattern, damage));
@@ -585,7 +580,8 @@ fn replica_repairs_itself() {
     append_events(&fixture, END_OFFSET, VALUE_BYTES);
     use_internal_topics(&fixture);
     fixture.cluster.wait_converged("events").unwrap();
-    let (directory, peer) = (Directory::of(&fixture, VICTIM), Directory::of(&fixture, 1));
+    let directory = Directory::of(&fixture, VICTIM);
+    let peer = Directory::of(&fixture, 1);
     wait::until("the victim has all logs", || {
         directory.internal_partitions().len() == 4
     });
@@ -995,10 +991,8 @@ fn replica_notices_an_older_copy_of_its_directory() {
     let mut fixture = start_zones(&store);
     append_events(&fixture, END_OFFSET - 1, VALUE_BYTES);
     let directory = Directory::of(&fixture, VICTIM);
-    let (partition, older) = (
-        directory.resolve("{events}/0"),
-        scratch.path().join("older"),
-    );
+    let partition = directory.resolve("{events}/0");
+    let older = scratch.path().join("older");
     restart_cleanly(&mut fixture, VICTIM, || copy(&partition, &older));
     append_events(&fixture, 1, VALUE_BYTES);
     await_floor(&directory, "events", END_OFFSET);
@@ -1013,7 +1007,8 @@ fn single_broker_notices_an_older_copy_of_both_journal_files() {
     let mut fixture = standalone(Broker::start(options(None)).unwrap());
     create_topics(&fixture);
     let root = fixture.broker().data_directory();
-    let (journal, older) = (root.join("journal"), scratch.path().join("older"));
+    let journal = root.join("journal");
+    let older = scratch.path().join("older");
     append_to_journal(&fixture, 0);
     copy(&journal, &older);
     // The first update may have been under way during the copy.

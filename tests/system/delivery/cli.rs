@@ -220,7 +220,8 @@ fn delays_and_local_errors_lose_no_message() {
 
 #[test]
 fn command_is_killed_with_its_lease_and_finishes_after_a_signal() {
-    let (fixture, scratch) = (&Fixture::standalone(), Scratch::new("exec").unwrap());
+    let fixture = &Fixture::standalone();
+    let scratch = Scratch::new("exec").unwrap();
     run(
         fixture,
         "corelog topic create t -p 1; corelog publish t one two; corelog group settings short -c corelog.lease.max.ms=3s",
@@ -307,7 +308,8 @@ fn pending_dead_letters_are_reported_and_a_former_topic_is_read() {
     fixture.call("DELETE", "/v1/topics/new", &Value::Null);
     fail("pending");
 
-    let (former, notice) = ("--dead-letter-topic t.g.dlq", "1 dead letter not included");
+    let former = "--dead-letter-topic t.g.dlq";
+    let notice = "1 dead letter not included";
     assert_prints(fixture, "dlq list g -t t", 0, notice);
     assert_prints(fixture, "dlq show g -t t", 1, notice);
     assert_prints(fixture, "dlq redrive g -t t --dry-run", 0, notice);

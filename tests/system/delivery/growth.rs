@@ -17,7 +17,8 @@ fn run(fixture: &Fixture, script: &str) -> String {
 fn only_unfinished_keys_wait(mut fixture: Fixture, fail: fn(&mut Fixture)) {
     fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
     let mut keys = keys_that_move_twice();
-    let (paused, delayed) = (keys.next().unwrap(), keys.next().unwrap());
+    let paused = keys.next().unwrap();
+    let delayed = keys.next().unwrap();
     let messages = json!([
         { "message_key": paused, "payload": "first" },
         { "message_key": delayed, "payload": "first", "delay_ms": 3_600_000 },

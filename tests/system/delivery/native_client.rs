@@ -32,10 +32,8 @@ fn leases_and_key_order_survive_a_leader_failure() {
             .iter()
             .find(|broker| broker.kafka_address() == leader)
             .unwrap();
-        let (started, processed) = (
-            &Cell::new(0),
-            &RefCell::new(BTreeMap::<usize, Vec<usize>>::new()),
-        );
+        let started = &Cell::new(0);
+        let processed = &RefCell::new(BTreeMap::<usize, Vec<usize>>::new());
         let is_down = &Cell::new(false);
         let handler = |message: Message| async move {
             started.set(started.get() + 1);

@@ -13,7 +13,8 @@ use super::Fixture;
 #[test]
 fn settings_precede_the_group_and_are_deleted_with_it() {
     let mut fixture = Fixture::standalone();
-    let (name, resource_type) = ("share.delivery.count.limit", 32);
+    let name = "share.delivery.count.limit";
+    let resource_type = 32;
     let configs = vec![IncrementalAlterableConfig {
         name: name.into(),
         value: Some("1".into()),

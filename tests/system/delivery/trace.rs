@@ -70,10 +70,8 @@ fn suggested_commands_unblock_the_message() {
 
     // Two of the brokers must read the retry log from another one.
     for broker in &fixture.cluster.brokers {
-        let (key, address) = (
-            corelog_cluster::shell_quote(KEY.as_ref()),
-            broker.http_address(),
-        );
+        let key = corelog_cluster::shell_quote(KEY.as_ref());
+        let address = broker.http_address();
         let trace = format!("corelog trace pause-key --key={key} --http {address}");
         let expected = [
             "ledger (share group): skipped.",

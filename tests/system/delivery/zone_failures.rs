@@ -128,7 +128,8 @@ impl Workload {
                     due_us = now_us() + 3_000_000;
                     message["delay_ms"] = json!(3_000);
                 }
-                let (id, content) = (Some(id), content(&message));
+let id = Some(id);
+let content = content(&message);
                 history.messages.insert(offset as u64, Message { id, content, timestamp_ms, due_us });
                 message
             });
@@ -262,7 +263,8 @@ impl Workload {
 
     /// Records the status. Returns the number of paused keys, unless messages are in progress.
     fn describe(&self, fixture: &Fixture) -> Option<u64> {
-        let (start_us, start_ms) = (now_us(), wall_ms());
+        let start_us = now_us();
+        let start_ms = wall_ms();
         let group = fixture.get(&self.path(""));
         let span = Span::new(start_us, now_us());
         let mut paused_keys = Vec::new();
@@ -309,7 +311,8 @@ impl Workload {
     fn histories(&self, fixture: &Fixture) -> [History; PARTITIONS] {
         let redrives = fixture.get(&self.path("/redrives"));
         let first_page = self.path(&format!("/dead-letters?topic={}", self.name));
-        let (mut letters, mut next) = (Vec::new(), Some(first_page.clone()));
+        let mut letters = Vec::new();
+        let mut next = Some(first_page.clone());
         while let Some(path) = next {
             let page = fixture.get(&path);
             letters.extend_from_slice(items(&page["dead_letters"]));
@@ -371,7 +374,8 @@ fn kill_zone(fixture: &mut Fixture, workloads: &[Arc<Workload>], zone: usize) {
     }
     for workload in workloads {
         let mut state = workload.state();
-        (state.pauses_at_redelivery, state.is_paused) = (false, false);
+        state.pauses_at_redelivery = false;
+        state.is_paused = false;
     }
     // Lets requests reach the broker.
     std::thread::sleep(Duration::from_millis(25));
@@ -392,9 +396,11 @@ fn delivery_invariants_hold_when_zones_fail_during_retries_and_redrives() {
     // Dropping this value stops the workers, also after a failure.
     let running = Arc::new(());
     let workers = (0..12).map(|seed| {
-        let (workload, running) = (workloads[seed % 4].clone(), Arc::downgrade(&running));
+        let workload = workloads[seed % 4].clone();
+        let running = Arc::downgrade(&running);
         std::thread::spawn(move || {
-            let (mut receipts, mut rng) = (Vec::new(), SplitMix64::new(seed as u64));
+            let mut receipts = Vec::new();
+            let mut rng = SplitMix64::new(seed as u64);
             while running.strong_count() > 0 {
                 workload.work(&mut receipts, &mut rng);
             }

@@ -79,7 +79,8 @@ fn check_on_first_broker(cluster: &TestCluster, load: Load) {
 #[test]
 #[ignore = "requires root, loop devices"]
 fn failed_drive_is_rebuilt_and_replaced() {
-    let (disk, scratch) = (LoopDisk::mount().unwrap(), Scratch::new("drives").unwrap());
+    let disk = LoopDisk::mount().unwrap();
+    let scratch = Scratch::new("drives").unwrap();
     let [good, new] = ["good", "new"].map(|name| create_directory(scratch.path(), name));
     let faulty = disk.path();
     let (mut cluster, load) = start_leading(&faulty, &good);
@@ -127,8 +128,10 @@ fn frozen_drive_stalls_and_recovers_or_fails() {
     if !is_long() {
         return;
     }
-    let (disk, scratch) = (LoopDisk::mount().unwrap(), Scratch::new("drives").unwrap());
-    let (faulty, good) = (disk.path(), create_directory(scratch.path(), "good"));
+    let disk = LoopDisk::mount().unwrap();
+    let scratch = Scratch::new("drives").unwrap();
+    let faulty = disk.path();
+    let good = create_directory(scratch.path(), "good");
     let (mut cluster, load) = start_leading(&faulty, &good);
 
     let freeze = disk.freeze().unwrap();
@@ -227,8 +230,10 @@ fn member_starts_with_a_frozen_drive() {
 fn replicas_leave_a_full_drive() {
     let starts = [start_standalone, start_zones];
     for start in starts.iter().take(if is_long() { 2 } else { 1 }) {
-        let (disk, scratch) = (LoopDisk::mount().unwrap(), Scratch::new("drives").unwrap());
-        let (faulty, good) = (disk.path(), create_directory(scratch.path(), "good"));
+        let disk = LoopDisk::mount().unwrap();
+        let scratch = Scratch::new("drives").unwrap();
+        let faulty = disk.path();
+        let good = create_directory(scratch.path(), "good");
         let mut cluster = start(&[&faulty, &good]);
         let load = start_load(&cluster);
         move_replica(&cluster.brokers[0], 0, &faulty);
@@ -252,8 +257,10 @@ fn replicas_leave_a_full_drive() {
 #[test]
 #[ignore = "requires root, loop devices"]
 fn standalone_broker_serves_its_other_drive() {
-    let (disk, scratch) = (LoopDisk::mount().unwrap(), Scratch::new("drives").unwrap());
-    let (faulty, good) = (disk.path(), create_directory(scratch.path(), "good"));
+    let disk = LoopDisk::mount().unwrap();
+    let scratch = Scratch::new("drives").unwrap();
+    let faulty = disk.path();
+    let good = create_directory(scratch.path(), "good");
     let mut cluster = start_standalone(&[&faulty, &good]);
     move_replica(&cluster.brokers[0], 0, &good);
     move_replica(&cluster.brokers[0], 1, &faulty);

@@ -376,7 +376,8 @@ fn health_reports_the_removal_of_an_undrained_drive_with_only_replicas() {
     cluster
         .create_topic_with_replicas(TOPIC, PARTITIONS, 1)
         .unwrap();
-    let (broker, load) = (&cluster.brokers[0], start_load(&cluster));
+    let broker = &cluster.brokers[0];
+    let load = start_load(&cluster);
 
     let id = describe(broker, &removed).id;
     let next = format!("data_dirs = {:?}\nremoved_drives = ['{id}']", [&kept]);

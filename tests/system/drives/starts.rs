@@ -34,10 +34,8 @@ fn log_directory(broker: &Broker, drive: &Path) -> PathBuf {
 
 /// Creates the topic `later`, of which the `hung` drive has no trace, and then removes the `lost` drive from broker 1.
 fn leave_only_a_hung_drive(cluster: &mut TestCluster, hung: &Path, lost: &Path) {
-    let (id, copy) = (
-        describe(&cluster.brokers[0], lost).id,
-        hung.with_extension("copy"),
-    );
+    let id = describe(&cluster.brokers[0], lost).id;
+    let copy = hung.with_extension("copy");
     cluster.brokers[0].kill9().unwrap();
     copy_directory(hung, &copy);
     cluster.start_stopped().unwrap();
@@ -260,7 +258,8 @@ fn member_that_waits_for_a_quorum_keeps_its_store_if_a_probe_fails() {
         log.matches("waiting for the control plane").count()
     };
     wait::until("the broker waits for a quorum", || count_waits() > 0);
-    let (probe, waits) = (home.join("drive-probe"), count_waits());
+    let probe = home.join("drive-probe");
+    let waits = count_waits();
     fs::remove_file(&probe).unwrap();
     fs::create_dir(&probe).unwrap();
     wait::until("the broker continues to wait", || count_waits() > waits);
@@ -499,10 +498,8 @@ fn quorum_is_recovered_through_any_drive() {
     );
 
     // The copy from before the recovery must not replace a lost one.
-    let (store, aside) = (
-        home.join("control/metadata.redb"),
-        scratch.path().join("aside"),
-    );
+    let store = home.join("control/metadata.redb");
+    let aside = scratch.path().join("aside");
     fs::rename(&store, &aside).unwrap();
     assert_start_fails(
         &mut cluster.brokers[0],

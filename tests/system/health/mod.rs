@@ -355,7 +355,8 @@ fn running_follower_that_cannot_replicate_is_out_of_sync() {
     let (zones, baseline) = start(|index, spec| spec.host = Some(network.hosts()[index].clone()));
     let (_, topic) = cli(&[&zones.brokers[0]], "topic describe orders");
     let leader = topic["partitions"][0]["leader"].as_u64().unwrap() as usize - 1;
-    let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let lagging = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     // Only the replication port is blocked, so the broker keeps its controller session.
     network
         .block_ports(&[zones.control_ports[lagging] + 1])
@@ -386,7 +387,8 @@ fn low_and_full_disks_are_reported() {
     let (zones, _) = start(|index, spec| {
         spec.data_directory = (index == 2).then(|| disk.path().join("data"));
     });
-    let (observer, affected) = (&zones.brokers[0], &zones.brokers[2]);
+    let observer = &zones.brokers[0];
+    let affected = &zones.brokers[2];
     // On an overloaded machine the FUSE disk is slow enough for a demotion, which has its own alert.
     let (code, _) = cli(&[observer], "cluster config set demote_sick_brokers=false");
     assert_eq!(code, 0);
@@ -455,7 +457,8 @@ fn standalone_broker_is_healthy_and_logs_changes_with_a_rate_limit() {
         wait_for_log(broker, text);
     }
     broker.stop().unwrap();
-    let (mut written, mut suppressed) = (0, 0);
+    let mut written = 0;
+    let mut suppressed = 0;
     for line in read_log(broker)
         .lines()
         .filter(|line| line.contains("settings changed"))

@@ -35,7 +35,8 @@ fn apache_kafka_has_no_undocumented_api_or_unknown_group_setting() {
     missing.extend(TELEMETRY);
     assert_eq!(documented_as_missing(), missing, "update docs/kafka.md");
 
-    let (expected, defaults) = (group_defaults(&mut kafka), group_defaults(corelog));
+    let expected = group_defaults(&mut kafka);
+    let defaults = group_defaults(corelog);
     assert!(expected.len() >= 20, "{expected:?}");
     let mut configs = Vec::new();
     for (name, value) in &expected {

@@ -62,10 +62,8 @@ fn join(fixture: &mut Fixture, group: &str, instance_id: Option<&str>) {
 fn burrow_reports_the_lag_and_the_owners_of_groups() {
     let mut fixture = Fixture::start();
     fixture.publish(10);
-    let (scratch, broker) = (
-        Scratch::new("corelog-burrow").unwrap(),
-        fixture.broker.kafka_address(),
-    );
+    let scratch = Scratch::new("corelog-burrow").unwrap();
+    let broker = fixture.broker.kafka_address();
     let [zookeeper_port, port] = free_ports().unwrap();
     let mut zookeeper = Command::new("java");
     zookeeper

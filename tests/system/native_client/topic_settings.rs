@@ -186,7 +186,8 @@ impl Target {
         let plain = |bytes| batch(Codec::None, bytes, &[1]);
         let gzip = |bytes| batch(Codec::Gzip, bytes, &[1]);
         let at = |timestamps: &[i64]| batch(Codec::None, 1, timestamps);
-        let (now, hour) = (wall_ms(), 3_600_000);
+        let now = wall_ms();
+        let hour = 3_600_000;
         let too_large = Some(ErrorCode::MESSAGE_TOO_LARGE);
         let bad_time = Some(ErrorCode::INVALID_TIMESTAMP);
         let largest = "max.message.bytes=33554432";
@@ -386,10 +387,8 @@ fn largest_batches_survive_catch_up_recovery_and_repair() {
     let leader = leader_index(&zones);
     zones.brokers[(leader + 1) % 3].kill9().unwrap();
     let scratch = Scratch::new("corelog-large").unwrap();
-    let (file, line) = (
-        scratch.path().join("lines"),
-        "y".repeat(BATCH_BYTES_MAX - 200),
-    );
+    let file = scratch.path().join("lines");
+    let line = "y".repeat(BATCH_BYTES_MAX - 200);
     let lines = format!("{line}\nsmall\n");
     fs::write(&file, &lines).unwrap();
     run_cli(

@@ -42,7 +42,8 @@ fn every_result_is_committed_once_although_the_coordinator_is_killed() {
 
         let mut consumer = consumer::<Tokio>(address, Isolation::ReadCommitted).await;
         consumer.join(GroupSettings::new("g", &[TOPIC]), StartAt::Earliest);
-        let (mut committed, mut step) = (0, 0);
+        let mut committed = 0;
+        let mut step = 0;
         while committed < COUNT as usize {
             let batch = consumer.next(3 * WAIT_MS).await.unwrap();
             let batch = batch.unwrap_or_else(|| panic!("{:?}", consumer.stall_reason()));

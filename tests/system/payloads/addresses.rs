@@ -50,7 +50,8 @@ fn terminate_tls(identity: &Identity, target: String) -> String {
     let serve = async move {
         let listener = TcpListener::from_std(listener).unwrap();
         while let Ok((client, _)) = listener.accept().await {
-            let (client, server) = (acceptor.accept(client), TcpStream::connect(target.clone()));
+            let client = acceptor.accept(client);
+            let server = TcpStream::connect(target.clone());
             tokio::spawn(async move {
                 tokio::io::copy_bidirectional(&mut client.await?, &mut server.await?).await
             });
@@ -103,7 +104,8 @@ fn external_client_uses_the_external_http_address_and_reports_a_stalled_upload()
 #[test]
 #[ignore = "requires MinIO"]
 fn presigned_urls_work_over_https() {
-    let (server, authority) = (S3Server::minio().unwrap(), Authority::new().unwrap());
+    let server = S3Server::minio().unwrap();
+    let authority = Authority::new().unwrap();
     let address = terminate_tls(&authority.issue("store").unwrap(), server.proxy.address());
     let mut arguments = server.arguments();
     arguments[1] = format!("--object-store-options=endpoint=https://{address}");

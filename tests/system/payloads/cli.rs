@@ -18,7 +18,8 @@ use crate::security::Setup;
 
 /// Runs a script with the operator's profile in the fixture's directory. It must succeed.
 fn run(fixture: &Fixture, script: &str) -> String {
-    let (profile, directory) = (fixture.secured.profile(OPERATOR), fixture.secured.file(""));
+    let profile = fixture.secured.profile(OPERATOR);
+    let directory = fixture.secured.file("");
     let script = format!("export CORELOG_PROFILE={profile:?}; cd {directory:?}\n{script}");
     crate::readme::run(&script, &fixture.secured.bootstrap())
 }
@@ -33,7 +34,8 @@ fn run_in_little_memory(fixture: &Fixture, arguments: &str, last: &str) -> Vec<u
         .stdout(File::create(&path).unwrap())
         .spawn()
         .unwrap();
-    let (id, mut peak_kib) = (child.id(), 0);
+    let id = child.id();
+    let mut peak_kib = 0;
     let executable = || fs::read_link(format!("/proc/{id}/exe")).ok();
     // `spawn` can return while the child still shares the memory of this process.
     while executable() == Some(std::env::current_exe().unwrap()) {
@@ -61,7 +63,8 @@ fn file_of_100_mb_survives_zone_loss_retry_dead_letter_source_expiry_and_redrive
         return;
     }
     let mut fixture = Fixture::start(Setup::zones());
-    let (body, path) = (sample(100_000_000, 1), fixture.secured.file("video"));
+    let body = sample(100_000_000, 1);
+    let path = fixture.secured.file("video");
     fs::write(&path, &body).unwrap();
     let path = path.to_str().unwrap();
     let summary = run_in_little_memory(&fixture, "publish videos -k a --payload-file", path);
@@ -99,10 +102,8 @@ fn file_of_100_mb_survives_zone_loss_retry_dead_letter_source_expiry_and_redrive
 fn every_format_prints_the_payload_in_place_of_its_reference() {
     let fixture = Fixture::start(Setup::standalone().tls());
     // Some of the three-byte characters straddle two chunks.
-    let (binary, text) = (
-        sample(LARGE_BYTES, 1),
-        format!("\"{}\\", "水".repeat(LARGE_BYTES)),
-    );
+    let binary = sample(LARGE_BYTES, 1);
+    let text = format!("\"{}\\", "水".repeat(LARGE_BYTES));
     fs::write(fixture.secured.file("binary"), &binary).unwrap();
     fs::write(fixture.secured.file("text"), &text).unwrap();
     run(

@@ -26,14 +26,16 @@ fn upload_and_download_continue_when_their_broker_fails() {
     let body = sample(30 << 20, 1);
     on_tokio(async {
         // The first bootstrap address that responds issues the URLs.
-        let (producer, mut starts) = (producer::<Tokio>(&fixture).await, 0);
+        let producer = producer::<Tokio>(&fixture).await;
+        let mut starts = 0;
         let on_progress = |sent, _| {
             starts += u32::from(sent == 256 << 10);
             if sent == 1 << 20 && starts == 1 {
                 fixture.secured.cluster.brokers[0].kill9().unwrap();
             }
         };
-        let (record, source) = (ProducerRecord::to("videos"), Cursor::new(&body));
+        let record = ProducerRecord::to("videos");
+        let source = Cursor::new(&body);
         producer
             .enqueue_from(&record, source, on_progress)
             .await
@@ -44,10 +46,8 @@ fn upload_and_download_continue_when_their_broker_fails() {
         fixture.secured.cluster.brokers[0].restart().unwrap();
         fixture.secured.cluster.wait_fully_replicated().unwrap();
 
-        let (mut consumer, mut copy) = (
-            member::<Tokio>(&fixture, "readers", false).await,
-            Vec::new(),
-        );
+        let mut consumer = member::<Tokio>(&fixture, "readers", false).await;
+        let mut copy = Vec::new();
         let batch = next(&mut consumer).await;
         assert_eq!(batch.records[0].value, None);
         let write = |chunk: &[u8]| {
@@ -78,7 +78,8 @@ async fn attempt_after_outage(
         ..ClientSettings::default()
     };
     let client = connect_with::<Tokio>(fixture, client_settings).await;
-    let (payloads, result) = (client.payloads(), RefCell::new(None));
+    let payloads = client.payloads();
+    let result = RefCell::new(None);
     let handler = async |message: Message| {
         let value = match message.stored_payload() {
             Some(payload) => payloads.read(&payload).await?,
@@ -207,13 +208,12 @@ pub(super) fn start_with_presigned_urls() -> (S3Server, Fixture) {
 #[ignore = "requires minio"]
 fn download_resumes_after_the_store_restarts() {
     let (mut server, fixture) = start_with_presigned_urls();
-    let (body, secret) = (sample(40 << 20, 1), server.secret.clone());
+    let body = sample(40 << 20, 1);
+    let secret = server.secret.clone();
     on_tokio(async {
         publish::<Tokio>(&fixture, &[&body]).await;
-        let (mut consumer, mut copy) = (
-            member::<Tokio>(&fixture, "readers", false).await,
-            Vec::new(),
-        );
+        let mut consumer = member::<Tokio>(&fixture, "readers", false).await;
+        let mut copy = Vec::new();
         let batch = next(&mut consumer).await;
         let write = |chunk: &[u8]| {
             if copy.is_empty() {

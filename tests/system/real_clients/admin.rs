@@ -34,7 +34,8 @@ pub fn publish_timestamped_records(cluster: &ClusterFixture) {
         .collect();
     for time_ms in TIMESTAMPS_MS {
         let mut builder = BatchBuilder::new(BatchOptions::default());
-        let (key, value) = (Some(&b"k"[..]), Some(&b"v"[..]));
+        let key = Some(&b"k"[..]);
+        let value = Some(&b"v"[..]);
         builder.append(time_ms, key, value, &[]).unwrap();
         let batch: Bytes = builder.build().unwrap().freeze();
         let deadline = Instant::now() + wait::TIMEOUT;

@@ -41,7 +41,8 @@ fn groups_migrate_online_on_kafka() {
 #[test]
 #[ignore = "requires the full client matrix"]
 fn members_rebalance_during_leader_changes() {
-    let (cluster, clients) = (ClusterFixture::three_zones(), clients());
+    let cluster = ClusterFixture::three_zones();
+    let clients = clients();
     let topics = Vec::from_iter(clients.iter().map(|client| groups::topic(client)));
     for (client, topic) in clients.iter().zip(&topics) {
         let settings = [
@@ -81,7 +82,8 @@ fn group_type(brokers: &str, group: &str) -> Option<String> {
 }
 
 fn check_migration(classic: &Client, brokers: &str) {
-    let (upgraded, name) = (classic.with_consumer_protocol().unwrap(), classic.name);
+    let upgraded = classic.with_consumer_protocol().unwrap();
+    let name = classic.name;
     configure_group(brokers, name, &[("consumer.heartbeat.interval.ms", "500")]);
     create_topic(brokers, name, 4);
     let mut members: Vec<Consumer> = Vec::new();

@@ -26,7 +26,8 @@ fn merge_records(first: &[Record], second: &[Record]) -> Vec<Record> {
 
 pub fn check_rebalance_on_join_and_leave(client: &Client, cluster: &ClusterFixture) {
     let brokers = &cluster.bootstrap_servers;
-    let (topic, name) = (topic(client), client.name);
+    let topic = topic(client);
+    let name = client.name;
     let group = format!("workers-{name}");
     let prefixes = ["before", "shared", "after"].map(|phase| format!("{name}-{phase}"));
     let loads = prefixes.each_ref().map(|prefix| Load {
@@ -44,7 +45,8 @@ pub fn check_rebalance_on_join_and_leave(client: &Client, cluster: &ClusterFixtu
     });
     let mut second = client.consume(brokers, &topic, Some(&group));
     second.wait("partitions assigned to both members", |second| {
-        let (first_assigned, second_assigned) = (first.assigned(), second.assigned());
+        let first_assigned = first.assigned();
+        let second_assigned = second.assigned();
         !first_assigned.is_empty()
             && !second_assigned.is_empty()
             && first_assigned.len() + second_assigned.len() == 4

@@ -72,7 +72,8 @@ fn into_message(record: Record) -> message_api::Message {
 
 /// All messages in the topic, sorted by partition and offset.
 fn consume_with_http(cluster: &ClusterFixture) -> Vec<message_api::Message> {
-    let (mut http, group) = (cluster.http(), "http-reads");
+    let group = "http-reads";
+    let mut http = cluster.http();
     let mut messages = Vec::new();
     loop {
         let fetched = message_api::fetch(&mut http, group, TOPIC, 1_000, 200).unwrap();

@@ -211,7 +211,8 @@ fn for_each_contract(
     for_each_client("contracts", &clients(), |client| {
         thread::scope(|scope| {
             for contract in CONTRACTS {
-                let (name, check) = (format!("{}-{contract}", client.name), &check);
+                let name = format!("{}-{contract}", client.name);
+                let check = &check;
                 let settings = json!({ "corelog.on_failure": contract, "corelog.retry.backoff.ms": "50", "corelog.retry.max.attempts": attempts_max });
                 fixture.create_topic(&name, 1, settings);
                 scope.spawn(move || check(client, &name, contract));

@@ -198,9 +198,11 @@ impl<'a> Operation<'a> {
 
     /// The path and the required query. `replaced` is a parameter with another value.
     fn path(self, names: Names, replaced: Option<(&str, &str)>) -> String {
-        let (mut path, mut query) = (self.route.path.to_owned(), Vec::new());
+        let mut path = self.route.path.to_owned();
+        let mut query = Vec::new();
         for parameter in self.parameters() {
-            let (name, schema) = (parameter["name"].as_str().unwrap(), &parameter["schema"]);
+            let name = parameter["name"].as_str().unwrap();
+            let schema = &parameter["schema"];
             let value = match replaced {
                 Some((replaced, value)) if replaced == name => value.to_owned(),
                 _ if parameter["required"] != true => continue,
@@ -276,7 +278,8 @@ impl<'a> Sender<'a> {
 
     /// Sends a request as each user. It is evidence for each of `kinds`.
     fn send(&mut self, operation: Operation<'_>, names: Names, body: Body<'_>, kinds: &[String]) {
-        let (route, path) = (operation.route, operation.path(names, None));
+        let route = operation.route;
+        let path = operation.path(names, None);
         // A join stores the user agent, and a response repeats the request id.
         let long = "h".repeat(5_000);
         let headers = format!(
@@ -304,7 +307,8 @@ impl<'a> Sender<'a> {
     }
 
     fn send_largest(&mut self, operation: Operation<'_>) {
-        let (route, resources) = (operation.route, &self.target.resources);
+        let route = operation.route;
+        let resources = &self.target.resources;
         let content = &operation.object["requestBody"]["content"];
         let raw = if content["application/octet-stream"].is_null() {
             Body {
@@ -460,7 +464,8 @@ fn long_headers_cost_what_they_send() {
     target.each_route(
         |_| true,
         |operation| {
-            let (route, path) = (operation.route, operation.path(Names::Existing, None));
+            let route = operation.route;
+            let path = operation.path(Names::Existing, None);
             let has_all = is_long() || route.label == "publish";
             for name in FOR_SOME_ROUTES
                 .iter()
@@ -514,7 +519,8 @@ fn check_names_limit(client: &Client<'_>, response: &Response, context: &str) {
 
 /// Sends requests in which one field is far above its limit.
 fn send_oversized_fields(operation: Operation<'_>, clients: &mut [Client<'_>]) {
-    let (route, path) = (operation.route, operation.path(Names::Existing, None));
+    let route = operation.route;
+    let path = operation.path(Names::Existing, None);
     for (form, fields) in operation.bodies() {
         // A long string is combined with the longest list.
         let lists = fields

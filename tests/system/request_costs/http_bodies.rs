@@ -89,7 +89,8 @@ impl<'a> Schemas<'a> {
         let entry = schema.get("items").map(|items| self.alternatives(items)[0]);
         let properties = entry.unwrap_or(schema)["properties"].as_object();
         for (&name, property) in &sorted(properties) {
-            let (property, path) = (self.alternatives(property)[0], [path, &[name]].concat());
+            let property = self.alternatives(property)[0];
+            let path = [path, &[name]].concat();
             let entries = entries_max(property);
             let is_text = is_text(property);
             assert!(

@@ -46,7 +46,8 @@ impl Resources {
             prepared: RefCell::default(),
             groups: Cell::new(0),
         };
-        let (secured, topic) = (&resources.fixture.secured, &resources.topic);
+        let secured = &resources.fixture.secured;
+        let topic = &resources.topic;
         secured.create_user(TENANT, VICTIM, "user");
         secured.create_topic(ADMIN, topic, resources.partitions);
         resources.publish(topic, &json!({ "payload": "x", "partition": 0 }), 500);
@@ -139,7 +140,8 @@ impl Resources {
     }
 
     fn prepare_member(&self) {
-        let (group, instance_id) = (self.new_group(), json!("i".repeat(NAME_BYTES_MAX)));
+        let group = self.new_group();
+        let instance_id = json!("i".repeat(NAME_BYTES_MAX));
         let join = json!({ "topics": [self.topic], "instance_id": instance_id });
         let member = self.post(&format!("/v1/groups/{group}/members:join"), &join);
         self.set("group", &json!(group));
@@ -191,7 +193,8 @@ impl Resources {
 
     /// Uploads and publishes a payload, and returns its id.
     fn store_object(&self) -> Value {
-        let (secured, session) = (&self.fixture.secured, self.open_upload());
+        let secured = &self.fixture.secured;
+        let session = self.open_upload();
         let mut http = secured.http(self.fixture.entry, &secured.anonymous());
         let path = format!("/v1/objects/{}", token(&session));
         let response = http.request_with("PUT", &path, "", PAYLOAD.as_bytes());
@@ -247,7 +250,8 @@ impl Resources {
             let response = secured.request(fixture.entry, &fixture.admin(), method, path, body);
             (response.status != 503).then_some(response)
         });
-        let (status, body) = (response.status, response.json().unwrap_or_default());
+        let status = response.status;
+        let body = response.json().unwrap_or_default();
         assert!(status < 300 || status == 404, "{method} {path}: {body}");
         (status < 300).then_some(body)
     }

@@ -623,7 +623,8 @@ fn wide_produce(partitions: usize) -> ProduceRequest {
 
 /// The sum of a counter's samples that have a label with this value.
 fn labeled_count(fixture: &Fixture, counter: &str, value: &str) -> u64 {
-    let (metrics, label) = (fixture.secured.metrics(0), format!("=\"{value}\""));
+    let metrics = fixture.secured.metrics(0);
+    let label = format!("=\"{value}\"");
     let samples = metrics
         .lines()
         .filter(|line| line.starts_with(counter) && line.contains(&label));

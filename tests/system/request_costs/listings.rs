@@ -83,7 +83,8 @@ fn tenants_that_stop_reading_do_not_delay_the_listings_of_another() {
     let tenants = ["a", "b", "c", "d"];
     let admins = tenants.map(|name| create_large_tenant(&fixture, name));
     let latecomer = create_large_tenant(&fixture, "late");
-    let (mut sockets, mut turns) = (Vec::new(), tenants.iter().cycle());
+    let mut sockets = Vec::new();
+    let mut turns = tenants.iter().cycle();
     let ((), cost) = fixture.measure(|| {
         // Listings above a tenant's guarantee are rejected for as long as the stalled clients hold the pool.
         wait::until("the pool is exhausted", || {

@@ -110,7 +110,8 @@ impl Readers<'_> {
         let strings = |names: &[String]| -> Vec<WireString> {
             names.iter().map(|name| name.as_str().into()).collect()
         };
-        let (topics, groups) = (strings(&names.topics), strings(&names.groups));
+        let topics = strings(&names.topics);
+        let groups = strings(&names.groups);
 
         self.kafka(DescribeTopicPartitionsRequest::default(), 0);
         self.kafka(DescribeLogDirsRequest { topics: None }, 4);

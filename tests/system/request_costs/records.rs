@@ -267,7 +267,8 @@ fn decompressed_size_is_bounded() {
 fn many_small_batches_yield_whether_or_not_they_are_valid() {
     let fixture = Fixture::start();
     let mut kafka = fixture.secured.kafka(0, &fixture.admin());
-    let (removed, repeated) = ([header(OBJECT, "")], [header(MESSAGE_ID, "1"); 2]);
+    let removed = [header(OBJECT, "")];
+    let repeated = [header(MESSAGE_ID, "1"); 2];
     for (headers, is_valid) in [(&[][..], true), (&removed, true), (&repeated, false)] {
         let small = batch(Codec::Zstd, 1, 120_000, headers);
         let (outcomes, cost) = fixture.measure(|| produce(&mut kafka, TOPIC, &small, 500));
@@ -333,13 +334,15 @@ fn filter_without_matches_reads_a_bounded_amount_per_request() {
     // A naive comparison would take 500 steps at each byte.
     let filter = json!({ "text": "\0".repeat(500) + "x" });
 
-    let (mut search, mut scanned) = (json!({ "filter": filter }), 0);
+    let mut search = json!({ "filter": filter });
+    let mut scanned = 0;
     while scanned < records {
         let mut page = measure("search", &search);
         let total = page["progress"]["scanned_messages"].as_u64().unwrap();
         assert!(total - scanned < records / 2, "{page}");
         assert_eq!(page["next_cursor"].is_null(), total == records, "{page}");
-        (search["cursor"], scanned) = (page["next_cursor"].take(), total);
+        search["cursor"] = page["next_cursor"].take();
+        scanned = total;
     }
 
     let positions = json!([{ "partition": 0, "offset": 0 }]);

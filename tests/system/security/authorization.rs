@@ -64,7 +64,8 @@ fn names_and_ids_are_scoped_by_tenant() {
         .topics;
     assert_eq!(topics.len(), 1);
     let mut fetch = fetch_request("", 0, 0);
-    (fetch.topics[0].topic_id, fetch.session_epoch) = (topics[0].topic_id, 0);
+    fetch.topics[0].topic_id = topics[0].topic_id;
+    fetch.session_epoch = 0;
     let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
     for (other, by_id, by_name) in [
         (

@@ -69,7 +69,8 @@ fn stall(secured: &Secured, broker: usize, user: &str, bytes: &[u8]) -> TcpStrea
 /// Stalls connections of `noisy` until one of them has to wait for memory.
 fn exhaust_memory(secured: &Secured, broker: usize, bytes: &[u8]) -> Vec<TcpStream> {
     let waits = || secured.broker(broker).counter(MEMORY_WAITS).unwrap();
-    let (mut sockets, before) = (Vec::new(), waits());
+    let mut sockets = Vec::new();
+    let before = waits();
     wait::until("a full memory pool", || {
         sockets.extend((0..4).map(|_| stall(secured, broker, "noisy", bytes)));
         waits() > before
@@ -197,12 +198,14 @@ fn partition_without_a_quorum_stalls_only_its_tenant() {
         {
             return None;
         }
-        let (socket, before) = (noisy.into_socket().unwrap(), waits_of(leader));
+        let socket = noisy.into_socket().unwrap();
+        let before = waits_of(leader);
         socket
             .set_read_timeout(Some(Duration::from_millis(1)))
             .unwrap();
         let is_rejected = || socket.peek(&mut [0]).is_ok();
-        let (mut sender, frames) = (socket.try_clone().unwrap(), frames.clone());
+        let mut sender = socket.try_clone().unwrap();
+        let frames = frames.clone();
         signal_followers(libc::SIGSTOP);
         thread::spawn(move || sender.write_all(&frames));
         wait::until("a full memory pool", || {
@@ -272,7 +275,8 @@ fn cpu_time_follows_weights_and_not_connections() {
     // The socket buffers hold seconds of work, so both tenants stay backlogged on a busy machine.
     for user in ["noisy"; 8].into_iter().chain(["quiet"]) {
         let mut writer = stall(&secured, 0, user, &[]);
-        let (mut reader, frames) = (writer.try_clone().unwrap(), frames.clone());
+        let mut reader = writer.try_clone().unwrap();
+        let frames = frames.clone();
         thread::spawn(move || while writer.write_all(&frames).is_ok() {});
         thread::spawn(move || io::copy(&mut reader, &mut io::sink()));
     }

@@ -110,17 +110,13 @@ fn survives_flood(address: &str, preamble_bytes: usize, request: &[u8]) -> bool 
 #[test]
 fn running_and_starting_brokers_withstand_floods_and_mutated_input() {
     let mut secured = Setup::zones().tls().flag("--tls", "optional").start();
-    let (kafka, http) = (
-        secured.broker(0).kafka_address(),
-        secured.broker(0).http_address(),
-    );
+    let kafka = secured.broker(0).kafka_address();
+    let http = secured.broker(0).http_address();
     let [control, links] =
         [0, 1].map(|offset| format!("127.0.0.1:{}", secured.cluster.control_ports[0] + offset));
-    let (plain, tls, rng) = (
-        Access::default(),
-        secured.anonymous(),
-        &mut SplitMix64::new(1),
-    );
+    let plain = Access::default();
+    let tls = secured.anonymous();
+    let rng = &mut SplitMix64::new(1);
     for address in [&kafka, &http, &control, &links] {
         fuzz(address, &plain, rng);
     }

@@ -64,10 +64,8 @@ fn forward(mut from: TcpStream, mut to: TcpStream, seen: &AtomicBool) {
 fn exchange_traffic(cluster: &TestCluster, suffix: &str) {
     let topic = format!("{MARKER}-{suffix}");
     cluster.create_topic(&topic, 1).unwrap();
-    let (path, payload) = (
-        format!("/v1/topics/{topic}/messages:publish"),
-        MARKER.repeat(20_000),
-    );
+    let path = format!("/v1/topics/{topic}/messages:publish");
+    let payload = MARKER.repeat(20_000);
     let header = "content-type: application/octet-stream\r\n";
     for broker in &cluster.brokers {
         wait::until("the record is published", || {
@@ -101,7 +99,8 @@ fn rolling_migration_leaves_no_plaintext_and_the_ca_rotates_without_a_restart() 
     let load = Load::start(&cluster.addresses(), "orders", 1);
     for mode in ["optional", "preferred", "required"] {
         for index in 0..3 {
-            let (broker, port) = (&mut cluster.brokers[index], cluster.control_ports[index]);
+            let broker = &mut cluster.brokers[index];
+            let port = cluster.control_ports[index];
             broker.stop().unwrap();
             if mode == "optional" {
                 set_identity(broker, &identity);

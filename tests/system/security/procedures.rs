@@ -48,11 +48,10 @@ fn rolling_restart(cluster: &mut TestCluster, settings: &str) {
 
 #[test]
 fn running_cluster_is_secured_by_the_documented_rolling_restarts() {
-    let (authority, scratch) = (
-        Authority::new().unwrap(),
-        Scratch::new("corelog-etc").unwrap(),
-    );
-    let (identity, etc) = (authority.issue("broker").unwrap(), scratch.path());
+    let authority = Authority::new().unwrap();
+    let scratch = Scratch::new("corelog-etc").unwrap();
+    let identity = authority.issue("broker").unwrap();
+    let etc = scratch.path();
     fs::copy(authority.ca_file(), etc.join("ca.pem")).unwrap();
     fs::copy(identity.certificate_file, etc.join("broker.pem")).unwrap();
     fs::copy(identity.key_file, etc.join("broker.key")).unwrap();
@@ -129,10 +128,8 @@ fn lost_operator_password_is_reset_only_on_request() {
 #[test]
 #[ignore = "requires root"]
 fn plaintext_credentials_from_another_machine_need_an_opt_in() {
-    let (network, scratch) = (
-        Network::new(1).unwrap(),
-        Scratch::new("corelog-etc").unwrap(),
-    );
+    let network = Network::new(1).unwrap();
+    let scratch = Scratch::new("corelog-etc").unwrap();
     let path = scratch.path().join("operator-password");
     fs::write(&path, password(OPERATOR)).unwrap();
     let host = Some(network.hosts()[0].clone());

@@ -15,7 +15,8 @@ use super::{Secured, Setup};
 fn send(secured: &Secured, broker: usize, user: &str, request: &str, body: &Value) -> (u16, Value) {
     let (method, path) = request.split_once(' ').unwrap();
     let broker = broker % secured.cluster.brokers.len();
-    let (access, path) = (secured.user(user), format!("/v1{path}"));
+    let access = secured.user(user);
+    let path = format!("/v1{path}");
     let response = wait::for_value(request, || {
         Some(secured.request(broker, &access, method, &path, body))
             .filter(|response| response.status != 503)
@@ -67,7 +68,8 @@ fn lifecycle(setup: Setup) {
 }
 
 fn create(secured: &Secured) {
-    let (acls, quotas) = ("POST /tenants/shop/acls", "PATCH /tenants/shop/quotas");
+    let acls = "POST /tenants/shop/acls";
+    let quotas = "PATCH /tenants/shop/quotas";
     expect(
         secured,
         OPERATOR,

@@ -161,7 +161,8 @@ fn java_reauthenticates_before_its_token_expires() {
         fs::rename(next, &security["token_file"]).unwrap();
     };
     replace_token();
-    let (java, brokers) = (java.secured(&security), shop.secured.bootstrap());
+    let java = java.secured(&security);
+    let brokers = shop.secured.bootstrap();
     let load = Load {
         count: 700,
         pause_ms: 50,

@@ -17,7 +17,8 @@ fn standalone_broker_becomes_a_cluster_once_its_objects_are_moved() {
     partition.append(&fixture, 300);
     partition.wait_until_tiered(&fixture);
     let scratch = Scratch::new("store").unwrap();
-    let (secret, store) = (scratch.path().join("secret"), scratch.path().join("store"));
+    let secret = scratch.path().join("secret");
+    let store = scratch.path().join("store");
     fs::write(&secret, "the secret of a cluster under test").unwrap();
     let [port, _] = free_ports().unwrap();
     let broker = &mut fixture.cluster.brokers[0];
@@ -125,11 +126,9 @@ fn missing_store_directory_is_unavailable_and_not_empty() {
 #[ignore = "requires MinIO"]
 fn wrong_s3_url_is_reported_at_startup_and_receives_no_segments() {
     let s3 = S3Server::minio().unwrap();
-    let (flag, url, typo) = (
-        "--object-store-url",
-        "s3://bucket/corelog",
-        "s3://bucket/typo",
-    );
+    let flag = "--object-store-url";
+    let url = "s3://bucket/corelog";
+    let typo = "s3://bucket/typo";
     let wait_for_object = |start: &str, end: &str| {
         let is_match = |key: &String| key.starts_with(start) && key.ends_with(end);
         wait::for_state(|| s3.all_objects(), |keys| keys.iter().any(is_match));

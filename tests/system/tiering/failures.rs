@@ -51,7 +51,8 @@ fn crash_before_the_manifest_update_leaves_no_orphans_on_an_idle_partition() {
 #[ignore = "requires root"]
 fn outage_that_fills_the_disk_rejects_publishes_and_deletes_nothing() {
     let scratch = Scratch::new("store").unwrap();
-    let (store, moved) = (scratch.path().join("store"), scratch.path().join("moved"));
+    let store = scratch.path().join("store");
+    let moved = scratch.path().join("moved");
     let fixture = start(directory_arguments(&store), Some(SMALL_VOLUME));
     let mut partition = Partition::create(&fixture, "a");
     partition.append(&fixture, 300);

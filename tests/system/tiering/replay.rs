@@ -116,7 +116,8 @@ fn kafka_clients_replay_a_topic_ten_times_the_size_of_its_volume() {
         &fixture,
         10 * SMALL_VOLUME_BYTES / VALUE_BYTES as i64 + BATCH_RECORDS,
     );
-    let (address, late) = (fixture.broker().kafka_address(), partition.end - 5_005);
+    let address = fixture.broker().kafka_address();
+    let late = partition.end - 5_005;
     assert!(list_offset(&fixture, EARLIEST_LOCAL) > late);
     for client in installed() {
         for first in [0, late] {

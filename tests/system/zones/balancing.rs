@@ -49,7 +49,8 @@ fn new_partitions_avoid_a_busy_core() {
         cluster.create_topic_with_replicas(topic, 1, 1).unwrap();
         partition_states(broker, topic).unwrap()[0]["replicas"][0]["core"].clone()
     };
-    let (busy, mut topics) = (create("orders"), 0);
+    let busy = create("orders");
+    let mut topics = 0;
     wait::until("the load is measured", || {
         publish(broker, &[0]);
         broker
@@ -90,7 +91,8 @@ fn follower_moves_to_an_idle_core_and_keeps_its_log() {
     let log = |broker: &Broker| std::fs::read_to_string(broker.log_path()).unwrap();
 
     // The imbalance must last for a minute. The pause limits the size of the logs.
-    let (mut acknowledged, deadline) = (0, Instant::now() + 3 * wait::TIMEOUT);
+    let mut acknowledged = 0;
+    let deadline = Instant::now() + 3 * wait::TIMEOUT;
     while !log(&cluster.brokers[0]).contains("moved to core 1") {
         assert!(Instant::now() < deadline, "timed out: a follower moves");
         let next = Instant::now() + Duration::from_millis(600);

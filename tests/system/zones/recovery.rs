@@ -338,7 +338,8 @@ fn only_replica_restarts_empty_after_the_loss_of_its_disk() {
         })
         .unwrap();
     let append = |broker: &Broker| {
-        let (producer, mut offset) = (new_producer(broker), -1);
+        let producer = new_producer(broker);
+        let mut offset = -1;
         wait::until("a publish", || {
             let response = connect(broker)
                 .produce("single", 0, batch(producer, 0))

@@ -102,7 +102,8 @@ fn drain_redirects_kafka_clients_and_fails_no_http_publish() {
         zones.spread_leaders(TOPIC, PARTITIONS).unwrap();
         let index = zones.controller_index().unwrap();
         wait_until_leader(&zones, index);
-        let (broker, mut failures) = (&zones.brokers[index], Vec::new());
+        let broker = &zones.brokers[index];
+        let mut failures = Vec::new();
         let hint = thread::scope(|scope| {
             let hint = scope.spawn(|| first_hint(broker, index as i32));
             let drain = scope.spawn(|| cluster_command(&zones, "drain", index));
@@ -317,7 +318,8 @@ fn drain_and_stop_fail_repeat_and_reorder_no_message() {
     for topic in ["native", "http", "atomic"] {
         zones.create_topic(topic, 3).unwrap();
     }
-    let (address, is_done) = (&zones.brokers[0].kafka_address(), &AtomicBool::new(false));
+    let address = &zones.brokers[0].kafka_address();
+    let is_done = &AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
             publish_and_check(address, "native", is_done, async |producer, numbers| {

@@ -130,7 +130,8 @@ impl<'a> GroupMember<'a> {
     /// Stores the results. Returns the first deliveries of the messages that this process has published,
     /// because the latencies of older ones would measure the downtime of the canary.
     async fn process(&mut self, deliveries: Vec<Delivery>) -> Result<Vec<Delivery>, Error> {
-        let (canary, started) = (self.canary, Instant::now());
+        let canary = self.canary;
+        let started = Instant::now();
         let mut measured = Vec::new();
         if deliveries.is_empty() {
             return Ok(measured);
@@ -160,7 +161,8 @@ impl<'a> GroupMember<'a> {
     }
 
     async fn commit(&mut self, measured: &[Delivery]) {
-        let (canary, started) = (self.canary, Instant::now());
+        let canary = self.canary;
+        let started = Instant::now();
         let positions = self.consumer.positions();
         let positions: Vec<(i32, i64)> = positions.map(|(_, index, next)| (index, next)).collect();
         for &(partition, offset) in &positions {

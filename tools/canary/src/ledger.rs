@@ -272,7 +272,8 @@ impl Ledger {
 
     pub fn on_outcome(&mut self, key: Key, outcome: Outcome, offset: Option<i64>) {
         if let Some(entry) = self.change(key) {
-            (entry.outcome, entry.offset) = (outcome, offset);
+            entry.outcome = outcome;
+            entry.offset = offset;
         }
         if let Some(offset) = offset {
             self.positions(key.partition).next_offset = offset.saturating_add(1);
@@ -505,7 +506,8 @@ impl<F: FnMut(Finding)> MessageCheck<'_, F> {
             Some(Finding::Missing)
         } else {
             // The broker is stale, or the log was truncated. The next stored message decides.
-            (self.entry.offset, self.entry.is_verified) = (offset, false);
+            self.entry.offset = offset;
+            self.entry.is_verified = false;
             return false;
         };
         finding.into_iter().for_each(&mut self.report);

@@ -74,7 +74,8 @@ pub struct Options {
 
 impl Options {
     fn check(&self) -> Result<(), Error> {
-        let (window, interval) = (self.window, self.interval);
+        let window = self.window;
+        let interval = self.interval;
         // The other half of the entries is for messages that are delayed.
         let intervals_max = ENTRIES_PER_PARTITION_MAX as u32 / 2;
         let span = window.max(self.reconcile_interval);

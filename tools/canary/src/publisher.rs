@@ -63,7 +63,8 @@ pub async fn run(
 
 /// Allocates a message for each partition that has no publish in flight.
 fn begin(canary: &Canary<'_>, busy: &mut BTreeSet<i32>) -> Vec<Key> {
-    let (view, mut ledger) = (canary.view.borrow(), canary.ledger.borrow_mut());
+    let view = canary.view.borrow();
+    let mut ledger = canary.ledger.borrow_mut();
     let idle = view
         .leaders
         .keys()
@@ -81,11 +82,13 @@ fn publish(
     producer: Producer,
     key: Key,
 ) -> impl Future<Output = Completion> + Send + use<> {
-    let (topic, broker) = (canary.options.topic.clone(), canary.leader(key.partition));
+    let topic = canary.options.topic.clone();
+    let broker = canary.leader(key.partition);
     let id = message::id(canary.id, key);
     canary.metrics.count_publish(Outcome::InFlight, broker);
     async move {
-        let (started, value) = (Instant::now(), message::value(&id, wall_us()));
+        let started = Instant::now();
+        let value = message::value(&id, wall_us());
         let record = ProducerRecord {
             partition: Some(key.partition),
             value: Some(value.as_bytes()),

@@ -146,7 +146,8 @@ fn judge(canary: &Canary<'_>, scan: &Scan) {
         messages.entry(finding).or_default().push(key);
     }
     for (finding, keys) in messages {
-        let (count, partition) = (keys.len() as u64, scan.partition);
+        let count = keys.len() as u64;
+        let partition = scan.partition;
         let id = message::id(canary.id, keys[0]);
         let detail = format!("{count} in partition {partition}, starting with message {id}");
         canary.report(finding, count, &detail);
@@ -248,7 +249,8 @@ impl LogReader<'_> {
     }
 
     async fn list_offset(&mut self, timestamp: i64) -> Result<i64, ClientError> {
-        let (topic, partition) = (self.topic, self.partition);
+        let topic = self.topic;
+        let partition = self.partition;
         let request = ListOffsetsRequest {
             topics: vec![ListOffsetsTopic {
                 name: topic.into(),

@@ -70,8 +70,10 @@ impl World {
     /// Reconciles with a broker that has the log up to `end`. Returns findings with their sequences.
     fn reconcile_up_to(&mut self, end: usize) -> Vec<(Finding, u64)> {
         let mut scan = self.ledger.start_scan(0);
-        (scan.committed, scan.results) = (self.committed, self.results.clone());
-        (scan.log_start_offset, scan.high_watermark) = (self.log_start as i64, end as i64);
+        scan.committed = self.committed;
+        scan.results = self.results.clone();
+        scan.log_start_offset = self.log_start as i64;
+        scan.high_watermark = end as i64;
         for offset in self.log_start.max(scan.start_offset as usize)..end {
             scan.observe(key(self.log[offset]), offset as i64);
         }
@@ -125,7 +127,8 @@ fn stale_broker_causes_no_finding() {
     let mut world = World::new(3);
     world.consume();
     world.expect(&[(Verified, 0), (Verified, 1), (Verified, 2)]);
-    (world.now_ms, world.committed) = (50 * WINDOW_MS, Some(0));
+    world.now_ms = 50 * WINDOW_MS;
+    world.committed = Some(0);
     assert_eq!(world.reconcile_up_to(1), []);
     assert_eq!(world.pending(), 2);
     world.committed = Some(3);

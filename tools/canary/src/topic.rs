@@ -91,7 +91,8 @@ impl TopicMonitor {
         });
 
         self.due.retain(|id, _| coverage.get(id) == Some(&false));
-        let (now, mut count) = (Instant::now(), topic.partitions.len());
+        let now = Instant::now();
+        let mut count = topic.partitions.len();
         for (&broker, _) in coverage.iter().filter(|(_, is_covered)| !**is_covered) {
             let mut partitions = topic.partitions.values();
             let may_lead =

@@ -53,7 +53,8 @@ impl DevSecurity {
             |error| Failure::io(format!("failed to secure {}", data_dir.display()), &error);
         let root = std::path::absolute(data_dir).map_err(io_error)?;
         let files = SecurityFiles::open(data_dir)?;
-        let (ca_file, profile) = (root.join("ca.pem"), root.join("admin.toml"));
+        let ca_file = root.join("ca.pem");
+        let profile = root.join("admin.toml");
         fs::write(&ca_file, fs::read(&files.ca).map_err(io_error)?).map_err(io_error)?;
         // The profile has the current password if the initial one was changed.
         let saved = profile
@@ -106,7 +107,8 @@ impl DevSecurity {
     /// Writes the operator's settings for the CLI, Java and librdkafka. Addresses are separated by
     /// commas.
     pub fn write_client_files(&self, kafka: &str, http: &str) -> Result<(), Failure> {
-        let (ca_file, password) = (self.ca_file.display(), &self.password.0);
+        let ca_file = self.ca_file.display();
+        let password = &self.password.0;
         let common = format!(
             "bootstrap.servers={kafka}\nsecurity.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-256\n"
         );
@@ -137,7 +139,8 @@ impl DevSecurity {
         stop: &StopRequest,
         output: &Output,
     ) -> Result<(), Failure> {
-        let (settings, deadline) = (self.admin_settings()?, Instant::now() + LOGIN_TIMEOUT);
+        let settings = self.admin_settings()?;
+        let deadline = Instant::now() + LOGIN_TIMEOUT;
         while !stop.is_requested() && !corelog_cluster::accepts_login(&settings, http) {
             if Instant::now() > deadline {
                 output.note(&format!(

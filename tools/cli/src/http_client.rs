@@ -133,7 +133,8 @@ pub async fn fetch_http_addresses(bootstrap: &Bootstrap) -> Result<Vec<String>, 
             .check_destination(&address.host_port())?;
     }
     for &timeout_ms in timeouts_ms {
-        (settings.connect_timeout_ms, settings.request_timeout_ms) = (timeout_ms, timeout_ms);
+        settings.connect_timeout_ms = timeout_ms;
+        settings.request_timeout_ms = timeout_ms;
         // Query the brokers concurrently, because some may be down.
         let lookups = brokers.iter().map(|(id, address)| {
             tokio::spawn(fetch_http_address(

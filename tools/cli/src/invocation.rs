@@ -30,7 +30,8 @@ fn move_connection_flags(arguments: impl Iterator<Item = OsString>) -> Vec<OsStr
         "--profile",
     ];
     let mut rest = arguments.peekable();
-    let (mut kept, mut moved) = (Vec::from_iter(rest.next()), Vec::new());
+    let mut kept = Vec::from_iter(rest.next());
+    let mut moved = Vec::new();
     while let Some(flag) = rest.next_if(|argument| argument.as_encoded_bytes().starts_with(b"-")) {
         let text = flag.to_string_lossy();
         let value = rest.next_if(|_| text == "--output" || FLAGS.contains(&&*text));

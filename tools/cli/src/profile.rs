@@ -149,7 +149,8 @@ impl Profile {
         if !is_other_identity {
             self.user = file.user;
             if self.password.is_none() && self.password_file.is_none() {
-                (self.password, self.password_file) = (file.password, file.password_file);
+                self.password = file.password;
+                self.password_file = file.password_file;
             }
             self.token = self.token.or(file.token);
             self.token_file = self.token_file.or(file.token_file);

@@ -50,7 +50,8 @@ impl BaseUnit {
                 .map(|ByteSize(bytes)| bytes)
                 .map_err(|_| "expected a size such as 1000, 64kB, 1GiB or 7.68TB".to_owned()),
             (_, Self::Time(unit)) => {
-                let (nanos, unit_nanos) = (parse_duration(text)?.as_nanos(), unit.as_nanos());
+                let nanos = parse_duration(text)?.as_nanos();
+                let unit_nanos = unit.as_nanos();
                 // Rounding could turn a short retention time or timeout into 0.
                 let count = u64::try_from(nanos / unit_nanos).ok();
                 count
@@ -123,7 +124,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// Checks a group id or a transactional id. Several Kafka responses cannot say why they reject one.
 pub fn parse_id(text: &str) -> Result<String, String> {
-    let (bytes, bytes_max) = (text.len(), corelog_client::wire::NAME_BYTES_MAX);
+    let bytes = text.len();
+    let bytes_max = corelog_client::wire::NAME_BYTES_MAX;
     if !(1..=bytes_max).contains(&bytes) {
         return Err(format!("expected 1 to {bytes_max} bytes, found {bytes}"));
     }

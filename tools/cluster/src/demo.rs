@@ -97,7 +97,8 @@ struct Demo {
 
 impl Demo {
     fn run(mut self, stop: &StopRequest, warn: &dyn Fn(&str)) {
-        let (mut is_prepared, mut failures) = (false, 0_u32);
+        let mut is_prepared = false;
+        let mut failures = 0_u32;
         while !stop.is_requested() {
             let started_at = Instant::now();
             let prepared = if is_prepared { Ok(()) } else { self.prepare() };
@@ -370,7 +371,9 @@ impl Demo {
         let Outcome::Done(fetched) = self.call(&operations::fetch(group, &fetch))? else {
             return Ok(());
         };
-        let (mut succeeded, mut closed, mut malformed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut succeeded = Vec::new();
+        let mut closed = Vec::new();
+        let mut malformed = Vec::new();
         for message in fetched.messages {
             let Some(delivery) = message.delivery else {
                 continue;

@@ -114,7 +114,8 @@ pub fn assign(
     cores: usize,
     locks: &mut PortLocks,
 ) -> Result<Vec<Ports>, Error> {
-    let (count, saved) = (directory.broker_count(), load(directory)?);
+    let count = directory.broker_count();
+    let saved = load(directory)?;
     // One port for the control plane, one per core, and two for client listeners that have no
     // explicit port.
     let ports_per_broker = cores.clamp(RESERVED_CORES_MIN, RESERVED_CORES_MAX) as u16 + 3;
@@ -287,7 +288,8 @@ mod tests {
     fn new_cluster(name: &str, cores: usize) -> (Vec<Ports>, PortLocks) {
         let path = std::env::temp_dir().join(format!("cluster-{name}-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
-        let (directory, mut locks) = (ClusterDirectory::empty(&path, 3), PortLocks::default());
+        let directory = ClusterDirectory::empty(&path, 3);
+        let mut locks = PortLocks::default();
         let ports = assign(&directory, Ports::default(), cores, &mut locks).unwrap();
         fs::remove_dir_all(path).unwrap();
         (ports, locks)

@@ -129,7 +129,8 @@ impl Api {
     /// Sends a request once.
     pub async fn send<T: 'static>(&self, operation: &Operation<T>) -> Reply<T> {
         let client = AdminClient::new(Vec::new(), self.access.clone());
-        let (address, request) = (self.address.clone(), operation.clone());
+        let address = self.address.clone();
+        let request = operation.clone();
         let exchange =
             tokio::task::spawn_blocking(move || client.send(&address, &request, REQUEST_TIMEOUT));
         let result = exchange.await;

@@ -94,7 +94,8 @@ impl Round<'_> {
     async fn wait_for_failover(&self) -> Result<String, Error> {
         let has_moved = |partitions: &Partitions| !partitions.leaders.contains(&self.victim);
         let partitions = self.wait_for_partitions("new leaders", self.observer, has_moved);
-        let (leaders, before) = (partitions.await?.leaders, self.acknowledged());
+        let leaders = partitions.await?.leaders;
+        let before = self.acknowledged();
         self.wait_for_progress().await?;
         Ok(format!(
             "the new leaders {leaders:?} acknowledged {} records",
@@ -366,7 +367,8 @@ impl Round<'_> {
 
     /// Fills the volume of a leader that keeps no reserve.
     async fn exhaust(&self, volume: &Volume) -> Result<String, Error> {
-        let (cluster, victim) = (self.cluster, self.victim);
+        let cluster = self.cluster;
+        let victim = self.victim;
         // A low disk has no preallocated space, so without a journal every append allocates.
         let settings = [
             "--disk-full-free-bytes=0",
@@ -397,7 +399,8 @@ impl Round<'_> {
     }
 
     async fn cross_full_threshold(&self) -> Result<String, Error> {
-        let (cluster, victim) = (self.cluster, self.victim);
+        let cluster = self.cluster;
+        let victim = self.victim;
         self.move_leaders(self.observer).await?;
         self.wait_for_progress().await?;
         cluster.scrape(&[victim]).await?;
@@ -414,7 +417,8 @@ impl Round<'_> {
         })
         .await?;
 
-        let (api, topic) = (cluster.user(0, victim), &self.jobs.topic);
+        let api = cluster.user(0, victim);
+        let topic = &self.jobs.topic;
         let request = PublishRequest {
             messages: vec![PublishMessage {
                 payload: "rejected".into(),

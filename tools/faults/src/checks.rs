@@ -140,7 +140,8 @@ pub struct Observations {
 impl Observations {
     /// Returns a verdict for each of [`ASSERTIONS`].
     pub fn judge(&self) -> Vec<Verdict> {
-        let (log, group) = (self.log, self.group);
+        let log = self.log;
+        let group = self.group;
         let describe = |counts: &[(u64, &str)]| -> Vec<String> {
             let counts = counts.iter().filter(|(count, _)| *count > 0);
             counts
@@ -315,7 +316,8 @@ impl Trend {
             part.sort_by(f64::total_cmp);
             part.get(part.len() / 2).copied().unwrap_or(0.0)
         };
-        let (early, late) = (median(1), median(3));
+        let early = median(1);
+        let late = median(3);
         Self {
             early,
             late,

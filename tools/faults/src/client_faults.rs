@@ -65,7 +65,8 @@ impl Round<'_> {
     }
 
     pub async fn triple_rate(&self) -> Result<String, Error> {
-        let (started_at, before) = (Instant::now(), self.acknowledged());
+        let started_at = Instant::now();
+        let before = self.acknowledged();
         self.set_rate(3.0 * RECORDS_PER_S);
         let rate = wait_for("the brokers to keep up with the peak", async || {
             let elapsed = started_at.elapsed();
@@ -94,10 +95,8 @@ impl Round<'_> {
 
     /// Lets a new member consume a topic from the group's committed offsets, and deletes the group.
     async fn resume(&self, group: &str, topic: &str) -> Result<Positions, Error> {
-        let (mut member, mut positions) = (
-            self.member(group, topic, SESSION_MS).await?,
-            Positions::new(),
-        );
+        let mut member = self.member(group, topic, SESSION_MS).await?;
+        let mut positions = Positions::new();
         wait_until("the next member to reach the end", async || {
             consume(&mut member, &mut positions).await?;
             Ok(member.is_at_end() && member.positions().count() > 0)
@@ -116,10 +115,8 @@ impl Round<'_> {
             jobs.ledger.borrow_mut().apply("crash", 0);
         }
         let group = format!("{}-crash", jobs.topic);
-        let (mut member, mut received) = (
-            self.member(&group, &jobs.topic, CRASH_SESSION_MS).await?,
-            Positions::new(),
-        );
+        let mut member = self.member(&group, &jobs.topic, CRASH_SESSION_MS).await?;
+        let mut received = Positions::new();
         wait_until("a group member to receive records", async || {
             consume(&mut member, &mut received).await?;
             Ok(!received.is_empty())
@@ -152,7 +149,8 @@ impl Round<'_> {
     }
 
     pub async fn commit_during_rebalance(&self) -> Result<String, Error> {
-        let (group, owner) = (&self.fenced, &self.owner);
+        let group = &self.fenced;
+        let owner = &self.owner;
         // The join waits until the owner has rejoined, which releases a partition.
         let (joined, rejoined) = tokio::try_join!(group.join(None), async {
             wait_until("a rebalance", async || group.is_rebalancing(owner).await).await?;
@@ -265,7 +263,8 @@ impl Round<'_> {
 
     pub async fn hide_object(&self) -> Result<String, Error> {
         let topic = self.create_payload_topic().await?;
-        let (api, group) = (&self.api, format!("{topic}-readers"));
+        let api = &self.api;
+        let group = format!("{topic}-readers");
         api.publish_payload(&topic, None, "first").await?;
         let offset = api
             .publish_payload(&topic, None, &"x".repeat(4_096))
@@ -284,10 +283,8 @@ impl Round<'_> {
         let io_error = |error: std::io::Error| Error::io("failed to move an object", &error);
         fs::rename(&file, &hidden).map_err(io_error)?;
 
-        let (mut member, mut received) = (
-            self.member(&group, &topic, SESSION_MS).await?,
-            Positions::new(),
-        );
+        let mut member = self.member(&group, &topic, SESSION_MS).await?;
+        let mut received = Positions::new();
         wait_until("the read of the payload to fail", async || {
             match consume(&mut member, &mut received).await {
                 Err(ClientError::Fetch(FetchError::Payload { .. })) => Ok(true),

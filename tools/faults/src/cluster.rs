@@ -81,7 +81,8 @@ pub fn move_leader(topic: &str, partition: u32, to: u32) -> Operation<()> {
 
 /// The entries of a directory and of its subdirectories.
 fn walk(directory: PathBuf) -> Vec<DirEntry> {
-    let (mut directories, mut entries) = (vec![directory], Vec::new());
+    let mut directories = vec![directory];
+    let mut entries = Vec::new();
     while let Some(directory) = directories.pop() {
         // The brokers create and delete entries concurrently.
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {

@@ -103,7 +103,8 @@ pub struct Companions {
 impl Companions {
     /// Starts the processes, and waits until the canary's topic is mirrored.
     pub async fn start(cluster: &Cluster, logs: &Path, stop: &StopRequest) -> Result<Self, Error> {
-        let (security, root) = (&cluster.security, &cluster.directory);
+        let security = &cluster.security;
+        let root = &cluster.directory;
         let directory = TemporaryDirectory::new(Some(&root.join("target")))?;
         let options = LocalClusterOptions {
             cores: 1,

@@ -156,7 +156,8 @@ impl Features {
         observations: &RefCell<Observations>,
         step: u64,
     ) -> Result<(), Error> {
-        let (account, is_stale) = (step % ACCOUNTS, step.is_multiple_of(5));
+        let account = step % ACCOUNTS;
+        let is_stale = step.is_multiple_of(5);
         let messages = [0, 1].map(|partition| PublishMessage {
             topic: Some(Text(BALANCES.into())),
             partition: Some(partition),
@@ -309,7 +310,8 @@ pub async fn contents(api: &Api, topic: &str) -> Result<BTreeMap<String, Mirrore
 
 /// Reads the committed messages of a topic until a fetch makes no progress.
 async fn read_committed(api: &Api, topic: &str) -> Result<Vec<Message>, Error> {
-    let (mut found, mut offsets) = (Vec::new(), BTreeMap::<u32, u64>::new());
+    let mut found = Vec::new();
+    let mut offsets = BTreeMap::<u32, u64>::new();
     loop {
         let positions = offsets.iter().map(|(&partition, &offset)| Position {
             partition,

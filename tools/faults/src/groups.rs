@@ -190,7 +190,8 @@ impl Jobs {
     /// that wait behind it.
     pub async fn poison(&self) -> Result<u64, Error> {
         self.publish(0, &["poison", "healthy"], 2).await?;
-        let (mut attempts, mut completed) = (0, 0);
+        let mut attempts = 0;
+        let mut completed = 0;
         wait_until("the attempts of the poison message", async || {
             let jobs = self.fetch(LONG_MS).await?.into_iter();
             let (failed, others): (Vec<_>, Vec<_>) = jobs.partition(|job| job.key == "poison");
@@ -279,7 +280,8 @@ impl Jobs {
             }
         })
         .await;
-        let (ledger, mut observations) = (self.ledger.borrow(), observations.borrow_mut());
+        let ledger = self.ledger.borrow();
+        let mut observations = observations.borrow_mut();
         observations.skipped += ledger.unprocessed();
         observations.overtaking += ledger.overtaking;
         // Unprocessed jobs already fail the round, with a more precise message.

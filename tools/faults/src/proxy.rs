@@ -269,7 +269,9 @@ fn owners(processes: &Processes) -> BTreeMap<Ports, u32> {
     let port = |address: &str| u16::from_str_radix(address.split_once(':')?.1, 16).ok();
     let owners = table.lines().filter_map(|line| {
         let mut fields = line.split_ascii_whitespace();
-        let (local, remote, inode) = (fields.nth(1)?, fields.next()?, fields.nth(6)?);
+        let local = fields.nth(1)?;
+        let remote = fields.next()?;
+        let inode = fields.nth(6)?;
         let broker = sockets.get(&PathBuf::from(format!("socket:[{inode}]")))?;
         let ports = Ports {
             local: port(local)?,

@@ -126,7 +126,8 @@ pub async fn run(cluster: &Cluster, plan: RoundPlan, features: Option<&Features>
 /// Deletes the topics that a failed row has left, whose files would look like a leak in a soak.
 pub async fn delete_topics(cluster: &Cluster, number: usize) {
     for (tenant, prefix) in [(0, "orders"), (0, "jobs"), (1, "tasks")] {
-        let (api, topic) = (cluster.user(tenant, 1), format!("{prefix}-{number}"));
+        let api = cluster.user(tenant, 1);
+        let topic = format!("{prefix}-{number}");
         api.delete_topic(&topic).await;
         api.delete_topic(&format!("{topic}-payloads")).await;
         api.delete_topic(&format!("{topic}.{topic}-workers.dlq"))
@@ -174,10 +175,12 @@ async fn execute(
     cluster.reset_counters().await?;
     let observer = victim % BROKERS.len() as u32 + 1;
     let api = cluster.user(0, observer);
-    let (bootstrap, settings) = (cluster.bootstrap(), &cluster.security.users[0].client);
+    let bootstrap = cluster.bootstrap();
+    let settings = &cluster.security.users[0].client;
     let topic = format!("orders-{number}");
     let load = Load::new(&scenario(row, &["billing", "audit"]));
-    let (load, scenario) = (Rc::new(RefCell::new(load)), scenario(row, &["billing"]));
+    let load = Rc::new(RefCell::new(load));
+    let scenario = scenario(row, &["billing"]);
     let mut client = cluster.connect().await?;
     client.create_topic(&new_topic(&topic, &scenario)).await?;
 
@@ -360,7 +363,8 @@ impl Round<'_> {
     /// Waits until the victim leads the row's topics and coordinates its groups, and repeats the
     /// requests for that.
     pub async fn wait_until_victim_leads(&self) -> Result<(), Error> {
-        let (mut client, mut requested_at) = (self.cluster.connect().await?, Instant::now());
+        let mut client = self.cluster.connect().await?;
+        let mut requested_at = Instant::now();
         let subject = "the victim to lead the row's topics and groups";
         wait_within(LEADERSHIP_TIMEOUT, subject, async || {
             let is_leading = self.is_victim_leading(&mut client).await;
@@ -448,7 +452,8 @@ impl Round<'_> {
 
     /// Matches what the clients saw with the latest scrapes.
     fn attribute(&self, row: &Row, setup: SetupCounts, tasks: Option<&Jobs>) -> Vec<Attribution> {
-        let (metrics, load) = (self.cluster.metrics(), self.load.borrow());
+        let metrics = self.cluster.metrics();
+        let load = self.load.borrow();
         let mut all = self.events.borrow().clone();
         for event in &mut all {
             event.counted = event
@@ -479,7 +484,8 @@ impl Round<'_> {
         for name in types {
             let count = |errors: &BTreeMap<String, u64>| errors.get(&name).copied().unwrap_or(0);
             let metric = format!("corelog_http_errors_total{{type=\"{name}\"}}");
-            let (seen, counted) = (count(&users.by_type), metrics.increase(&metric));
+            let seen = count(&users.by_type);
+            let counted = metrics.increase(&metric);
             let unseen_max = count(&operator.by_type) + operator.unanswered + users.unanswered;
             add(
                 "HTTP error",

@@ -135,7 +135,8 @@ impl Soak {
         results: &mut Vec<RowResult>,
     ) -> Result<(), Error> {
         let features = Features::create(cluster, companions.target_api.clone()).await?;
-        let (started_at, mut failures) = (Instant::now(), 0);
+        let started_at = Instant::now();
+        let mut failures = 0;
         while results.is_empty() || self.elapsed < self.duration {
             let number = results.len();
             let plan = self.choose(number, &options.rows);
@@ -174,11 +175,13 @@ impl Soak {
         cluster: &Cluster,
         companions: &mut Companions,
     ) -> Result<(), Error> {
-        let (result, summary) = (&mut self.result, companions.stop_canary().await?);
+        let result = &mut self.result;
+        let summary = companions.stop_canary().await?;
         result.violations.extend(judge_canary(&summary));
         result.canary = Some(summary);
 
-        let (source, target) = (cluster.user(1, SURVIVOR), &companions.target_api);
+        let source = cluster.user(1, SURVIVOR);
+        let target = &companions.target_api;
         for topic in [BALANCES, ARCHIVE, CANARY] {
             let expected = contents(&source, topic).await?;
             let subject = format!("the mirror of {topic} to equal its source");
@@ -226,7 +229,8 @@ impl Soak {
         let mut line = "  MB/descriptors:".to_owned();
         for ((name, pid), samples) in PROCESSES.iter().zip(pids).zip(&mut self.samples) {
             let process = Processes::new(vec![pid]);
-            let (memory, descriptors) = (process.anonymous_mb()?, process.descriptors()?);
+            let memory = process.anonymous_mb()?;
+            let descriptors = process.descriptors()?;
             samples.memory_mb.push(memory);
             samples.descriptors.push(descriptors as f64);
             line += &format!(" {name} {memory:.0}/{descriptors},");
@@ -239,7 +243,8 @@ impl Soak {
 
     pub fn finish(self) -> SoakResult {
         let mut result = self.result;
-        let (minutes, rounds) = (self.elapsed.as_secs() / 60, self.samples[0].memory_mb.len());
+        let minutes = self.elapsed.as_secs() / 60;
+        let rounds = self.samples[0].memory_mb.len();
         let is_long_enough = minutes >= JUDGED_MINUTES_MIN && rounds >= JUDGED_ROUNDS_MIN;
         if is_long_enough {
             let unused = result.features.iter().filter(|(_, count)| **count == 0);
@@ -292,7 +297,8 @@ mod tests {
 
     #[test]
     fn every_row_is_chosen_and_the_survivor_is_never_killed() {
-        let (soak, rows) = (Soak::new(Duration::ZERO, 7), ROWS.each_ref());
+        let soak = Soak::new(Duration::ZERO, 7);
+        let rows = ROWS.each_ref();
         let mut chosen = BTreeSet::new();
         for RoundPlan { row, victim, .. } in (0..500).map(|number| soak.choose(number, &rows)) {
             chosen.insert(row.name);
@@ -320,7 +326,8 @@ mod tests {
             let result = soak.finish();
             (result.violations.len(), result.too_short.is_some())
         };
-        let (minutes, rounds) = (JUDGED_MINUTES_MIN, JUDGED_ROUNDS_MIN);
+        let minutes = JUDGED_MINUTES_MIN;
+        let rounds = JUDGED_ROUNDS_MIN;
         for (process, violations) in [0, 0, 1, 1, 1, 1].into_iter().enumerate() {
             assert_eq!(judge(process, (minutes, rounds), 1), (violations, false));
         }

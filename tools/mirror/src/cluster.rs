@@ -260,8 +260,9 @@ impl Cluster {
         names: &[&str],
         metadata: &Metadata,
     ) -> Result<Topics, MirrorError> {
-        let (mut topics, mut request, mut weight) =
-            (Vec::new(), DescribeMirrorRequest::default(), 0);
+        let mut topics = Vec::new();
+        let mut request = DescribeMirrorRequest::default();
+        let mut weight = 0;
         for (index, name) in names.iter().enumerate() {
             request.topics.push((*name).into());
             weight += TOPIC_WEIGHT

@@ -45,13 +45,15 @@ pub async fn compare(
     target: &Cluster,
     pairs: &BTreeMap<String, Pair>,
 ) -> Result<Outcomes, MirrorError> {
-    let (mut outcomes, mut searches) = (Outcomes::new(), Vec::new());
+    let mut outcomes = Outcomes::new();
+    let mut searches = Vec::new();
     for (name, pair) in pairs {
         for index in 0..pair.target.partitions.len() as i32 {
             let key = PartitionKey::new(name, index);
             let outcome = match (pair.source.partition(index), pair.target.partition(index)) {
                 (Some(original), Some(copy)) => {
-                    let (original, copy) = (&original.log, &copy.log);
+                    let original = &original.log;
+                    let copy = &copy.log;
                     let start = original.log_start_offset.max(copy.log_start_offset);
                     let end = original.high_watermark.min(copy.high_watermark);
                     searches.push(Search {
@@ -114,10 +116,8 @@ pub async fn compare(
                 }
                 return false;
             };
-            let (pair, end) = (
-                &pairs[&key.topic],
-                common.end.min(*original_end).min(*copy_end),
-            );
+            let pair = &pairs[&key.topic];
+            let end = common.end.min(*original_end).min(*copy_end);
             let is_compacted =
                 has_policy(&pair.source, "compact") || has_policy(&pair.target, "compact");
             let offsets = original
@@ -150,7 +150,8 @@ fn fingerprints(
     read: &Read,
     data: &FetchPartitionData,
 ) -> Option<(BTreeMap<i64, Fingerprint>, i64)> {
-    let (fetched, mut records) = (Fetched::new(data).ok()?, BTreeMap::new());
+    let fetched = Fetched::new(data).ok()?;
+    let mut records = BTreeMap::new();
     let visited = fetched.visit(read.offset, |header, record| {
         records.insert(record.offset(header), Fingerprint::new(header, record));
         true
@@ -187,7 +188,8 @@ async fn subtract_expired(
         outcome,
     ) in outcomes
     {
-        let (topic, copy) = (&pairs[name].source, &pairs[name].target);
+        let topic = &pairs[name].source;
+        let copy = &pairs[name].target;
         if let Outcome::Prefix { deleted } = outcome
             && *deleted > 0
             && has_policy(topic, "delete")

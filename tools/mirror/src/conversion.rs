@@ -225,7 +225,8 @@ impl Converter {
             batch_bytes_max: HEADER_BYTES + BATCH_DECOMPRESSED_BYTES_MAX,
             ..BatchOptions::default()
         };
-        let (start, mut open) = (self.end, None::<(i64, BatchBuilder)>);
+        let start = self.end;
+        let mut open = None::<(i64, BatchBuilder)>;
         let mut base_timestamp_ms = 0;
         let records = record_refs(header, &body).map_while(Result::ok);
         for record in records.filter(|record| record.offset(header) >= start) {
@@ -345,7 +346,8 @@ mod tests {
 
     /// The offset, the message id and the object of each record. Checks invariants 1 and 2.
     fn decode(converter: &Converter, start: i64) -> Vec<(i64, String, Option<ObjectId>)> {
-        let (mut end, mut found) = (start, Vec::new());
+        let mut end = start;
+        let mut found = Vec::new();
         for batch in &converter.batches {
             let header = corelog_batch::verify_stored_batch(batch).unwrap();
             assert_eq!((header.base_offset, header.producer_id), (end, -1));

@@ -111,7 +111,8 @@ pub async fn complete(
     accepted: Accepted,
 ) -> Result<(), MirrorError> {
     let (described, targets) = mirror.describe().await?;
-    let (mut sources, mut partitions) = (Sources::new(), Vec::new());
+    let mut sources = Sources::new();
+    let mut partitions = Vec::new();
     for name in names {
         let (Some(Ok(source)), Some(Ok(target))) = (described.get(name), targets.get(name)) else {
             return Err(MirrorError::new(format!(
@@ -192,7 +193,8 @@ async fn copy(
     let any_copy = sources.iter().find_map(|(name, (_, role))| {
         matches!(targets.get(*name), Some(Ok(target)) if target.role == *role).then_some(*name)
     });
-    let (mut earlier, mut outcome) = (std::mem::take(&mut copied.groups), Ok(()));
+    let mut earlier = std::mem::take(&mut copied.groups);
+    let mut outcome = Ok(());
     for (name, group) in groups {
         // A group that has not started yet may read any topic.
         let is_new = group.offsets.is_empty();
@@ -372,7 +374,8 @@ async fn read_broker(
     }));
     let mut positions = Vec::new();
     for response in source.call_all(address, &requests).await? {
-        let (mut codes, mut group) = (vec![response.error_code], Group::default());
+        let mut codes = vec![response.error_code];
+        let mut group = Group::default();
         for topic in response.topics {
             let offsets = group
                 .offsets
@@ -405,7 +408,8 @@ async fn read_broker(
         );
     for mut response in source.call_all(address, &requests).await? {
         let described = response.groups.pop().unwrap_or_default();
-        let (mut codes, mut group) = (vec![described.error_code], Group::default());
+        let mut codes = vec![described.error_code];
+        let mut group = Group::default();
         group.is_share = true;
         for topic in described.topics {
             if topic.may_repeat_skipped {
@@ -599,7 +603,8 @@ async fn write_offsets(
     previous: &Group,
     sources: &Sources<'_>,
 ) -> Result<(), MirrorError> {
-    let (mut commits, mut resets) = (Vec::new(), Vec::new());
+    let mut commits = Vec::new();
+    let mut resets = Vec::new();
     for (key @ (topic, _), offsets) in &group.offsets {
         let previous = previous.offsets.get(key);
         let changed = Vec::from_iter(offsets.iter().filter(|&(index, position)| {

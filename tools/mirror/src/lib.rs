@@ -191,7 +191,8 @@ impl Mirror {
         for (name, source) in sources {
             let target = targets.remove(&name).transpose();
             let synced = async {
-                let (source, target) = (source?, target?);
+                let source = source?;
+                let target = target?;
                 let Some(target) = target else {
                     return topics::create(self, &name, &source).await;
                 };

@@ -166,7 +166,8 @@ impl Metrics {
 
     /// Updates the lag.
     pub fn observe(&self, plan: &Plan) {
-        let (mut earlier, now) = (self.observations.take(), Instant::now());
+        let mut earlier = self.observations.take();
+        let now = Instant::now();
         let mut lags = BTreeMap::<&str, Lag>::new();
         for (index, (name, pair)) in plan.pairs.iter().enumerate() {
             let mut partitions = earlier.remove(name).unwrap_or_default();
@@ -240,7 +241,8 @@ impl Metrics {
 mod tests {
     #[test]
     fn reference_lists_every_metric() {
-        let (metrics, mut text) = (super::Metrics::default(), String::new());
+        let metrics = super::Metrics::default();
+        let mut text = String::new();
         metrics.count("t", &super::Converter::new([0; 16], 0, 0));
         assert!(prometheus_client::encoding::text::encode(&mut text, &metrics.registry()).is_ok());
         let names = Vec::from_iter(
@@ -273,7 +275,8 @@ mod tests {
                 key_placement: 0,
                 partitions: vec![Some(available.clone()), second.clone()],
             };
-            let (source, target) = (topic(), topic());
+            let source = topic();
+            let target = topic();
             let pairs = [("t".into(), crate::Pair { source, target })].into();
             metrics.observe(&crate::Plan { round: 0, pairs });
             for gauge in [

@@ -405,15 +405,18 @@ async fn demote(
     let deadline = Instant::now() + timeout;
     let promotions = retry(deadline, async || history(successor).await).await?;
     let known = retry(deadline, async || history(former).await).await?;
-    let (mut primaries, mut outcomes) = (successor.describe(selection).await?, Vec::new());
+    let mut primaries = successor.describe(selection).await?;
+    let mut outcomes = Vec::new();
     for (name, topic) in former.describe(selection).await? {
-        let (topic, deadline) = (topic?, Instant::now() + timeout);
+        let topic = topic?;
+        let deadline = Instant::now() + timeout;
         let mut outcome = Failback {
             topic: name.clone(),
             state: FailbackState::Mirror,
             divergence: Vec::new(),
         };
-        let (primary, own) = (primaries.remove(&name).transpose()?, known.latest(&name)?);
+        let primary = primaries.remove(&name).transpose()?;
+        let own = known.latest(&name)?;
         let replacement = primary
             .zip(promotions.latest(&name)?)
             .filter(|(primary, promotion)| {
@@ -469,7 +472,8 @@ async fn find_divergence(
         }
     }
     let pairs = BTreeMap::from([(name.clone(), Pair { source, target })]);
-    let (outcomes, mut divergence) = (compare(successor, former, &pairs).await?, Vec::new());
+    let outcomes = compare(successor, former, &pairs).await?;
+    let mut divergence = Vec::new();
     for (partition, (outcome, to_offset)) in outcomes.into_values().zip(ends).enumerate() {
         match outcome {
             Outcome::Prefix { .. } => {}
@@ -498,17 +502,21 @@ pub async fn switchover(
     accepted: Accepted,
     timeout: Duration,
 ) -> Result<Vec<Promotion>, MirrorError> {
-    let (source, target, deadline) = (&mirror.source, &mirror.target, Instant::now() + timeout);
+    let source = &mirror.source;
+    let target = &mirror.target;
+    let deadline = Instant::now() + timeout;
     let promotions = retry(deadline, async || history(target).await).await?;
     let (sources, mut targets) = mirror.describe().await?;
-    let (mut mirrored, mut pairs) = (Vec::new(), BTreeMap::new());
+    let mut mirrored = Vec::new();
+    let mut pairs = BTreeMap::new();
     for (name, source) in sources {
         let missing = || {
             MirrorError::new(format!(
                 "topic {name} has no mirror; start `corelog mirror run`, or exclude the topic"
             ))
         };
-        let (source, target) = (source?, targets.remove(&name).ok_or_else(missing)??);
+        let source = source?;
+        let target = targets.remove(&name).ok_or_else(missing)??;
         let is_successor = promotions.latest(&name)?.is_some_and(|promotion| {
             promotion.has_replaced(&target, &source)
                 || (target.role == Role::Frozen && promotion.replaced_id == source.id.to_string())
@@ -544,7 +552,8 @@ pub async fn switchover(
         groups::check_deliverable(mirror, &mirrored, accepted).await?;
         let known = retry(deadline, async || history(source).await).await?;
         for name in &mirrored {
-            let (old, new) = (pairs[name].source.id, pairs[name].target.id);
+            let old = pairs[name].source.id;
+            let new = pairs[name].target.id;
             // A target that cannot store a promotion must fail before the source is frozen.
             let prepared = Promotion::prepare(name, new, old, promotions.latest(name)?);
             store(target, &prepared, deadline).await?;
@@ -695,7 +704,8 @@ async fn drain(
             let Some(target) = mirror.target.find(name).await?.filter(|topic| topic.role == role) else {
                 return Ok(Err(changed(name)));
             };
-            let (source, has_ends) = (source.clone(), target.settled_ends().as_ref() == Some(&ends));
+let source = source.clone();
+let has_ends = target.settled_ends().as_ref() == Some(&ends);
             if has_ends && topics::has_same_partitions(&Pair { source, target }) { Ok(Ok(())) } else { Err(MirrorError::new(format!(
                     "the mirror of topic {name} has not caught up; check that `corelog mirror run` is running, or raise --timeout"
                 ))) }

@@ -88,8 +88,11 @@ mod tests {
         for index in 0..1_000 * batches_per_fetch {
             bases.push(bases[index] + batch_records(index));
         }
-        let (mut readahead, end) = (Readahead::new(), bases[bases.len() - 1]);
-        let (mut position, mut round_trips, mut fetches) = (0, 0, 0);
+        let mut readahead = Readahead::new();
+        let end = bases[bases.len() - 1];
+        let mut position = 0;
+        let mut round_trips = 0;
+        let mut fetches = 0;
         let mut sent = Vec::new();
         while position < end {
             if readahead.is_idle() {

@@ -139,12 +139,14 @@ impl Copier {
 
     /// Runs until the broker leads no mirrored partition.
     pub async fn run(mut self) {
-        let (mirror, leader) = (self.mirror.clone(), self.leader.clone());
+        let mirror = self.mirror.clone();
+        let leader = self.leader.clone();
         let payloads = (
             mirror.source.payloads().await,
             mirror.target.payloads().await,
         );
-        let (mut appends, mut round) = (Vec::<Append>::new(), 0);
+        let mut appends = Vec::<Append>::new();
+        let mut round = 0;
         loop {
             let plan = mirror.plan();
             if std::mem::replace(&mut round, plan.round) != plan.round && !self.assign(&plan).await
@@ -191,8 +193,10 @@ impl Copier {
     /// Follows a new plan. Returns false if it has no partition for this broker.
     async fn assign(&mut self, plan: &Plan) -> bool {
         self.failed.retain(|_, round| *round > plan.round);
-        let (mut previous, mut reads) = (std::mem::take(&mut self.partitions), Vec::new());
-        let (mut is_needed, mut starts) = (false, BTreeMap::new());
+        let mut previous = std::mem::take(&mut self.partitions);
+        let mut reads = Vec::new();
+        let mut is_needed = false;
+        let mut starts = BTreeMap::new();
         // A new mirror first needs the slot map of its partitions, and every mirror the partitioner of its source.
         let is_ready = |Pair { source, target }: &Pair| {
             let has_slots = source.slot_version == target.slot_version
@@ -212,7 +216,8 @@ impl Copier {
                 let Some(target) = target.filter(|_| !self.failed.contains_key(&key)) else {
                     continue;
                 };
-                let (end, source_end) = (target.log.log_end_offset, source.log.high_watermark);
+                let end = target.log.log_end_offset;
+                let source_end = source.log.high_watermark;
                 if let Some(progress) = previous.remove(&key)
                     && (progress.source_id, progress.target_id) == (pair.source.id, pair.target.id)
                 {
@@ -335,7 +340,8 @@ impl Copier {
 
     fn send(&mut self, plan: &Plan, offsets: Vec<(PartitionKey, i64)>, is_shared: bool) {
         self.sent = self.sent.wrapping_add(1);
-        let (mut reads, mut is_estimate) = (Vec::new(), false);
+        let mut reads = Vec::new();
+        let mut is_estimate = false;
         for (key, offset) in offsets {
             let Some(progress) = self.partitions.get_mut(&key) else {
                 continue;
@@ -361,7 +367,8 @@ impl Copier {
         } else {
             FETCH_WAIT_MS
         };
-        let (mirror, sent) = (self.mirror.clone(), reads.clone());
+        let mirror = self.mirror.clone();
+        let sent = reads.clone();
         let fetch = async move { mirror.source.fetch(&sent, wait_ms).await };
         self.requests.push_back(Request {
             reads,
@@ -378,7 +385,8 @@ impl Copier {
         if self.requests.is_empty() {
             tokio::time::sleep(IDLE_DELAY).await;
         }
-        let (mut appends, mut started_at) = (BTreeMap::<PartitionKey, Append>::new(), None);
+        let mut appends = BTreeMap::<PartitionKey, Append>::new();
+        let mut started_at = None;
         for _ in 0..FETCHES_MAX {
             let Some(mut request) = self.requests.pop_front() else {
                 break;
@@ -500,7 +508,8 @@ impl Copier {
         }
         // A new mirror also skips to the log start offset of its source, which is not a loss.
         if progress.position > 0 && progress.position < converter.end {
-            let (from, to) = (progress.position, converter.end);
+            let from = progress.position;
+            let to = converter.end;
             self.mirror
                 .metrics
                 .count_skipped(&read.key.topic, to - from);
@@ -509,7 +518,8 @@ impl Copier {
                 subject(&read.key)
             ));
         }
-        let (mut copies, mut batches) = (Copies::new(), fetched.visible.iter().peekable());
+        let mut copies = Copies::new();
+        let mut batches = fetched.visible.iter().peekable();
         progress.has_payload_backlog = false;
         while let Some((header, batch)) = batches.peek()
             && converter.bytes < CONVERTED_BYTES_MAX
@@ -560,7 +570,8 @@ async fn copy_payloads(
     fetched: &Fetched,
     offset: i64,
 ) -> Result<Copies, MirrorError> {
-    let (mut stored, mut bytes) = (BTreeMap::new(), 0);
+    let mut stored = BTreeMap::new();
+    let mut bytes = 0;
     fetched.visit(offset, |_, record| {
         let object = headers::last(record.headers.clone(), OBJECT).unwrap_or_default();
         let Some(reference) = PayloadRef::from_upload_id(object) else {
@@ -619,7 +630,8 @@ pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), Mirr
     let calls = leaders.into_iter().map(async |(leader, mut queue)| {
         let mut failures = Vec::new();
         while !queue.is_empty() {
-            let (mut sent, mut bytes) = (Vec::new(), 0);
+let mut sent = Vec::new();
+let mut bytes = 0;
             let mut request = AppendMirrorRequest {
                 timeout_ms: APPEND_TIMEOUT_MS,
                 partitions: Vec::new(),

@@ -187,9 +187,12 @@ fn partition_problem(index: i32, outcome: Outcome) -> Option<Problem> {
 /// Describes every selected topic of both clusters.
 pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, MirrorError> {
     let (sources, mut targets) = mirror.describe().await?;
-    let (mut topics, mut reads, mut pairs) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut topics = Vec::new();
+    let mut reads = Vec::new();
+    let mut pairs = BTreeMap::new();
     for (topic, source) in sources {
-        let (source, target) = (source?, targets.remove(&topic).transpose()?);
+        let source = source?;
+        let target = targets.remove(&topic).transpose()?;
         let pair = target.clone().map(|target| Pair {
             source: source.clone(),
             target,

@@ -140,10 +140,8 @@ impl ValidationResult {
 /// Fails if the measured range does not contain the workloads or the calibration has too few
 /// cells.
 pub fn validation_cases(calibration: &Calibration) -> Result<Vec<ValidationCase>, PredictionError> {
-    let (grid, keyed) = (
-        calibration.grid_cells().count(),
-        calibration.keyed_cells().count(),
-    );
+    let grid = calibration.grid_cells().count();
+    let keyed = calibration.keyed_cells().count();
     let mut workloads = Vec::new();
     if grid >= CELLS_MIN {
         workloads.extend(workloads_between_grid_cells(calibration));
@@ -249,7 +247,8 @@ mod tests {
     /// Returns the passed and total prediction counts on a noisy machine whose capacity is scaled
     /// by `drift` after calibration.
     fn count_passed(drift: f64) -> (usize, usize) {
-        let (mut passed, mut total) = (0, 0);
+        let mut passed = 0;
+        let mut total = 0;
         for seed in 0..10 {
             let mut cells = Vec::new();
             measure(&Grid::full(), &mut cells, 1_000, machine(seed, 1.0));

@@ -77,7 +77,9 @@ async fn measure(
     let cpu_before = broker.as_ref().map_or(Ok(0.0), Processes::cpu_s)?;
     let start = Instant::now();
     let end = start + Duration::from_secs(options.seconds);
-    let (mut records, mut batches, mut bytes) = (0_u64, 0_u64, 0_u64);
+    let mut records = 0_u64;
+    let mut batches = 0_u64;
+    let mut bytes = 0_u64;
     let mut reached_end = false;
     let mut last_batch_at = start;
     while Instant::now() < end && !stop.is_requested() {
@@ -114,7 +116,8 @@ async fn measure(
     }
     .duration_since(start);
     let seconds = elapsed.as_secs_f64().max(1e-6);
-    let (mut broker_cpu_s_per_gb, mut broker_rss_mb) = (None, None);
+    let mut broker_cpu_s_per_gb = None;
+    let mut broker_rss_mb = None;
     if let Some(broker) = broker {
         let cpu_s = broker.cpu_s()? - cpu_before;
         broker_cpu_s_per_gb = (bytes > 0).then(|| cpu_s / (bytes as f64 / 1e9));

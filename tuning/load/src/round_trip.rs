@@ -52,7 +52,8 @@ async fn measure(
     let consume = async {
         loop {
             if let Some(batch) = consumer.next_batch(POLL_TIMEOUT_MS).await? {
-                let (partition, offset) = (batch.partition, batch.header.base_offset);
+                let partition = batch.partition;
+                let offset = batch.header.base_offset;
                 tracker
                     .lock()
                     .on_consumed(partition, offset, Instant::now());

@@ -197,7 +197,8 @@ fn mounts(mountinfo: &str) -> Vec<MountEntry> {
             return None;
         };
         let mut fs_fields = fs_fields.split(' ');
-        let (kind, source) = (fs_fields.next()?, fs_fields.next()?);
+        let kind = fs_fields.next()?;
+        let source = fs_fields.next()?;
         let fs_fields = fs_fields.next().unwrap_or_default();
         let mut merged: Vec<String> = Vec::new();
         for option in options.split(',').chain(fs_fields.split(',')) {

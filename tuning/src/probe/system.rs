@@ -102,7 +102,8 @@ impl System {
     /// The major and minor kernel version.
     pub fn kernel_version(&self) -> Option<(u32, u32)> {
         let mut parts = self.kernel.as_ref()?.split(['.', '-', '+', '_']);
-        let (major, minor) = (parts.next()?, parts.next()?);
+        let major = parts.next()?;
+        let minor = parts.next()?;
         Some((major.parse().ok()?, minor.parse().ok()?))
     }
 }

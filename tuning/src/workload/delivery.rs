@@ -49,7 +49,8 @@ impl SequenceSet {
         let Some(index) = (sequence / BITS).checked_sub(self.full_words) else {
             return false;
         };
-        let (index, bit) = (index as usize, 1 << (sequence % BITS));
+        let index = index as usize;
+        let bit = 1 << (sequence % BITS);
         if index >= self.words.len() {
             self.words.resize(index + 1, 0);
         }

@@ -78,7 +78,8 @@ impl RecordGenerator {
     pub fn read(&self, value: &[u8]) -> Option<RecordId> {
         let (producer, rest) = value.split_first_chunk()?;
         let (sequence, filler) = rest.split_first_chunk()?;
-        let (producer, sequence) = (u32::from_le_bytes(*producer), u64::from_le_bytes(*sequence));
+        let producer = u32::from_le_bytes(*producer);
+        let sequence = u64::from_le_bytes(*sequence);
         (filler == self.filler_for(producer, sequence)).then_some(RecordId { producer, sequence })
     }
 

@@ -195,7 +195,8 @@ mod tests {
         log: &[u64],
         [committed, revoked, returned]: [usize; 3],
     ) -> Verification {
-        let (mut sent, mut read) = (Vec::new(), Vec::new());
+        let mut sent = Vec::new();
+        let mut read = Vec::new();
         let mut producer = SpanRecorder::default();
         for number in acknowledged {
             producer.record_acknowledged(STREAM, *number, &mut sent);
@@ -270,7 +271,8 @@ mod tests {
 
     #[test]
     fn interleaved_producers_need_one_span_each() {
-        let (mut member, mut read) = (SpanRecorder::default(), Vec::new());
+        let mut member = SpanRecorder::default();
+        let mut read = Vec::new();
         for offset in 0..100_000_u32 {
             let stream = Stream {
                 producer: offset % 10,

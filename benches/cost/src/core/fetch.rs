@@ -64,14 +64,13 @@ impl Core {
         body: Bytes,
         out: &mut Vec<Output>,
     ) {
-        let (client, version) = (connection.client, header.version);
+        let client = connection.client;
+        let version = header.version;
         let request =
             FetchRequest::read_body(&mut Reader::new(body, DecodeLimits::REQUEST), version)
                 .unwrap();
-        let (options, requested) = (
-            FetchOptions::from_request(&request),
-            requested_partitions(&request, version),
-        );
+        let options = FetchOptions::from_request(&request);
+        let requested = requested_partitions(&request, version);
         let partitions =
             Vec::from_iter(requested.iter().map(|entry| {
                 FetchPartition {
@@ -88,10 +87,8 @@ impl Core {
                 }
             }));
         let cores = Vec::from_iter(partitions.iter().map(|entry| self.owner(entry.partition)));
-        let (deadline, is_parked) = (
-            self.now.monotonic.plus_ms(options.wait_ms),
-            !FetchInterest::is_useful(&cores),
-        );
+        let deadline = self.now.monotonic.plus_ms(options.wait_ms);
+        let is_parked = !FetchInterest::is_useful(&cores);
         let fetch = Fetch {
             partitions,
             bytes_min: options.bytes_min,

@@ -112,7 +112,9 @@ pub struct Core {
 
 impl Core {
     pub fn new(settings: CoreSettings, image: Image, window_us: u64, now: Now) -> Self {
-        let (broker, index, mut effects) = (settings.broker, settings.core, Effects::new());
+        let broker = settings.broker;
+        let index = settings.core;
+        let mut effects = Effects::new();
         let mut state = CoreState::new(settings, image, now, &mut effects);
         state.set_check_schedule(CheckSchedule::NEVER);
         Self {
@@ -235,7 +237,8 @@ impl Core {
     }
 
     fn collect(&mut self, publishes: Vec<Publish>, recipient: Recipient, out: &mut Vec<Output>) {
-        let (tenant, at) = (TenantId::ZERO, self.now.monotonic);
+        let tenant = TenantId::ZERO;
+        let at = self.now.monotonic;
         match self.intake.add(
             publishes,
             recipient,
@@ -268,7 +271,8 @@ impl Core {
             self.spare_effects = effects;
         }
         for (&(broker, core), link) in self.links.iter_mut().filter(|(_, link)| link.messages > 0) {
-            let (parts, messages) = (link.frames.take(), std::mem::take(&mut link.messages));
+            let parts = link.frames.take();
+            let messages = std::mem::take(&mut link.messages);
             out.push(Output::Frames {
                 broker,
                 core,

@@ -47,10 +47,8 @@ impl Core {
         let plan = ProducePlan::decode(body, header.version).unwrap();
         let topic = self.topic(TopicAccess::Write, &plan.topics[0]);
         let rules = PublishRules::for_topic(&topic.settings, self.now.wall);
-        let (mut partitions, mut groups) = (
-            Vec::with_capacity(plan.partitions.len()),
-            Vec::<Group>::new(),
-        );
+        let mut partitions = Vec::with_capacity(plan.partitions.len());
+        let mut groups = Vec::<Group>::new();
         for planned in plan.partitions {
             let partition = resolve_partition(topic, planned.index).unwrap();
             let Ok(Progress::Done(batches)) =

@@ -560,10 +560,8 @@ impl ConsumerCore {
     }
 
     fn backoff_ms(&mut self, attempts: u32) -> u64 {
-        let (initial_ms, max_ms) = (
-            self.settings.retry_backoff_ms,
-            self.settings.retry_backoff_ms_max,
-        );
+        let initial_ms = self.settings.retry_backoff_ms;
+        let max_ms = self.settings.retry_backoff_ms_max;
         backoff_ms(initial_ms, max_ms, attempts, &mut self.rng)
     }
 

@@ -201,7 +201,8 @@ impl Scram {
             .ok_or(SaslError::Malformed(
                 "iteration count is not between 4,096 and 1,000,000",
             ))?;
-        let (hash, without_proof) = (self.hash, format!("c={GS2_HEADER_BASE64},r={nonce}"));
+        let hash = self.hash;
+        let without_proof = format!("c={GS2_HEADER_BASE64},r={nonce}");
         let auth_message = format!("{},{message},{without_proof}", self.client_first_bare);
         let salted = hash.salted_password(&self.password, &salt, iterations);
         let client_key = hash.hmac(&salted, b"Client Key");
@@ -316,7 +317,8 @@ mod tests {
 
     /// Runs the server side of the exchange. Returns server-final if the client proof is valid.
     fn run_server(hash: Hash, scram: &mut Scram, password: &str) -> Option<String> {
-        let (salt, iterations) = (b"salt", ITERATIONS_MIN);
+        let salt = b"salt";
+        let iterations = ITERATIONS_MIN;
         let salted = hash.salted_password(password, salt, iterations);
         let stored_key = hash.digest(&hash.hmac(&salted, b"Client Key"));
         let server_key = hash.hmac(&salted, b"Server Key");

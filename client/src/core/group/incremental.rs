@@ -75,7 +75,8 @@ impl Reconciliation {
     }
 
     fn revocation(&self, is_fenced: bool) -> GroupAction {
-        let (mut revoked, mut lost) = (Assignment::new(), Assignment::new());
+        let mut revoked = Assignment::new();
+        let mut lost = Assignment::new();
         for (partition @ (topic_id, index), name) in &self.owned {
             if self.target.contains(partition) {
                 continue;
@@ -434,7 +435,8 @@ mod tests {
 
     #[test]
     fn partitions_of_a_recreated_topic_are_lost_and_added_again() {
-        let (mut member, new_id) = (owner_of_two_partitions(), Uuid([2; 16]));
+        let mut member = owner_of_two_partitions();
+        let new_id = Uuid([2; 16]);
         assign(&mut member, new_id, &[0, 1]);
         refresh(&mut member, new_id, 0);
         let revoke = GroupAction::Revoke {

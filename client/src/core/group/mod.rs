@@ -644,7 +644,8 @@ impl GroupMember {
     fn back_off(&mut self, now_ms: u64) {
         self.attempts = self.attempts.saturating_add(1);
         let settings = &self.settings;
-        let (initial_ms, max_ms) = (settings.retry_backoff_ms, settings.retry_backoff_ms_max);
+        let initial_ms = settings.retry_backoff_ms;
+        let max_ms = settings.retry_backoff_ms_max;
         let backoff_ms = backoff_ms(initial_ms, max_ms, self.attempts, &mut self.rng);
         self.retry_at_ms = now_ms.saturating_add(backoff_ms);
     }

@@ -541,7 +541,8 @@ impl PartitionQueue {
     /// Ends the backoff once the metadata confirms a hint, because the new leader has not rejected anything.
     pub fn confirm_hint(&mut self, leader: impl FnOnce(i32) -> Option<i32>) {
         if self.hinted_leader.is_some() && self.hinted_leader == leader(self.partition) {
-            (self.hinted_leader, self.retry_at_ms) = (None, 0);
+            self.hinted_leader = None;
+            self.retry_at_ms = 0;
         }
     }
 
@@ -582,7 +583,8 @@ fn split_records(batch: &Bytes, options: BatchOptions) -> Option<[Bytes; 2]> {
         for record in records.by_ref().take(records_max) {
             let record = record.ok()?;
             let timestamp_ms = record.timestamp_ms(&header);
-            let (key, value) = (record.key, record.value);
+            let key = record.key;
+            let value = record.value;
             let appended = builder.append_with(timestamp_ms, key, value, record.headers);
             appended.ok()?;
         }

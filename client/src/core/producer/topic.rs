@@ -121,7 +121,8 @@ impl TopicQueues {
     pub fn on_recreated(&mut self, partition_count: NonZeroU32) {
         self.partition_count = partition_count;
         self.sticky = None;
-        (self.table, self.next_table) = (None, None);
+        self.table = None;
+        self.next_table = None;
         self.queues
             .iter_mut()
             .for_each(|queue| queue.is_held = false);

@@ -258,7 +258,8 @@ impl Fetcher {
             code: response.error_code,
             message: response.error_message,
         });
-        let (mut has_messages, mut remaining) = (false, pending.messages_max);
+        let mut has_messages = false;
+        let mut remaining = pending.messages_max;
         for topic in response.responses {
             let Some(name) = self.topic_names.get(&topic.topic_id).cloned() else {
                 continue;

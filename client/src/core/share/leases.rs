@@ -324,7 +324,8 @@ impl Leases {
         now_ms: u64,
         mut is_ready: impl FnMut(i32) -> bool,
     ) -> Option<(PendingSettlements, ShareAcknowledgeRequest)> {
-        let (mut broker, mut batch_count) = (None, 0);
+        let mut broker = None;
+        let mut batch_count = 0;
         let mut ranges: BTreeMap<(Uuid, i32), Vec<(PendingBatch, AcknowledgementBatch)>> =
             BTreeMap::new();
         let mut previous: Option<&Lease> = None;

@@ -56,7 +56,8 @@ impl Message {
     /// The message id, which is the same for every attempt. If the producer set none, it is derived
     /// from the topic id, partition and offset.
     pub fn id(&self) -> Cow<'_, str> {
-        let (partition, offset) = (self.partition.cast_unsigned(), self.offset.cast_unsigned());
+        let partition = self.partition.cast_unsigned();
+        let offset = self.offset.cast_unsigned();
         headers::stable_message_id(self.headers.refs(), &self.topic_id.0, partition, offset)
     }
 

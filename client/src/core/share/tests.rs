@@ -245,7 +245,8 @@ fn messages_of_a_fetch_that_outlasts_their_lease_are_returned() {
 
 #[test]
 fn corrupt_records_are_failed_and_not_delivered() {
-    let (mut consumer, mut batch) = (Consumer::new(), batch());
+    let mut consumer = Consumer::new();
+    let mut batch = batch();
     batch[70] ^= 1;
     assert!(consumer.lease(&[(0, 1)], batch).is_empty());
     consumer.send(0, &[(0, 1, 2)]);
@@ -270,7 +271,8 @@ proptest! {
         base_offset in offset(),
         length in 0..400_usize,
     ) {
-        let (mut consumer, mut bytes) = (Consumer::new(), batch().repeat(2));
+let mut consumer = Consumer::new();
+let mut bytes = batch().repeat(2);
         bytes[..8].copy_from_slice(&base_offset.to_be_bytes());
         bytes.truncate(length);
         let mut seen = std::collections::BTreeSet::new();

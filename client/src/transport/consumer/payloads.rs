@@ -44,7 +44,8 @@ struct CurrentLoad<R: Runtime> {
 impl<R: Runtime> CurrentLoad<R> {
     /// Whether the partition is still waiting for this payload, after any seek, pause or rebalance.
     fn is_awaited(&self, core: &ConsumerCore) -> bool {
-        let (topic, partition) = (self.load.payload.topic.as_str(), self.partition);
+        let topic = self.load.payload.topic.as_str();
+        let partition = self.partition;
         core.positions()
             .any(|position| position == (topic, partition, self.offset))
             && !core.paused().any(|paused| paused == (topic, partition))
@@ -114,7 +115,8 @@ impl<R: Runtime> PayloadLoader<R> {
         if index > 0 {
             return Some(index);
         }
-        let (partition, offset) = (batch.partition, record.offset(&batch.header));
+        let partition = batch.partition;
+        let offset = record.offset(&batch.header);
         let current = self.current.get_or_insert_with(|| CurrentLoad {
             partition,
             offset,
@@ -145,7 +147,8 @@ struct Rewind<'a, R: Runtime> {
 
 impl<R: Runtime> Drop for Rewind<'_, R> {
     fn drop(&mut self) {
-        let (core, batch) = (&mut self.consumer.core, self.batch);
+        let core = &mut self.consumer.core;
+        let batch = self.batch;
         let Some(offset) = self.offset else { return };
         if core.positions().any(|(topic, partition, position)| {
             batch.topic == topic && batch.partition == partition && position > offset
@@ -172,7 +175,8 @@ impl<R: Runtime> Consumer<R> {
         record: &Record,
         mut write: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), ClientError> {
-        let (offset, payloads) = (record.offset(&batch.header), self.loader.payloads.clone());
+        let offset = record.offset(&batch.header);
+        let payloads = self.loader.payloads.clone();
         let mut rewind = Rewind {
             consumer: self,
             batch,
@@ -193,7 +197,8 @@ impl<R: Runtime> Consumer<R> {
             Ok(())
         };
         let copied = {
-            let (mut copy, mut heartbeats) = (pin!(copy), pin!(rewind.consumer.send_heartbeats()));
+            let mut copy = pin!(copy);
+            let mut heartbeats = pin!(rewind.consumer.send_heartbeats());
             poll_fn(|context| match copy.as_mut().poll(context) {
                 Poll::Ready(copied) => Poll::Ready(Ok(copied)),
                 Poll::Pending => heartbeats.as_mut().poll(context).map(Err),

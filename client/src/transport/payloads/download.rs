@@ -203,7 +203,8 @@ impl<R: Runtime> PayloadReader<R> {
     }
 
     fn error(&self, kind: PayloadErrorKind, reason: impl fmt::Display) -> PayloadError {
-        let (size, host) = (self.payload.size, &self.host);
+        let size = self.payload.size;
+        let host = &self.host;
         let message = format!("failed to read a payload of {size} bytes from {host}: {reason}");
         PayloadError::new(kind, message)
     }

@@ -219,7 +219,8 @@ impl<R: Runtime> Exchange<R> {
 /// A string member of a broker's problem document (RFC 9457). Only the feature `admin` has a JSON parser.
 fn json_string(document: &str, name: &str) -> Option<String> {
     let (_, rest) = document.split_once(&format!("\"{name}\":\""))?;
-    let (mut characters, mut value) = (rest.chars(), String::new());
+    let mut characters = rest.chars();
+    let mut value = String::new();
     loop {
         match characters.next()? {
             '"' => return Some(value),

@@ -40,7 +40,8 @@ impl<R: Runtime> PayloadLoad<R> {
         self.download.with(|download| {
             loop {
                 let future = download.get_or_insert_with(|| {
-                    let (payloads, payload) = (self.payloads.clone(), self.payload.clone());
+                    let payloads = self.payloads.clone();
+                    let payload = self.payload.clone();
                     R::load(PayloadReader::new(payloads, payload, STALL_MS))
                 });
                 let result = ready!(Pin::new(future).poll(context));

@@ -181,7 +181,8 @@ impl<R: Runtime> Payloads<R> {
 
     async fn back_off(&self, failures: u32) {
         let settings = &self.0.settings;
-        let (initial_ms, max_ms) = (settings.retry_backoff_ms, settings.retry_backoff_ms_max);
+        let initial_ms = settings.retry_backoff_ms;
+        let max_ms = settings.retry_backoff_ms_max;
         let delay_ms = backoff_ms(initial_ms, max_ms, failures, &mut Rng::new(random()));
         R::sleep_until(Clock::default().instant(delay_ms)).await;
     }

@@ -44,7 +44,8 @@ impl<S: Read + Seek, P: FnMut(u64, u64)> Upload<'_, S, P> {
     }
 
     async fn sha256(&mut self) -> Result<Bytes, PayloadError> {
-        let (mut hasher, mut chunk) = (Sha256::new(), Vec::new());
+        let mut hasher = Sha256::new();
+        let mut chunk = Vec::new();
         for position in (0..self.size).step_by(CHUNK_BYTES) {
             self.read(position, &mut chunk)?;
             hasher.update(&chunk);
@@ -89,7 +90,9 @@ impl<R: Runtime> Payloads<R> {
             size: upload.size.cast_signed(),
             sha256: upload.sha256().await?,
         };
-        let (mut session, mut failures, mut rejections) = (None, 0_u32, 0);
+        let mut session = None;
+        let mut failures = 0_u32;
+        let mut rejections = 0;
         loop {
             let opened = match session.take() {
                 Some(session) => Ok(Some(session)),
@@ -184,7 +187,8 @@ impl<R: Runtime> Payloads<R> {
         upload: &mut Upload<'_, S, P>,
         timeout_ms: u64,
     ) -> Result<(), PayloadError> {
-        let (url, size) = (parse_url(&session.url)?, upload.size);
+        let url = parse_url(&session.url)?;
+        let size = upload.size;
         let error = |kind, reason: String| {
             let host = url.authority;
             let message = format!("failed to upload {size} bytes to {host}: {reason}");

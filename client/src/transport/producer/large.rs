@@ -103,7 +103,8 @@ impl<R: Runtime> Producer<R> {
         size: u64,
         on_progress: impl FnMut(u64, u64),
     ) -> Result<Option<Delivery<R>>, PublishError> {
-        let (topic, timeout_ms) = (record.topic, self.timeout_ms(record));
+        let topic = record.topic;
+        let timeout_ms = self.timeout_ms(record);
         let too_large = |limit: u64, remedy: &str| {
             let kind = PayloadErrorKind::Rejected(ErrorCode::MESSAGE_TOO_LARGE);
             let message = format!("the payload has {size} bytes, but the limit is {limit}{remedy}");

@@ -321,7 +321,8 @@ impl<R: Runtime> TransactionalProducer<R> {
     }
 
     fn on_ended(&mut self, identity: Identity, is_committed: bool) {
-        (self.identity, self.stage) = (identity, Stage::Ended { is_committed });
+        self.identity = identity;
+        self.stage = Stage::Ended { is_committed };
     }
 
     fn discard_records(&self) {
@@ -424,7 +425,8 @@ impl<R: Runtime> Transaction<'_, R> {
             })),
         });
         let (member_id, generation_id) = offsets.member.clone().unwrap_or((String::new(), -1));
-        let (group, owner) = (offsets.group.as_str(), &mut *self.owner);
+        let group = offsets.group.as_str();
+        let owner = &mut *self.owner;
         let request = TxnOffsetCommitRequest {
             transactional_id: owner.settings.id.as_str().into(),
             group_id: group.into(),
@@ -538,7 +540,8 @@ impl<R: Runtime> Coordinators<R> {
             CoordinatorKey::Transaction(id) => (id, &mut self.transaction),
             CoordinatorKey::Group(group) => (group, &mut self.group),
         };
-        let (client, attempts) = (&mut self.client, &mut self.attempts);
+        let client = &mut self.client;
+        let attempts = &mut self.attempts;
         let timeout_ms = (client.settings.request_timeout_ms).min(ATTEMPT_TIMEOUT_MS_MAX);
         let mut retry = client.retry_state_for(self.retry_timeout_ms);
         *attempts = 0;

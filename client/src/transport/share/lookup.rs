@@ -106,7 +106,8 @@ impl<R: Runtime> LookupConnection<R> {
             address: self.address.clone(),
             error,
         })?;
-        (self.since_ms, self.failures) = (None, 0);
+        self.since_ms = None;
+        self.failures = 0;
         Ok(response)
     }
 

@@ -115,7 +115,8 @@ impl<R: Runtime> Membership<R> {
                 .is_none()
             {
                 self.connection.fail_over(client);
-                (self.coordinator, self.epoch) = (None, JOIN_EPOCH);
+                self.coordinator = None;
+                self.epoch = JOIN_EPOCH;
                 self.heartbeat_at_ms = now_ms.saturating_add(client.backoff_ms(u32::MAX));
             }
         }

@@ -401,7 +401,8 @@ impl<R: Runtime> ShareConsumer<R> {
     }
 
     fn on_fetched(&mut self, pending: PendingFetch, response: Option<ShareFetchResponse>) {
-        let (broker, retry_at_ms) = (pending.broker, self.retry_at_ms());
+        let broker = pending.broker;
+        let retry_at_ms = self.retry_at_ms();
         let Some(failure) =
             self.fetcher
                 .on_response(pending, response, &mut self.leases, retry_at_ms)

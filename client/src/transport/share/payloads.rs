@@ -70,7 +70,8 @@ impl<R: Runtime> ShareConsumer<R> {
     /// Maintains the leases of invariant 2, and abandons the downloads of messages that are settled or lost.
     pub(super) fn keep_loading_leases(&mut self) {
         let now_ms = self.now_ms();
-        let (queue, leases) = (&mut self.queue, &mut self.leases);
+        let queue = &mut self.queue;
+        let leases = &mut self.leases;
         let mut keep = |message: &Message| leases.keep_or_return(message.delivery, now_ms);
         queue.loading.retain(|(message, _)| keep(message));
         queue.loaded.retain(keep);
@@ -78,7 +79,8 @@ impl<R: Runtime> ShareConsumer<R> {
 
     /// Drives the downloads, and returns whether any has ended.
     pub(super) fn poll_payloads(&mut self, context: &mut Context<'_>) -> bool {
-        let (mut index, count) = (0, self.queue.loading.len());
+        let mut index = 0;
+        let count = self.queue.loading.len();
         while index + self.queue.loaded.len() < DOWNLOADS_MAX
             && let Some((_, load)) = self.queue.loading.get_mut(index)
         {

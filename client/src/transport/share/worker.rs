@@ -131,8 +131,11 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         let mut running = Handlers {
             futures: BTreeMap::new(),
         };
-        let (mut result, mut is_stopping, mut is_stalled) = (Ok(()), false, false);
-        let (mut active_at_ms, mut cancel_at_ms) = (self.consumer.now_ms(), u64::MAX);
+        let mut result = Ok(());
+        let mut is_stopping = false;
+        let mut is_stalled = false;
+        let mut active_at_ms = self.consumer.now_ms();
+        let mut cancel_at_ms = u64::MAX;
         loop {
             if is_stopping {
                 self.limits.messages = 0;
@@ -166,7 +169,8 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
 
             self.consumer.leases.extend_due(now_ms);
             let capacity = self.capacity(&running);
-            let (woken, mut has_yielded) = (&mut running, false);
+            let woken = &mut running;
+            let mut has_yielded = false;
             let is_interrupted = |context: &mut Context<'_>| {
                 if !is_stopping && shutdown.as_mut().poll(context).is_ready() {
                     is_stopping = true;

@@ -161,7 +161,8 @@ impl<T> FairQueue<T> {
     pub fn charge(&mut self, share: Share, cost: u64) -> bool {
         let weight = u64::from(share.weight.max(1));
         let rounds = |cost: u64| i128::from(cost.saturating_mul(ROUNDS_PER_UNIT) / weight);
-        let (round, credit_max) = (self.round, rounds(self.credit_max));
+        let round = self.round;
+        let credit_max = rounds(self.credit_max);
         let account = self.account(share.tenant);
         account.total_cost = account.total_cost.wrapping_add(cost);
         if account.balanced_at <= round + DEBT_FACTOR * credit_max {
@@ -223,7 +224,8 @@ impl<T> FairQueue<T> {
     }
 
     fn check_invariants(&self, checker: &mut Checker) {
-        let (mut items, mut waiting_tenants) = (0, 0);
+        let mut items = 0;
+        let mut waiting_tenants = 0;
         for account in checker.walk(self.accounts.values()) {
             items += account.items.len();
             waiting_tenants += usize::from(!account.items.is_empty());

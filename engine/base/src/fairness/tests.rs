@@ -46,7 +46,9 @@ fn service_follows_weights_regardless_of_backlog_and_item_cost() {
 
 #[test]
 fn idle_tenant_is_served_first_but_only_up_to_the_credit_limit() {
-    let (mut queue, busy, idle) = (FairQueue::new(100), share(0, 1), share(1, 1));
+    let mut queue = FairQueue::new(100);
+    let busy = share(0, 1);
+    let idle = share(1, 1);
     queue.charge(idle, 10);
     queue.push_back(busy.tenant, (busy, 10));
     serve(&mut queue, 1_000);
@@ -58,7 +60,9 @@ fn idle_tenant_is_served_first_but_only_up_to_the_credit_limit() {
 
 #[test]
 fn unqueued_work_delays_a_tenant_by_a_bounded_amount() {
-    let (mut queue, first, second) = (FairQueue::new(10), share(0, 1), share(1, 1));
+    let mut queue = FairQueue::new(10);
+    let first = share(0, 1);
+    let second = share(1, 1);
     for share in [first, second] {
         queue.push_back(share.tenant, (share, 10));
     }
@@ -72,7 +76,9 @@ fn unqueued_work_delays_a_tenant_by_a_bounded_amount() {
 
 #[test]
 fn continuous_unqueued_work_does_not_starve_a_tenant() {
-    let (mut queue, follower, busy) = (FairQueue::new(10), share(0, 1), share(1, 1));
+    let mut queue = FairQueue::new(10);
+    let follower = share(0, 1);
+    let busy = share(1, 1);
     for share in [follower, busy] {
         queue.push_back(share.tenant, (share, 10));
     }
@@ -88,7 +94,8 @@ fn continuous_unqueued_work_does_not_starve_a_tenant() {
 
 #[test]
 fn items_keep_their_order_when_idle_accounts_are_dropped() {
-    let (mut queue, tenant) = (FairQueue::default(), TenantId(0));
+    let mut queue = FairQueue::default();
+    let tenant = TenantId(0);
     queue.push_back(tenant, 2);
     queue.push_back(tenant, 3);
     queue.push_front(tenant, 1);
@@ -143,9 +150,8 @@ fn competing_tenants_converge_to_equal_parts() {
 #[test]
 fn contention_needs_two_recently_active_tenants() {
     const ACTIVE_MS: u64 = 5_000;
-    let (mut contention, at) = (Contention::<ACTIVE_MS>::default(), |ms| {
-        Monotonic(0).plus_ms(ms)
-    });
+    let mut contention = Contention::<ACTIVE_MS>::default();
+    let at = |ms| Monotonic(0).plus_ms(ms);
     for share in [share(0, 1), Share::SYSTEM, share(0, 2)] {
         contention.record(share, at(0));
     }
@@ -171,7 +177,8 @@ fn iterate(queue: &mut RunQueue<Share>, now_ns: &mut u64) -> Vec<Share> {
 
 #[test]
 fn tasks_of_a_single_tenant_run_in_fifo_order() {
-    let (mut queue, mut now_ns) = (RunQueue::default(), 0);
+    let mut queue = RunQueue::default();
+    let mut now_ns = 0;
     let tasks = [share(0, 1), Share::SYSTEM].repeat(20);
     tasks.iter().for_each(|task| queue.push(*task));
     for _ in 0..3 {
@@ -196,7 +203,8 @@ fn long_task_of_a_single_tenant_outlasts_its_slice_and_ends_the_iteration() {
 
 #[test]
 fn one_task_gets_its_weight_against_a_hundred_and_a_quiet_tenant_runs_at_once() {
-    let (mut queue, mut now_ns) = (RunQueue::default(), 0);
+    let mut queue = RunQueue::default();
+    let mut now_ns = 0;
     queue.push(share(0, 3));
     queue.push(Share::SYSTEM);
     (0..100).for_each(|_| queue.push(share(1, 1)));
@@ -219,7 +227,8 @@ fn one_task_gets_its_weight_against_a_hundred_and_a_quiet_tenant_runs_at_once() 
 
 #[test]
 fn occasional_task_overtakes_a_backlog_and_time_slices_end_soon() {
-    let (mut queue, mut now_ns) = (RunQueue::default(), 0);
+    let mut queue = RunQueue::default();
+    let mut now_ns = 0;
     (0..10_000).for_each(|_| queue.push(share(1, 1)));
     let unsliced = iterate(&mut queue, &mut now_ns).len();
     queue.push(share(2, 1));

@@ -190,7 +190,8 @@ pub struct SequenceGap {
 
 impl fmt::Display for SequenceGap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Producer { id, epoch }, actual) = (self.producer, self.actual);
+        let Producer { id, epoch } = self.producer;
+        let actual = self.actual;
         write!(f, "producer {id} (epoch {epoch}) sent sequence {actual}")?;
         match self.expected {
             Some(expected) => write!(f, ", expected {expected}; resend the batches in order"),
@@ -261,7 +262,9 @@ pub struct QuotaUse {
 
 impl fmt::Display for QuotaUse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, limit, used) = (self.quota.name(), self.limit, self.used);
+        let name = self.quota.name();
+        let limit = self.limit;
+        let used = self.used;
         write!(
             f,
             "tenant quota {name} exceeded: the limit is {limit} and the usage is {used}; "

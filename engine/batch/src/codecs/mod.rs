@@ -228,7 +228,8 @@ fn step_zstd(
     let mut input = InBuffer::around(rest.get(..STEP_BYTES).unwrap_or(rest));
     let mut out = OutBuffer::around(buffer);
     let result = context.decompress_stream(&mut out, &mut input);
-    let (consumed, written) = (input.pos, out.pos());
+    let consumed = input.pos;
+    let written = out.pos();
     output.commit(buffer_bytes, written)?;
     rest.advance(consumed);
     // zstd returns 0 once the frame is fully decoded and flushed.

@@ -96,13 +96,17 @@ impl Log {
 
     /// The segments from the log start to [`Log::rewritable_end`]. Returns `None` while their seals are being read.
     pub fn closed_segments(&mut self, queue: &mut dyn DiskQueue) -> Option<Vec<ClosedSegment>> {
-        let (offsets, store) = (self.start()..self.rewritable_end(), &mut self.store);
+        let offsets = self.start()..self.rewritable_end();
+        let store = &mut self.store;
         let pairs = store.segments.iter().zip(store.segments.iter().skip(1));
-        let (mut closed, mut unread) = (Vec::new(), 0);
+        let mut closed = Vec::new();
+        let mut unread = 0;
         for (segment, next) in
             pairs.filter(|(_, next)| offsets.start < next.base() && next.base() <= offsets.end)
         {
-            let (base, end, bytes) = (segment.base(), next.base(), segment.bytes());
+            let base = segment.base();
+            let end = next.base();
+            let bytes = segment.bytes();
             match segment.last_append_ms() {
                 Some(last_append_ms) => closed.push(ClosedSegment {
                     base,

@@ -154,7 +154,8 @@ impl Log {
             self.advance_writes(queue);
             closing = Sealer::awaited_index(&self.store.segments);
         }
-        let (is_truncating, store) = (self.is_truncating(), &mut self.store);
+        let is_truncating = self.is_truncating();
+        let store = &mut self.store;
         let checkpoint = self.checkpointer.awaited_index(store);
         self.reader.advance(closing, checkpoint, store, queue);
         if !store.status.is_terminal() {
@@ -215,7 +216,8 @@ impl Log {
 
     /// Advances the truncation or reset, if any.
     fn advance_truncation(&mut self, queue: &mut dyn DiskQueue) {
-        let (reader, store) = (&mut self.reader, &mut self.store);
+        let reader = &mut self.reader;
+        let store = &mut self.store;
         let checkpointer = &mut self.checkpointer;
         let status = match (&mut self.truncation, &mut self.reset) {
             (None, None) => return,
@@ -235,7 +237,8 @@ impl Log {
     }
 
     fn finish_truncation(&mut self) {
-        (self.truncation, self.reset) = (None, None);
+        self.truncation = None;
+        self.reset = None;
         // The log may have started to stop in the meantime.
         if self.phase() == LogPhase::Truncating {
             self.store.status.enter(LogPhase::Ready);
@@ -256,7 +259,8 @@ impl Log {
     /// Panics if an invariant of the log or one of its parts is violated.
     pub fn check_invariants(&self, checker: &mut Checker) {
         self.store.check_invariants(checker);
-        let (partition, phase) = (self.partition(), self.phase());
+        let partition = self.partition();
+        let phase = self.phase();
         invariant!(
             2,
             self.truncation.is_none() || self.reset.is_none(),

@@ -418,7 +418,8 @@ impl Log {
             .iter()
             .filter(move |segment| segment.base() >= first)
             .map(move |segment| {
-                let (base, bytes) = (segment.base(), segment.bytes());
+                let base = segment.base();
+                let bytes = segment.bytes();
                 if offset <= base {
                     return (base, bytes);
                 }
@@ -467,7 +468,8 @@ impl Log {
         offset: Offset,
         queue: &mut dyn DiskQueue,
     ) -> Option<u64> {
-        let (segments, latest_ms) = (&self.store.segments, self.last_append_ms());
+        let segments = &self.store.segments;
+        let latest_ms = self.last_append_ms();
         let Some(base) = segments.containing(offset) else {
             return Some(latest_ms);
         };
@@ -759,7 +761,8 @@ impl Log {
         producers_at: impl FnOnce(Offset) -> Bytes,
         queue: &mut dyn DiskQueue,
     ) {
-        let (end, store) = (self.end(), &mut self.store);
+        let end = self.end();
+        let store = &mut self.store;
         assert!(
             to >= store.state.latest().start,
             "truncation to offset {to} is below the log start"
@@ -814,7 +817,8 @@ impl Log {
     /// Advances the log start to `offset`, capped at the durable end, and reports `LogStart`.
     /// Segments entirely below it are deleted. The log start never decreases.
     pub fn delete_before(&mut self, offset: Offset, queue: &mut dyn DiskQueue) {
-        let (start, store) = (offset.min(self.durable_end()), &mut self.store);
+        let start = offset.min(self.durable_end());
+        let store = &mut self.store;
         if store.status.is_ready() && store.state.exists() {
             store.state.advance_start(start, &mut store.status);
             self.advance(queue);

@@ -62,7 +62,9 @@ impl Header {
         if header.get_u64() != self.tag(position as u64) {
             return None;
         }
-        let (crc, length, sequence) = (header.get_u32(), header.get_u32(), header.get_u64());
+        let crc = header.get_u32();
+        let length = header.get_u32();
+        let sequence = header.get_u64();
         let records =
             position + GROUP_HEADER_BYTES..position + GROUP_HEADER_BYTES + length as usize;
         (crc32c::crc32c(file.get(position + 12..records.end)?) == crc)
@@ -88,7 +90,8 @@ impl Marker {
 
     /// Describes the difference if the file with this header is not the one that was written last.
     fn mismatch(self, header: Header) -> Option<String> {
-        let (found, expected) = (header.generation, self.generation);
+        let found = header.generation;
+        let expected = self.generation;
         if header.salt != self.salt {
             Some(String::from("file belongs to another journal"))
         } else if found < expected {
@@ -213,7 +216,8 @@ impl Replay {
             && (older.header.salt != newer.header.salt
                 || newer.header.generation - older.header.generation != 1)
         {
-            let (older, newer) = (decoded.remove(0), decoded[0].header.generation);
+            let older = decoded.remove(0);
+            let newer = decoded[0].header.generation;
             let generation = older.header.generation;
             let reason = format!(
                 "generation {generation} does not precede generation {newer} of this journal"
@@ -300,7 +304,8 @@ impl Replay {
                 partition,
                 file: LogFile::Segment(Offset(base)),
             };
-            let (file, position) = (segment(header.get_u64()), header.get_u32());
+            let file = segment(header.get_u64());
+            let position = header.get_u32();
             let end = RECORD_HEADER_BYTES + header.get_u32() as usize;
             let bytes = (end <= records.len()).then(|| records.split_to(end))?;
             if end == RECORD_HEADER_BYTES {

@@ -361,7 +361,8 @@ impl Journal {
             || is_shared && self.queued_bytes >= SHARED_QUEUE_BYTES;
         let is_small = end - from <= RECORD_BYTES_MAX && (is_tiny || now < self.crowded_until);
         self.counters.overflows += u64::from(is_small && is_full);
-        let (id, is_recorded) = (file.partition, is_small && !is_full);
+        let id = file.partition;
+        let is_recorded = is_small && !is_full;
         if !is_recorded
             && self
                 .partitions
@@ -376,9 +377,11 @@ impl Journal {
         if !is_contiguous || !partition.blocked.is_empty() || partition.error.is_some() {
             return false;
         }
-        let (mut parts, was_empty) = (core::mem::take(parts), tail.is_empty());
+        let mut parts = core::mem::take(parts);
+        let was_empty = tail.is_empty();
         if was_empty {
-            (tail.base, tail.start) = (base, position.get());
+            tail.base = base;
+            tail.start = position.get();
         }
         // The write starts with the durable bytes of its first block.
         let mut durable_bytes = (from - position.get()) as usize;
@@ -511,7 +514,9 @@ impl Journal {
         let is_in_use = self.is_in_use(now);
         let is_finished = self.position >= self.file_bytes() || (self.has_data && !is_in_use);
         if is_finished && self.can_rotate() {
-            (self.generation, self.position, self.has_data) = (self.generation + 1, BLOCK, false);
+            self.generation = self.generation + 1;
+            self.position = BLOCK;
+            self.has_data = false;
             let unflushed = self
                 .partitions
                 .iter()
@@ -565,7 +570,8 @@ impl Journal {
     }
 
     fn file(&self, generation: u64) -> (FileId, Header) {
-        let (partition, file) = (self.directory, LogFile::Journal((generation % 2) as u8));
+        let partition = self.directory;
+        let file = LogFile::Journal((generation % 2) as u8);
         let salt = self.settings.salt;
         (FileId { partition, file }, Header { generation, salt })
     }
@@ -608,7 +614,8 @@ impl Journal {
     fn update_marker(&mut self, queue: &mut dyn DiskQueue) {
         let oldest = self.headers.saturating_sub(2);
         if oldest > self.marked_generation && self.setup == Setup::Done && !self.is_writing_marker {
-            (self.marked_generation, self.is_writing_marker) = (oldest, true);
+            self.marked_generation = oldest;
+            self.is_writing_marker = true;
             self.submit(Task::Marker, self.marker_request(), queue);
         }
     }
@@ -630,9 +637,11 @@ impl Journal {
 
     fn write_group(&mut self, queue: &mut dyn DiskQueue) {
         invariant_eq!(6, self.setup, Setup::Done);
-        let (generation, position) = (self.generation, self.position);
+        let generation = self.generation;
+        let position = self.position;
         let mut group = GroupBuilder::new(self.queued_bytes.min(GROUP_BYTES));
-        let (mut records, mut bytes) = (Vec::with_capacity(self.queued.len()), 0);
+        let mut records = Vec::with_capacity(self.queued.len());
+        let mut bytes = 0;
         while bytes < GROUP_BYTES
             && let Some(mut record) = self.queued.pop_front()
         {
@@ -700,7 +709,8 @@ impl Journal {
                 if generation == self.generation {
                     self.position = position;
                 }
-                (self.paused_until, self.in_use_until) = (now.plus_ms(HOLD_MS), now);
+                self.paused_until = now.plus_ms(HOLD_MS);
+                self.in_use_until = now;
                 self.on_group_failed(records, queue);
             }
             (Task::Header, Ok(_)) => self.on_header_written(queue),
@@ -838,7 +848,8 @@ impl Journal {
     pub fn check_invariants(&self, checker: &mut Checker) {
         let queued_bytes = checker.walk(&self.queued).map(|record| record.bytes);
         invariant_eq!(8, self.queued_bytes, queued_bytes.sum::<usize>());
-        let (mut flushes, mut unwritten) = (Flushes::default(), self.queued.len());
+        let mut flushes = Flushes::default();
+        let mut unwritten = self.queued.len();
         for task in checker.walk(self.tasks.values()) {
             match task {
                 Task::Group { records, .. } => unwritten += records.len(),
@@ -852,7 +863,8 @@ impl Journal {
         invariant_eq!(8, self.flushes, flushes);
 
         self.partitions.check_invariants();
-        let (mut counted_flushes, mut counted_unwritten) = (0, 0);
+        let mut counted_flushes = 0;
+        let mut counted_unwritten = 0;
         for (_, partition) in checker.walk(self.partitions.iter()) {
             partition.tail.check_invariants(checker);
             counted_flushes += usize::from(partition.is_flushing);
@@ -861,7 +873,9 @@ impl Journal {
         invariant_eq!(8, counted_flushes, flushes.count);
         invariant_eq!(8, counted_unwritten, unwritten);
 
-        let (headers, generation, marked) = (self.headers, self.generation, self.marked_generation);
+        let headers = self.headers;
+        let generation = self.generation;
+        let marked = self.marked_generation;
         invariant!(
             4,
             headers <= generation + 2,

@@ -75,7 +75,8 @@ impl Tail {
     }
 
     pub fn clear(&mut self) {
-        (self.parts, self.bytes) = (VecDeque::new(), 0);
+        self.parts = VecDeque::new();
+        self.bytes = 0;
     }
 
     /// Drops the blocks that a flush up to `end` has completed.
@@ -84,7 +85,8 @@ impl Tail {
             return self.clear();
         }
         let mut flushed = (end - end % BLOCK_BYTES as u64 - self.start) as usize;
-        (self.start, self.bytes) = (self.start + flushed as u64, self.bytes - flushed);
+        self.start = self.start + flushed as u64;
+        self.bytes = self.bytes - flushed;
         while let Some(part) = self.parts.pop_front_if(|part| part.len() <= flushed) {
             flushed -= part.len();
         }

@@ -76,7 +76,8 @@ impl Journals {
         if let [only] = &mut self.0[..] {
             return only.intercept(first, is_enabled, is_shared, now, queue);
         }
-        let (mut is_used, mut tiny_appends) = ([false; DRIVES_MAX], [0; DRIVES_MAX]);
+        let mut is_used = [false; DRIVES_MAX];
+        let mut tiny_appends = [0; DRIVES_MAX];
         queue.take_from(first, &mut |operations, issued| {
             let drive = drive_of(issued.request.partition()).get();
             let append = operations.small_append(issued.operation);

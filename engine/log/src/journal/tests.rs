@@ -119,7 +119,8 @@ impl Core {
 
     fn start_random_request(&mut self) {
         let log = self.rng.below(self.logs.len() as u64) as usize;
-        let (model, file) = (&mut self.logs[log], segment(log));
+        let model = &mut self.logs[log];
+        let file = segment(log);
         let length = model.durable.len() as u64;
         if model.pending.is_some() {
             return;
@@ -138,7 +139,8 @@ impl Core {
             };
             self.submit(log, request, false);
         } else {
-            let (bytes, is_direct) = (self.rng.between(1, 3_000), self.rng.one_in(15));
+            let bytes = self.rng.between(1, 3_000);
+            let is_direct = self.rng.one_in(15);
             let extra_bytes = if self.rng.one_in(15) {
                 RECORD_BYTES_MAX
             } else {
@@ -346,7 +348,9 @@ fn missing_or_replaced_file_is_a_loss() {
         core.append_rounds(rounds);
         core.journal_files()
     };
-    let (files, older, foreign) = (journal(1, 100), journal(1, 4), journal(2, 100));
+    let files = journal(1, 100);
+    let older = journal(1, 4);
+    let foreign = journal(2, 100);
     for index in 0..2 {
         let (id, bytes) = files[index].clone();
         let replacements = [

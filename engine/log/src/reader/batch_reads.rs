@@ -285,7 +285,9 @@ impl PendingRead {
 
     /// Determines the file range to read. Returns `None` if the index must be loaded first.
     fn plan(&self, cursors: &[Cursor], segments: &mut SegmentSet) -> Option<ReadPlan> {
-        let (base, offset, bytes_max) = (self.base, self.request.offset, self.request.bytes_max);
+        let base = self.base;
+        let offset = self.request.offset;
+        let bytes_max = self.request.bytes_max;
         let is_match = |cursor: &&Cursor| cursor.base == base && cursor.offset == offset;
         if let Some(cursor) = cursors.iter().find(is_match) {
             return Some(ReadPlan::verified(*cursor, bytes_max));
@@ -315,7 +317,8 @@ impl PendingRead {
         let Step::Reading(plan) = self.step else {
             unreachable!("read completed in step {:?}", self.step);
         };
-        let (request, state) = (self.request, store.state.latest());
+        let request = self.request;
+        let state = store.state.latest();
         let limit = store.segments.durable_end_of(self.base);
         let end = limit.offset.min(request.up_to);
         let is_locating = request.mode == ReadMode::Locate;
@@ -354,7 +357,8 @@ impl PendingRead {
         let is_incomplete = matches!(first, BatchCheck::Incomplete(_));
         match chunk.within(first, cursor, limit.position) {
             mut next @ BatchCheck::Valid(..) => {
-                let (batches, mut taken) = (chunk.at(cursor), 0);
+                let batches = chunk.at(cursor);
+                let mut taken = 0;
                 // An invalid batch after the first ends the result. The next read reports it.
                 while let BatchCheck::Valid(header, bytes) = next
                     && next_offset(&header) <= end

@@ -74,7 +74,8 @@ impl IndexLoader {
         store: &mut Store,
         queue: &mut dyn DiskQueue,
     ) {
-        let (io, segments) = (&mut store.io, &store.segments);
+        let io = &mut store.io;
+        let segments = &store.segments;
         if io.is_running(Task::LoadIndex) {
             return;
         }
@@ -175,7 +176,8 @@ impl IndexScan {
         let is_open = store.segments.is_open(base);
         let end = store.segments.durable_end_of(base);
         while self.cursor.position < self.limit && (is_open || self.cursor.offset < end.offset) {
-            let (at, rest) = (self.cursor, chunk.at(self.cursor));
+            let at = self.cursor;
+            let rest = chunk.at(self.cursor);
             let header = match chunk.check(at, None, self.limit) {
                 BatchCheck::Valid(header, bytes) => {
                     let batch = &rest[..bytes];

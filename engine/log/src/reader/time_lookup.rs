@@ -249,7 +249,9 @@ impl TimeLookup {
     /// Returns `None` while the lookup waits for an index, a read or its next time slice.
     fn advance(&mut self, store: &mut Store, queue: &mut dyn DiskQueue) -> Option<LogResult> {
         while !self.is_suspended {
-            let (id, base, search) = (self.id, self.base, &mut self.search);
+            let id = self.id;
+            let base = self.base;
+            let search = &mut self.search;
             if let Some(scan) = &mut self.scan {
                 match scan.step(search) {
                     ScanAction::Done => self.scan = None,
@@ -265,7 +267,8 @@ impl TimeLookup {
                     }
                     ScanAction::Corrupt { is_misplaced, .. } if is_misplaced && self.is_hint => {
                         store.segments.reject_index(base);
-                        (self.scan, self.ranges) = (None, None);
+                        self.scan = None;
+                        self.ranges = None;
                     }
                     ScanAction::Corrupt { at, reason, .. } => {
                         store.status.report_corruption(base);

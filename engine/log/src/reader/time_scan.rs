@@ -102,7 +102,8 @@ impl TimeScan {
                 self.cursor.skip(&batch.header);
                 self.batch = None;
             }
-            let (from, end) = (self.cursor, self.positions.end);
+            let from = self.cursor;
+            let end = self.positions.end;
             if from.position >= end || from.offset >= search.up_to() || search.is_complete() {
                 return Ok(ScanAction::Done);
             }

@@ -109,8 +109,10 @@ impl Listing {
 /// Verifies that the segments contain the log start and the checkpoint. Only a log that is not
 /// `initialized` may have no segment.
 pub(super) fn check_segments(initialized: bool, store: &Store) -> LogResult {
-    let (state, segments) = (store.state.latest(), &store.segments);
-    let (checkpoint, first) = (state.checkpoint.cursor(), segments.first_base());
+    let state = store.state.latest();
+    let segments = &store.segments;
+    let checkpoint = state.checkpoint.cursor();
+    let first = segments.first_base();
     let has_records = checkpoint.offset.max(state.durable_end) > Offset::ZERO;
     let corrupt = |at, reason: &str| Err(store.io.corrupt_batch(at, reason));
     match segments.get(checkpoint.base).map(Segment::bytes) {

@@ -81,7 +81,8 @@ pub(super) struct Recovery {
 
 impl Recovery {
     pub fn start(initialized: bool, io: &mut LogIo, queue: &mut dyn DiskQueue) -> Self {
-        let (task, partition) = (Task::Recovery(RecoveryTask::List), io.partition());
+        let task = Task::Recovery(RecoveryTask::List);
+        let partition = io.partition();
         io.submit(queue, task, DiskRequest::List { partition });
         Self {
             initialized,
@@ -249,10 +250,12 @@ impl Recovery {
     fn identity_mismatch(&self, found: &DurableState, expected: &DurableState) -> Option<String> {
         let creator = self.creator.unwrap_or(found.creator);
         Some(if found.partition != expected.partition {
-            let (found, expected) = (found.partition, expected.partition);
+            let found = found.partition;
+            let expected = expected.partition;
             format!("state file belongs to partition {found}, expected {expected}")
         } else if found.log_id != expected.log_id {
-            let (found, expected) = (found.log_id, expected.log_id);
+            let found = found.log_id;
+            let expected = expected.log_id;
             format!("state file has log id {found}, expected {expected}")
         } else if found.creator != creator && found.creator != IncarnationId::ZERO {
             let found = found.creator;
@@ -430,7 +433,9 @@ impl Recovery {
 
     /// Verifies that the valid batches, which stop at `end`, reach the log start and the floor.
     fn check_end(&self, end: Cursor, store: &Store) -> LogResult {
-        let (start, floor, offset) = (store.state.latest().start, self.floor, end.offset);
+        let start = store.state.latest().start;
+        let floor = self.floor;
+        let offset = end.offset;
         if offset < start {
             let reason = format!("log starts at offset {start}, but valid batches end at {offset}");
             return corrupt_state(reason, store);
@@ -451,7 +456,8 @@ impl Recovery {
             store.segments.activate(appender);
             store.status.mark_initialized();
         }
-        let (start, end) = (store.state.log_start().offset, store.segments.end());
+        let start = store.state.log_start().offset;
+        let end = store.segments.end();
         store.state.finish_recovery(end);
         let state = store.state.latest();
         assert!(

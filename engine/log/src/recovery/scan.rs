@@ -67,7 +67,8 @@ impl TailScan {
         store: &mut Store,
         queue: &mut dyn DiskQueue,
     ) -> LogResult<Option<Cursor>> {
-        let (state, segments) = (store.state.latest(), &mut store.segments);
+        let state = store.state.latest();
+        let segments = &mut store.segments;
         // The batches past the target of an interrupted truncation are stale.
         let limit = state.truncate_to.unwrap_or(Offset(u64::MAX));
         loop {
@@ -88,7 +89,8 @@ impl TailScan {
                 BatchCheck::Valid(..) | BatchCheck::Invalid(_) => break,
             }
         }
-        let (end, durable_end) = (self.cursor, state.durable_end);
+        let end = self.cursor;
+        let durable_end = state.durable_end;
         let evidence = match segments.after(end.base).filter(|_| end.offset < limit) {
             Some(next) if next == end.offset => {
                 let last_append_ms = segments.last_append_ms();
@@ -112,7 +114,8 @@ impl TailScan {
 
     /// The appender that continues after the last valid batch, if the log has a segment.
     pub fn appender(&self, listing: &Listing, store: &Store) -> Option<SegmentAppender> {
-        let (end, checkpoint) = (self.cursor, store.state.latest().checkpoint);
+        let end = self.cursor;
+        let checkpoint = store.state.latest().checkpoint;
         let file_bytes = listing.size(end.file())?;
         let first_ms = match checkpoint.first_append_ms {
             _ if end.position == 0 => None,

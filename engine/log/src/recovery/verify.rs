@@ -182,7 +182,8 @@ impl SegmentCheck {
     }
 
     fn on_batches(&self, start: Cursor, chunk: &Chunk, store: &Store) -> LogResult<Option<Step>> {
-        let (mut cursor, file_bytes) = (start, store.segments[self.base].bytes());
+        let mut cursor = start;
+        let file_bytes = store.segments[self.base].bytes();
         while cursor.offset < self.end && cursor.position < file_bytes {
             match check_header(chunk.at(cursor), cursor.offset) {
                 BatchCheck::Valid(header, _) => cursor.skip(&header),
@@ -209,7 +210,8 @@ impl SegmentCheck {
     /// Describes the loss, if there is one, in a segment whose batches end at `found`.
     fn compare(&self, found: Cursor, store: &Store) -> Option<String> {
         let file_bytes = store.segments[self.base].bytes();
-        let (offset, end) = (found.offset, self.end);
+        let offset = found.offset;
+        let end = self.end;
         if offset < end {
             return Some(format!(
                 "offsets {offset} up to {end} are missing: this file is incomplete, or {} is missing",

@@ -335,7 +335,8 @@ impl Disk {
                 position,
                 parts,
             } => {
-                let (contents, at) = (self.open(file.file)?, position.get() as usize);
+                let contents = self.open(file.file)?;
+                let at = position.get() as usize;
                 match file.file {
                     // The file's size is not durable, so a crash can lose these bytes.
                     LogFile::StagedSegment(_) => _ = contents.write_sectors(at, parts, || true),

@@ -28,7 +28,8 @@ fn batch_with_zero_crc() -> Bytes {
     let mut rows: Vec<(u32, u32)> = (0..32)
         .map(|bit| (crc_of(1 << bit) ^ constant, 1 << bit))
         .collect();
-    let (mut remaining, mut word) = (constant, 0_u32);
+    let mut remaining = constant;
+    let mut word = 0_u32;
     for bit in (0..32).rev() {
         let Some(at) = rows.iter().position(|(crc, _)| crc >> bit & 1 == 1) else {
             continue;

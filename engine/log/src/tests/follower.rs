@@ -366,7 +366,8 @@ fn retention_deletes_only_committed_records() {
 #[test]
 fn old_batches_roll_by_their_append_times() {
     let mut harness = follower();
-    let (first_ms, age_ms) = (harness.now_ms, settings().segment_ms);
+    let first_ms = harness.now_ms;
+    let age_ms = settings().segment_ms;
     harness.now_ms += 10 * age_ms;
     let tick = |harness: &mut Harness| {
         harness.call(|log, now, queue| log.tick(now, queue));

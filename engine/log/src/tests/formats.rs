@@ -35,7 +35,8 @@ fn sample_state() -> DurableState {
 
 #[test]
 fn state_round_trips_and_newer_slot_wins() {
-    let (older, mut newer) = (sample_state(), sample_state());
+    let older = sample_state();
+    let mut newer = sample_state();
     newer.clean = true;
     let mut file = older.encode(4);
     file.resize(SLOT_BYTES, 0);

@@ -204,7 +204,8 @@ impl Harness {
 
     /// Completes one pending request.
     pub fn complete(&mut self, index: usize) {
-        let (was_settled, events_before) = (self.log.is_settled(), self.progress.len());
+        let was_settled = self.log.is_settled();
+        let events_before = self.progress.len();
         let (operation, result) = self.disk.complete(index);
         assert_eq!(self.queue.operations.finish(operation), Some(PARTITION));
         let mut progress = Vec::new();

@@ -206,7 +206,8 @@ fn new_segment_is_missed_before_any_checkpoint() {
 #[test]
 fn older_active_segment_is_noticed_after_a_minute_or_a_shutdown() {
     for is_clean in [false, true] {
-        let (mut harness, segment) = (Harness::new(settings()), LogFile::Segment(Offset::ZERO));
+        let mut harness = Harness::new(settings());
+        let segment = LogFile::Segment(Offset::ZERO);
         append(&mut harness, 2, 1_000);
         let older = harness.disk.file_mut(segment).clone();
         append(&mut harness, 2, 1_000);
@@ -268,7 +269,8 @@ fn interrupted_salvage_can_be_repeated() {
 
 #[test]
 fn segment_with_other_offsets_is_a_loss_but_a_corrupt_header_is_not() {
-    let (first, second) = (LogFile::Segment(Offset(0)), LogFile::Segment(Offset(4)));
+    let first = LogFile::Segment(Offset(0));
+    let second = LogFile::Segment(Offset(4));
     let mut harness = filled(1_000, true);
     harness.disk.file_mut(second).bytes[7] ^= 1;
     let mut harness = harness.reopen_and_run();

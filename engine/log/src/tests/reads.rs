@@ -193,7 +193,8 @@ fn bounded_read_ignores_the_size_of_skipped_batches() {
     harness.disk.file_mut(LogFile::OffsetIndex(Offset(0))).bytes = offsets.to_vec();
     harness.disk.file_mut(LogFile::TimeIndex(Offset(0))).bytes = times.to_vec();
     let mut harness = harness.reopen_and_run();
-    let (bytes, bytes_max) = (harness.appended[&0].len(), 1_000);
+    let bytes = harness.appended[&0].len();
+    let bytes_max = 1_000;
     let [large, small] = [Offset(0), Offset(1)].map(|offset| {
         let started =
             harness.call(|log, _, queue| log.read_bounded(offset, bytes_max, Offset(2), queue));

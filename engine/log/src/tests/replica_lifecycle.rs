@@ -149,7 +149,8 @@ fn run_workload(harness: &mut Harness, guarantees: &mut Guarantees, rng: &mut Rn
                 truncate(harness, guarantees, rng);
             }
             7 if is_ready && rng.one_in(8) => {
-                (is_leader, is_resetting) = (false, true);
+                is_leader = false;
+                is_resetting = true;
                 reset(harness, guarantees, rng);
             }
             8 if rng.one_in(3) => {

@@ -87,14 +87,17 @@ fn swap_is_atomic_and_keeps_the_append_time() {
 #[test]
 fn reads_and_lookups_are_served_throughout_a_swap() {
     for seed in 0..60 {
-        let (mut harness, mut rng, mut reads) = (populated(), Rng::new(seed), Vec::new());
+        let mut harness = populated();
+        let mut rng = Rng::new(seed);
+        let mut reads = Vec::new();
         if seed % 2 == 0 {
             harness = harness.reopen_and_run();
         }
         rewrite(&mut harness);
         while !harness.disk.pending.is_empty() {
             if reads.len() < 40 && rng.one_in(2) {
-                let (offset, end) = (Offset(rng.pick(&RETAINED)), harness.log.end());
+                let offset = Offset(rng.pick(&RETAINED));
+                let end = harness.log.end();
                 harness.call(|log, _, queue| log.find_by_timestamp(TimeQuery::Largest, end, queue));
                 reads.push((
                     offset,

@@ -15,7 +15,8 @@ use crate::{LogSettings, TimeQuery};
 
 /// The offset and timestamp of every record from the log start to the durable end.
 fn linear_scan(harness: &Harness) -> Vec<(u64, i64)> {
-    let (start, end) = (harness.log.start().get(), harness.log.durable_end().get());
+    let start = harness.log.start().get();
+    let end = harness.log.durable_end().get();
     let mut records = Vec::new();
     for batch in harness.appended.values() {
         let header = corelog_batch::BatchHeader::parse(batch).unwrap();
@@ -208,7 +209,8 @@ fn large_index_range_is_read_in_bounded_chunks() {
 
 #[test]
 fn batches_appended_during_index_rebuild_are_found() {
-    let (base, value) = (Offset(0), std::vec![1; 20_000]);
+    let base = Offset(0);
+    let value = std::vec![1; 20_000];
     let mut harness = Harness::new(settings());
     for _ in 0..100 {
         harness.append(&[batch_of(Codec::None, &[10], &value)]);

@@ -218,7 +218,8 @@ fn staged_batches_below_truncation_offset_are_written() {
     for fill in 0..20 {
         harness.append(&[batch(900, fill)]);
     }
-    let (durable, to) = (harness.log.durable_end(), 13);
+    let durable = harness.log.durable_end();
+    let to = 13;
     assert_eq!(durable, Offset(0));
     harness.truncate(to);
     harness.run();

@@ -52,7 +52,8 @@ impl Image {
         let proposed: BTreeSet<LogId> = election.voters.iter().copied().collect();
         let set =
             |set| -> BTreeSet<LogId> { partition.voters(set).map(|voter| voter.log_id).collect() };
-        let (established, assigned) = (set(VoterSet::Established), set(VoterSet::Assigned));
+        let established = set(VoterSet::Established);
+        let assigned = set(VoterSet::Assigned);
         let is_known = proposed == established || proposed == assigned;
         // A joining log must be initialized, or it could not promise. A successor must not vote
         // alongside the voter it replaces, and a replaced voter must not rejoin.

@@ -389,7 +389,8 @@ impl Image {
         let mut replicas_per_core = alloc::vec![0_u32; usize::from(cores)];
         let mut found = 0;
         for hosted in self.replicas_on(id) {
-            let (partition, replica) = (hosted.id, hosted.replica);
+            let partition = hosted.id;
+            let replica = hosted.replica;
             let core = match moved.get(&partition) {
                 Some(&core) => {
                     found += 1;
@@ -424,10 +425,8 @@ impl Image {
     }
 
     fn move_to_core(&mut self, moved: &crate::record::CoreMoved) -> Result<Applied, ApplyError> {
-        let (id, unknown) = (
-            moved.partition,
-            ApplyError::UnknownLog(moved.partition, moved.log_id),
-        );
+        let id = moved.partition;
+        let unknown = ApplyError::UnknownLog(moved.partition, moved.log_id);
         let topic = self.topics.get_mut(&id.topic);
         let partition = topic.and_then(|topic| topic.partitions.get_mut(id.partition.0 as usize));
         let partition = partition.ok_or(ApplyError::UnknownPartition(id))?;
@@ -435,7 +434,8 @@ impl Image {
         let replica = replicas
             .find(|replica| replica.log_id == moved.log_id && !replica.marked_lost)
             .ok_or(unknown)?;
-        let (broker_id, from) = (replica.broker, replica.core);
+        let broker_id = replica.broker;
+        let from = replica.core;
         let broker = self.brokers.get_mut(&broker_id).filter(|broker| {
             (broker.incarnation, broker.last_core_move) == (Some(moved.incarnation), moved.sequence)
                 && moved.to.0 < broker.cores()

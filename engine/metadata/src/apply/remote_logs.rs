@@ -14,7 +14,8 @@ impl Image {
         &mut self,
         restored: &TopicRestored,
     ) -> Result<Applied, ApplyError> {
-        let (id, count) = (restored.topic.topic, restored.logs.len());
+        let id = restored.topic.topic;
+        let count = restored.logs.len();
         if self.deleted_remote_topics.contains(&id) {
             return Err(ApplyError::TopicIdTaken(id));
         }
@@ -38,8 +39,8 @@ impl Image {
             .into_iter()
             .flat_map(|topic| &mut topic.partitions);
         for (partition, log) in partitions.zip(&restored.logs) {
-            (partition.leader_epoch, partition.established_epoch) =
-                (restored.epoch, restored.epoch);
+            partition.leader_epoch = restored.epoch;
+            partition.established_epoch = restored.epoch;
             partition.remote = Some(Box::new(*log));
         }
         Ok(applied)

@@ -39,7 +39,8 @@ impl Image {
     }
 
     pub(super) fn mirror_slots(&mut self, mirrored: &SlotsMirrored) -> Result<Applied, ApplyError> {
-        let (id, expected) = (mirrored.topic, mirrored.expected);
+        let id = mirrored.topic;
+        let expected = mirrored.expected;
         let topic = self.topic_with_tag(id, Some(expected))?;
         let total = topic.partition_count() + mirrored.added.len() as u32;
         let checked = mirrored.map.check_mirrored(topic, total);

@@ -19,7 +19,8 @@ impl Image {
         &mut self,
         created: &SubscriptionCreated,
     ) -> Result<Applied, ApplyError> {
-        let (id, subscription) = (created.retry_topic, &created.subscription);
+        let id = created.retry_topic;
+        let subscription = &created.subscription;
         let source = self.topic_with_tag(subscription.source, Some(created.source_tag))?;
         self.check_subscription(&subscription.group, source)
             .map_err(ApplyError::Delivery)?;

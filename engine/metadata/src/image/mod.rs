@@ -656,7 +656,9 @@ impl Image {
 
     /// Panics if an invariant of the indexes or the counts is violated.
     pub fn check_invariants(&self, checker: &mut Checker) {
-        let (mut partitions, mut user_partitions, mut replicas) = (0, 0, 0);
+        let mut partitions = 0;
+        let mut user_partitions = 0;
+        let mut replicas = 0;
         for (id, topic) in checker.walk(&self.topics) {
             let named = self.topic_named(&topic.tenant, &topic.name);
             invariant_eq!(1, named.map(|named| named.id), Some(*id));
@@ -687,7 +689,8 @@ impl Image {
             }
         }
 
-        let (mut names, mut counted_partitions) = (0, 0);
+        let mut names = 0;
+        let mut counted_partitions = 0;
         for tenant in checker.walk(self.tenants.values()) {
             names += tenant.by_name.len();
             counted_partitions += tenant.partition_count;
@@ -695,7 +698,8 @@ impl Image {
         invariant_eq!(1, names, self.topics.len());
         invariant_eq!(2, counted_partitions, user_partitions);
 
-        let (mut counted_leaders, mut counted_replicas) = (0, 0);
+        let mut counted_leaders = 0;
+        let mut counted_replicas = 0;
         for broker in checker.walk(self.brokers.values()) {
             counted_leaders += u64::from(broker.leader_count);
             counted_replicas += u64::from(broker.replica_count());
@@ -727,7 +731,8 @@ impl Image {
 
 impl TopicNames {
     pub(crate) fn insert(&mut self, topic: &Topic) {
-        let (name, id) = (topic.name.as_str(), topic.id);
+        let name = topic.name.as_str();
+        let id = topic.id;
         if !topic.internal {
             self.partition_count += u64::from(topic.partition_count());
         }

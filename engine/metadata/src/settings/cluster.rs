@@ -299,7 +299,8 @@ impl<'a> ClusterConfig<'a> {
             (ObjectUrlTtlMs, ObjectGraceMs, false),
             (DefaultPartitions, PartitionsPerTopicMax, true),
         ] {
-            let (value, limit) = (self.integer(lower), self.integer(upper));
+            let value = self.integer(lower);
+            let limit = self.integer(upper);
             if value > limit || (value == limit && !may_equal) {
                 let relation = if may_equal { "at most" } else { "less than" };
                 let reason = format!(

@@ -240,7 +240,8 @@ impl GroupConfig {
                 GroupSetting::ShareSessionTimeoutMs,
             ),
         ] {
-            let (heartbeat_ms, session_ms) = (config.integer(heartbeat), config.integer(session));
+            let heartbeat_ms = config.integer(heartbeat);
+            let session_ms = config.integer(session);
             if heartbeat_ms >= session_ms {
                 let conflict = format!(
                     "({heartbeat_ms}) must be less than {} ({session_ms})",

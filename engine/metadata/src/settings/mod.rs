@@ -330,8 +330,10 @@ impl TopicSettings {
                 });
             }
         }
-        let (min, max) = (Setting::MinCompactionLagMs, Setting::MaxCompactionLagMs);
-        let (min_ms, max_ms) = (settings.integer(min), settings.integer(max));
+        let min = Setting::MinCompactionLagMs;
+        let max = Setting::MaxCompactionLagMs;
+        let min_ms = settings.integer(min);
+        let max_ms = settings.integer(max);
         if min_ms > max_ms {
             let conflict = format!("({min_ms}) exceeds {} ({max_ms})", max.name());
             return Err(invalid(min.name(), &conflict));
@@ -367,7 +369,8 @@ impl TopicSettings {
             ),
         ];
         for (setting, total_setting, total) in limits.into_iter().filter(|_| self.is_tiered()) {
-            let (local, name) = (self.local_limit(setting, total), total_setting.name());
+            let local = self.local_limit(setting, total);
+            let name = total_setting.name();
             let problem = if local.unwrap_or(u64::MAX) > total.unwrap_or(u64::MAX) {
                 "must not exceed"
             } else if local != total && self.flag(Setting::RemoteCopyDisable) {

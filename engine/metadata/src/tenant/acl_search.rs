@@ -31,7 +31,8 @@ pub(super) struct AclSearch<'a> {
 impl<'a> AclSearch<'a> {
     /// Whether the ACLs allow `operation` on the named resource.
     pub fn allows(self, operation: AclOperation, kind: ResourceType, name: &str) -> bool {
-        let (mut is_allowed, mut is_denied) = (false, false);
+        let mut is_allowed = false;
+        let mut is_denied = false;
         self.for_each_match(kind, name, |acl| {
             is_allowed |= self.decides(acl, Permission::Allow, operation);
             is_denied |= self.decides(acl, Permission::Deny, operation);
@@ -173,7 +174,8 @@ fn names_one_resource(acl: &Acl) -> bool {
 }
 
 fn common_prefix<'a>(text: &'a str, other: &str) -> &'a str {
-    let (a, b) = (text.as_bytes(), other.as_bytes());
+    let a = text.as_bytes();
+    let b = other.as_bytes();
     let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
     let mut length = 8 * words.take_while(|(a, b)| a == b).count();
     length += a[length..]

@@ -164,10 +164,8 @@ impl Group {
                     / members.len() as f64
             })
         };
-        let (mean, weights) = (
-            mean_of(|member| vector(member.usage)),
-            mean_of(|member| member.weights),
-        );
+        let mean = mean_of(|member| vector(member.usage));
+        let weights = mean_of(|member| member.weights);
         let scale: Vector = from_fn(|axis| mean[axis].max(SCALE_MIN[axis]));
         for member in &mut members {
             member.weights = from_fn(|axis| member.weights[axis] / weights[axis]);
@@ -250,7 +248,8 @@ impl Group {
 
     fn most_uneven_pair(&self) -> Option<(usize, usize)> {
         let deviations = Vec::from_iter(self.members.iter().map(|member| self.deviation(member)));
-        let (mut widest, mut pair) = (0.0, None);
+        let mut widest = 0.0;
+        let mut pair = None;
         for (from, high) in deviations.iter().enumerate() {
             for (to, low) in deviations.iter().enumerate() {
                 let mut width = 0.0;
@@ -260,7 +259,8 @@ impl Group {
                     }
                 }
                 if width > widest && !self.exhausted.contains(&(from, to)) {
-                    (widest, pair) = (width, Some((from, to)));
+                    widest = width;
+                    pair = Some((from, to));
                 }
             }
         }
@@ -268,7 +268,8 @@ impl Group {
     }
 
     fn best_candidate(&self, source: &Member, target: &Member) -> Option<usize> {
-        let (high, low) = (self.deviation(source), self.deviation(target));
+        let high = self.deviation(source);
+        let low = self.deviation(target);
         let gap: Vector = from_fn(|axis| high[axis] - low[axis]);
         let leverage: Vector =
             from_fn(|axis| 1.0 / source.weights[axis] + 1.0 / target.weights[axis]);

@@ -283,7 +283,8 @@ impl Controller {
     /// How often the controller needs [`ControllerEvent::LogSizes`](super::ControllerEvent::LogSizes) at present, in
     /// milliseconds. `None` on standby and with a single broker.
     pub fn log_sizes_interval_ms(&self) -> Option<u64> {
-        let (term, image) = (self.term.as_ref()?, &self.image);
+        let term = self.term.as_ref()?;
+        let image = &self.image;
         let brokers = || {
             image
                 .brokers()

@@ -134,7 +134,8 @@ impl ModelBuilder {
             };
             budget = budget.saturating_sub(work);
             if work == 0 {
-                (self.stage, self.cursor) = (next, None);
+                self.stage = next;
+                self.cursor = None;
                 if next == Stage::Sorting {
                     self.form_groups(view);
                 }

@@ -88,7 +88,8 @@ impl Run {
         for (id, partition) in topics.flat_map(|topic| topic.iter()) {
             let planned = partition.replicas.iter().find_map(|replica| {
                 let source = partition.replica_of(replica.replaces?)?;
-                let (from, to) = (source.broker, replica.broker);
+                let from = source.broker;
+                let to = replica.broker;
                 (are_peers(from, to, view) && !view.needs_successor(source)).then(|| ReplicaMove {
                     partition: id,
                     from,

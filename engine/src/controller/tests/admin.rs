@@ -137,7 +137,8 @@ fn moving_replica(is_scripted: bool) -> (World, PartitionId, [BrokerId; 2]) {
     let partition = world.create_topic("orders", &[&[1, 2, 3]])[0];
     world.run(500);
     world.is_scripted = is_scripted;
-    let (from, to) = (BrokerId(3), BrokerId(4));
+    let from = BrokerId(3);
+    let to = BrokerId(4);
     let moved = world.submit(AdminCommand::MoveReplica {
         partition,
         from,
@@ -311,7 +312,8 @@ fn concurrent_cordon_does_not_cancel_a_decommission() {
 #[test]
 fn unknown_target_broker_is_reported_as_unknown() {
     let (mut world, partition) = three_brokers();
-    let (from, to) = (BrokerId(1), BrokerId(9));
+    let from = BrokerId(1);
+    let to = BrokerId(9);
     for command in [
         AdminCommand::AddReplica { partition, to },
         AdminCommand::MoveReplica {

@@ -152,7 +152,8 @@ impl Cluster {
 #[test]
 fn sick_broker_loses_its_leaders_and_keeps_no_new_ones() {
     for cause in CAUSES {
-        let (mut cluster, sick) = (Cluster::new(1), [(1, cause)]);
+        let mut cluster = Cluster::new(1);
+        let sick = [(1, cause)];
         assert_eq!(cluster.run(8, &sick), sick);
         assert!(cluster.leader() > Some(1), "{cause:?}");
         cluster.partition = cluster.world.create_topic("later", &[&[1, 2, 3]])[0];
@@ -190,7 +191,8 @@ fn short_episodes_and_a_single_lossy_link_demote_nobody() {
 
 #[test]
 fn relapse_doubles_the_recovery_time() {
-    let (mut cluster, sick) = (Cluster::new(1), [(1, StalledCore)]);
+    let mut cluster = Cluster::new(1);
+    let sick = [(1, StalledCore)];
     for recovery_s in [30, 60, 120] {
         cluster.run(8, &sick);
         assert_eq!(cluster.run(recovery_s, &[]), sick);
@@ -237,7 +239,8 @@ fn broker_is_fenced_only_while_its_disk_hangs() {
 
 #[test]
 fn new_controller_uses_the_evidence_from_its_time_on_standby() {
-    let (mut cluster, sick) = (Cluster::new(1), [(1, HungDisk)]);
+    let mut cluster = Cluster::new(1);
+    let sick = [(1, HungDisk)];
     cluster.world.add_controller(ControllerSettings::default());
     cluster.world.set_active(0, false);
     assert_eq!(cluster.run(8, &sick), []);
@@ -247,7 +250,8 @@ fn new_controller_uses_the_evidence_from_its_time_on_standby() {
 
 #[test]
 fn setting_ends_all_demotions() {
-    let (mut cluster, sick) = (Cluster::new(1), [(1, SlowDisk)]);
+    let mut cluster = Cluster::new(1);
+    let sick = [(1, SlowDisk)];
     assert_eq!(cluster.run(8, &sick), sick);
     cluster
         .world
@@ -358,7 +362,8 @@ fn disk_is_not_compared_with_unmeasured_ones() {
 
 #[test]
 fn hung_disk_loses_its_leaders_while_another_zone_is_silent_unmeasured_or_down() {
-    let (mut silent, mut unmeasured) = (Cluster::new(1), Cluster::new(1));
+    let mut silent = Cluster::new(1);
+    let mut unmeasured = Cluster::new(1);
     silent.silent = vec![3];
     assert_eq!(silent.run(10, &[(1, SlowDisk)]), []);
     unmeasured.failed_probes = vec![3];
@@ -400,7 +405,8 @@ fn reads_demote_nobody_if_all_are_slow_others_are_unmeasured_or_a_replay_runs() 
 #[test]
 fn link_is_named_unless_one_of_its_ends_explains_the_loss() {
     for brokers_per_zone in [1, 3] {
-        let (mut cluster, mut links) = (Cluster::new(brokers_per_zone), LossyLinks::default());
+        let mut cluster = Cluster::new(brokers_per_zone);
+        let mut links = LossyLinks::default();
         cluster.lossy_link = Some([1, 2]);
         let mut named = |sick: &[(u32, DemotionCause)]| {
             for _ in 0..10 {
@@ -441,7 +447,9 @@ fn lossy_link_between_the_last_two_replicas_demotes_nobody() {
 fn leader_returns_to_a_slow_drive_only_after_it_has_recovered() {
     let mut cluster = Cluster::new(1);
     let mut reports = cluster.sample(&[]);
-    let (world, partition, to) = (&mut cluster.world, cluster.partition, BrokerId(1));
+    let world = &mut cluster.world;
+    let partition = cluster.partition;
+    let to = BrokerId(1);
     let epoch = world.partition(partition).leader_epoch;
     world.report(
         partition,

@@ -128,7 +128,8 @@ fn broker_failure_batches_elections_and_balances_leaders() {
     world.create_topic("orders", &vec![&[1, 2, 3][..]; 10_000]);
     world.run(10);
     world.is_scripted = true;
-    let (records, proposals) = (world.records.len(), world.proposals);
+    let records = world.records.len();
+    let proposals = world.proposals;
     world.kill(1, true);
     world.run(100);
     assert_eq!(world.count(is_election), 3);
@@ -139,10 +140,8 @@ fn broker_failure_batches_elections_and_balances_leaders() {
     }
     world.run(200);
     for &id in &ids {
-        let (log, epoch) = (
-            world.log_on(id, world.partition(id).leader.0),
-            LeaderEpoch(1),
-        );
+        let log = world.log_on(id, world.partition(id).leader.0);
+        let epoch = LeaderEpoch(1);
         world.report(id, log, ReplicaReport::Established { epoch });
     }
     world.run(200);
@@ -165,7 +164,8 @@ fn commit_report_that_overtakes_the_assignment_counts_only_for_the_leader() {
         world.is_scripted = true;
         world.kill(1, true);
         world.run(100);
-        let (log, epoch) = (world.log_on(id, reporter), LeaderEpoch(1));
+        let log = world.log_on(id, reporter);
+        let epoch = LeaderEpoch(1);
         world.report(id, log, ReplicaReport::Established { epoch });
         world.run(10);
         promise(&mut world, id, 2, 0, 8);
@@ -197,7 +197,8 @@ fn promises_with_wrong_epoch_incarnation_or_log_are_ignored() {
     let (mut world, id) = with_election_in_progress();
     promise(&mut world, id, 2, 0, 7);
     let epoch = world.partition(id).leader_epoch;
-    let (log, incarnation) = (world.log_on(id, 3), world.running[&BrokerId(3)]);
+    let log = world.log_on(id, 3);
+    let incarnation = world.running[&BrokerId(3)];
     promise_as(&mut world, id, log, incarnation, LeaderEpoch(0), 0, 7);
     promise_as(&mut world, id, log, IncarnationId([9; 16]), epoch, 0, 7);
     promise_as(&mut world, id, LogId([9; 16]), incarnation, epoch, 0, 7);
@@ -269,7 +270,8 @@ fn election_waits_briefly_for_remaining_promises() {
 #[test]
 fn next_epoch_exceeds_highest_promise() {
     let (mut world, id) = with_election_in_progress();
-    let (log, incarnation) = (world.log_on(id, 3), world.running[&BrokerId(3)]);
+    let log = world.log_on(id, 3);
+    let incarnation = world.running[&BrokerId(3)];
     promise_as(&mut world, id, log, incarnation, LeaderEpoch(40), 0, 7);
     world.run(50);
     assert_eq!(world.partition(id).leader_epoch, LeaderEpoch(41));

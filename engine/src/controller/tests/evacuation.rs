@@ -140,7 +140,8 @@ fn drained_broker_gets_leaders_of_each_topic_from_a_restarted_controller() {
     restart_controller(&mut world);
     world.run(3_000);
     assert_eq!(counts(&world)[0], 0);
-    let (broker, drained) = (BrokerId(1), false);
+    let broker = BrokerId(1);
+    let drained = false;
     world.append(vec![MetadataRecord::BrokerDrained { broker, drained }]);
     world.run(3_000);
     assert_eq!(counts(&world), [4, 4, 4]);
@@ -182,7 +183,8 @@ fn drain_outlasts_a_restart_and_balancing() {
     world.run_until(1_000, |world| counts(world)[0] == 0);
     world.kill(1, true);
     world.start(1);
-    let (partition, to) = (world.image.partitions().next().unwrap().0, BrokerId(1));
+    let partition = world.image.partitions().next().unwrap().0;
+    let to = BrokerId(1);
     let command = world.submit(AdminCommand::MoveLeader { partition, to });
     let before = world.requests.len();
     world.run(70_000);

@@ -30,7 +30,8 @@ fn failover_is_pending_until_the_new_leader_is_established() {
 #[test]
 fn prediction_expires_without_an_election() {
     let (world, id) = three_brokers();
-    let (tracker, end) = (disconnected(&world, &[1]), START.plus_ms(WINDOW_MS));
+    let tracker = disconnected(&world, &[1]);
+    let end = START.plus_ms(WINDOW_MS);
     assert!(tracker.is_pending(&world.image, id, START));
     assert_eq!(tracker.deadline(START), Some(end));
     assert!(!tracker.is_pending(&world.image, id, end));

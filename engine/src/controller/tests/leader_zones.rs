@@ -23,7 +23,8 @@ fn create(world: &mut World, zone: &str, replication_factor: i16) -> Result<(), 
         configs: vec![("corelog.leader.zone".into(), Some(zone.into()))],
         ..TopicRequest::default()
     };
-    let (image, defaults) = (world.image.clone(), TopicDefaults::default());
+    let image = world.image.clone();
+    let defaults = TopicDefaults::default();
     let plan = create_topic(&image, &request, &defaults, &mut || world.next_id())?;
     world.append(plan.records);
     world.run(100);
@@ -70,7 +71,8 @@ fn replica_moves_into_the_zone_unless_it_is_pinned() {
         world.start_in_zone(BrokerId(4), "d");
         let ids = world.create_topic("orders", &[brokers; 3]);
         world.run(500);
-        let (partition, replicas) = (ids[0], world.partition(ids[0]).target_brokers());
+        let partition = ids[0];
+        let replicas = world.partition(ids[0]).target_brokers();
         assert!(command(
             world,
             AdminCommand::Reassign {

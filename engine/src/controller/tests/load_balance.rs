@@ -38,7 +38,8 @@ fn run(
     };
     let before: u32 = epochs(world);
     let mut led = [0; 3];
-    let (mut requests, mut active_until) = (world.requests.len(), 3);
+    let mut requests = world.requests.len();
+    let mut active_until = 3;
     for second in 0..seconds {
         if core::mem::replace(&mut requests, world.requests.len()) != requests {
             active_until = second + 3;
@@ -160,7 +161,8 @@ fn new_partitions_prefer_idle_cores_within_a_bound() {
             replication_factor: -1,
             ..TopicRequest::default()
         };
-        let (image, mut id) = (world.image.clone(), || world.next_id());
+        let image = world.image.clone();
+        let mut id = || world.next_id();
         let plan = create_topic(&image, &request, &defaults, &mut id).unwrap();
         world.append(plan.records);
         let mut counts = [0; 2];
@@ -186,7 +188,8 @@ fn new_partitions_prefer_idle_cores_within_a_bound() {
 #[test]
 fn saturated_broker_gets_no_further_leaders() {
     let (mut world, ids) = cluster(36);
-    (world.is_scripted, world.tick_ms) = (false, 100);
+    world.is_scripted = false;
+    world.tick_ms = 100;
     for _ in 0..40 {
         let reports = [1, 2, 3].map(BrokerId).map(|broker| {
             let is_led = |id: &&PartitionId| world.leader(**id) == Some(broker);

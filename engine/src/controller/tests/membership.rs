@@ -11,7 +11,8 @@ use crate::metadata::VoterSet;
 fn internal_topics_grow_to_three_zones() {
     let mut world = World::new(&["a"]);
     let orders = world.create_topic("orders", &[&[1]])[0];
-    let (image, defaults) = (world.image.clone(), TopicDefaults::default());
+    let image = world.image.clone();
+    let defaults = TopicDefaults::default();
     let records = ensure_offsets_topic(&image, &defaults, &mut || world.next_id());
     world.append(records.unwrap());
     for (broker, zone, replicas) in [(2, "b", 2), (3, "a", 2), (4, "c", 3), (5, "d", 3)] {
@@ -85,7 +86,8 @@ fn replicas_of_a_failed_drive_are_rebuilt_on_other_brokers_too() {
     let replicas: &[i32] = &[1, 2, 3];
     let partitions = world.create_topic("orders", &[replicas; 4]);
     world.run(1_000);
-    let (id, incarnation) = (partitions[0], world.running[&BrokerId(3)]);
+    let id = partitions[0];
+    let incarnation = world.running[&BrokerId(3)];
     let report = crate::partition::protocol::ReplicaReport::LogMissing { incarnation };
     world.report(id, world.log_on(id, 3), report);
     world.run(3_000);

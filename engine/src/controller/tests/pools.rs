@@ -43,7 +43,8 @@ fn create(world: &mut World, tenant: &str, brokers: &[i32]) -> Result<(), Reject
             .collect(),
         ..TopicRequest::default()
     };
-    let (image, defaults) = (world.image.clone(), TopicDefaults::default());
+    let image = world.image.clone();
+    let defaults = TopicDefaults::default();
     let plan = create_topic(&image, &request, &defaults, &mut || world.next_id());
     world.append(plan.map_err(|error| error.rejection)?.records);
     Ok(())
@@ -204,7 +205,8 @@ fn subscribed_cluster(zones: &[&str]) -> (World, TopicId, TopicId) {
         kind: SubscriptionKind::Share,
         start_offsets: Vec::new(),
     };
-    let (image, defaults) = (world.image.clone(), TopicDefaults::default());
+    let image = world.image.clone();
+    let defaults = TopicDefaults::default();
     let mut records = subscribe(&image, &request, &defaults, &mut || world.next_id()).unwrap();
     let MetadataRecord::SubscriptionCreated(created) = &mut records[0] else {
         panic!("{records:?}");

@@ -100,8 +100,10 @@ fn plan(world: &World, sizes: &ClusterSizes) -> RebalancePlan {
 
 /// Also returns the number of portions in which the model was built.
 fn plan_in_portions(world: &World, sizes: &ClusterSizes) -> (RebalancePlan, usize) {
-    let (controller, now) = (&world.nodes[0].controller, world.now().monotonic);
-    let (mut model, mut portions) = (controller.rebalance_model(sizes, now).unwrap(), 1);
+    let controller = &world.nodes[0].controller;
+    let now = world.now().monotonic;
+    let mut model = controller.rebalance_model(sizes, now).unwrap();
+    let mut portions = 1;
     while !controller.advance_model(&mut model, now).unwrap() {
         portions += 1;
     }
@@ -166,10 +168,8 @@ fn assert_even(plan: &RebalancePlan) -> [u64; 3] {
 }
 
 pub(super) fn set_config(world: &mut World, broker: Option<u32>, key: &str, value: impl ToString) {
-    let (broker, values) = (
-        broker.map(BrokerId),
-        vec![(key.into(), Some(value.to_string()))],
-    );
+    let broker = broker.map(BrokerId);
+    let values = vec![(key.into(), Some(value.to_string()))];
     world.append(vec![MetadataRecord::ClusterConfigChanged(
         ClusterConfigChange {
             broker,
@@ -245,7 +245,8 @@ fn thirty_brokers_become_even_with_few_moves() {
             assert!(portions >= portions_min, "{portions} portions");
             let modelled = plan.brokers.values().map(|broker| broker.before.replicas);
             assert_eq!(modelled.sum::<u64>(), 3 * partitions as u64);
-            let (needed, moved) = (assert_even(&plan), amounts(plan.total));
+            let needed = assert_even(&plan);
+            let moved = amounts(plan.total);
             std::println!("{old} to 30 brokers: moved {moved:?} of {needed:?}");
             assert!((0..2).all(|axis| moved[axis] <= needed[axis] * 11 / 10));
         }
@@ -383,7 +384,8 @@ fn rebalance_does_not_count_the_finished_moves_of_a_canceled_one() {
     });
     // The active moves outlast the cancellation.
     world.is_scripted = true;
-    let (running, cancelled) = (RebalanceState::Running, RebalanceState::Cancelled);
+    let running = RebalanceState::Running;
+    let cancelled = RebalanceState::Cancelled;
     let change = |from, to| MetadataRecord::RebalanceChanged { from, to };
     world.append(vec![change(running, cancelled), change(cancelled, running)]);
     world.run(20);
@@ -484,7 +486,8 @@ fn copies_share_the_limits_of_their_brokers_and_yield_to_publishes() {
     let ids = world.create_topic("orders", &[&[1, 2, 3], &[2, 1, 3]]);
     world.run(200);
     world.is_scripted = true;
-    let (mut throttle, now) = (CopyThrottle::new(&world.image), Monotonic(1_000_000));
+    let mut throttle = CopyThrottle::new(&world.image);
+    let now = Monotonic(1_000_000);
     let publish = |throttle: &mut CopyThrottle, latency_us: u64| {
         (0..300).for_each(|_| throttle.on_committed(Monotonic(now.0 - latency_us), now));
     };
@@ -547,7 +550,9 @@ fn copies_share_the_limits_of_their_brokers_and_yield_to_publishes() {
 #[test]
 fn pacer_sustains_its_rate_with_coarse_timers() {
     for rate in [100_000, 10 * MB, 1_000 * MB] {
-        let (mut pacer, mut now, mut sent) = (CopyPacer::default(), Monotonic(0), 0);
+        let mut pacer = CopyPacer::default();
+        let mut now = Monotonic(0);
+        let mut sent = 0;
         while now.0 < 10_000_000 {
             while let Some(bytes) = pacer.admit(rate, now) {
                 pacer.charge(bytes.min(1 << 20));
@@ -605,7 +610,8 @@ fn broker_reports_a_core_whose_publishes_stay_slow_during_a_copy() {
     world.run(200);
     world.is_scripted = true;
     reassign(world, id, [1, 2, 4]);
-    let (mut throttle, mut now) = (CopyThrottle::new(&world.image), Monotonic(1_000_000));
+    let mut throttle = CopyThrottle::new(&world.image);
+    let mut now = Monotonic(1_000_000);
     let mut publish = |count, latency_us: u64| {
         for _ in 0..count {
             now = now.plus_ms(1);
@@ -702,7 +708,8 @@ fn stalled_copy_takes_no_share_and_a_failed_voter_lifts_the_limit() {
     set_config(world, None, "replica_copy_bytes_per_s", 1_600);
     reassign(world, ids[0], [1, 2, 4]);
     reassign(world, ids[1], [1, 2, 5]);
-    let (mut image, mut applied) = (world.image.clone(), world.records.len());
+    let mut image = world.image.clone();
+    let mut applied = world.records.len();
     let mut throttle = CopyThrottle::new(&image);
     let mut rate = |world: &mut World| {
         world.run(2_000);
@@ -721,7 +728,8 @@ fn stalled_copy_takes_no_share_and_a_failed_voter_lifts_the_limit() {
     world.kill(2, true);
     assert_eq!(rate(world), None);
     world.start(2);
-    let (broker, incarnation) = (BrokerId(2), world.running[&BrokerId(2)]);
+    let broker = BrokerId(2);
+    let incarnation = world.running[&BrokerId(2)];
     world.append(vec![MetadataRecord::BrokerStopping {
         broker,
         incarnation,

@@ -368,7 +368,8 @@ fn moves_end_one_by_one_only_if_they_share_a_broker() {
         }
         world.run(100);
         for &(partition, base) in &moves {
-            let (from, to) = (BrokerId(base + 3), BrokerId(base + 4));
+            let from = BrokerId(base + 3);
+            let to = BrokerId(base + 4);
             world.submit(AdminCommand::MoveReplica {
                 partition,
                 from,
@@ -382,14 +383,16 @@ fn moves_end_one_by_one_only_if_they_share_a_broker() {
         });
         ms * u64::from(world.cores)
     };
-    let (shared, separate) = (duration_ms(1), duration_ms(2));
+    let shared = duration_ms(1);
+    let separate = duration_ms(2);
     assert!(shared >= separate + 7 * 60, "{shared}, {separate}");
 }
 
 #[test]
 fn leader_that_asks_for_it_hands_over_once() {
     let (mut world, id) = three_brokers();
-    let (log, epoch) = (world.log_on(id, 1), world.partition(id).leader_epoch);
+    let log = world.log_on(id, 1);
+    let epoch = world.partition(id).leader_epoch;
     for _ in 0..2 {
         world.report(id, log, ReplicaReport::HandoverWanted { epoch });
         world.run(500);

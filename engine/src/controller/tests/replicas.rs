@@ -180,7 +180,8 @@ impl World {
         let Some(mut log) = self.logs.get(&log_id).cloned() else {
             return;
         };
-        let (id, now_ms) = (log.partition, self.now_ms);
+        let id = log.partition;
+        let now_ms = self.now_ms;
         let Some(leader_state) = log.leadership.as_mut() else {
             return;
         };

@@ -36,7 +36,9 @@ fn step(
     action: impl FnOnce(&mut World),
     done: impl Fn(&World) -> bool,
 ) -> Cost {
-    let (first, proposals, started_ms) = (world.records.len(), world.proposals, world.now_ms);
+    let first = world.records.len();
+    let proposals = world.proposals;
+    let started_ms = world.now_ms;
     action(world);
     let is_stable = |world: &World| {
         world.image.partitions().all(|(id, partition)| {
@@ -97,7 +99,8 @@ fn create_with_factor(world: &mut World, index: usize, partitions: usize, replic
         replication_factor,
         ..TopicRequest::default()
     };
-    let (image, defaults) = (core::mem::take(&mut world.image), TopicDefaults::default());
+    let image = core::mem::take(&mut world.image);
+    let defaults = TopicDefaults::default();
     let ids = &mut || world.next_id();
     let plan = create_topic(&image, &request, &defaults, ids);
     world.image = image;
@@ -243,7 +246,8 @@ fn control_plane_cost_is_proportional_to_the_affected_partitions() {
     }
 
     let broker = |world: &World| world.image.broker(BrokerId(3)).unwrap().clone();
-    let (replicas, led) = (broker(world).replica_count(), broker(world).leader_count());
+    let replicas = broker(world).replica_count();
+    let led = broker(world).leader_count();
     let is_replaced = |world: &World| broker(world).replica_count() == 0;
     let cost = step(
         world,

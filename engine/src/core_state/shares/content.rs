@@ -99,7 +99,9 @@ mod tests {
             topic: TopicId([1; 16]),
             partition: PartitionIndex(index),
         };
-        let (mut limit, large, small) = (ContentLimit::new(100), TenantId(1), TenantId(2));
+        let mut limit = ContentLimit::new(100);
+        let large = TenantId(1);
+        let small = TenantId(2);
         assert_eq!(limit.update(log(0), large, 0, 1_000), usize::MAX);
         assert_eq!(limit.update(log(9), small, 0, 10), 50);
         for exempt in [1, 2, 1] {

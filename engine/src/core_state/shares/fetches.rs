@@ -85,7 +85,8 @@ impl ShareFetches {
         request.wait_until = request
             .wait_until
             .clamp(cx.now, cx.now.plus_ms(FETCH_WAIT_MS_MAX));
-        let (arrival, deadline) = (self.arrivals, request.wait_until);
+        let arrival = self.arrivals;
+        let deadline = request.wait_until;
         self.by_log
             .extend(request.logs.iter().map(|log| ((*log, arrival), id)));
         self.deadlines.insert((deadline, id));

@@ -176,7 +176,8 @@ impl Logs {
         partitions: &mut Partitions,
         env: &Environment,
     ) -> Pass {
-        let (mut pass, mut remaining) = (Pass::default(), fetch.lease);
+        let mut pass = Pass::default();
+        let mut remaining = fetch.lease;
         let worker = fetch.worker;
         let recipient = Recipient {
             worker,

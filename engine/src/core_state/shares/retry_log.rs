@@ -291,7 +291,8 @@ impl RetryLog {
 
     fn on_read(&mut self, result: RequestResult, cx: &mut CoreContext) {
         // A call of the share partition borrows all of `self`, but does not use the loader.
-        let (env, mut loader) = (cx.env, self.loader);
+        let env = cx.env;
+        let mut loader = self.loader;
         let chunks = loader::fetched_batches(result).map_err(ReadError::from);
         loader.on_read(chunks, cx, |_, batch| {
             self.run(env, |partition, cx| partition.replay(&batch, cx))

@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn only_a_tenant_with_a_quota_runs_out() {
-        let (limited, unlimited) = (TenantId(1), TenantId(2));
+        let limited = TenantId(1);
+        let unlimited = TenantId(2);
         let mut allowance = StorageAllowance::new(BTreeMap::from([(limited, 400)]), &Image::new());
         allowance.spend(unlimited, usize::MAX);
         allowance.spend(limited, 99);
@@ -75,7 +76,8 @@ mod tests {
     #[test]
     fn cores_that_may_lead_retry_logs_share_the_headroom() {
         for (partitions, sharing_cores) in [(1, 1), (3, 3), (20, 8)] {
-            let (mut image, ids) = (image_with_broker(8), &mut sequential_ids());
+            let mut image = image_with_broker(8);
+            let ids = &mut sequential_ids();
             apply_all(&mut image, &[create_tenant("shop").into()]);
             let topic = TopicRequest {
                 tenant: "shop".into(),

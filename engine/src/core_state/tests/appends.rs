@@ -500,8 +500,10 @@ fn arbitrary_message(random: &mut Rng, epoch: u32) -> PeerBody {
         (offset, entry.map_or(0, |(epoch, _)| *epoch as i32))
     };
     let records: Vec<_> = (start..start + number(4) % 4).map(record).collect();
-    let (epoch, sent_at) = (LeaderEpoch(newest), Monotonic(number(1 << 50)));
-    let (offset, append_time_ms) = (Offset(number(8)), number(10));
+    let epoch = LeaderEpoch(newest);
+    let sent_at = Monotonic(number(1 << 50));
+    let offset = Offset(number(8));
+    let append_time_ms = number(10);
     match number(12) {
         0 => PeerBody::Acknowledge(Acknowledge {
             epoch,
@@ -561,7 +563,8 @@ fn contradictory_peer_messages_do_not_panic_a_leader_or_a_follower() {
         for _ in 0..60 {
             epoch += u32::from(random.below(if to == 1 { 40 } else { 8 }) == 0);
             let body = arbitrary_message(&mut random, epoch);
-            let (sender, recipient) = (log_of(ORDERS, from), log_of(ORDERS, to));
+            let sender = log_of(ORDERS, from);
+            let recipient = log_of(ORDERS, to);
             cluster.step(
                 to,
                 Event::Peer(PeerMessage {

@@ -164,7 +164,8 @@ fn follower_below_log_start_is_reset() {
     let mut cluster = cluster_with_follower_below_log_start();
     cluster.start(3);
     cluster.advance_ms(5_000);
-    let (first, third) = (cluster.replica(1, orders()), cluster.replica(3, orders()));
+    let first = cluster.replica(1, orders());
+    let third = cluster.replica(3, orders());
     assert_eq!(third.log().end(), first.log().end());
     assert!(third.log().start() > Offset(1));
     // The reset replica has the same producer state as the others.

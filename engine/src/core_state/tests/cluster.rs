@@ -212,7 +212,9 @@ impl Cluster {
         for record in start_broker(&self.image, &start).unwrap() {
             self.commit(record);
         }
-        let (now, image, applied_records) = (self.now(), self.image.clone(), self.records.len());
+        let now = self.now();
+        let image = self.image.clone();
+        let applied_records = self.records.len();
         let node = self.nodes.get_mut(&broker).unwrap();
         node.settings.incarnation = incarnation;
         node.applied_records = applied_records;

@@ -44,7 +44,8 @@ pub(super) fn set(cluster: &mut Cluster, values: &[(&str, &str)]) {
             .map(|setting| (setting.0.into(), Some(setting.1.into()))),
     );
     let topic = cluster.image.topic(ORDERS).unwrap();
-    let (expected, settings) = (topic.tag(), topic.settings.with_configs(&values).unwrap().0);
+    let expected = topic.tag();
+    let settings = topic.settings.with_configs(&values).unwrap().0;
     cluster.commit(MetadataRecord::TopicChanged {
         topic: ORDERS,
         expected,
@@ -453,7 +454,8 @@ fn record_counts(broker: &mut Broker, log: PartitionId, offsets: &[u64]) -> Vec<
 fn long_pass_is_paused_for_another_tenant() {
     let mut broker =
         Broker::with(|settings| settings.config.compaction_bytes_per_s_per_core = 4 << 20);
-    let (large, small) = (orders(), broker.create_tenant());
+    let large = orders();
+    let small = broker.create_tenant();
     for (log, value_bytes) in [(large, 4 << 20), (small, 1)] {
         let batch = keyed_batch(Codec::Zstd, &[(1, &std::vec![1; value_bytes])]);
         (0..4).for_each(|_| store(&mut broker, log, batch.clone()));

@@ -222,7 +222,8 @@ fn corrupt_offsets_partition_disables_only_its_coordinator() {
 
 #[test]
 fn group_coordinator_is_unavailable_until_a_failed_read_succeeds() {
-    let (mut broker, log) = (Broker::new(), partition(OFFSETS, 0));
+    let mut broker = Broker::new();
+    let log = partition(OFFSETS, 0);
     broker.commit_offset(0, partition(BILLS, 0)).unwrap();
     broker.restart_with_failed_read(log);
     assert_eq!(broker.committed(0), Err(Rejection::CoordinatorUnavailable));

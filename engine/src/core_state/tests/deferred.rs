@@ -136,7 +136,8 @@ fn first_writes_are_accepted_and_healthy_beyond_the_background_limit() {
 fn handover_starts_a_deferred_leader() {
     let mut cluster = cluster_with(1, 0);
     cluster.run();
-    let (epoch, to) = (LeaderEpoch::ZERO, LogId(2_u128.to_be_bytes()));
+    let epoch = LeaderEpoch::ZERO;
+    let to = LogId(2_u128.to_be_bytes());
     cluster.step(
         1,
         Event::Control(orders(), ControlRequest::Handover { epoch, to }),

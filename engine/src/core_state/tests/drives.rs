@@ -18,7 +18,8 @@ use crate::time::Now;
 
 #[test]
 fn only_replica_is_created_again_on_a_working_drive() {
-    let (failed, working) = (DriveIndex(0), DriveIndex(1));
+    let failed = DriveIndex(0);
+    let working = DriveIndex(1);
     let mut image = image_with_broker(1);
     create(&mut image, &request("orders", 1), &mut sequential_ids());
     let (id, _) = image.partitions().next().unwrap();
@@ -32,7 +33,8 @@ fn only_replica_is_created_again_on_a_working_drive() {
 
 #[test]
 fn replica_that_waits_for_its_recovery_counts_on_its_drive() {
-    let (mut image, count) = (image_with_broker(1), CONCURRENT_RECOVERIES_MAX + 1);
+    let mut image = image_with_broker(1);
+    let count = CONCURRENT_RECOVERIES_MAX + 1;
     create(
         &mut image,
         &request("orders", count as i32),

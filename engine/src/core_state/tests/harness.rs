@@ -168,7 +168,8 @@ impl Broker {
 
     fn start(&mut self) {
         let mut effects = Effects::new();
-        let (settings, image) = (self.settings.clone(), self.image.clone());
+        let settings = self.settings.clone();
+        let image = self.image.clone();
         self.core = CoreState::new(settings, image, self.now(), &mut effects);
         self.apply_effects(effects);
     }
@@ -256,7 +257,8 @@ impl Broker {
                     id: call, request, ..
                 } => {
                     self.requests += 1;
-                    let (id, request) = (RequestId(self.requests), *request);
+                    let id = RequestId(self.requests);
+                    let request = *request;
                     self.calls.insert(id, call);
                     self.events.push_back(Event::Request { id, request });
                 }
@@ -359,7 +361,8 @@ impl Broker {
         let topic = TopicId([4; 16]);
         let mut record = self.topic(topic, "carts");
         if let MetadataRecord::TopicCreated(created) = &mut record {
-            (created.tenant, created.tenant_id) = ("shop".into(), Some(SHOP));
+            created.tenant = "shop".into();
+            created.tenant_id = Some(SHOP);
         }
         self.commit(record);
         self.run();
@@ -521,10 +524,8 @@ impl Broker {
         timestamps_ms: &[i64],
         value_bytes: usize,
     ) -> Result<Published, Rejection> {
-        let (mut builder, value) = (
-            BatchBuilder::new(BatchOptions::default()),
-            std::vec![7; value_bytes],
-        );
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let value = std::vec![7; value_bytes];
         for timestamp_ms in timestamps_ms {
             builder
                 .append(*timestamp_ms, None, Some(&value), &[])

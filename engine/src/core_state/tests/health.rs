@@ -127,7 +127,8 @@ fn omitted_list_of_degraded_partitions_stays_in_effect() {
     let mut cluster = Cluster::new();
     cluster.isolate(1, true);
     cluster.advance_ms(REPLICA_LAG_MS_MAX + 1_000);
-    let (mut tracker, leader) = (tracker(2), BrokerId(1));
+    let mut tracker = tracker(2);
+    let leader = BrokerId(1);
     let mut health = cluster.core(1).health();
     health.assign_version(&BrokerHealth::default(), 7);
     for known in [None, Some(7)] {
@@ -167,7 +168,8 @@ fn polls_of_30_brokers_carry_the_degraded_partitions_only_once() {
             ..BrokerHealth::default()
         };
         health.assign_version(&previous, fresh);
-        let (mut bytes, mut views) = (0, 0);
+        let mut bytes = 0;
+        let mut views = 0;
         for peer in (2..=20).map(BrokerId) {
             let response = health.since(tracker.known_version(peer));
             bytes += encoding::encode(&response, 0).len();

@@ -8,7 +8,8 @@ use crate::tenant::Quota;
 
 #[test]
 fn idle_replicas_are_not_visited_but_count_toward_the_quotas() {
-    let (mut broker, log) = (Broker::new(), partition(ORDERS, 0));
+    let mut broker = Broker::new();
+    let log = partition(ORDERS, 0);
     let used =
         |broker: &Broker, quota| broker.core.tenant_amounts().get(TenantId::ZERO, quota).used;
     broker.publish(log, 0).unwrap();
@@ -38,7 +39,8 @@ fn idle_replicas_are_not_visited_but_count_toward_the_quotas() {
 
 #[test]
 fn floor_of_an_idle_replica_is_reported_once() {
-    let (mut broker, log) = (Broker::new(), partition(ORDERS, 0));
+    let mut broker = Broker::new();
+    let log = partition(ORDERS, 0);
     broker.publish(log, 0).unwrap();
     for _ in 0..60 {
         broker.advance_ms(1_000);

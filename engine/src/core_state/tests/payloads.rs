@@ -23,14 +23,10 @@ const GRACE_MS: u64 = 4_000;
 
 fn broker() -> Broker {
     let mut broker = Broker::with(|settings| {
-        (
-            settings.config.object_url_ttl_ms,
-            settings.config.object_grace_ms,
-        ) = (TTL_MS, GRACE_MS);
-        (
-            settings.config.object_sweep_interval_ms,
-            settings.store.compaction_entries,
-        ) = (5_000, 2);
+        settings.config.object_url_ttl_ms = TTL_MS;
+        settings.config.object_grace_ms = GRACE_MS;
+        settings.config.object_sweep_interval_ms = 5_000;
+        settings.store.compaction_entries = 2;
     });
     broker.create_catalog();
     broker
@@ -248,10 +244,8 @@ fn compaction_keeps_every_pin() {
 #[test]
 fn payloads_stay_readable_after_a_loss_of_the_catalog() {
     let mut broker = broker();
-    let (upload, catalog) = (
-        open(&mut broker, 1),
-        catalog_for(broker.core.image(), 1).unwrap(),
-    );
+    let upload = open(&mut broker, 1);
+    let catalog = catalog_for(broker.core.image(), 1).unwrap();
     let files = broker.disks[&catalog].files.clone();
     let path = put(&mut broker, &upload);
     publish(&mut broker, LOG, &upload).unwrap();
@@ -308,7 +302,8 @@ fn payload_is_deleted_after_compaction_has_removed_its_last_reference() {
 /// Makes producer 7 the owner of [`TRANSACTIONAL_ID`].
 fn init_transactions(broker: &mut Broker) {
     broker.create_coordinators();
-    let (tenant, id) = (TenantId::ZERO, TRANSACTIONAL_ID);
+    let tenant = TenantId::ZERO;
+    let id = TRANSACTIONAL_ID;
     let init = ToCoordinator {
         coordinator: coordinator_of(broker.core.image(), tenant, id).unwrap(),
         tenant,

@@ -369,11 +369,10 @@ fn env_number(name: &str) -> Option<u64> {
 
 #[test]
 fn acknowledged_and_consumed_records_survive_random_faults() {
-    let (first, seeds) = (
-        env_number("SEED").unwrap_or(0),
-        env_number("SEEDS").unwrap_or(40),
-    );
-    let (mut observed, mut epochs) = (0, 0);
+    let first = env_number("SEED").unwrap_or(0);
+    let seeds = env_number("SEEDS").unwrap_or(40);
+    let mut observed = 0;
+    let mut epochs = 0;
     for seed in first..first + seeds {
         std::println!("seed {seed}");
         let totals = run_seed(seed);

@@ -238,7 +238,8 @@ fn queue_on_a_slow_link_is_not_taken_for_a_longer_route() {
     regions.append_us = 40_000;
     regions.add_learner_behind(1_200);
     (0..45).for_each(|_| regions.publish(10, 1_000));
-    let (copied, queued_ms) = (regions.cluster.log(4).0, regions.queued_us_max / 1_000);
+    let copied = regions.cluster.log(4).0;
+    let queued_ms = regions.queued_us_max / 1_000;
     assert!(
         copied > 1_000 && queued_ms <= 3 * ROUND_TRIP_MS,
         "{copied} and {queued_ms}"

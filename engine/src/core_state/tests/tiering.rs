@@ -22,11 +22,10 @@ const VALUE_BYTES: usize = 6_000;
 
 fn tiered() -> Broker {
     let mut broker = Broker::with(|settings| {
-        (settings.store.block_bytes, settings.store.part_bytes) = (1, 30_000);
-        (
-            settings.store.page_segments,
-            settings.config.object_grace_ms,
-        ) = (3, 4_000);
+        settings.store.block_bytes = 1;
+        settings.store.part_bytes = 30_000;
+        settings.store.page_segments = 3;
+        settings.config.object_grace_ms = 4_000;
     });
     broker.configure(
         ORDERS,
@@ -190,10 +189,8 @@ fn change_of_an_idle_topic_reaches_the_store_after_an_outage_and_a_restart() {
 #[test]
 fn state_does_not_wait_for_a_slow_upload() {
     let mut broker = Broker::with(|settings| {
-        (
-            settings.store.block_bytes,
-            settings.config.remote_upload_bytes_per_s_per_core,
-        ) = (1, 100);
+        settings.store.block_bytes = 1;
+        settings.config.remote_upload_bytes_per_s_per_core = 100;
     });
     broker.configure(
         ORDERS,
@@ -235,10 +232,8 @@ fn slow_writes_of_a_changing_state_do_not_stop_uploads() {
 #[test]
 fn missing_or_corrupt_state_is_written_again() {
     let mut broker = Broker::with(|settings| {
-        (
-            settings.config.object_grace_ms,
-            settings.config.object_sweep_interval_ms,
-        ) = (4_000, 5_000);
+        settings.config.object_grace_ms = 4_000;
+        settings.config.object_sweep_interval_ms = 5_000;
     });
     broker.configure(ORDERS, &[("remote.storage.enable", "true")]);
     broker.advance_ms(4_000);
@@ -565,10 +560,8 @@ fn survivor_of_a_loss_continues_after_the_remote_log() {
     let mut broker = tiered();
     append(&mut broker, 4);
     broker.advance_ms(4_000);
-    let (old, files) = (
-        broker.core.image().clone(),
-        broker.disks[&LOG].files.clone(),
-    );
+    let old = broker.core.image().clone();
+    let files = broker.disks[&LOG].files.clone();
     append(&mut broker, 9);
     broker.advance_ms(4_000);
     broker.restart(|broker| {

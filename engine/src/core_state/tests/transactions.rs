@@ -33,7 +33,8 @@ fn broker() -> Broker {
 }
 
 fn request<T: TransactionOperation>(broker: &Broker, operation: T) -> Request {
-    let (tenant, id) = (TenantId::ZERO, ID.into());
+    let tenant = TenantId::ZERO;
+    let id = ID.into();
     let coordinator = coordinator_of(broker.core.image(), tenant, ID).unwrap();
     ToCoordinator {
         coordinator,
@@ -220,7 +221,8 @@ fn follower_serves_only_transactions_with_a_committed_marker() {
     cluster.run();
     let mut visible = Vec::new();
     for (index, outcome) in (0..).zip([Abort, Commit, Abort, Commit]) {
-        let (first, serial) = (2 * index, TransactionSerial(index + 1));
+        let first = 2 * index;
+        let serial = TransactionSerial(index + 1);
         let request = cluster.send(1, publish(orders(), PRODUCER, index as i32, V1));
         let (_, id) = cluster.calls.pop().unwrap();
         let result = Ok(Response::Transaction(TransactionResponse::Added(serial)));
@@ -300,7 +302,8 @@ fn only_committed_records_are_visible_after_any_restart() {
 
 #[test]
 fn open_transaction_stays_hidden_if_a_tiered_log_start_overtakes_the_read() {
-    let (mut broker, log) = (broker(), LOGS[0]);
+    let mut broker = broker();
+    let log = LOGS[0];
     broker.configure(ORDERS, &[("remote.storage.enable", "true")]);
     let producer = init(&mut broker, None).unwrap();
     broker.append(log, &[2], 10).unwrap();
@@ -326,7 +329,8 @@ fn open_transaction_stays_hidden_if_a_tiered_log_start_overtakes_the_read() {
 
 #[test]
 fn waiting_fetch_wakes_when_the_log_start_passes_an_open_transaction() {
-    let (mut broker, log) = (broker(), LOGS[0]);
+    let mut broker = broker();
+    let log = LOGS[0];
     let producer = init(&mut broker, None).unwrap();
     broker
         .call(publish_records(log, producer, 0..2, V2))
@@ -588,7 +592,8 @@ fn exhausted_epochs_lead_to_a_new_id_and_the_log_is_truncated() {
 
 #[test]
 fn remote_tier_has_only_stable_records_and_knows_the_aborted_ones() {
-    let (mut broker, log) = (broker(), LOGS[0]);
+    let mut broker = broker();
+    let log = LOGS[0];
     let settings = [
         ("remote.storage.enable", "true"),
         ("segment.bytes", "65536"),
@@ -632,7 +637,8 @@ fn remote_tier_has_only_stable_records_and_knows_the_aborted_ones() {
     );
 
     for (start, bytes_max) in (0..35).flat_map(|start| [(start, 1), (start, 1 << 20)]) {
-        let (mut offset, mut visible) = (Offset(start), Vec::new());
+        let mut offset = Offset(start);
+        let mut visible = Vec::new();
         while offset < remote_end(&broker) {
             let fetch = committed_fetch(log, offset, bytes_max);
             let Ok(Response::Fetched(mut partitions)) = broker.call(fetch) else {

@@ -125,7 +125,8 @@ fn parked_fetch_returns_all_partitions_that_one_step_commits() {
 
 #[test]
 fn watch_reports_records_until_they_reach_the_minimum_size() {
-    let (mut broker, bytes) = (busy_broker(), producer_batch(None, 0).len());
+    let mut broker = busy_broker();
+    let bytes = producer_batch(None, 0).len();
     watch(&mut broker, 2 * bytes);
     (3..6).for_each(|sequence| publish_together(&mut broker, sequence..sequence + 1));
     assert_eq!(

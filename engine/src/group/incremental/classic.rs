@@ -71,7 +71,8 @@ impl IncrementalGroup {
         if join.protocol_type != PROTOCOL_TYPE {
             return Err(Rejection::InconsistentGroupProtocol);
         }
-        let (instance, now) = (join.instance_id.as_deref(), ctx.now.monotonic);
+        let instance = join.instance_id.as_deref();
+        let now = ctx.now.monotonic;
         let (member_id, instance_id) = if join.member_id.is_empty() {
             (join.new_member_id.clone(), join.instance_id.clone())
         } else {
@@ -130,7 +131,8 @@ impl IncrementalGroup {
     }
 
     fn try_complete_join(&mut self, id: &str, ctx: &mut Context<'_>) {
-        let (now, has_target) = (ctx.now.monotonic, self.has_current_target());
+        let now = ctx.now.monotonic;
+        let has_target = self.has_current_target();
         let Some(join) = self.member_mut(id).pending_join.take() else {
             return;
         };
@@ -141,7 +143,8 @@ impl IncrementalGroup {
             return self.wake_by(deadline);
         }
         if has_target && member.revoking.is_empty() && member.epoch != self.epoch {
-            (member.epoch, member.revision) = (self.epoch, self.writes.modify());
+            member.epoch = self.epoch;
+            member.revision = self.writes.modify();
         }
         member.is_notified = false;
         let joined = Joined {
@@ -183,7 +186,8 @@ impl IncrementalGroup {
             let deadline = member.start_rebalance_timeout(now);
             self.wake_by(deadline);
         } else {
-            (member.rebalance_deadline, member.is_notified) = (None, false);
+            member.rebalance_deadline = None;
+            member.is_notified = false;
         }
         Ok(must_rejoin)
     }

@@ -180,8 +180,10 @@ impl Group {
         }
         self.protocol.clear();
         self.set_withheld(None);
-        (self.leader, self.sync_deadline) = (None, None);
-        (self.empty_unrecorded, self.assignment_in_flight) = (false, false);
+        self.leader = None;
+        self.sync_deadline = None;
+        self.empty_unrecorded = false;
+        self.assignment_in_flight = false;
         self.incremental = Some(Box::new(group));
     }
 }

@@ -61,7 +61,8 @@ impl IncrementalGroup {
         let Ok(epoch) = u32::try_from(request.member_epoch).map(Generation) else {
             return self.leave(id, &request, ctx);
         };
-        let (member_id, now) = (request.member_id.clone(), ctx.now.monotonic);
+        let member_id = request.member_id.clone();
+        let now = ctx.now.monotonic;
         let (previous_id, mut profile, mut scan) = if epoch == Generation::ZERO {
             request.owned = Some(Partitions::new());
             (
@@ -80,7 +81,8 @@ impl IncrementalGroup {
         };
         // A client repeats its subscription after any failed request.
         let is_full = request.topics.is_some() || request.pattern.is_some();
-        let (owned, principal) = (request.owned.take(), request.principal.take());
+        let owned = request.owned.take();
+        let principal = request.principal.take();
         let group_type = request.group_type;
         let session_ms = scope.config.session_timeout_ms(group_type);
         let session_ms = session_ms.unwrap_or(ctx.config.group_session_timeout_ms);
@@ -91,7 +93,8 @@ impl IncrementalGroup {
         self.refresh_topics(scope)?;
         self.set_has_left(&member_id, false);
         let member = self.member_mut(&member_id);
-        (member.scan, member.reported_epoch) = (scan, epoch);
+        member.scan = scan;
+        member.reported_epoch = epoch;
         let revision = member.revision;
         self.renew_session(&member_id, now);
         self.update_target(now);
@@ -174,7 +177,8 @@ impl IncrementalGroup {
         request: &MemberHeartbeat,
         ctx: &mut Context<'_>,
     ) -> Result<(), Rejection> {
-        let (member_id, now) = (&request.member_id, ctx.now.monotonic);
+        let member_id = &request.member_id;
+        let now = ctx.now.monotonic;
         self.check_member(member_id, request.instance_id.as_deref())?;
         if request.member_epoch == MemberHeartbeat::LEAVE {
             self.remove_member(member_id, "a member left", ctx);

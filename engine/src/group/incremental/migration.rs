@@ -78,7 +78,8 @@ impl IncrementalGroup {
                 owned: owned.clone(),
                 deadline: now,
             });
-            (member.revoking, member.revision) = (owned, group.writes.modify());
+            member.revoking = owned;
+            member.revision = group.writes.modify();
             group.members.insert(id.clone(), member);
             if old.is_waiting() {
                 group.renew_session(id, now);

@@ -291,7 +291,8 @@ impl IncrementalGroup {
         self.metadata_version = is_final.then_some(scope.metadata.version);
         if topics != self.topics {
             self.advance_epoch(reason.unwrap_or("a subscribed topic changed"));
-            (self.topics, self.topics_epoch) = (topics, self.epoch);
+            self.topics = topics;
+            self.topics_epoch = self.epoch;
         } else if let Some(reason) = reason {
             self.advance_epoch(reason);
         }

@@ -217,7 +217,8 @@ impl Group {
         } else {
             Phase::Stable
         };
-        (self.generation, self.max_used_generation) = (group.epoch, group.epoch);
+        self.generation = group.epoch;
+        self.max_used_generation = group.epoch;
         self.protocol_type = group.group_type.name().into();
         self.empty_since_ms = group.empty_since_ms;
     }

@@ -308,7 +308,8 @@ fn withheld_partitions_that_do_not_fit_are_derived_once_a_second() {
         partitions: Some(2),
         ..TopicChange::default()
     };
-    let (defaults, mut ids) = (TopicDefaults::default(), sequential_ids());
+    let defaults = TopicDefaults::default();
+    let mut ids = sequential_ids();
     let plan = change_topic(&harness.image, &change, &defaults, &mut ids);
     apply_all(&mut harness.image, &plan.unwrap().records);
     let subscription = Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t");

@@ -49,7 +49,8 @@ fn two_members_share_a_generation_and_only_the_leader_sees_both() {
         Err(Rejection::RebalanceInProgress)
     );
     let rejoin_id = harness.send("g", GroupAction::Join(rejoin("a")));
-    let (a, b) = (harness.joined(rejoin_id), harness.joined(second));
+    let a = harness.joined(rejoin_id);
+    let b = harness.joined(second);
     assert_eq!(a.generation, b.generation);
     assert!(a.generation > first.generation);
     assert_eq!((a.leader.as_str(), b.leader.as_str()), ("a", "a"));
@@ -125,7 +126,8 @@ fn members_that_do_not_rejoin_are_removed() {
             ));
         }
     }
-    let (a, d) = (harness.joined(a), harness.joined(d));
+    let a = harness.joined(a);
+    let d = harness.joined(d);
     assert_eq!(a.members.len(), 2);
     harness.sync_all("g", &[(None, a), (None, d)]);
     assert_eq!(

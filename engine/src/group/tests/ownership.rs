@@ -169,7 +169,8 @@ impl Client {
                 self.assigned = flatten(&status.assignment.unwrap());
             }
             Ok(GroupResponse::Joined(joined)) => {
-                (self.epoch, self.must_join) = (joined.generation.0, false);
+                self.epoch = joined.generation.0;
+                self.must_join = false;
                 self.sync = Some(assign(&joined, &harness.image));
             }
             Ok(GroupResponse::Synced { assignment, .. }) => {

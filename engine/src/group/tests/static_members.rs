@@ -47,7 +47,8 @@ fn restarted_static_member_with_new_protocols_triggers_rebalance() {
         ..static_join("a1", "a")
     };
     let a = harness.send("g", GroupAction::Join(a));
-    let (a, b) = (harness.joined(a), harness.joined(b));
+    let a = harness.joined(a);
+    let b = harness.joined(b);
     assert!(a.generation > fences[0].generation);
     harness.sync_all(
         "g",
@@ -205,8 +206,10 @@ fn latest_replacement_wins() {
     let third = restart_member(&mut harness, "a4", "a");
     assert_eq!(harness.rejection(second), Rejection::FencedInstanceId);
     harness.commit_all();
-    let (first, third) = (harness.joined(first), harness.joined(third));
-    let (first, third) = (fence(&first, Some("a")), fence(&third, Some("a")));
+    let first = harness.joined(first);
+    let third = harness.joined(third);
+    let first = fence(&first, Some("a"));
+    let third = fence(&third, Some("a"));
     assert_eq!(
         harness.heartbeat("g", &first),
         Err(Rejection::FencedInstanceId)

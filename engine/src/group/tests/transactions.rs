@@ -319,7 +319,8 @@ proptest! {
         }
         harness.commit_all();
 
-        let (mut committed, mut pending) = (BTreeMap::<u32, u64>::new(), BTreeMap::new());
+let mut committed = BTreeMap::<u32, u64>::new();
+let mut pending = BTreeMap::new();
         for (id, step, offset) in requests {
             match *step {
                 _ if id.is_some_and(|id| harness.take_response(id).is_err()) => {}

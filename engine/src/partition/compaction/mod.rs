@@ -169,7 +169,8 @@ impl Replica {
 
     /// The progress of compaction, unless the log was never compacted.
     pub fn describe_compaction(&self) -> Option<CompactionDescription> {
-        let (log, clean_offset) = (self.log(), self.log().durable_clean_offset());
+        let log = self.log();
+        let clean_offset = self.log().durable_clean_offset();
         (log.is_compacted() || log.settings().compacts).then(|| CompactionDescription {
             clean_offset,
             horizon: self.compaction_horizon().max(log.start()),
@@ -190,25 +191,29 @@ impl Replica {
             return;
         }
         self.advance_segment_repair(cx);
-        let (share_cursor, mut awaits_groups) = (self.compaction.share_cursor.take(), false);
+        let share_cursor = self.compaction.share_cursor.take();
+        let mut awaits_groups = false;
         let target = self.compaction.target.max(self.compacted_end());
         // After the policy is removed, the replicas still converge, so that they can repair each other.
         if !self.log().settings().compacts && target <= self.log().start() {
             return;
         }
-        let (log_id, mut clean_offset) = (self.log().log_id(), self.log().durable_clean_offset());
+        let log_id = self.log().log_id();
+        let mut clean_offset = self.log().durable_clean_offset();
         self.store
             .producers_mut()
             .transactions_mut()
             .forget_aborted_below(clean_offset);
         clean_offset = self.log().reliable(clean_offset);
-        let (epoch, own_target) = (self.store.epoch, self.compacted_end());
+        let epoch = self.store.epoch;
+        let own_target = self.compacted_end();
         let is_quiesced = self.is_quiesced();
         if let Some(follower) = self.role.follower() {
             // Later records may still be truncated after `unsafe-recover`.
             if let Some((leader, matched)) = follower.leader_match() {
-                let (epoch, target, horizon) =
-                    (follower.epoch(), own_target.min(matched), Offset::ZERO);
+                let epoch = follower.epoch();
+                let target = own_target.min(matched);
+                let horizon = Offset::ZERO;
                 clean_offset = clean_offset.min(matched);
                 let progress = CompactionProgress {
                     epoch,
@@ -221,7 +226,8 @@ impl Replica {
                 }
             }
         } else {
-            let (state, replicas) = (&mut self.compaction, &self.store.metadata(cx.env).replicas);
+            let state = &mut self.compaction;
+            let replicas = &self.store.metadata(cx.env).replicas;
             let others = replicas
                 .iter()
                 .filter(|replica| replica.log_id != log_id && !replica.marked_lost);
@@ -297,7 +303,8 @@ impl Replica {
 
     /// Handles the report of a follower or the announcement of the leader.
     pub(super) fn on_compaction_progress(&mut self, from: LogId, progress: CompactionProgress) {
-        let (state, log) = (&mut self.compaction, &self.store.log);
+        let state = &mut self.compaction;
+        let log = &self.store.log;
         if let Some(leader) = self.role.leader_of(progress.epoch) {
             if leader.follower_mut(from).is_none() {
                 return;
@@ -336,13 +343,15 @@ impl Replica {
 
     /// Returns the pass that is due, if its segments are ready. Otherwise starts to prepare them.
     fn plan_compaction(&mut self, cx: &mut Context) -> Option<Plan> {
-        let (env, id) = (cx.env, self.store.partition);
+        let env = cx.env;
+        let id = self.store.partition;
         let is_idle = self.log().phase() == LogPhase::Ready && !self.is_repairing();
         if !is_idle || env.is_stopping || cx.now < self.compaction.retry_at {
             return None;
         }
         let settings = &env.image.topic(id.topic).expect(NOT_IN_METADATA).settings;
-        let (compacts, clean) = (self.log().settings().compacts, self.log().clean_offset());
+        let compacts = self.log().settings().compacts;
+        let clean = self.log().clean_offset();
         let stable = if holds(Rule::StableCompaction) {
             self.store.last_stable_offset()
         } else {
@@ -397,7 +406,8 @@ impl Replica {
         settings: &TopicSettings,
         env: &Environment,
     ) -> Option<Offset> {
-        let (log, clean) = (self.log(), self.log().clean_offset());
+        let log = self.log();
+        let clean = self.log().clean_offset();
         let now_ms = env.now.for_expiry().wall.0;
         let age_ms = |segment: &ClosedSegment| now_ms.saturating_sub(segment.last_append_ms);
         let [min_lag_ms, max_lag_ms] = [Setting::MinCompactionLagMs, Setting::MaxCompactionLagMs]

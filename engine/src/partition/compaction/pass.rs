@@ -112,7 +112,8 @@ impl Pass {
                 .log
                 .set_compacted(compacted, cx.disk(replica.store.partition));
         }
-        let (log, settings) = (replica.log(), &cx.env.settings);
+        let log = replica.log();
+        let settings = &cx.env.settings;
         let secret = core::array::from_fn(|at| settings.incarnation.0[at] ^ log.log_id().0[at]);
         Some(Self {
             partition: replica.partition(),
@@ -250,7 +251,8 @@ impl Pass {
             .segments
             .front()
             .map_or(self.next, |segment| segment.base);
-        (self.input, self.filter) = (corelog_batch::batches(Bytes::new()), None);
+        self.input = corelog_batch::batches(Bytes::new());
+        self.filter = None;
     }
 
     fn read(&mut self, limit: Offset, store: &mut Store, cx: &mut Context) -> Result<(), String> {
@@ -323,7 +325,8 @@ impl Pass {
             return self.enter(Stage::Checking);
         }
         store.log.start_rewrite(first.base, cx.disk(self.partition));
-        (self.run_bytes, self.run_removed) = (0, 0);
+        self.run_bytes = 0;
+        self.run_removed = 0;
         self.enter(Stage::Writing(first));
     }
 
@@ -336,11 +339,10 @@ impl Pass {
         budget: &mut isize,
         cx: &mut Context,
     ) -> Result<(), String> {
-        let (first, attributes) = (Offset(header.base_offset.unsigned_abs()), header.attributes);
-        let (producer, transactions) = (
-            ProducerId(header.producer_id as u64),
-            store.producers().transactions(),
-        );
+        let first = Offset(header.base_offset.unsigned_abs());
+        let attributes = header.attributes;
+        let producer = ProducerId(header.producer_id as u64);
+        let transactions = store.producers().transactions();
         let outcome = if first >= self.dirty.end || is_placeholder(&header) {
             Filtered::Unchanged
         } else if attributes.is_control() {
@@ -379,7 +381,8 @@ impl Pass {
             batch,
             mut filter,
         } = self.filter.take().expect("no batch is being filtered");
-        let (mut growth_bytes, mut must_change) = (0, false);
+        let mut growth_bytes = 0;
+        let mut must_change = false;
         let outcome = filter.advance(budget, |record| {
             let offset = Offset(record.offset(&header).unsigned_abs());
             match self.stage {

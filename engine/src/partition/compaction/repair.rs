@@ -75,7 +75,8 @@ impl SegmentRepair {
     /// Returns `None` while the repair continues, and then whether it has succeeded.
     fn advance(&mut self, store: &mut Store, cx: &mut Context) -> Option<bool> {
         loop {
-            let (log, disk) = (&mut store.log, cx.disk_without_poll());
+            let log = &mut store.log;
+            let disk = cx.disk_without_poll();
             match (&mut self.step, log.rewrite_status()) {
                 (Step::Reading(_), _) => return None,
                 _ if log.phase() != LogPhase::Ready
@@ -99,7 +100,8 @@ impl SegmentRepair {
                         return Some(false);
                     };
                     log.start_rewrite(segment.base, disk);
-                    (self.next, self.end) = (segment.base, segment.end);
+                    self.next = segment.base;
+                    self.end = segment.end;
                     self.step = Step::Copying(corelog_batch::batches(Bytes::new()));
                 }
                 (_, RewriteStatus::Failed(_)) => return Some(false),
@@ -122,7 +124,8 @@ impl SegmentRepair {
                     }
                     _ => {
                         self.next = self.next.max(log.start());
-                        let (next, end) = (self.next, self.end);
+                        let next = self.next;
+                        let end = self.end;
                         match log.read_in_background(
                             next,
                             SCAN_READ_BYTES,
@@ -215,7 +218,8 @@ impl Replica {
         };
         let is_clean = log.reliable(log.clean_offset()) <= clean_offset.max(repair.next)
             || !holds(Rule::CleanCopy);
-        let (mut expected, mut bytes) = (repair.next, 0);
+        let mut expected = repair.next;
+        let mut bytes = 0;
         for (header, batch) in corelog_batch::batches(batches.clone()).map_while(Result::ok) {
             let Ok(batch) = StoredBatch::validate(&header, batch) else {
                 cx.counters.peer_messages_rejected += 1;
@@ -231,7 +235,8 @@ impl Replica {
             if !is_clean || !is_next || !is_local(expected) || !is_local(last) {
                 break;
             }
-            (expected, bytes) = (batch.end, bytes + batch.bytes.len());
+            expected = batch.end;
+            bytes = bytes + batch.bytes.len();
         }
         if bytes > 0 {
             let none = Copies {
@@ -251,7 +256,8 @@ pub(in crate::partition) fn send_copy(
     chunks: &BatchChunks,
     cx: &mut Context,
 ) {
-    let (transactions, stable) = (store.producers().transactions(), store.last_stable_offset());
+    let transactions = store.producers().transactions();
+    let stable = store.last_stable_offset();
     let resolve = |(header, batch): (BatchHeader, Bytes)| {
         let first = Offset::from_wire(header.base_offset)?;
         if !has_transaction(&header) {

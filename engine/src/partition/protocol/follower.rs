@@ -178,7 +178,8 @@ fn contains_batch(log: &Log, batch: &StoredBatch) -> bool {
             .is_none_or(|local| local == batch.epoch)
     };
     // A placeholder stands for several batches, of which the log may have only the first.
-    let (first, last) = (batch.first.max(log.start()), Offset(batch.end.get() - 1));
+    let first = batch.first.max(log.start());
+    let last = Offset(batch.end.get() - 1);
     batch.end <= log.end() && (batch.end <= log.start() || (is_same(first) && is_same(last)))
 }
 

@@ -64,14 +64,16 @@ impl PathEstimate {
         }
         if self.is_probing(now) {
             // The probe lowers the rate until a round trip after its end.
-            (self.round_start, self.round_bytes) = (now.plus_ms(round_trip_ms), 0);
+            self.round_start = now.plus_ms(round_trip_ms);
+            self.round_bytes = 0;
             return;
         }
         let elapsed_ms = now.ms_since(self.round_start);
         if elapsed_ms >= round_trip_ms {
             let measured = u64::from(self.round_bytes) * round_trip_ms / elapsed_ms;
             self.capacity_bytes = saturate(with_headroom(measured));
-            (self.round_start, self.round_bytes) = (now, 0);
+            self.round_start = now;
+            self.round_bytes = 0;
         }
         self.round_bytes = self.round_bytes.saturating_add(saturate(bytes as u64));
     }

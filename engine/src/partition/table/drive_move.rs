@@ -192,7 +192,8 @@ impl Partitions {
         if !matches!(current.phase, Phase::Stopping | Phase::Releasing(_)) {
             return;
         }
-        let (partition, store) = (current.id, &self.removing[&current.id].store);
+        let partition = current.id;
+        let store = &self.removing[&current.id].store;
         if cx.env.drive(current.from).state == DriveState::Failed
             || (store.has_failed() && !store.log.is_writing())
         {
@@ -242,7 +243,8 @@ impl Partitions {
     fn next_balancing_move(&self, env: &Environment) -> Option<DriveMove> {
         let to = drive_balance::target(&env.drives).filter(|_| self.moving.is_none())?;
         let candidates = self.iter().filter_map(|replica| {
-            let (source, target) = (env.drive(replica.store.drive), env.drive(to));
+            let source = env.drive(replica.store.drive);
+            let target = env.drive(to);
             let sizes =
                 self.drive_moves.balance_bytes_min..=drive_balance::movable_bytes(source, target);
             let bytes = replica.log().bytes();
@@ -295,7 +297,8 @@ impl Partitions {
 
     /// Whether the move is still wanted, and its replica and drives are fit for it.
     fn may_close(&self, planned: DriveMove, env: &Environment) -> bool {
-        let (source, target) = (env.drive(planned.from), env.drive(planned.to));
+        let source = env.drive(planned.from);
+        let target = env.drive(planned.to);
         let is_ready = self.get(planned.id).is_some_and(|replica| {
             let log = replica.log();
             (log.log_id(), log.phase(), replica.store.drive)
@@ -343,7 +346,9 @@ impl Partitions {
 
     /// Shortens the time for which clients notice the move, or else closes the replica.
     fn on_copied(&mut self, mut current: DriveMove, cx: &mut Context) {
-        let (id, until, env) = (current.id, cx.now.plus_ms(WAIT_MS), cx.env);
+        let id = current.id;
+        let until = cx.now.plus_ms(WAIT_MS);
+        let env = cx.env;
         let tail_bytes_max = self.drive_moves.tail_bytes_max;
         let replica = self.expect_open(id);
         // A full drive may lack the space for a seal, and accepts no records anyway.

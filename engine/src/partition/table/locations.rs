@@ -69,10 +69,8 @@ impl Locations {
         range: RangeInclusive<PartitionId>,
         is_unused: impl Fn(PartitionId) -> bool,
     ) {
-        let (mut from, to) = (
-            Bound::Included(*range.start()),
-            Bound::Included(*range.end()),
-        );
+        let mut from = Bound::Included(*range.start());
+        let to = Bound::Included(*range.end());
         while let Some(id) = self.drives.first_in((from, to)) {
             from = Bound::Excluded(id);
             if is_unused(id) {
@@ -117,7 +115,8 @@ impl Locations {
         let count = statuses.len() as u64;
         let drives = DriveIndex::all(statuses.len()).zip(statuses);
         let eligible = drives.filter(|(_, status)| is_eligible(status));
-        let (mut spare_max, mut load_max) = (STEPS, BUSY_BYTES_PER_S);
+        let mut spare_max = STEPS;
+        let mut load_max = BUSY_BYTES_PER_S;
         for status in statuses.iter().filter(|status| status.accepts_replicas()) {
             spare_max = spare_max.max(status.spare_bytes);
             load_max = load_max.max(status.write_bytes_per_s);

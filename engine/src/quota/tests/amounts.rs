@@ -73,7 +73,8 @@ fn disk_pressure_removes_bursts_and_then_rejects_over_quota_tenants() {
 
 #[test]
 fn delays_end_before_the_group_session_expires() {
-    let (at, mut session) = (|ms| Monotonic(0).plus_ms(ms), GroupSession::default());
+    let at = |ms| Monotonic(0).plus_ms(ms);
+    let mut session = GroupSession::default();
     assert_eq!(session.deadline(at(0)), None);
     session.join(9_000);
     session.join(45_000);

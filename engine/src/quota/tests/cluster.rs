@@ -103,7 +103,8 @@ impl Cluster {
 
     /// Returns the tokens admitted in each of the next `seconds`.
     pub fn run(&mut self, seconds: u64) -> Vec<u64> {
-        let (start, end) = (self.now_ms, self.now_ms + seconds * 1_000);
+        let start = self.now_ms;
+        let end = self.now_ms + seconds * 1_000;
         while let Some(entry) = self.events.first_entry().filter(|event| *event.key() < end) {
             let (time, events) = entry.remove_entry();
             self.now_ms = time;
@@ -122,7 +123,8 @@ impl Cluster {
     }
 
     fn handle(&mut self, event: Event) {
-        let (now, brokers) = (self.now(), self.brokers.len());
+        let now = self.now();
+        let brokers = self.brokers.len();
         match event {
             Event::Arrival(client) => {
                 let core = self.clients[client].core;
@@ -162,9 +164,11 @@ impl Cluster {
     }
 
     fn tick(&mut self, broker: usize) {
-        let (now, brokers) = (self.now(), self.brokers.len());
+        let now = self.now();
+        let brokers = self.brokers.len();
         for core in (broker..self.cores.len()).step_by(brokers) {
-            let (state, mut sent) = (&mut self.cores[core], None);
+            let state = &mut self.cores[core];
+            let mut sent = None;
             if state.waiting.is_empty() {
                 state
                     .bucket
@@ -180,9 +184,12 @@ impl Cluster {
 
     /// Serves the waiting requests of a core in order, as the shard does.
     fn serve(&mut self, core: usize) {
-        let (now, cores, mut sent) = (self.now(), self.cores.len(), None);
+        let now = self.now();
+        let cores = self.cores.len();
+        let mut sent = None;
         while let Some(&index) = self.cores[core].waiting.front() {
-            let (bucket, client) = (&mut self.cores[core].bucket, &mut self.clients[index]);
+            let bucket = &mut self.cores[core].bucket;
+            let client = &mut self.clients[index];
             let (estimate, overflow) = match client.behavior {
                 Behavior::Underestimates => (client.cost / 2, Overflow::Delay),
                 Behavior::Http => (client.cost, Overflow::Reject),

@@ -18,7 +18,8 @@ fn violation(seconds: &[u64], bound: RangeInclusive<u64>) -> Option<(u64, u64)> 
             .windows(10)
             .map(|window| window.iter().sum::<u64>() * 10 / LIMIT)
     };
-    let (min, max) = (windows().min().unwrap(), windows().max().unwrap());
+    let min = windows().min().unwrap();
+    let max = windows().max().unwrap();
     (!bound.contains(&min) || !bound.contains(&max)).then_some((min, max))
 }
 
@@ -59,7 +60,8 @@ fn rate_is_independent_of_cores_brokers_connections_and_client_behavior() {
 fn rate_follows_demand_that_moves_between_brokers() {
     let mut violations = Vec::new();
     for (period_s, seed) in [1, 2, 5, 12].into_iter().cycle().zip(0..16) {
-        let (mut cluster, mut seconds) = (Cluster::new(3, 4, seed), Vec::new());
+        let mut cluster = Cluster::new(3, 4, seed);
+        let mut seconds = Vec::new();
         cluster.connect(0, COST, Behavior::IgnoresThrottle);
         for step in 0..36 / period_s {
             cluster.clients[0].core = step as usize % 12;

@@ -187,7 +187,8 @@ impl Outbox {
         };
         let (batch, count) = self.encode(&state, messages, bytes_max, cx)?;
         state.intended = count;
-        let (target, sent) = (state.target?, messages.iter().take(count as usize));
+        let target = state.target?;
+        let sent = messages.iter().take(count as usize);
         let keys = sent.filter_map(|message| message.key.as_deref());
         let routing = cx.image.dead_letter_routing(target.topic);
         let key_check = routing.map(|routing| routing.check_placed(target.partition.get(), keys));
@@ -228,7 +229,8 @@ impl Outbox {
                 let count = core::mem::take(&mut self.state.intended);
                 self.state.sequence = self.state.sequence.plus(count);
                 self.state.next_failure = self.state.next_failure.saturating_add(count.into());
-                (self.phase, self.consecutive_failures) = (Phase::Idle, 0);
+                self.phase = Phase::Idle;
+                self.consecutive_failures = 0;
                 Some(self.entry(count))
             }
             // The partition has lost earlier batches of this producer, or a key has moved. Either way, it does not have this one.
@@ -237,7 +239,8 @@ impl Outbox {
                 | Rejection::UnknownProducer
                 | Rejection::WrongPartition,
             ) => {
-                (self.state.target, self.state.intended) = (None, 0);
+                self.state.target = None;
+                self.state.intended = 0;
                 self.back_off(cx);
                 Some(self.entry(0))
             }

@@ -76,7 +76,9 @@ impl DeadLetter {
         secret: (u64, u64),
         bytes_max: usize,
     ) -> FetchedDeadLetters {
-        let (mut found, mut end, mut bytes) = (Vec::new(), None, 0);
+        let mut found = Vec::new();
+        let mut end = None;
+        let mut bytes = 0;
         for (header, batch) in fetched
             .iter()
             .cloned()
@@ -210,7 +212,8 @@ pub(super) struct Encoder<'a> {
 impl Encoder<'_> {
     /// Appends a dead letter. Returns whether it fit.
     pub fn append(&self, builder: &mut BatchBuilder, message: &Message, sequence: u64) -> bool {
-        let (history, empty) = (&message.history, Message::default());
+        let history = &message.history;
+        let empty = Message::default();
         let mut added = Vec::from_iter(message.derived_id_header(self.source));
         let omits_content = self.omits_content || history.is_content_omitted;
         if omits_content {
@@ -260,7 +263,8 @@ impl Encoder<'_> {
         let failed_ms = last
             .and_then(|failure| i64::try_from(failure.at_ms).ok())
             .unwrap_or(0);
-        let (key, value) = (content.key.as_deref(), content.value.as_deref());
+        let key = content.key.as_deref();
+        let value = content.value.as_deref();
         builder
             .append_with(failed_ms, key, value, content.headers_with(&added))
             .is_ok()

@@ -95,7 +95,8 @@ impl Cursor {
                 self.progress.is_complete = self.partition >= own;
                 own
             };
-            (self.partition, self.offset) = (next, Offset::ZERO);
+            self.partition = next;
+            self.offset = Offset::ZERO;
         }
     }
 }
@@ -210,7 +211,8 @@ impl Redrives {
 
     /// Follows the redrives in the metadata, and starts the next read.
     pub fn poll(&mut self, cx: &mut ShareContext) -> Vec<RedriveEntry> {
-        let (now, subscription) = (cx.now.monotonic, cx.subscription);
+        let now = cx.now.monotonic;
+        let subscription = cx.subscription;
         self.polled_at = now;
         let is_evicted = |id: &RedriveId| {
             subscription
@@ -282,7 +284,8 @@ impl Redrives {
 
     /// Asks another log whether it has completed a redrive whose rate delays this one.
     fn ask_peer(&mut self, cx: &mut ShareContext) {
-        let (log, now) = (self.log, cx.now.monotonic);
+        let log = self.log;
+        let now = cx.now.monotonic;
         let due = self.scans.iter_mut().filter_map(|(id, scan)| {
             let partitions = sharing_partitions(running(*id, cx)?, log, cx);
             let is_due = scan.next_query(now) == Some(now) && scan.peers.running(partitions) > 1;
@@ -371,7 +374,8 @@ impl Redrives {
 
     /// Buffers the matching dead letters of a read. Returns its end offset, if it made progress.
     fn buffer(&mut self, id: RedriveId, result: CallResult, cx: &ShareContext) -> Option<Offset> {
-        let (scan, cursor) = (self.scans.get_mut(&id)?, self.state.cursors.get_mut(&id)?);
+        let scan = self.scans.get_mut(&id)?;
+        let cursor = self.state.cursors.get_mut(&id)?;
         let redrive = running(id, cx)?;
         let secret = if redrive.origin == self.log.topic {
             cx.subscription.secret
@@ -465,7 +469,8 @@ impl Redrives {
     /// it, the entry must be in the same append as the message.
     pub fn advance(&mut self, is_admitted: bool, cx: &mut ShareContext) -> Option<RedriveEntry> {
         let id = self.offered.take()?;
-        let (redrive, scan) = (running(id, cx)?, self.scans.get_mut(&id)?);
+        let redrive = running(id, cx)?;
+        let scan = self.scans.get_mut(&id)?;
         let mut cursor = self.state.cursors.get(&id)?.clone();
         let dead_letter = scan.buffer.pop_front()?;
         cursor.offset = dead_letter.position.plus(1);

@@ -29,10 +29,12 @@ impl SequenceSet {
     }
 
     pub fn insert(&mut self, sequence: u64) {
-        let (mut start, mut end) = (sequence, sequence.saturating_add(1));
+        let mut start = sequence;
+        let mut end = sequence.saturating_add(1);
         while let Some(other) = self.last_from(end).filter(|other| start <= other.1) {
             self.0.remove(&other.0);
-            (start, end) = (start.min(other.0), end.max(other.1));
+            start = start.min(other.0);
+            end = end.max(other.1);
         }
         self.0.insert(start, end);
     }

@@ -57,7 +57,8 @@ impl World {
     }
 
     fn with_partitions(partitions: i32) -> Self {
-        let (mut image, mut ids) = (image_with_broker(1), sequential_ids());
+        let mut image = image_with_broker(1);
+        let mut ids = sequential_ids();
         create(&mut image, &request("orders", partitions), &mut ids);
         let source = image.topic_named("default", "orders").unwrap().id;
         let request = SubscriptionRequest {
@@ -172,7 +173,8 @@ impl World {
 
     fn with_dead_letters(queue: &[Message]) -> (Self, TopicId, Outbox) {
         let mut world = Self::new();
-        let (topic, mut outbox) = (world.use_topic("dlq"), Outbox::new(world.log));
+        let topic = world.use_topic("dlq");
+        let mut outbox = Outbox::new(world.log);
         world.drain(&mut outbox, queue);
         (world, topic, outbox)
     }
@@ -195,7 +197,8 @@ impl World {
 
     /// Runs for `ms`, and returns the redriven offsets and the logged entries.
     fn redrive(&mut self, redrives: &mut Redrives, ms: u64) -> (Vec<u64>, Vec<RedriveEntry>) {
-        let (mut offsets, mut entries) = (Vec::new(), Vec::new());
+        let mut offsets = Vec::new();
+        let mut entries = Vec::new();
         for _ in 0..ms / 10 {
             self.after(10, |cx| {
                 while let Some(message) = redrives.peek(cx) {
@@ -224,7 +227,8 @@ impl World {
             if let Some(ShareEffect::Call(_, partition, ShareCall::Fetch(fetch))) =
                 self.effects.pop()
             {
-                let (log, offset) = (&self.topics[&partition.topic], fetch.partitions[0].offset);
+                let log = &self.topics[&partition.topic];
+                let offset = fetch.partitions[0].offset;
                 let batches = log
                     .batches
                     .iter()
@@ -362,10 +366,8 @@ fn dead_letter_of_a_dead_letter_keeps_the_inner_headers() {
 #[test]
 fn copied_altered_and_foreign_records_are_not_dead_letters() {
     let (world, topic, _) = World::with_dead_letters(&failed([7]));
-    let (batch, secret) = (
-        &world.topics[&topic].batches[0].1,
-        world.subscription.secret,
-    );
+    let batch = &world.topics[&topic].batches[0].1;
+    let secret = world.subscription.secret;
     let record = messages(batch).unwrap().next().unwrap();
     let accepted = |producer_id, key: &[u8], secret| {
         let mut builder = BatchBuilder::new(BatchOptions {
@@ -480,7 +482,8 @@ fn outbox_follows_the_partitioner_with_one_producer_id() {
     for (message, partition) in queue.iter_mut().zip([1, 1, 0, 1]) {
         message.key = key_of(partition);
     }
-    let (mut outbox, mut sent) = (Outbox::new(world.log), Vec::new());
+    let mut outbox = Outbox::new(world.log);
+    let mut sent = Vec::new();
     while !queue.is_empty() {
         let (_, publish) = world.submit(&mut outbox, &queue);
         assert!(!publish.key_check.unwrap().has_foreign_key);
@@ -546,7 +549,8 @@ fn overlapping_redrives_deliver_their_scope_once_across_failovers() {
     world.start_redrive(topic, 50, Some(ErrorClass::Permanent));
     world.start_redrive(topic, 50, None);
     world.drain(&mut outbox, &failed([40]));
-    let (mut delivered, mut durable) = (Vec::new(), Redrives::new(world.log));
+    let mut delivered = Vec::new();
+    let mut durable = Redrives::new(world.log);
     for _ in 0..30 {
         let mut leader = Redrives::new(world.log);
         leader.restore(decode(&encode(durable.state(), 0)).unwrap());
@@ -574,7 +578,8 @@ fn redrive_respects_rates_pauses_and_congestion() {
         (world.redrive(redrives, 1_000).0.len(), redrives.next_wake()),
         (0, None)
     );
-    (world.is_congested, world.subscription.redrives[0].state) = (false, RedriveState::Paused);
+    world.is_congested = false;
+    world.subscription.redrives[0].state = RedriveState::Paused;
     assert_eq!(world.redrive(redrives, 1_000).0.len(), 0);
     world.start_redrive(topic, 10_000, None);
     assert!((200..=250).contains(&world.redrive(redrives, 200).0.len()));
@@ -583,7 +588,8 @@ fn redrive_respects_rates_pauses_and_congestion() {
 #[test]
 fn redrive_takes_over_the_rate_of_completed_partitions() {
     let mut world = World::with_partitions(4);
-    let (topic, mut outbox) = (world.use_topic("dlq"), Outbox::new(world.log));
+    let topic = world.use_topic("dlq");
+    let mut outbox = Outbox::new(world.log);
     world.drain(&mut outbox, &failed(0..400));
     let redrives = &mut Redrives::new(world.log);
     world.start_redrive(topic, 20, None);

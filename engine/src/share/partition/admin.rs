@@ -225,7 +225,8 @@ pub(super) fn redrive(
         && state.dead_letters.len() < cx.settings.dead_letters_pending_max
         && let Some(message) = redrives.peek(cx)
     {
-        let (offset, key) = (message.offset.0, key_hash(message.key.as_deref(), cx));
+        let offset = message.offset.0;
+        let key = key_hash(message.key.as_deref(), cx);
         let resumes_key = is_paused(offset, state);
         let is_added = may_add(offset, key, state, cx);
         // A state that is full of paused keys still takes one message at a time, because later

@@ -179,7 +179,8 @@ impl Step<'_> {
                 run.count = capacity.min(batch.end() - offset) as u32;
                 run.message_bytes = batch.record_bytes() as u32;
             }
-            let (count, end) = (run.count, run.end(offset));
+            let count = run.count;
+            let end = run.end(offset);
             delays::list_blocker(offset, run.key, record.key, self.state, cx);
             if !self
                 .draining

@@ -110,7 +110,8 @@ impl Backlogs {
     }
 
     pub fn check_invariants(&self, checker: &mut Checker) {
-        let (mut messages, mut bytes) = (0_u64, 0_u64);
+        let mut messages = 0_u64;
+        let mut bytes = 0_u64;
         for (key, backlog) in checker.walk(&self.keys) {
             invariant!(
                 1,

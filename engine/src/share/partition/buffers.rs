@@ -168,7 +168,8 @@ impl Buffers {
         state: &State,
         cx: &mut ShareContext,
     ) {
-        let (window, source) = (&state.window, &mut self.source);
+        let window = &state.window;
+        let source = &mut self.source;
         let read_bytes = read_bytes(capacity, cx);
         let failed = window
             .failed(Origin::Source)
@@ -232,7 +233,9 @@ impl Buffers {
         state: &State,
         cx: &mut ShareContext,
     ) {
-        let (parked, now_ms, copies) = (&state.parked, cx.now.wall.0, &mut self.copies);
+        let parked = &state.parked;
+        let now_ms = cx.now.wall.0;
+        let copies = &mut self.copies;
         let needed = |count: usize| {
             let bytes_max = capacity / 16;
             let failed = state

@@ -94,7 +94,9 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
     }
 
     pub fn check_invariants(&self, checker: &mut Checker) {
-        let (mut len, mut capacity, mut previous) = (0, 0, None);
+        let mut len = 0;
+        let mut capacity = 0;
+        let mut previous = None;
         for (bound, chunk) in checker.walk(&self.chunks) {
             let keys = checker.walk(chunk).map(|(key, _)| *key);
             let is_valid = !chunk.is_empty() && keys.is_sorted_by(|key, next| key < next);

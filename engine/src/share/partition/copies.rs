@@ -97,7 +97,8 @@ impl Copies {
         self.requested = missing.map(|copy| (copy.log_offset, copy.bytes)).collect();
         let mut unassigned = self.requested.clone();
         let reads_max = cx.settings.copy_reads_max.min(128);
-        let (mut reads, mut total_bytes) = (0, 0);
+        let mut reads = 0;
+        let mut total_bytes = 0;
         for copy in copies {
             if reads == reads_max || total_bytes >= 2 * read_bytes {
                 break;
@@ -105,7 +106,8 @@ impl Copies {
             let Some(bytes) = unassigned.remove(&copy.log_offset) else {
                 continue;
             };
-            let (mut last, mut span_bytes) = (copy.log_offset, bytes);
+            let mut last = copy.log_offset;
+            let mut span_bytes = bytes;
             while span_bytes < read_bytes
                 && let Some((&next, &bytes)) = unassigned.range(last..=last + MERGE_DISTANCE).next()
             {

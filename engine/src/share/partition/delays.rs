@@ -29,7 +29,8 @@ impl Delayed {
         if !batch.has_delays {
             return None;
         }
-        let (message, now_ms) = (batch.messages(offset).next()?, cx.now.wall.0);
+        let message = batch.messages(offset).next()?;
+        let now_ms = cx.now.wall.0;
         let due_ms = message.deliver_at_ms().filter(|due_ms| *due_ms > now_ms)?;
         let due_ms = due_ms.min(now_ms.saturating_add(DELAY_MS_MAX));
         Some(Self { message, due_ms })

@@ -59,7 +59,8 @@ pub(super) fn park_failed(
             else {
                 continue;
             };
-            let (key, delivery) = (run.key, delivery.clone());
+            let key = run.key;
+            let delivery = delivery.clone();
             let Some(message) = take_content(offset, origin, state, source, copies, cx) else {
                 continue;
             };
@@ -164,7 +165,8 @@ pub(super) fn listed_key(key: &[u8]) -> ByteVec {
 
 /// The time of the next attempt, or `None` if the message must be dead-lettered.
 fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -> Option<u64> {
-    let (failure, history) = (&delivery.failure, &message.history);
+    let failure = &delivery.failure;
+    let history = &message.history;
     let delay_ms = failure
         .delay_ms
         .filter(|_| !delivery.is_shared_expiry() || excess_expiries(history) == 0)
@@ -232,7 +234,8 @@ fn omit_content(message: &mut Message) {
     let empty = batch
         .ok()
         .and_then(|batch| Message::find(&batch.freeze(), Offset::ZERO));
-    (message.key, message.value) = (None, None);
+    message.key = None;
+    message.value = None;
     message.headers = empty.unwrap_or_default().headers;
     message.history.is_content_omitted = true;
 }

@@ -44,7 +44,8 @@ impl SharePartition {
         messages: &[InspectedMessage],
         cx: &ShareContext,
     ) -> Vec<Inspection> {
-        let (state, messages) = (&self.state, messages.iter().take(INSPECTED_MAX));
+        let state = &self.state;
+        let messages = messages.iter().take(INSPECTED_MAX);
         let offsets = BTreeSet::from_iter(messages.clone().map(|message| message.offset.0));
         let mut settlements = BTreeMap::new();
         for range in state.recent.iter() {
@@ -53,7 +54,8 @@ impl SharePartition {
         }
         let totals = &state.progress.totals;
         let inspect = |message: &InspectedMessage| {
-            let (offset, key) = (message.offset.0, order_of(|| message.key, cx));
+            let offset = message.offset.0;
+            let key = order_of(|| message.key, cx);
             let backlog = state.backlogs.get(key);
             let is_in_backlog =
                 backlog.is_some_and(|backlog| (backlog.cursor..=backlog.last).contains(&offset));

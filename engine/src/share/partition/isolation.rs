@@ -418,8 +418,10 @@ impl Claim {
             {
                 if is_leased {
                     // A round in progress may have responses from before the expiry.
-                    (self.stage, self.awaited) = (Stage::Expired(offset), None);
-                    (self.next_round_at, self.renewal_at) = (now, now);
+                    self.stage = Stage::Expired(offset);
+                    self.awaited = None;
+                    self.next_round_at = now;
+                    self.renewal_at = now;
                 }
                 true
             }
@@ -442,9 +444,11 @@ impl Claim {
         if round.worker_state != WorkerState::Idle || awaits_log {
             let interval_ms = (age_ms / 4).clamp(CHECK_INTERVAL_MS_MIN, CHECK_INTERVAL_MS_MAX);
             self.next_round_at = now.plus_ms(interval_ms);
-            (self.stage, self.unsettled) = (Stage::Draining, round.unsettled);
+            self.stage = Stage::Draining;
+            self.unsettled = round.unsettled;
         } else if scope == Scope::Unsettled {
-            (self.next_round_at, self.renewal_at) = (now, now);
+            self.next_round_at = now;
+            self.renewal_at = now;
         } else {
             self.fingerprint = round.fingerprint;
             if !matches!(self.stage, Stage::Ready(_)) {

@@ -305,7 +305,9 @@ impl SharePartition {
         let Some(worker) = worker else {
             return Ok(Offer::All);
         };
-        let (state, buffers, now) = (&self.state, &self.buffers, cx.now.monotonic);
+        let state = &self.state;
+        let buffers = &self.buffers;
+        let now = cx.now.monotonic;
         let is_next = |offer| {
             Selection::new(Limits::NEXT, offer, state, buffers, cx)
                 .is_some_and(|next| next.is_isolated())
@@ -486,13 +488,15 @@ impl SharePartition {
         settlement::expire_leases(state, expiring, cx);
         self.isolation.poll(state, cx);
         if !cx.is_congested {
-            let (rescan, undecided) = (&mut self.rescan, self.isolation.undecided());
+            let rescan = &mut self.rescan;
+            let undecided = self.isolation.undecided();
             failures::park_failed(state, source, copies, rescan, undecided, parking, cx);
         }
         oversized::restore_next(state, source, copies, cx);
         self.may_copy = !cx.is_congested && !state.exceeds_quota(cx) && !state.awaits_quota;
         self.watch.poll(state, source, parking, cx);
-        let (rescan, losses) = (&mut self.rescan, &mut self.losses);
+        let rescan = &mut self.rescan;
+        let losses = &mut self.losses;
         let has_expired = retention::expire(state, source, rescan, losses, expiring, cx);
         admin::redrive(&mut self.redrives, state, redriving, cx);
         let has_more_work = self.fill_window(cx) || has_expired;
@@ -639,9 +643,11 @@ impl SharePartition {
             return false;
         }
         self.draining.prepare(&mut self.state, cx);
-        let (mut budget, mut idle_steps) = (Budget::new(cx), 0);
+        let mut budget = Budget::new(cx);
+        let mut idle_steps = 0;
         while idle_steps < 2 && !budget.is_spent() && self.needs_messages(cx) {
-            let (state, source) = (&mut self.state, &self.buffers.source);
+            let state = &mut self.state;
+            let source = &self.buffers.source;
             let has_progress = if self.is_rescan_next {
                 self.rescan.advance(state, source, &mut budget, cx)
             } else {
@@ -667,7 +673,8 @@ impl SharePartition {
 
     /// Passes the oldest dead letters to the outbox once their copies are loaded.
     fn submit_dead_letters(&mut self, cx: &mut ShareContext) {
-        let (pending, copies) = (&self.state.dead_letters, &mut self.buffers.copies);
+        let pending = &self.state.dead_letters;
+        let copies = &mut self.buffers.copies;
         let Some(counts) = (pending.len() > 0)
             .then(|| self.outbox.wanted(cx))
             .flatten()
@@ -726,7 +733,8 @@ impl SharePartition {
     }
 
     fn next_timer(&self, cx: &ShareContext) -> Option<Monotonic> {
-        let (now, now_ms) = (cx.now.monotonic, cx.now.wall.0);
+        let now = cx.now.monotonic;
+        let now_ms = cx.now.wall.0;
         let expiry = self
             .state
             .window

@@ -298,7 +298,9 @@ impl Parked {
     pub fn check_invariants(&self, checker: &mut Checker) {
         self.messages.check_invariants(checker);
         self.keys.check_invariants(checker);
-        let (mut counts, mut copy_bytes, mut ordered) = ([0; 4], 0, 0);
+        let mut counts = [0; 4];
+        let mut copy_bytes = 0;
+        let mut ordered = 0;
         for (offset, packed) in self.messages.iter_from(0) {
             let message = packed.unpack();
             counts[message.reason as usize] += 1;

@@ -64,7 +64,9 @@ impl Reader {
 
     /// Changes the isolation level. The response to a read in flight is ignored.
     pub fn set_isolation(&mut self, isolation: Isolation) {
-        (self.isolation, self.in_flight, self.end_seen) = (isolation, None, None);
+        self.isolation = isolation;
+        self.in_flight = None;
+        self.end_seen = None;
     }
 
     pub fn owns(&self, token: CallToken) -> bool {
@@ -153,7 +155,8 @@ impl Reader {
             Ok(CallResponse::Fetched(mut parts)) => parts.pop().map(|part| part.result),
             _ => None,
         };
-        (self.is_failing, self.end_seen) = (false, None);
+        self.is_failing = false;
+        self.end_seen = None;
         let (log_start, visibility, batches) = match part {
             Some(Ok(fetched)) => {
                 if fetched.batches.is_empty() {

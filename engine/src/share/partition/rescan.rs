@@ -186,7 +186,8 @@ impl Pass {
         budget: &mut Budget,
         cx: &ShareContext,
     ) {
-        let (offset, key) = (self.position, key_hash(record.key, cx));
+        let offset = self.position;
+        let key = key_hash(record.key, cx);
         let run = pending_run(key, record, batch);
         let Some(mut backlog) = self
             .backlog(key, state)

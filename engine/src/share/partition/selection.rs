@@ -353,7 +353,8 @@ impl<'a> Selection<'a> {
             content,
         } in self.parts
         {
-            let (count, totals) = (run.count, &mut state.progress.totals);
+            let count = run.count;
+            let totals = &mut state.progress.totals;
             totals.delivered += u64::from(count);
             let (attempt, first_seen_ms) = match content {
                 Content::Parked(Message { history, .. }) if history.attempts > 0 => {
@@ -402,8 +403,10 @@ impl<'a> Selection<'a> {
     fn encode(&self, source: PartitionId, slot_epoch: u32) -> Vec<Bytes> {
         let new_encoder =
             || DeliveryEncoder::new(source, self.contract).with_slot_epoch(slot_epoch);
-        let (mut batches, mut encoder) = (Vec::new(), new_encoder());
-        let (mut previous_end, mut spare_bytes) = (0, self.bytes_left);
+        let mut batches = Vec::new();
+        let mut encoder = new_encoder();
+        let mut previous_end = 0;
+        let mut spare_bytes = self.bytes_left;
         let mut groups = self.parts.chunk_by(Part::shares_batch).peekable();
         while let Some(group) = groups.next() {
             let free = previous_end

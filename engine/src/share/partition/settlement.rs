@@ -62,7 +62,8 @@ impl Held {
     }
 
     fn settle(&self, outcome: &Outcome, state: &mut State, copies: &mut Copies, cx: &ShareContext) {
-        let (first, count) = (self.first, self.run.count);
+        let first = self.first;
+        let count = self.run.count;
         match outcome {
             Outcome::Ack => {
                 state.progress.totals.acked += u64::from(count);

@@ -98,7 +98,8 @@ impl SourceBatch {
     /// A batch of only these ascending ranges of records. Like a compacted batch, it keeps the base
     /// offset, so the records are copied unchanged.
     pub fn subset(&self, ranges: impl Iterator<Item = Range<u64>>) -> Option<Bytes> {
-        let (mut header, mut body) = (self.header, Vec::new());
+        let mut header = self.header;
+        let mut body = Vec::new();
         header.record_count = 0;
         for range in ranges {
             header.record_count += (range.end - range.start) as i32;

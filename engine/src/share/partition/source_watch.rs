@@ -87,7 +87,8 @@ impl SourceWatch {
             && !self.is_querying
             && cx.now.monotonic >= self.next_wake(state).unwrap_or(idle_check)
         {
-            (self.checked_at, self.is_querying) = (cx.now.monotonic, true);
+            self.checked_at = cx.now.monotonic;
+            self.is_querying = true;
             let request = ShareCall::DescribePartition;
             cx.effects
                 .push(ShareEffect::Call(Self::TOKEN, self.source, request));
@@ -136,13 +137,15 @@ impl SourceWatch {
         cx: &mut ShareContext,
     ) {
         while !self.endangered.is_empty() && !budget.is_spent() {
-            let (window, cursor) = (&state.window, self.endangered.start);
+            let window = &state.window;
+            let cursor = self.endangered.start;
             let next = window.find(cursor).or_else(|| window.next(cursor));
             let Some((first, run)) = next.filter(|_| has_room(state, cx)) else {
                 self.endangered = 0..0;
                 return;
             };
-            let (offset, run) = (first.max(cursor), run.clone());
+            let offset = first.max(cursor);
+            let run = run.clone();
             self.endangered.start = run.end(first);
             budget.spend_row(0);
             if offset < self.endangered.end
@@ -167,12 +170,15 @@ impl SourceWatch {
     ) {
         while !self.inherited.is_empty() && !budget.is_spent() {
             self.uncached = None;
-            let (window, cursor) = (&state.window, self.inherited.start);
+            let window = &state.window;
+            let cursor = self.inherited.start;
             let Some((first, run)) = window.find(cursor).or_else(|| window.next(cursor)) else {
                 self.inherited = 0..0;
                 return;
             };
-            let (offset, end, run) = (first.max(cursor), run.end(first), run.clone());
+            let offset = first.max(cursor);
+            let end = run.end(first);
+            let run = run.clone();
             let is_inherited =
                 matches!(run.phase, Phase::Leased(lease) if lease.id.0 <= self.last_inherited);
             self.inherited.start = match source.lookup(offset) {

@@ -224,7 +224,8 @@ impl State {
                 );
             }
             Entry::Paused(key, offset, timestamp_ms) => {
-                let (reason, copy) = (Reason::Paused, CopyRef::default());
+                let reason = Reason::Paused;
+                let copy = CopyRef::default();
                 self.park(
                     offset,
                     ParkedMessage {

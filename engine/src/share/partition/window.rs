@@ -274,7 +274,8 @@ impl Window {
                 amount.wrapping_neg()
             });
         };
-        let (counts, count) = (&mut self.counts, u64::from(run.count));
+        let counts = &mut self.counts;
+        let count = u64::from(run.count);
         if let Some(position) = position {
             update(&mut self.ready, (position, first), is_added);
             add(&mut counts.ready, count);
@@ -314,7 +315,11 @@ impl Window {
     }
 
     pub fn check_invariants(&self, checker: &mut Checker) {
-        let (mut end, mut ready, mut leased, mut failed, mut messages) = (0, 0, 0, 0, 0);
+        let mut end = 0;
+        let mut ready = 0;
+        let mut leased = 0;
+        let mut failed = 0;
+        let mut messages = 0;
         for (&first, Slot { run, position }) in checker.walk(&self.runs) {
             invariant!(
                 1,

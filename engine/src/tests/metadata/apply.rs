@@ -208,7 +208,8 @@ fn core_count_change_redistributes_replicas() {
         apply_all(&mut image, &records);
         check_invariants(&image);
         let counts = image.broker(BROKER).unwrap().replicas_per_core();
-        let (min, max) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
+        let min = counts.iter().min().unwrap();
+        let max = counts.iter().max().unwrap();
         assert!(max - min <= 1, "{counts:?}");
         assert_eq!(logs(&image), before);
     }

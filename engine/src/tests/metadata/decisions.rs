@@ -619,7 +619,8 @@ fn evicted_producer_epoch_is_not_granted_twice() {
     let mut image = image_with_broker(1);
     *image.fields_for_tests().next_producer_id = ProducerId(u64::MAX);
     let bump = |image: &Image, id| {
-        let (id, epoch) = (ProducerId(id), ProducerEpoch::ZERO);
+        let id = ProducerId(id);
+        let epoch = ProducerEpoch::ZERO;
         bump_producer_epoch(image, TenantId::ZERO, Producer { id, epoch }).unwrap()
     };
     for id in 0..=PRODUCER_EPOCHS_MAX as u64 {

@@ -122,13 +122,11 @@ fn decode_fields(
 
 #[test]
 fn older_and_newer_builds_may_write_fewer_or_more_fields() {
-    let (partition, log_id) = (
-        PartitionId {
-            topic: TopicId([5; 16]),
-            partition: PartitionIndex(0),
-        },
-        LogId([6; 16]),
-    );
+    let partition = PartitionId {
+        topic: TopicId([5; 16]),
+        partition: PartitionIndex(0),
+    };
+    let log_id = LogId([6; 16]);
     let replica = ReplicaAssignment {
         broker: BrokerId(1),
         log_id,
@@ -200,7 +198,8 @@ fn snapshot_that_violates_an_invariant_is_rejected() {
         |image| topic(image).partitions[0].replicas[0].core = CoreIndex(1),
     ];
     for violate in violations {
-        let (mut image, mut ids) = (image_with_broker(1), sequential_ids());
+        let mut image = image_with_broker(1);
+        let mut ids = sequential_ids();
         create(&mut image, &request("first", 1), &mut ids);
         create(&mut image, &request("second", 1), &mut ids);
         violate(&mut image);

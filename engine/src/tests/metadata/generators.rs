@@ -329,7 +329,8 @@ pub(super) fn history() -> impl Strategy<Value = Vec<MetadataRecord>> {
             if let MetadataRecord::SubscriptionCreated(created) = record
                 && let Some(source) = image.topics().find(|topic| !topic.internal)
             {
-                (created.subscription.source, created.source_tag) = (source.id, source.tag());
+                created.subscription.source = source.id;
+                created.source_tag = source.tag();
                 created.partitions = vec![created.partitions[0].clone(); source.partitions.len()];
             }
             let _ = image.apply(record);

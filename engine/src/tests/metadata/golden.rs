@@ -19,8 +19,12 @@ use crate::time::Wall;
 /// A valid history with the records of brokers, topics and elections. It ends by deleting its topic.
 fn initial_records() -> Vec<MetadataRecord> {
     use MetadataRecord as Record;
-    let (broker, topic, incarnation) = (BrokerId(1), TopicId([7; 16]), IncarnationId([8; 16]));
-    let (log_id, learner, epoch) = (LogId([1; 16]), LogId([2; 16]), LeaderEpoch(3));
+    let broker = BrokerId(1);
+    let topic = TopicId([7; 16]);
+    let incarnation = IncarnationId([8; 16]);
+    let log_id = LogId([1; 16]);
+    let learner = LogId([2; 16]);
+    let epoch = LeaderEpoch(3);
     let level = FeatureLevel::INITIAL;
     let partition = PartitionId {
         topic,
@@ -163,7 +167,8 @@ fn initial_records() -> Vec<MetadataRecord> {
 /// The records of tenants and a snapshot that contains their state.
 fn tenant_records() -> (Vec<MetadataRecord>, Image) {
     use super::tenants::*;
-    let (initial, tenant) = (initial_records(), SHOP);
+    let initial = initial_records();
+    let tenant = SHOP;
     let MetadataRecord::TopicCreated(mut topic) = initial[4].clone() else {
         panic!("the fifth record must create a topic");
     };
@@ -198,7 +203,8 @@ fn tenant_records() -> (Vec<MetadataRecord>, Image) {
     let mut image = Image::new();
     apply_all(&mut image, &initial[..4]);
     apply_all(&mut image, &records);
-    (patch.pool, patch.quotas) = (Some("pool".into()), [(Quota::Groups, None)].into());
+    patch.pool = Some("pool".into());
+    patch.quotas = [(Quota::Groups, None)].into();
     let others = [
         RegistryChange::AlterTenant { tenant, patch },
         alter_user(tenant, "bob", |patch| {
@@ -230,8 +236,11 @@ fn tenant_records() -> (Vec<MetadataRecord>, Image) {
 /// log ids of a retry topic.
 fn delivery_records() -> (Vec<MetadataRecord>, Image) {
     let (_, mut image) = tenant_records();
-    let (source, retry_topic) = (image.topics().next().unwrap(), TopicId([9; 16]));
-    let (topic, broker, group) = (source.id, BrokerId(1), "eu.workers");
+    let source = image.topics().next().unwrap();
+    let retry_topic = TopicId([9; 16]);
+    let topic = source.id;
+    let broker = BrokerId(1);
+    let group = "eu.workers";
     let assign = |log| {
         vec![PartitionAssignment {
             leader: broker,
@@ -297,7 +306,8 @@ fn delivery_records() -> (Vec<MetadataRecord>, Image) {
 fn object_records() -> (Vec<MetadataRecord>, Vec<Image>) {
     let (_, mut image) = tenant_records();
     let (partition, _) = image.partitions().next().unwrap();
-    let (topic, epoch) = (partition.topic, LeaderEpoch(0));
+    let topic = partition.topic;
+    let epoch = LeaderEpoch(0);
     let log = RemoteLog {
         start: Offset(2),
         end: Offset(9),
@@ -338,8 +348,10 @@ fn object_records() -> (Vec<MetadataRecord>, Vec<Image>) {
     let MetadataRecord::TopicCreated(mut created) = initial_records().swap_remove(4) else {
         panic!("not a topic");
     };
-    (created.topic, created.name) = (topic, "restored".into());
-    let (epoch, logs) = (LeaderEpoch(8), vec![log; created.partitions.len()]);
+    created.topic = topic;
+    created.name = "restored".into();
+    let epoch = LeaderEpoch(8);
+    let logs = vec![log; created.partitions.len()];
     let restored = MetadataRecord::TopicRestored(Box::new(TopicRestored {
         topic: created,
         epoch,
@@ -363,7 +375,8 @@ fn cutover_records() -> (Vec<MetadataRecord>, Image) {
         panic!("not a topic");
     };
     created.partitioner = Partitioner::Routed;
-    let (topic, mut added) = (created.topic, created.partitions.clone());
+    let topic = created.topic;
+    let mut added = created.partitions.clone();
     added[0].replicas[0].log_id = LogId([9; 16]);
     let mut records = vec![MetadataRecord::TopicCreated(created)];
     apply_all(&mut image, &records);
@@ -492,7 +505,8 @@ fn placement_records() -> (Vec<MetadataRecord>, Image) {
         panic!("not a topic");
     };
     created.settings.placement = Some(KeyPlacement::Named(KeyHashes::only(KeyHash::Fnv1a)));
-    let (topic, settings) = (created.topic, created.settings.clone());
+    let topic = created.topic;
+    let settings = created.settings.clone();
     let mut records = vec![MetadataRecord::TopicCreated(created)];
     apply_all(&mut image, &records);
     for placement in [
@@ -520,7 +534,9 @@ fn operation_records() -> (Vec<MetadataRecord>, Image) {
     use MetadataRecord as Record;
     use image::RebalanceState;
 
-    let (broker, topic, incarnation) = (BrokerId(1), TopicId([7; 16]), IncarnationId([8; 16]));
+    let broker = BrokerId(1);
+    let topic = TopicId([7; 16]);
+    let incarnation = IncarnationId([8; 16]);
     let mut image = Image::new();
     apply_all(&mut image, &initial_records()[..5]);
     let mut records = vec![

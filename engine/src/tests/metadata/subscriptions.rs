@@ -356,7 +356,8 @@ fn group_settings_override_the_topic_and_are_validated() {
 #[test]
 fn default_dead_letter_topics_are_legal_distinct_and_stable() {
     let (mut shop, orders) = Shop::new();
-    let (dotted, long) = (shop.topic("orders.eu", 9), shop.topic(&"t".repeat(249), 1));
+    let dotted = shop.topic("orders.eu", 9);
+    let long = shop.topic(&"t".repeat(249), 1);
     let plain = shop.dead_letter_topic("billing", dotted);
     assert_eq!(
         (plain.name.as_str(), plain.partition_count()),
@@ -467,10 +468,8 @@ fn dead_letter_topic_obeys_a_lowered_partition_limit() {
 fn dead_letter_topic_cannot_be_compacted() {
     let (mut shop, orders) = Shop::new();
     let compact = |shop: &mut Shop, topic| shop.change(topic, "cleanup.policy=compact", None);
-    let (dead_letters, table) = (
-        shop.dead_letter_topic("billing", orders).id,
-        shop.topic("table", 1),
-    );
+    let dead_letters = shop.dead_letter_topic("billing", orders).id;
+    let table = shop.topic("table", 1);
     assert_eq!(
         compact(&mut shop, dead_letters),
         Err(Rejection::InvalidConfig)

@@ -261,7 +261,8 @@ fn recreated_user_inherits_no_session_and_no_acl() {
 
 #[test]
 fn topics_never_outlive_their_tenant() {
-    let (mut image, mut ids) = (fixture(), sequential_ids());
+    let mut image = fixture();
+    let mut ids = sequential_ids();
     let delete = Change::DeleteTenant { tenant: SHOP };
     let planned = plan(&image, &shop_topic("orders", 1), &mut ids).unwrap();
     apply_all(&mut image, &planned.records);
@@ -284,7 +285,9 @@ fn topics_never_outlive_their_tenant() {
 
 #[test]
 fn partitions_quota_holds_at_planning_and_at_apply() {
-    let (mut image, mut ids, defaults) = (fixture(), sequential_ids(), TopicDefaults::default());
+    let mut image = fixture();
+    let mut ids = sequential_ids();
+    let defaults = TopicDefaults::default();
     apply(&mut image, set_quota(SHOP, Quota::Partitions, Some(5))).unwrap();
     create(&mut image, &shop_topic("a", 3), &mut ids);
     let topic = image.topic_named("shop", "a").unwrap().id;
@@ -489,7 +492,8 @@ fn stored_bytes_grow_only_by_ingress_while_reports_have_surplus_partitions() {
     image
         .apply(&set_quota(DEFAULT, Quota::StoredBytes, Some(1_000)).into())
         .unwrap();
-    let (mut quotas, mut now) = (BrokerQuotas::new(1, Monotonic(0)), Monotonic(0));
+    let mut quotas = BrokerQuotas::new(1, Monotonic(0));
+    let mut now = Monotonic(0);
     let stored = [100, 200, 600].map(|reported| {
         let mut usage = UsageTable::default();
         usage.add_used(DEFAULT, Quota::Partitions, 1);

@@ -180,7 +180,8 @@ fn documentation_lists_every_setting() {
 
 #[test]
 fn long_settings_of_all_topics_fit_in_a_snapshot() {
-    let (mut image, mut ids) = (image_with_broker(1), sequential_ids());
+    let mut image = image_with_broker(1);
+    let mut ids = sequential_ids();
     let list = "1000000000:1000000000,".repeat(1_400);
     let long = |index: usize| {
         let mut topic = request(&format!("topic-{index}"), 1);

@@ -282,7 +282,8 @@ pub fn take_components() -> Value {
     let mut schemas = json!({});
     // A definition can refer to further schemas.
     while let Some((name, schema)) = COMPONENTS.with_borrow_mut(Vec::pop) {
-        let (entry, mut schema) = (&mut schemas[&name], json!(schema));
+        let entry = &mut schemas[&name];
+        let mut schema = json!(schema);
         define_placeholders(&mut schema);
         assert!(
             entry.is_null() || *entry == schema,

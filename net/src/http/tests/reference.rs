@@ -39,7 +39,8 @@ fn examples() -> Vec<(String, String, String)> {
     {
         let rest = &REFERENCE[start..];
         let at = rest.find("$B").unwrap();
-        let (options, url) = (&rest[..at], &rest[at + 2..]);
+        let options = &rest[..at];
+        let url = &rest[at + 2..];
         let url = url.split(['\n', '"', ' ']).next().unwrap();
         let body = options.split("--json '").nth(1);
         let body = body.and_then(|rest| rest.split('\'').next());

@@ -291,10 +291,8 @@ fn offset_fetch_v1_reports_group_error_per_partition() {
 #[test]
 fn fetching_all_offsets_omits_deleted_topics() {
     let mut cluster = Cluster::new();
-    let (kept, deleted) = (
-        cluster.create("kept", 2).topic,
-        cluster.create("gone", 1).topic,
-    );
+    let kept = cluster.create("kept", 2).topic;
+    let deleted = cluster.create("gone", 1).topic;
     cluster.delete(deleted);
     let group = OffsetFetchRequestGroup {
         group_id: text("g"),

@@ -69,7 +69,8 @@ fn topics_and_partitions_keep_their_order_by_name_and_by_id() {
     assert_eq!(indexes, [(0, 2), (0, 0), (1, 1)]);
 
     for (topic, id) in produce.topic_data.iter_mut().zip(1..) {
-        (topic.name, topic.topic_id) = (text(""), Uuid([id; 16]));
+        topic.name = text("");
+        topic.topic_id = Uuid([id; 16]);
     }
     let plan = ProducePlan::decode(body(&produce, 13), 13).unwrap();
     assert_eq!(
@@ -95,7 +96,8 @@ fn acks_1_raises_timeout_to_minimum() {
             .timeout_ms,
         30_000
     );
-    (produce.acks, produce.timeout_ms) = (-1, -5);
+    produce.acks = -1;
+    produce.timeout_ms = -5;
     assert_eq!(
         ProducePlan::decode(body(&produce, 7), 7)
             .unwrap()

@@ -221,7 +221,8 @@ impl Writer {
     /// If `write_content` writes records (invariant 1). No message has records in a tagged field.
     pub fn write_tagged_field(&mut self, tag: u32, write_content: impl FnOnce(&mut Self)) {
         self.write_uvarint(tag);
-        let (start, splices) = (self.buffer.len(), self.splices.len());
+        let start = self.buffer.len();
+        let splices = self.splices.len();
         write_content(self);
         assert_eq!(
             splices,

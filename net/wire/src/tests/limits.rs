@@ -27,7 +27,8 @@ impl MessageVisitor for EveryRequest {
         if !request {
             return;
         }
-        let (api, mut body) = (M::API, Bytes::new());
+        let api = M::API;
+        let mut body = Bytes::new();
         let random = (0..8).map(|seed| Source::new(seed, Fill::Random));
         for mut source in random.chain([Source::new(0, Fill::Full)]) {
             let message = M::sample(&mut source, version, false);

@@ -122,7 +122,8 @@ impl Sample for ErrorCode {
 
 impl Sample for Uuid {
     fn sample(source: &mut Source, _: i16, _: bool) -> Self {
-        let (high, low) = (source.number(), source.number());
+        let high = source.number();
+        let low = source.number();
         Self((u128::from(high) << 64 | u128::from(low)).to_be_bytes())
     }
 }

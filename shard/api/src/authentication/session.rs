@@ -382,10 +382,12 @@ pub(crate) async fn sweep_sessions(shard: Rc<Shard>, sessions: Rc<Sessions>) {
             continue;
         }
         sessions.sweep_due.set(None);
-        let (mut cursor, mut count) = (u64::MAX, 0_u64);
+        let mut cursor = u64::MAX;
+        let mut count = 0_u64;
         while let Some(session) = sessions.last_before(cursor) {
             session.sweep(now);
-            (cursor, count) = (session.id, count + 1);
+            cursor = session.id;
+            count = count + 1;
             if count.is_multiple_of(SWEEP_BATCH) {
                 yield_now().await;
             }

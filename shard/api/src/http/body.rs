@@ -93,10 +93,8 @@ impl ClientPace {
 
     async fn wait<T>(&mut self, limit: Duration, step: impl Future<Output = T>) -> Option<T> {
         let allowed = READ_TIMEOUT + Duration::from_millis(self.bytes * 1_000 / RATE_BYTES_MIN);
-        let (remaining, start) = (
-            allowed.checked_sub(Duration::from_micros(self.waited_us))?,
-            clock::monotonic(),
-        );
+        let remaining = allowed.checked_sub(Duration::from_micros(self.waited_us))?;
+        let start = clock::monotonic();
         let result = timeout(limit.min(remaining), step).await;
         self.waited_us += clock::monotonic().0 - start.0;
         result
@@ -154,7 +152,8 @@ pub(super) async fn read_body(
     // Reserve memory as data arrives, because announcing a length costs the sender nothing.
     let mut reserved_bytes = content_length.min(FIRST_STEP_BYTES);
     grow(&mut reservation, reserved_bytes, limits).await?;
-    let (mut pace, mut buffer) = (ClientPace::default(), BytesMut::new());
+    let mut pace = ClientPace::default();
+    let mut buffer = BytesMut::new();
     while buffer.len() <= limits.prefix_bytes_max
         && let Some(data) = pace.read(body).await?
     {

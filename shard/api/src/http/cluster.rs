@@ -41,10 +41,8 @@ pub(super) async fn plan_rebalance(context: &RequestContext) -> Result<HttpRespo
 }
 
 pub(super) async fn cluster_health(context: &RequestContext) -> Result<HttpResponse, Problem> {
-    let (broker, view) = (
-        context.shard.settings().broker,
-        context.shard.cluster_view(),
-    );
+    let broker = context.shard.settings().broker;
+    let view = context.shard.cluster_view();
     Ok(context
         .service
         .cluster()

@@ -17,7 +17,8 @@ fn describe_after(
     context: &RequestContext,
     change: &ClusterConfigChange,
 ) -> Result<HttpResponse, Problem> {
-    let (settings, cluster) = (context.shard.settings(), context.service.cluster());
+    let settings = context.shard.settings();
+    let cluster = context.service.cluster();
     cluster.describe(|image| {
         let stored = image
             .changed_config(change)

@@ -85,7 +85,8 @@ pub async fn serve(
     let permit = &Cell::new(None);
     let handler = service_fn(|request| {
         phase.set(Phase::Handler);
-        let (phase, stream) = (Rc::clone(&phase), &stream);
+        let phase = Rc::clone(&phase);
+        let stream = &stream;
         async move {
             // hyper serves several pipelined requests in one poll.
             tenants::yield_if_due().await;

@@ -144,7 +144,8 @@ impl<'a> BatchDecoder<'a> {
             consume_bytes(body_bytes).await;
             return next;
         }
-        let (mut reader, topic) = (std::mem::take(&mut self.reader), topic.to_owned());
+        let mut reader = std::mem::take(&mut self.reader);
+        let topic = topic.to_owned();
         let read = move || {
             let next = reader.read_records(&topic, partition, &batch, body);
             (reader, next)

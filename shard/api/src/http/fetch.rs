@@ -277,7 +277,8 @@ impl AddedPartitions {
         committed: &BTreeMap<TopicPartition, Offset>,
         found: &NextRecords,
     ) -> Self {
-        let (mut withheld, mut from_earliest) = (BTreeSet::new(), BTreeSet::new());
+        let mut withheld = BTreeSet::new();
+        let mut from_earliest = BTreeSet::new();
         let mut unfinished = BTreeMap::new();
         for name in &request.topics {
             consume_budget().await;
@@ -380,8 +381,10 @@ async fn read_visible(
 ) -> ReadResult {
     let now = || context.shard.now().monotonic;
     let deadline = wait_until.max(now().plus_ms(TRANSACTION_WAIT_MS_MIN));
-    let (mut previous, mut has_awaited_leaders) = (None, false);
-    let (mut filtered_bytes, filter_deadline) = (0, now().plus_ms(FILTER_MS_MAX));
+    let mut previous = None;
+    let mut has_awaited_leaders = false;
+    let mut filtered_bytes = 0;
+    let filter_deadline = now().plus_ms(FILTER_MS_MAX);
     loop {
         let mut read = read_from(context, request, consumer, planned, starts, wait_until).await;
         if request.filter.is_some() && read.scanned_bytes > 0 {
@@ -417,7 +420,8 @@ async fn read_visible(
             read.partitions = previous.unwrap_or(read.partitions);
             return read;
         }
-        let (mut has_advanced, mut has_more) = (false, false);
+        let mut has_advanced = false;
+        let mut has_more = false;
         for (start, part) in starts.iter_mut().zip(&read.partitions) {
             if let (Ok((_, offset)), Some(next)) = (start, part.next_offset) {
                 has_advanced |= next > std::mem::replace(offset, next);
@@ -490,7 +494,8 @@ pub(super) async fn read_next(
     offset: Offset,
 ) -> ReadResult {
     let request = FetchRequest::single_message(Isolation::ReadUncommitted);
-    let (planned, now) = (plan_one("", id, offset), context.shard.now().monotonic);
+    let planned = plan_one("", id, offset);
+    let now = context.shard.now().monotonic;
     read_visible(
         context,
         &request,
@@ -514,7 +519,8 @@ pub(super) async fn read_one(
         has_envelopes: query.envelope,
         ..FetchRequest::single_message(query.isolation.to_engine())
     };
-    let (planned, now) = (plan_one(topic, id, offset), context.shard.now().monotonic);
+    let planned = plan_one(topic, id, offset);
+    let now = context.shard.now().monotonic;
     read_from(
         context,
         &request,
@@ -587,7 +593,8 @@ pub(super) async fn all_partitions(
     context: &RequestContext,
     topics: &BTreeSet<String>,
 ) -> Result<(BTreeSet<TopicPartition>, PartitionCounts), Problem> {
-    let (mut assignment, mut counts) = (Assignment::new(), PartitionCounts::new());
+    let mut assignment = Assignment::new();
+    let mut counts = PartitionCounts::new();
     let mut total = 0;
     for name in topics {
         consume_budget().await;
@@ -650,7 +657,8 @@ async fn committed_offsets(
         interval = interval_max.min(2 * interval);
         renew_lease().await?;
     };
-    let (mut committed, mut uncommitted) = (BTreeMap::new(), BTreeSet::new());
+    let mut committed = BTreeMap::new();
+    let mut uncommitted = BTreeSet::new();
     for stored in offsets {
         if let Some(&key) = requested.get(&stored.partition)
             && let Some(position) = stored.offset.position()
@@ -682,7 +690,8 @@ async fn resolve_starts(
     planned: &[PlannedFetch],
     request: &FetchRequest,
 ) -> Vec<Result<(PartitionId, Offset), Rejection>> {
-    let (mut starts, mut queries) = (Vec::with_capacity(planned.len()), Vec::new());
+    let mut starts = Vec::with_capacity(planned.len());
+    let mut queries = Vec::new();
     for (index, part) in planned.iter().enumerate() {
         consume_budget().await;
         let (offset, query) = match part.start {

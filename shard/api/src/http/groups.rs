@@ -214,7 +214,8 @@ pub(super) async fn describe_group(
     let progress = context.service.groups().progress(group).await?;
     let (lags, net_rate) = partition_lags(context, group, &description, &progress, entries).await?;
     let withheld = withheld_partitions(context, progress).await;
-    let (group, now_ms) = (group.to_owned(), context.shard.now().wall.0);
+    let group = group.to_owned();
+    let now_ms = context.shard.now().wall.0;
     let work = entry_work(entries + lags.len() + withheld.len());
     let encode =
         move || describe_group_response(&group, &description, &lags, &withheld, net_rate, now_ms);

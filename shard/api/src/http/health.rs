@@ -56,7 +56,8 @@ async fn readiness(shard: &Shard, service: &Service) -> HttpResponse {
 
 async fn readiness_problem(shard: &Shard, service: &Service) -> Option<String> {
     // A slow broker stays ready. A whole zone can be demoted for minutes, which would exhaust a disruption budget.
-    let (view, broker) = (shard.cluster_view(), shard.settings().broker);
+    let view = shard.cluster_view();
+    let broker = shard.settings().broker;
     if view.has_hung_disk(broker) {
         return view.sickness(broker);
     }
@@ -76,7 +77,8 @@ fn not_ready_reason(reports: &[CoreReport], cores: usize, is_stopping: bool) -> 
     }
     if !reports.iter().all(|report| report.is_ready) {
         let sum = |count: fn(&CoreReport) -> usize| reports.iter().map(count).sum::<usize>();
-        let (opened, logs) = (sum(|report| report.open_logs), sum(|report| report.logs));
+        let opened = sum(|report| report.open_logs);
+        let logs = sum(|report| report.logs);
         return Some(if opened < logs {
             format!("{opened} of {logs} logs are open")
         } else {

@@ -126,7 +126,8 @@ async fn partitions_to_reset(
     context: &RequestContext,
     request: &ResetRequest,
 ) -> Result<Vec<PartitionId>, DetailedRejection> {
-    let (service, topic) = (&context.service, &request.topic);
+    let service = &context.service;
+    let topic = &request.topic;
     let find = |index: &PartitionIndex| service.partitions().require(topic, index.get());
     match &request.partitions {
         Some(selected) => {

@@ -160,14 +160,13 @@ pub(super) async fn receive(
 fn send(context: &mut RequestContext, mut download: Download, size: u64) {
     let (sender, receiver) = bounded(1);
     context.response_stream = Some(ResponseBody::streamed(receiver, size));
-    let (service, stream, permit) = (
-        context.service.clone(),
-        context.stream.clone(),
-        context.permit.take(),
-    );
+    let service = context.service.clone();
+    let stream = context.stream.clone();
+    let permit = context.permit.take();
     spawn_local(async move {
         service.assign_task();
-        let (mut pace, _permit) = (ClientPace::default(), permit);
+        let mut pace = ClientPace::default();
+        let _permit = permit;
         while let Ok(Some((chunk, reservation))) = download.next().await {
             let bytes = chunk.len();
             match pace

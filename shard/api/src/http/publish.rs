@@ -99,10 +99,13 @@ pub(super) async fn publish(
             Content::Json(context.admit_json(body).await?)
         }
     };
-    let (service, now, name) = (&context.service, context.shard.now(), topic);
+    let service = &context.service;
+    let now = context.shard.now();
+    let name = topic;
     context.shard.last_needed_at.set(now.monotonic);
     let writable = service.publisher().topic(name, now.wall)?;
-    let (topic, keeps_key_order) = (writable.id, writable.keeps_key_order);
+    let topic = writable.id;
+    let keeps_key_order = writable.keeps_key_order;
     let mut current = plan_context(writable, now.wall)?;
     let source = Source {
         content,
@@ -162,8 +165,10 @@ pub(super) async fn publish(
         if !service.is_standalone() {
             repeated.extend(rejected.iter().map(|batch| batch.partition));
         }
-        (current.partitions, current.routing) = (next.partitions, next.routing);
-        let (source, current) = (source.clone(), current.clone());
+        current.partitions = next.partitions;
+        current.routing = next.routing;
+        let source = source.clone();
+        let current = current.clone();
         let planned = offload_if_large(service, source.work(), move || {
             plan.replan(&rejected, &source.parse()?, &current)?;
             Ok::<_, Problem>(plan)
@@ -302,7 +307,8 @@ async fn send(
             }
         }
     }
-    let (mut settled, mut interrupted) = (BTreeSet::new(), BTreeSet::new());
+    let mut settled = BTreeSet::new();
+    let mut interrupted = BTreeSet::new();
     for (PlannedBatch { partition, .. }, outcome) in batches.iter().zip(&mut outcomes) {
         match outcome {
             Err(Rejection::NotLeader) => {

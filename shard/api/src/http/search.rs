@@ -93,7 +93,8 @@ pub(super) async fn read_page(
         read_bytes: READ_BYTES_MIN,
     };
     page.fill().await?;
-    let (scanned, json_bytes) = (page.reader.scanned(), page.reader.json_bytes());
+    let scanned = page.reader.scanned();
+    let json_bytes = page.reader.json_bytes();
     let counters = &context.shard.counters;
     counters.add(Counter::SearchedBytes, scanned.bytes);
     // A revocation or a deletion fails the request instead of a partition.
@@ -226,7 +227,8 @@ impl PageReader<'_> {
         };
 
         let mut reader = std::mem::take(&mut self.reader);
-        let (earlier_messages, mut next) = (reader.messages_mut().len(), offset);
+        let earlier_messages = reader.messages_mut().len();
+        let mut next = offset;
         reader.set_visibility(fetched.visibility());
         let mut decoder = BatchDecoder::new(service, reader, result.reservation);
         let decoded = decoder

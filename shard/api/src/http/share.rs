@@ -73,7 +73,8 @@ pub(super) async fn fetch_leased(
         Some(FetchFrom::Latest) => Start::At(OffsetQuery::Latest),
         None => Start::ConfiguredOr(OffsetQuery::Earliest),
     };
-    let (mut sources, mut retry_topics) = (BTreeMap::new(), BTreeMap::new());
+    let mut sources = BTreeMap::new();
+    let mut retry_topics = BTreeMap::new();
     for name in &request.topics {
         consume_budget().await;
         let (id, contract) = service
@@ -121,7 +122,8 @@ pub(super) async fn fetch_leased(
     };
     let (leases, reservation) = fetched?;
     let mut decoder = BatchDecoder::new(service, request.reader(), reservation);
-    let (mut ends, mut errors) = (Vec::new(), BTreeMap::new());
+    let mut ends = Vec::new();
+    let mut errors = BTreeMap::new();
     for fetched in leases.logs() {
         consume_budget().await;
         let mut end = Offset::ZERO;
@@ -185,7 +187,8 @@ async fn decode(
         .read(source.name, partition, end, leased.batches.clone())
         .await;
     for message in &mut decoder.reader().messages_mut()[first..] {
-        let (offset, lease) = (message.offset, leased.lease);
+        let offset = message.offset;
+        let lease = leased.lease;
         if let Some(range) = LeasedRange::find(&leased.ranges, offset) {
             message.set_delivery(
                 source.contract,
@@ -298,7 +301,8 @@ async fn add_delivery_times(
             by_source.entry(log).or_default().push((offset, held));
         }
     }
-    let (mut chunks, mut requests) = (Vec::new(), Vec::new());
+    let mut chunks = Vec::new();
+    let mut requests = Vec::new();
     for (log, keys) in &mut by_source {
         for keys in keys.chunks_mut(INSPECTED_MAX) {
             let awaited = keys
@@ -383,7 +387,8 @@ pub(super) async fn reset(
         .share_groups()
         .call_each(Vec::from_iter(logs.map(|log| (log, DescribeShare))))
         .await;
-    let (mut previous, mut leased) = (BTreeMap::new(), 0_u64);
+    let mut previous = BTreeMap::new();
+    let mut leased = 0_u64;
     // The reset starts only if all partitions are available, because it is atomic only within each.
     for ((source, _), status) in targets.iter().zip(statuses) {
         let status = status?;

@@ -16,7 +16,8 @@ pub(super) async fn list_tenants(
     page: &Page,
 ) -> Result<HttpResponse, Problem> {
     let tenants = context.service.tenants().list(tenant_view)?;
-    let (work, page) = (entry_work(tenants.len()), page.clone());
+    let work = entry_work(tenants.len());
+    let page = page.clone();
     let encode = move || list_tenants_response(tenants, &page);
     Ok(offload_if_large(&context.service, work, encode).await)
 }

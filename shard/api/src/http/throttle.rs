@@ -34,7 +34,8 @@ pub(super) async fn admit<'a>(
         Quota::Monitoring if service.sees_all_tenants() => RequestKind::Exempt,
         Quota::Monitoring | Quota::Cpu => RequestKind::Other,
     });
-    let (meter, is_exempt) = (service.meter(), kind == RequestKind::Exempt);
+    let meter = service.meter();
+    let is_exempt = kind == RequestKind::Exempt;
     if is_exempt && (service.is_operator() || service.principal().version.is_none()) {
         return Ok(None);
     }
@@ -67,7 +68,8 @@ pub(super) async fn admit<'a>(
 
 /// Admits a publish without `Content-Length` once its size is known.
 pub(super) async fn admit_chunked(service: &Service, bytes: usize) -> Result<(), Rejection> {
-    let (meter, deadline) = (service.meter(), clock::monotonic().plus_ms(DELAY_MS_MAX));
+    let meter = service.meter();
+    let deadline = clock::monotonic().plus_ms(DELAY_MS_MAX);
     let paid = meter.prepay_publish(bytes as u64, deadline).await;
     paid.map_err(|rejection| meter.count(rejection))
 }

@@ -77,7 +77,8 @@ pub(super) async fn run_transaction(
     id: &str,
 ) -> Result<HttpResponse, Problem> {
     let mut prepared = prepare(context, id).await.map_err(aborted)?;
-    let (service, request) = (&context.service, &prepared.request);
+    let service = &context.service;
+    let request = &prepared.request;
     let producer = service
         .transactions()
         .init(id, request.timeout_ms, request.current, true);
@@ -111,7 +112,8 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     (context.service).require_transaction(TransactionAccess::Write, id)?;
     let is_chunked = context.content_length().is_none();
     let body = context.read_json().await?;
-    let (service, bytes) = (&context.service, body.text_bytes());
+    let service = &context.service;
+    let bytes = body.text_bytes();
     let work = body_work(&body);
     if is_chunked && bytes > 0 {
         throttle::admit_chunked(service, bytes).await?;
@@ -228,10 +230,8 @@ async fn write(
                 .await;
         }
         // A leader holds only a few batches while it verifies the first, so the others follow in a second round.
-        let (mut seen, batches) = (
-            BTreeSet::new(),
-            prepared.plan.batches.iter_mut().enumerate(),
-        );
+        let mut seen = BTreeSet::new();
+        let batches = prepared.plan.batches.iter_mut().enumerate();
         let (first, others): (Vec<_>, Vec<_>) =
             batches.partition(|(_, batch)| seen.insert((batch.topic, batch.partition)));
         for round in [first, others] {
@@ -255,7 +255,8 @@ async fn write(
             let mut has_repeated = false;
             for (index, copy, submitted) in pending {
                 let mut outcome = async { submitted?.response().await }.await;
-                let (mut backoff, mut follows_gap) = (CUTOVER_BACKOFF_MIN, has_repeated);
+                let mut backoff = CUTOVER_BACKOFF_MIN;
+                let mut follows_gap = has_repeated;
                 while let (Err(error), Some((target, bytes))) = (&outcome, &copy)
                     && is_caused_by_handover(error.rejection, follows_gap)
                     && clock::monotonic() < deadline
@@ -323,7 +324,8 @@ pub(super) async fn describe_transaction(
     id: &str,
 ) -> Result<HttpResponse, Problem> {
     let description = context.service.transactions().describe(id).await?;
-    let (service, count) = (&context.service, description.participants.len());
+    let service = &context.service;
+    let count = description.participants.len();
     context.reserve_entries(count).await?;
     let mut partitions = Vec::new();
     for participant in description

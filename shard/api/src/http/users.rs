@@ -58,7 +58,8 @@ pub(super) async fn list_users(
 ) -> Result<HttpResponse, Problem> {
     let after = page.after.as_deref().unwrap_or_default();
     let users = context.service.users().list_after(after, page.size + 1)?;
-    let (work, page) = (entry_work(users.len()), page.clone());
+    let work = entry_work(users.len());
+    let page = page.clone();
     let encode = move || list_users_response(users, &page);
     Ok(offload_if_large(&context.service, work, encode).await)
 }
@@ -66,7 +67,8 @@ pub(super) async fn list_users(
 pub(super) async fn create_user(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let requested: CreateUserRequest = body.parse()?;
-    let (service, name) = (&context.service, &requested.name);
+    let service = &context.service;
+    let name = &requested.name;
     let credentials = match &requested.password {
         Field::Text(password) => service.users().hash_password(name, &password.0).await?,
         Field::Absent | Field::Null => Vec::new(),

@@ -118,10 +118,12 @@ impl FrameReader {
 
     async fn receive(&mut self) -> Result<(), Disconnect> {
         if self.start == self.end {
-            (self.start, self.end) = (0, 0);
+            self.start = 0;
+            self.end = 0;
         } else if self.end == RECEIVE_BYTES {
             self.buffer.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
+            self.end -= self.start;
+            self.start = 0;
         }
         match self.stream.read(&mut self.buffer[self.end..]).await? {
             0 => Err(Disconnect::ClientClosed),

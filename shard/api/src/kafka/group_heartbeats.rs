@@ -61,7 +61,8 @@ pub(super) fn consumer(
 /// ShareGroupHeartbeat. The group subscribes to a topic before a member receives its partitions, so a
 /// group that starts at the latest offset gets every record that is published after the assignment.
 pub(super) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatRequest) -> Pending {
-    let (group, member_id) = (request.group_id.clone(), request.member_id.clone());
+    let group = request.group_id.clone();
+    let member_id = request.member_id.clone();
     let subscribes = !request.skip_subscribe;
     let sent = send(&call, &group, client_id, share_heartbeat(request));
     let service = call.service.clone();

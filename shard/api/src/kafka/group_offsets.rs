@@ -128,7 +128,8 @@ async fn fetch_each(
     plan: &mut OffsetFetchPlan,
     requested: Option<Vec<PartitionId>>,
 ) -> Result<Vec<CommittedOffset>, Rejection> {
-    let (service, group) = (&call.service, plan.group.as_str());
+    let service = &call.service;
+    let group = plan.group.as_str();
     let query = |partitions, requires_stable| OffsetFetch {
         fence: plan.fence.clone(),
         partitions,

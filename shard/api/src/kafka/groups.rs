@@ -43,7 +43,8 @@ pub(super) fn join(
         client_id,
         client_host: format!("/{}", call.peer.ip()),
     };
-    let (member_id, version) = (request.member_id.to_string(), call.version);
+    let member_id = request.member_id.to_string();
+    let version = call.version;
     let join = groups::join_request(&request, version, joiner);
     submit(call, &request.group_id, join, move |result| {
         groups::join_response(member_id, version, result)
@@ -89,7 +90,8 @@ pub(super) fn heartbeat(call: Call, request: HeartbeatRequest) -> Pending {
 /// LeaveGroup.
 pub(super) fn leave(call: Call, request: LeaveGroupRequest) -> Pending {
     let members = groups::leaving_members(&request, call.version);
-    let (leave, version) = (Leave(members.clone()), call.version);
+    let leave = Leave(members.clone());
+    let version = call.version;
     submit(call, &request.group_id, Ok(leave), move |result| {
         groups::leave_response(members, version, result)
     })

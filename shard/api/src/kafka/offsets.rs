@@ -77,7 +77,8 @@ pub(super) async fn list_offsets(
                 && OffsetSpec::from_request(entry) == Ok(OffsetSpec::PendingUpload)
             {
                 // The next record may belong to a later epoch.
-                (result.offset, result.leader_epoch) = (result.offset.saturating_add(1), -1);
+                result.offset = result.offset.saturating_add(1);
+                result.leader_epoch = -1;
             }
             if result.error_code == ErrorCode::OFFSET_NOT_AVAILABLE
                 && call.version < NOT_AVAILABLE_FROM
@@ -134,7 +135,8 @@ pub(super) async fn init_producer_id(
     call: &Call,
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
-    let (service, previous) = (&call.service, previous_producer(&request));
+    let service = &call.service;
+    let previous = previous_producer(&request);
     let Some(id) = &request.transactional_id else {
         let producer = async { service.publisher().init_producer(previous?).await };
         return init_producer_id_response(producer.await.map_err(|error| error.rejection));

@@ -54,12 +54,11 @@ pub(super) async fn locate_object(
     request: LocateObjectRequest,
 ) -> LocateObjectResponse {
     let located = async {
-        let (reference, origin) = (
-            parse_object(&request.object)?,
-            call.service
-                .payloads()
-                .http_origin(call.is_tls, call.external_http()),
-        );
+        let reference = parse_object(&request.object)?;
+        let origin = call
+            .service
+            .payloads()
+            .http_origin(call.is_tls, call.external_http());
         call.service
             .payloads()
             .locate(&request.topic, reference, &origin)

@@ -63,11 +63,13 @@ pub(super) async fn produce(
     let mut authorized: Option<(usize, ProduceTarget)> = None;
     for planned in partitions {
         consume_budget().await;
-        let (topic, index) = (planned.topic, planned.index);
+        let topic = planned.topic;
+        let index = planned.index;
         let Some(key) = topics.get(topic) else {
             continue;
         };
-        let (order, order_key) = (&connection.producer_order, || (key.clone(), index));
+        let order = &connection.producer_order;
+        let order_key = || (key.clone(), index);
         let submission = order
             .borrow()
             .begin(order_key, &planned.records, now.monotonic);

@@ -74,7 +74,8 @@ async fn respond(
     sessions: &ShareSessions,
     request: &ShareAcknowledgeRequest,
 ) -> Result<ShareAcknowledgeResponse, DetailedRejection> {
-    let (group, epoch) = (request.group_id.as_str(), request.share_session_epoch);
+    let group = request.group_id.as_str();
+    let epoch = request.share_session_epoch;
     call.service.require_group(GroupAccess::Read, group)?;
     let lease_ms = call.service.group_settings().lease_ms(group);
     if request.use_receipts {
@@ -186,9 +187,11 @@ async fn settle_receipts(
     request: &ShareAcknowledgeRequest,
     lease_ms: u32,
 ) -> Acknowledged {
-    let (service, group) = (&call.service, request.group_id.as_str());
-    let (mut acknowledged, mut checks, mut operations) =
-        (Acknowledged::default(), Vec::new(), Vec::new());
+    let service = &call.service;
+    let group = request.group_id.as_str();
+    let mut acknowledged = Acknowledged::default();
+    let mut checks = Vec::new();
+    let mut operations = Vec::new();
     let mut covered: BTreeMap<PartitionId, u64> = BTreeMap::new();
     let mut error_bytes_left = ERROR_COPIES_BYTES_MAX;
     for (key @ (topic, index), batches) in requested_partitions(&request.topics) {

@@ -119,15 +119,16 @@ struct Fetch<'a> {
 
 impl Fetch<'_> {
     async fn in_session(&mut self) -> Result<(), DetailedRejection> {
-        let (call, request) = (self.call, self.request);
+        let call = self.call;
+        let request = self.request;
         let epoch = request.share_session_epoch;
         let now = || call.shard.now().monotonic;
         let mut session =
             self.sessions
                 .begin(call, &request.group_id, &request.member_id, epoch)?;
         let partitions = session.state.partitions().len();
-        let (is_within_limit, has_memory) =
-            (session.state.update_partitions(request), session.reserve());
+        let is_within_limit = session.state.update_partitions(request);
+        let has_memory = session.reserve();
         if !is_within_limit || (!has_memory && session.state.partitions().len() > partitions) {
             return Err(session_error(call, Rejection::ShareSessionLimitReached));
         }
@@ -210,7 +211,8 @@ impl Fetch<'_> {
         &mut self,
         partitions: &BTreeSet<PartitionKey>,
     ) -> Result<(), DetailedRejection> {
-        let (call, from) = (self.call, start_position(self.request)?);
+        let call = self.call;
+        let from = start_position(self.request)?;
         if call.throttle.rejection.is_some() {
             return Ok(());
         }

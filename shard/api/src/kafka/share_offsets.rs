@@ -308,7 +308,8 @@ async fn alter_topic(
             .zip(&sources)
             .zip(logs)
             .map(|((partition, source), log)| {
-                let (source, log) = ((*source)?, log?);
+                let source = (*source)?;
+                let log = log?;
                 let offset = Offset::from_wire(partition.start_offset)
                     .ok_or(Rejection::OffsetOutOfRange(None))?;
                 check_within_log(offset, log.high_watermark)?;
@@ -370,7 +371,8 @@ pub(super) async fn delete(
     call: &Call,
     request: DeleteShareGroupOffsetsRequest,
 ) -> DeleteShareGroupOffsetsResponse {
-    let (service, group) = (&call.service, request.group_id.as_str());
+    let service = &call.service;
+    let group = request.group_id.as_str();
     let mut response = DeleteShareGroupOffsetsResponse::default();
     if let Err(error) = require_empty(service, GroupAccess::Delete, group).await {
         (response.error_code, response.error_message) = coordinator_error(error);

@@ -42,7 +42,8 @@ pub(super) struct OpenSession {
 impl OpenSession {
     /// Charges the session's current size to the memory budget. Returns whether it fits.
     pub fn reserve(&mut self) -> bool {
-        let (shard, pool) = (&self.call.shard, Pool::FetchSessions);
+        let shard = &self.call.shard;
+        let pool = Pool::FetchSessions;
         let bytes = self.state.memory_bytes() + self.group.len() + self.member.len();
         self.reservation = None;
         let reserved = Reservation::try_new(&shard.pools, pool, bytes);

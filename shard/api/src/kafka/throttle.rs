@@ -63,7 +63,9 @@ impl ConnectionThrottle {
         api: Option<ApiKey>,
         bytes: usize,
     ) -> Result<(Throttle, Option<(RequestPermit, Prepayment<'a>)>), Disconnect> {
-        let (kind, now, mut session) = (kind(api), clock::monotonic(), self.session.get());
+        let kind = kind(api);
+        let now = clock::monotonic();
+        let mut session = self.session.get();
         if kind == RequestKind::Essential
             && !matches!(api, Some(ApiKey::SaslHandshake | ApiKey::ShareAcknowledge))
         {

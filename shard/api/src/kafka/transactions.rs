@@ -36,7 +36,8 @@ pub(super) async fn add_partitions(
     call: &Call,
     request: AddPartitionsToTxnRequest,
 ) -> AddPartitionsToTxnResponse {
-    let (service, id) = (&call.service, &request.transactional_id);
+    let service = &call.service;
+    let id = &request.transactional_id;
     let allowed = service.require_transaction(TransactionAccess::Write, id);
     let resolve = |name: &WireString, index: i32| -> Result<PartitionId, Rejection> {
         allowed?;
@@ -99,7 +100,8 @@ pub(super) async fn add_offsets(
     call: &Call,
     request: AddOffsetsToTxnRequest,
 ) -> AddOffsetsToTxnResponse {
-    let (service, id) = (&call.service, &request.transactional_id);
+    let service = &call.service;
+    let id = &request.transactional_id;
     let added = async {
         service.require_transaction(TransactionAccess::Write, id)?;
         let group = service
@@ -119,7 +121,8 @@ pub(super) async fn add_offsets(
 
 /// EndTxn: responds once the outcome is durable, which may be before the markers are written.
 pub(super) async fn end(call: &Call, request: EndTxnRequest) -> EndTxnResponse {
-    let (service, id) = (&call.service, &request.transactional_id);
+    let service = &call.service;
+    let id = &request.transactional_id;
     let outcome = if request.committed {
         Outcome::Commit
     } else {

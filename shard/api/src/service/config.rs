@@ -49,7 +49,8 @@ impl Cluster<'_> {
         validate_only: bool,
     ) -> Result<(), DetailedRejection> {
         let settings = self.service.shard.settings();
-        let (broker, startup) = (Some(settings.broker), settings.startup_config.clone());
+        let broker = Some(settings.broker);
+        let startup = settings.startup_config.clone();
         let change = move |image: &Image| {
             let value = edit(&startup.describe(image, broker)[setting as usize])?;
             Ok(ClusterConfigChange {

@@ -227,10 +227,8 @@ impl DeadLetters<'_> {
         }
         let scope = self.service.shard.image(|image| {
             let retry_topic = image.retry_topic(group, source)?.id;
-            let (subscription, policy) = (
-                image.subscription(retry_topic)?,
-                image.retry_policy(retry_topic)?,
-            );
+            let subscription = image.subscription(retry_topic)?;
+            let policy = image.retry_policy(retry_topic)?;
             Some(Scope {
                 source,
                 retry_topic,
@@ -289,10 +287,8 @@ impl DeadLetters<'_> {
     /// A nack completes before its dead letter is published, but a client expects to find it afterward.
     /// Keeps the number of unpublished dead letters of each retry log in `pending`.
     async fn until_outboxes_drain(self, scope: &Scope, pending: &mut BTreeMap<PartitionId, u64>) {
-        let (mut logs, mut has_dead_letters) = (
-            self.service.topics().partition_ids(scope.retry_topic),
-            false,
-        );
+        let mut logs = self.service.topics().partition_ids(scope.retry_topic);
+        let mut has_dead_letters = false;
         loop {
             // Each count is kept as it arrives, because the call to an unavailable log outlasts the wait.
             let calls = stream::iter(std::mem::take(&mut logs)).map(|log| async move {
@@ -338,11 +334,10 @@ impl DeadLetters<'_> {
         size: usize,
         encoded_bytes: fn(&DeadLetterEntry) -> usize,
     ) -> Result<(DeadLetterPage, Reservation), Rejection> {
-        let (mut entries, mut next) = (Vec::new(), scope.seek(start));
-        let (mut retained_bytes, mut reservation) = (
-            0,
-            Reservation::new(&self.service.shard.pools, Pool::Responses),
-        );
+        let mut entries = Vec::new();
+        let mut next = scope.seek(start);
+        let mut retained_bytes = 0;
+        let mut reservation = Reservation::new(&self.service.shard.pools, Pool::Responses);
         for _ in 0..PAGE_READS_MAX {
             let has_capacity = entries.len() < size && retained_bytes < PAGE_BYTES;
             let Some((topic, PagePosition { partition, offset })) =
@@ -374,7 +369,8 @@ impl DeadLetters<'_> {
                 .meter
                 .offload(move || DeadLetter::read_fetched(&read.batches, secret, 2 * READ_BYTES))
                 .await;
-            let (mut found, bytes) = (fetched.found, fetched.retained_bytes);
+            let mut found = fetched.found;
+            let bytes = fetched.retained_bytes;
             let (_, scope_end) = scope.ranges[partition.get() as usize];
             let unread = offset..scope_end;
             found.retain(|dead_letter| {
@@ -491,7 +487,8 @@ impl DeadLetters<'_> {
         request: DeadLetterRequest,
     ) -> Result<Settled, DetailedRejection> {
         self.service.require_group(GroupAccess::Read, group)?;
-        let (name, offset) = (&request.topic, request.offset);
+        let name = &request.topic;
+        let offset = request.offset;
         let contract = self
             .service
             .topics()

@@ -342,7 +342,8 @@ impl Fetcher<'_> {
             brokers.entry(owner.broker).or_default().push(owner.core);
         }
         brokers.retain(|_, cores| FetchInterest::is_useful(cores));
-        let (shard, mut merged) = (&self.service.shard, Vec::new());
+        let shard = &self.service.shard;
+        let mut merged = Vec::new();
         for (broker, cores) in brokers {
             // The choice must not depend on the order of the partitions, which rotates.
             let lowest = cores
@@ -390,13 +391,15 @@ fn count_records(
     result: &FetchResult,
     isolation: Isolation,
 ) -> (usize, bool) {
-    let (mut records, mut has_more) = (0_usize, false);
+    let mut records = 0_usize;
+    let mut has_more = false;
     for (entry, fetched) in requested.iter().zip(&result.partitions) {
         let (Ok(entry), Ok(fetched)) = (entry, fetched) else {
             continue;
         };
         let start = entry.offset.max(fetched.log_start_offset);
-        let (mut next, mut visibility) = (start.get(), fetched.visibility());
+        let mut next = start.get();
+        let mut visibility = fetched.visibility();
         for (header, batch) in fetched.batches.iter().cloned().flat_map(batches).flatten() {
             let end = u64::try_from(header.next_offset()).unwrap_or(0).max(next);
             if visibility.is_visible(&header, &batch) {

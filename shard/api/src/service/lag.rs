@@ -103,7 +103,8 @@ impl Lag<'_> {
     /// no leader.
     pub fn retain_current<T>(self, logs: &mut BTreeMap<PartitionId, T>) {
         let shard = &self.service.shard;
-        let (view, broker) = (shard.cluster_view(), shard.settings().broker);
+        let view = shard.cluster_view();
+        let broker = shard.settings().broker;
         shard.image(|image| {
             logs.retain(|&id, _| {
                 let local = image.partition(id).zip(image.replica(id, broker));
@@ -158,7 +159,8 @@ impl Lag<'_> {
             } else {
                 positions.to_vec()
             };
-            let (mut rest, mut found) = (unknown.as_slice(), 0);
+            let mut rest = unknown.as_slice();
+            let mut found = 0;
             let mut count = found_max.min(READS_MAX);
             while !rest.is_empty() && found < found_max {
                 let (chunk, later) = rest.split_at(count.min(rest.len()));
@@ -249,7 +251,8 @@ impl Lag<'_> {
                 });
             }
         }
-        let (now, mut reads) = (self.service.shard.now().monotonic, Vec::new());
+        let now = self.service.shard.now().monotonic;
+        let mut reads = Vec::new();
         for ((owner, isolation), entries) in by_core {
             for chunk in entries.chunks(REQUEST_PARTITIONS_MAX) {
                 reads.push((owner, search_read(chunk.to_vec(), isolation, now)));

@@ -65,7 +65,8 @@ impl Partitions<'_> {
         };
         let sent = self.service.authorize_and_send(partition, request);
         let entry = deletion.filter(|_| sent.is_ok()).map(|(id, before)| {
-            let (topic, index) = (self.service.audit_name(id.topic), id.partition);
+            let topic = self.service.audit_name(id.topic);
+            let index = id.partition;
             let before = before.map_or("the high watermark".into(), |offset| {
                 format!("offset {offset}")
             });

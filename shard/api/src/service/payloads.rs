@@ -157,12 +157,11 @@ impl<'a> Payloads<'a> {
             sha256,
             ..session.reference
         };
-        let (catalog, upload_id) = (
-            self.service
-                .shard
-                .image(|image| objects::catalog_of(image, reference.id)),
-            reference.upload_id(),
-        );
+        let catalog = self
+            .service
+            .shard
+            .image(|image| objects::catalog_of(image, reference.id));
+        let upload_id = reference.upload_id();
         let catalog = catalog.ok_or(Rejection::CatalogUnavailable)?;
         self.service
             .with_routing(Routing::Cluster)
@@ -225,10 +224,8 @@ impl<'a> Payloads<'a> {
             Some(_) => self.service.meter.charge_payload(size.unwrap_or(0))?,
             None => self.service.meter.admit_payload(size.unwrap_or(0))?,
         }
-        let (size, nonce) = (
-            size.unwrap_or(PAYLOAD_BYTES_MAX),
-            u128::from_be_bytes(random_id()) as u64,
-        );
+        let size = size.unwrap_or(PAYLOAD_BYTES_MAX);
+        let nonce = u128::from_be_bytes(random_id()) as u64;
         let catalog = self
             .service
             .shard
@@ -355,7 +352,8 @@ impl DownloadUrls<'_> {
     /// Returns the URL of a payload. A URL of the broker starts with `origin`.
     pub async fn issue(&mut self, reference: &PayloadRef, origin: &str) -> DownloadUrl {
         yield_if_due().await;
-        let (payloads, shard) = (self.payloads, &self.payloads.service.shard);
+        let payloads = self.payloads;
+        let shard = &self.payloads.service.shard;
         let ttl_ms = shard.config().object_url_ttl_ms;
         let expires_at_ms = shard.now().wall.0.saturating_add(ttl_ms);
         let mut presigned = None;

@@ -228,7 +228,8 @@ impl Produce {
     /// The invalid records of the batch that [`Self::submit`] has just rejected, if the memory to report them is available.
     pub fn take_invalid_records(&mut self) -> Option<Box<InvalidRecords>> {
         let invalid = self.invalid_records.take()?;
-        let (indexes, causes) = (invalid.indexes.len(), invalid.causes.len());
+        let indexes = invalid.indexes.len();
+        let causes = invalid.causes.len();
         self.invalid_record_limit.indexes -= indexes;
         self.invalid_record_limit.causes -= causes;
         let bytes = indexes * INVALID_INDEX_BYTES + causes * INVALID_CAUSE_BYTES;
@@ -296,7 +297,8 @@ impl Produce {
         if let Some(rejection) = self.quota_rejection {
             return Err(rejection.into());
         }
-        let (partition, received) = (target.partition, records.len());
+        let partition = target.partition;
+        let received = records.len();
         let (batches, key_check) = self.prepare_batches(records, target).await?;
         let is_transactional = |batch: &VerifiedBatch| batch.header.attributes.is_transactional();
         let transaction = match &self.transaction {
@@ -304,7 +306,8 @@ impl Produce {
             Some(transaction) => Some(Box::new(transaction.clone())),
             None => return Err(Rejection::TransactionalIdAuthorizationFailed.into()),
         };
-        let (meter, stored) = (&self.service.meter, batches.bytes().len());
+        let meter = &self.service.meter;
+        let stored = batches.bytes().len();
         meter
             .admit_batch(stored, received)
             .inspect_err(|rejection| self.quota_rejection = Some(*rejection))?;
@@ -352,7 +355,8 @@ impl Produce {
             });
             self.unsent.len() - 1
         });
-        let (group, bytes) = (&mut self.unsent[position], publish.batches.bytes().len());
+        let group = &mut self.unsent[position];
+        let bytes = publish.batches.bytes().len();
         let route = Route::Grouped(Rc::clone(&group.response), group.publishes.len());
         group.publishes.push(publish);
         group.bytes += bytes;
@@ -373,7 +377,8 @@ impl Produce {
     }
 
     async fn send(&mut self, group: UnsentGroup) {
-        let (owner, shard) = (group.owner, &self.service.shard);
+        let owner = group.owner;
+        let shard = &self.service.shard;
         if let Some((_, rejection)) = self.unreachable.iter().find(|(known, _)| *known == owner) {
             return group
                 .response
@@ -624,7 +629,8 @@ impl Publisher<'_> {
         received_bytes: usize,
     ) -> (BatchValidator, Result<Progress, PublishRejection>) {
         tenants::yield_if_due().await;
-        let (start_bytes, mut permit) = (validator.decompressed_bytes(), None);
+        let start_bytes = validator.decompressed_bytes();
+        let mut permit = None;
         let permits = &self.service.shard.validation_permits;
         loop {
             let earlier_bytes = validator.decompressed_bytes();

@@ -112,7 +112,8 @@ impl Redrives<'_> {
         redrive: &Redrive,
     ) -> Result<TopicId, DetailedRejection> {
         let check = async || {
-            let (tenant, redrive) = (self.service.principal.tenant.clone(), redrive.clone());
+            let tenant = self.service.principal.tenant.clone();
+            let redrive = redrive.clone();
             self.service
                 .propose(move |image, _| {
                     image.check_new_redrive(&tenant, &redrive)?;
@@ -327,7 +328,8 @@ impl Redrives<'_> {
             )
         });
         for found in candidates {
-            let (topic, redrive) = (found.receiver, found.description.redrive);
+            let topic = found.receiver;
+            let redrive = found.description.redrive;
             if timeout(
                 Duration::from_millis(RETRY_TIMEOUT_MS),
                 self.has_completed(topic, redrive.id),
@@ -388,7 +390,8 @@ impl Redrives<'_> {
             receiving_group,
             ..
         } = description;
-        let (id, tenant) = (redrive.id.0, &self.service.principal.tenant);
+        let id = redrive.id.0;
+        let tenant = &self.service.principal.tenant;
         format!(
             "redrive {id:016x} of topic {tenant}/{topic} from group {group} to group {receiving_group}"
         )

@@ -423,7 +423,8 @@ mod tests {
 
     #[test]
     fn fan_out_bounds_requests_in_flight_and_keeps_order() {
-        let (in_flight, peak) = (&Cell::new(0), Cell::new(0));
+        let in_flight = &Cell::new(0);
+        let peak = Cell::new(0);
         let responses = futures_lite::future::block_on(super::fan_out(4, 0..10, |item| {
             in_flight.set(in_flight.get() + 1);
             peak.set(peak.get().max(in_flight.get()));

@@ -188,7 +188,8 @@ impl ShareGroups<'_> {
         // Consecutive receipts are settled as a range. A range fails as a whole, and is then split.
         for is_split in [false, true] {
             let ranges = Vec::from_iter(pending.chunk_by(|a, b| {
-                let (a, b) = (&a.receipt, &b.receipt);
+                let a = &a.receipt;
+                let b = &b.receipt;
                 !is_split
                     && (a.log, a.lease) == (b.log, b.lease)
                     && b.offset.get() - a.offset.get() == 1

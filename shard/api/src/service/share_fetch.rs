@@ -259,7 +259,8 @@ impl ShareFetcher<'_> {
         logs: &[PartitionId],
         parameters: &ShareFetchParameters,
     ) -> Result<(Leases, Reservation), Rejection> {
-        let (service, shard) = (self.service.across_cluster(), &self.service.shard);
+        let service = self.service.across_cluster();
+        let shard = &self.service.shard;
         let now = shard.now().monotonic;
         let (back, front) = logs.split_at(parameters.rotation % logs.len().max(1));
         let logs = [front, back].concat();
@@ -325,7 +326,8 @@ impl ShareFetcher<'_> {
         let now = || self.service.shard.now().monotonic;
         let started = now();
         // The logs that failed, which are left out until `retry_at`.
-        let (mut errors, mut retry_at) = (BTreeMap::new(), started);
+        let mut errors = BTreeMap::new();
+        let mut retry_at = started;
         loop {
             if now() >= retry_at || errors.len() == logs.len() {
                 errors.clear();
@@ -393,7 +395,8 @@ impl ShareFetcher<'_> {
         logs: &[PartitionId],
         errors: &mut BTreeMap<PartitionId, Rejection>,
     ) -> (Vec<CoreLogs>, bool) {
-        let (mut owners, mut is_denied) = (Vec::<CoreLogs>::new(), false);
+        let mut owners = Vec::<CoreLogs>::new();
+        let mut is_denied = false;
         let mut positions = BTreeMap::new();
         let mut check = self.service.lease_checker();
         for &log in logs {
@@ -665,9 +668,11 @@ fn divide_lease<'a>(
     lease: LeaseRequest,
     probes: impl Iterator<Item = (Owner, &'a [ShareFetched])>,
 ) -> Vec<CoreFetch> {
-    let (mut parts, mut total) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut total = 0;
     for (owner, probed) in probes {
-        let (mut logs, before) = (Vec::new(), total);
+        let mut logs = Vec::new();
+        let before = total;
         for ShareFetched { log, result } in probed {
             match result {
                 Ok(availability) if availability.is_isolated && total == 0 => {

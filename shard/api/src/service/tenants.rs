@@ -106,11 +106,13 @@ impl Tenants<'_> {
         validate_only: bool,
     ) -> Result<(), DetailedRejection> {
         self.service.authorize(Action::AlterTenants)?;
-        let (resource, name) = (describe_patch(name, &patch), name.to_owned());
+        let resource = describe_patch(name, &patch);
+        let name = name.to_owned();
         let committed = self
             .service
             .change_registry(validate_only, move |registry| {
-                let (tenant, patch) = (registry.require_tenant(&name)?.id, patch.clone());
+                let tenant = registry.require_tenant(&name)?.id;
+                let patch = patch.clone();
                 Ok(RegistryChange::AlterTenant { tenant, patch })
             });
         if validate_only {
@@ -125,7 +127,8 @@ impl Tenants<'_> {
     /// Deletes a tenant that has no topics, with its users and ACLs.
     pub async fn delete(self, name: &str) -> Result<(), DetailedRejection> {
         self.service.authorize(Action::AlterTenants)?;
-        let (resource, name) = (format!("tenant {name:.128}"), name.to_owned());
+        let resource = format!("tenant {name:.128}");
+        let name = name.to_owned();
         let committed = self.service.change_registry(false, move |registry| {
             let tenant = registry.require_tenant(&name)?.id;
             Ok(RegistryChange::DeleteTenant { tenant })
@@ -167,7 +170,8 @@ impl Tenants<'_> {
             .map(|acl| format!("tenant {name:.128}: {acl}"))
             .collect();
         let committed = self.service.change_registry(false, move |registry| {
-            let (tenant, acls) = (registry.require_tenant(&name)?.id, acls.clone());
+            let tenant = registry.require_tenant(&name)?.id;
+            let acls = acls.clone();
             Ok(RegistryChange::CreateAcls { tenant, acls })
         });
         self.audited_each("create_acl", resources, committed)

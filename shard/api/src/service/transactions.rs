@@ -391,10 +391,8 @@ impl Transactions<'_> {
             outcome: Outcome::Abort,
         };
         self.service.authorize_marker(partition, &marker)?;
-        let (topic, index) = (
-            self.service.audit_name(partition.topic),
-            partition.partition,
-        );
+        let topic = self.service.audit_name(partition.topic);
+        let index = partition.partition;
         let entry = self.service.begin_audit(
             "abort_transaction",
             format_args!(

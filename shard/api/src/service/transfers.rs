@@ -225,7 +225,8 @@ impl Download {
         if chunk.len() <= INLINE_HASH_BYTES_MAX {
             self.hasher.update(&chunk);
         } else {
-            let (mut hasher, chunk) = (std::mem::take(&mut self.hasher), chunk.clone());
+            let mut hasher = std::mem::take(&mut self.hasher);
+            let chunk = chunk.clone();
             let hash = move || {
                 hasher.update(&chunk);
                 hasher

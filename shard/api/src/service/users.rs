@@ -130,7 +130,8 @@ impl Users<'_> {
     pub async fn delete(self, name: &str) -> Result<(), DetailedRejection> {
         self.authorize_user_change(name, None)?;
         let resource = format!("user {name:.128}");
-        let (name, scope) = (name.to_owned(), self.user_scope());
+        let name = name.to_owned();
+        let scope = self.user_scope();
         let committed = self.service.change_registry(false, move |registry| {
             Ok(RegistryChange::DeleteUser {
                 tenant: registry.require_user(&name, scope)?.tenant,
@@ -151,14 +152,13 @@ impl Users<'_> {
     ) -> Result<(), DetailedRejection> {
         self.authorize_patch(name, patch.role)?;
         let resource = describe_patch(name, &patch, mode);
-        let (name, scope, own_tenant) = (
-            name.to_owned(),
-            self.user_scope(),
-            self.service.principal.tenant_id,
-        );
+        let name = name.to_owned();
+        let scope = self.user_scope();
+        let own_tenant = self.service.principal.tenant_id;
         let creates = mode == PatchMode::CreateIfMissing && patch.delete_credentials.is_empty();
         let committed = self.service.change_registry(false, move |registry| {
-            let (name, mut patch) = (name.clone(), patch.clone());
+            let name = name.clone();
+            let mut patch = patch.clone();
             match registry.require_user(&name, scope) {
                 Ok(user) => {
                     if mode == PatchMode::DeleteAllCredentials {

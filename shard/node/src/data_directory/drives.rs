@@ -86,7 +86,9 @@ impl Drive {
 
     /// Adds the drive and the way to start without it to an I/O error. Damaged data and a lack of space have other remedies.
     pub(super) fn explain(&self, error: io::Error) -> io::Error {
-        let (id, path, kind) = (self.id, self.path.display(), error.kind());
+        let id = self.id;
+        let path = self.path.display();
+        let kind = error.kind();
         if id == DriveId::ZERO
             || BrokenDrives::are_named_by(&error)
             || matches!(
@@ -105,7 +107,8 @@ impl Drive {
     /// Marks a drive that a start finds broken. Returns a description.
     fn fail(&mut self, error: &dyn Display) -> String {
         self.is_failed = true;
-        let (id, path) = (self.id, self.path.display());
+        let id = self.id;
+        let path = self.path.display();
         tracing::error!(%id, %path, %error, "the drive has failed");
         format!(
             "drive {id} at {path} has failed: {error}. Repair it, or take it out of `data_dirs` and give up its data by adding {id} to `removed_drives`"
@@ -158,7 +161,8 @@ impl Members {
 
     /// Like [`Members::write_to`], as a step of the start.
     fn write_at_start(&self, drive: &Drive) -> io::Result<()> {
-        let (members, target) = (self.clone(), drive.clone());
+        let members = self.clone();
+        let target = drive.clone();
         drive.run(move |_| members.write_to(&target))
     }
 
@@ -362,7 +366,8 @@ impl Survey {
         let removed = members.drives.extract_if(.., is_removed).collect();
         let mut seen = Vec::new();
         for label in &self.labels {
-            let (path, source) = (label.path.display(), source.display());
+            let path = label.path.display();
+            let source = source.display();
             if !members
                 .drives
                 .iter()
@@ -555,7 +560,8 @@ impl DriveSet {
         members.drives.sort_by_key(|drive| drive.is_failed);
         let is_absent = |drive: &&Drive| survey.find(drive.id).is_none();
         let absent = members.drives.iter().filter(is_absent).count();
-        let (mut locks, mut failure) = (Vec::new(), None);
+        let mut locks = Vec::new();
+        let mut failure = None;
         for drive in &mut members.drives {
             let locked = match survey.find(drive.id) {
                 Some(label) => {
@@ -588,7 +594,8 @@ impl DriveSet {
                 }
                 None => Err(survey.explain_absence(&drive.path, absent)),
             };
-            let (id, path) = (drive.id, drive.path.display());
+            let id = drive.id;
+            let path = drive.path.display();
             let alternative = format!("give up its data by adding {id} to `removed_drives`");
             match locked {
                 Ok(lock) => {
@@ -672,7 +679,8 @@ fn select_home(
                 cause,
                 "the metadata store may be outdated; waiting for the other brokers"
             );
-            let (own, found) = (identity.cluster, find_cluster()?);
+            let own = identity.cluster;
+            let found = find_cluster()?;
             if found != own {
                 return Err(invalid(format!(
                     "`seed_brokers` lead to cluster {found} instead of {own}, so the metadata store cannot be fetched again: {cause}"
@@ -790,7 +798,8 @@ pub(super) fn is_process_limit(error: &io::Error) -> bool {
 
 /// Reads the directories and the metadata files, without which a start fails.
 fn read_probe(path: &Path) -> io::Result<()> {
-    let (topics, control) = (path.join(TOPICS_NAME), path.join(CONTROL_NAME));
+    let topics = path.join(TOPICS_NAME);
+    let control = path.join(CONTROL_NAME);
     for name in list_names(&topics)? {
         if parse_topic_id(&name).is_some() {
             list_names(&topics.join(name))?;
@@ -857,7 +866,8 @@ pub(super) fn is_broken(error: &io::Error) -> bool {
 fn find_on_any<T: Send + 'static>(paths: &[PathBuf], find: fn(&Path) -> Option<T>) -> Option<T> {
     let spawn = |path: PathBuf| std::thread::Builder::new().spawn(move || find(&path)).ok();
     let mut threads = Vec::from_iter(paths.iter().cloned().filter_map(spawn));
-    let (count, mut stopwatch) = (threads.len(), Stopwatch::start());
+    let count = threads.len();
+    let mut stopwatch = Stopwatch::start();
     while !threads.is_empty() && stopwatch.elapsed() < START_TIMEOUT {
         // A stall of all drives says nothing about their contents.
         if threads.len() == count {

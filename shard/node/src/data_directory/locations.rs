@@ -41,7 +41,8 @@ enum Fit {
 
 /// The partitions that have a directory on a drive.
 pub(super) fn list_logs(root: &Path) -> io::Result<BTreeSet<PartitionId>> {
-    let (topics, mut logs) = (root.join(TOPICS_NAME), BTreeSet::new());
+    let topics = root.join(TOPICS_NAME);
+    let mut logs = BTreeSet::new();
     for name in list_names(&topics)? {
         if let Some(topic) = parse_topic_id(&name) {
             let names = list_names(&topics.join(name))?;

@@ -318,7 +318,8 @@ impl Acceptance<'_> {
         stored: &StoredState,
         identity: Option<DataDirectoryIdentity>,
     ) -> io::Result<()> {
-        let (root, image) = (self.root, &stored.image);
+        let root = self.root;
+        let image = &stored.image;
         let is_foreign = |identity: &_| metadata_store::is_foreign(stored, identity);
         let has_logs = image.topics().any(|topic| {
             self.members
@@ -359,7 +360,8 @@ impl Acceptance<'_> {
         self.write_pending(&mut list, image)?;
         let mut disks = Vec::new();
         for drive in &members.drives {
-            let (root, writes) = (drive.path.as_path(), &writes);
+            let root = drive.path.as_path();
+            let writes = &writes;
             disks.push(if self.is_dry_run {
                 LogDisk::DryRun(Trial { root, writes }, RefCell::default())
             } else {
@@ -623,7 +625,8 @@ impl Acceptance<'_> {
 
     /// Durably copies a file to `lost/`, if it exists and has no copy yet.
     fn preserve_path(&self, root: &Path, relative: &str) -> io::Result<()> {
-        let (original, copy) = (root.join(relative), self.lost_on(root).join(relative));
+        let original = root.join(relative);
+        let copy = self.lost_on(root).join(relative);
         if self.is_dry_run || !original.try_exists()? || copy.try_exists()? {
             return Ok(());
         }

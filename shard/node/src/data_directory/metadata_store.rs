@@ -84,14 +84,16 @@ pub(super) fn select_copy(members: &Members, is_given_up: bool) -> io::Result<Se
         .drives
         .iter()
         .all(|drive| !drive.is_failed || drive.is_released);
-    let (mut generations, mut stale) = (Vec::new(), Vec::new());
+    let mut generations = Vec::new();
+    let mut stale = Vec::new();
     for drive in &drives {
         let generation = drive.run(|root| store_generation(&root.join(CONTROL_NAME)));
         generations.push(generation.map_err(|error| drive.explain(error))?);
         stale.push(drive.run(is_stale)?);
     }
     let is_newest = |index: &usize| generations.iter().max() == Some(&generations[*index]);
-    let (mut unreadable, mut broken) = (None, None);
+    let mut unreadable = None;
+    let mut broken = None;
     for index in (0..drives.len()).filter(|index| has_all_copies && is_newest(index)) {
         // The errors of redb do not tell a device's fault from other causes.
         if drives.len() > 1

@@ -39,7 +39,8 @@ pub(super) fn reject_unmounted_on(host: &Path, path: &Path) -> io::Result<()> {
 fn configured_mounts(host: &Path) -> Vec<(PathBuf, PathBuf)> {
     let read =
         |file: &Path| String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned();
-    let (fstab, units) = (host.join("etc/fstab"), host.join("etc/systemd/system"));
+    let fstab = host.join("etc/fstab");
+    let units = host.join("etc/systemd/system");
     let mut mounts = Vec::new();
     for point in mount_points(&read(&fstab)) {
         mounts.push((point, fstab.clone()));

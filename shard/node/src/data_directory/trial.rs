@@ -168,7 +168,8 @@ impl Trial<'_> {
                 position,
                 length_bytes,
             } => {
-                let (start, length_bytes) = (position.get(), length_bytes as u64);
+                let start = position.get();
+                let length_bytes = length_bytes as u64;
                 let bytes = match overlay.content(file) {
                     Content::Missing => Err(io::ErrorKind::NotFound.into()),
                     Content::Zeros(size) => {

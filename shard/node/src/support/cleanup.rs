@@ -39,10 +39,8 @@ pub(super) async fn scan_data_directory(
     image: &Image,
     deleted: &[TopicId],
 ) -> io::Result<DeletionScan> {
-    let (broker, known) = (
-        options.start.broker,
-        Arc::new((image.clone(), deleted.to_vec())),
-    );
+    let broker = options.start.broker;
+    let known = Arc::new((image.clone(), deleted.to_vec()));
     let scans = options.drives.prepare(move |_, root| {
         let (image, deleted) = &*known;
         Ok(scan_drive(root, broker, image, deleted))
@@ -181,8 +179,10 @@ impl Support {
 
     /// Deletes the logs of former replicas, each once it can no longer be the best copy of its partition. Runs until the drive fails.
     pub(super) async fn delete_former_replicas(self: Arc<Self>, drive: DriveIndex) {
-        let (drives, broker) = (&self.options.drives, self.options.start.broker);
-        let (mut kept_count, mut has_failed) = (0, false);
+        let drives = &self.options.drives;
+        let broker = self.options.start.broker;
+        let mut kept_count = 0;
+        let mut has_failed = false;
         loop {
             let status = drives.statuses()[drive.get()];
             if status.state == DriveState::Failed {

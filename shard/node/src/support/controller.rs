@@ -164,7 +164,8 @@ impl ControllerDriver {
     /// Selects the most fault-tolerant set of voters for the metadata quorum.
     fn rebalance_voters(&self) {
         if self.controller.is_active() {
-            let (control, exited) = (self.control.clone(), self.controller.exited().collect());
+            let control = self.control.clone();
+            let exited = self.controller.exited().collect();
             tokio::spawn(async move { control.rebalance_voters(&exited).await });
         }
     }
@@ -204,7 +205,8 @@ impl ControllerDriver {
     fn on_inbound(&mut self, received: Inbound) {
         match received {
             Inbound::Disconnected(caller) => {
-                let (broker, incarnation) = (caller.broker, caller.incarnation);
+                let broker = caller.broker;
+                let incarnation = caller.incarnation;
                 for core in &self.cores {
                     // A core with a full inbox merely responds to leader lookups without waiting.
                     let _ = core.try_send(ToCore::PeerDisconnected(broker, incarnation));
@@ -219,7 +221,8 @@ impl ControllerDriver {
                 payload,
                 response: reply,
             } => {
-                let (broker, incarnation) = (from.broker, from.incarnation);
+                let broker = from.broker;
+                let incarnation = from.incarnation;
                 let message = match controller::decode(&payload) {
                     Ok(message) => message,
                     Err(error) => {

@@ -208,13 +208,13 @@ impl Drives {
         &self,
         write: impl Fn(&Drive) -> io::Result<()> + Send + Sync + 'static,
     ) -> io::Result<()> {
-        let (write, mut tasks) = (Arc::new(write), JoinSet::new());
+        let write = Arc::new(write);
+        let mut tasks = JoinSet::new();
         for (index, _) in self.working() {
-            let (drives, write) = (self.clone(), Arc::clone(&write));
-            let (drive, turn) = (
-                self.0.list[index.get()].clone(),
-                Arc::clone(&self.0.writes[index.get()]),
-            );
+            let drives = self.clone();
+            let write = Arc::clone(&write);
+            let drive = self.0.list[index.get()].clone();
+            let turn = Arc::clone(&self.0.writes[index.get()]);
             let work = async move {
                 let turn = turn.lock_owned().await;
                 spawn_blocking(move || {
@@ -236,7 +236,8 @@ impl Drives {
     /// A drive that cannot be read fails, unless it is the last.
     pub(super) async fn locate_logs(&self, image: &Image, broker: BrokerId) -> io::Result<()> {
         let mut found = loop {
-            let (drives, snapshot) = (self.0.members.lock().await.drives.clone(), image.clone());
+            let drives = self.0.members.lock().await.drives.clone();
+            let snapshot = image.clone();
             let found =
                 match spawn_blocking(move || locate_logs(&drives, &snapshot, broker)).await? {
                     Ok(found) => found,
@@ -256,7 +257,8 @@ impl Drives {
                 logs = found.outdated.len(),
                 "removing logs that were replaced while their drive was away"
             );
-            let (outdated, working) = (Arc::new(found.outdated.clone()), self.working().len());
+            let outdated = Arc::new(found.outdated.clone());
+            let working = self.working().len();
             let moved = self.prepare(move |drive, root| {
                 move_unassigned_logs(root, |id| outdated.contains(&(id, drive)))
             });
@@ -357,7 +359,9 @@ impl Drives {
     /// Starts the tasks that probe the drives and inform the cores. It must precede [`Drives::core_settings`].
     pub(super) fn spawn(&self, cores: &CoreSenders) {
         for core in cores {
-            let (core, mut changes, mut sent) = (core.clone(), self.subscribe(), self.statuses());
+            let core = core.clone();
+            let mut changes = self.subscribe();
+            let mut sent = self.statuses();
             tokio::spawn(async move {
                 while changes.changed().await.is_ok() {
                     let statuses = changes.borrow_and_update().clone();
@@ -426,7 +430,8 @@ impl Drives {
     }
 
     fn on_state(&self, drive: DriveIndex, state: DriveState) {
-        let (id, path) = (self.list()[drive.get()].id, self.path(drive).display());
+        let id = self.list()[drive.get()].id;
+        let path = self.path(drive).display();
         match state {
             DriveState::Online => tracing::info!(%id, %path, "the drive responds again"),
             DriveState::Stalled => {
@@ -442,7 +447,8 @@ impl Drives {
 
     /// Stores the failure before it is reported, so that a broker with a failed drive can restart.
     async fn fail(self, drive: DriveIndex) {
-        let (id, path) = (self.list()[drive.get()].id, self.path(drive).display());
+        let id = self.list()[drive.get()].id;
+        let path = self.path(drive).display();
         tracing::error!(%id, %path, "the drive has failed and is not used until the broker restarts; rebuilding its replicas");
         self.update(drive, |status| status.state = DriveState::Stalled);
         let is_released = timeout(RELEASE_TIMEOUT, self.release(drive))
@@ -482,7 +488,8 @@ impl Drives {
         if member.is_failed {
             return member.is_released;
         }
-        let (mirrors, directory) = (self.mirrors(), member.path.join(CONTROL_NAME));
+        let mirrors = self.mirrors();
+        let directory = member.path.join(CONTROL_NAME);
         matches!(
             spawn_blocking(move || mirrors.release(&directory)).await,
             Ok(Ok(()))

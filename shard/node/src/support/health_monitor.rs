@@ -202,7 +202,8 @@ impl HealthMonitor {
     ) {
         let limit = Duration::from_millis(CONTACT_TIMEOUT_MS);
         loop {
-            let (mut health, mut load) = (BrokerHealth::default(), BrokerLoad::default());
+            let mut health = BrokerHealth::default();
+            let mut load = BrokerLoad::default();
             let requests = cores.iter().map(|core| {
                 timeout(limit, async {
                     let (sender, response) = reply();
@@ -288,7 +289,8 @@ impl HealthMonitor {
         let mut next_poll = clock::monotonic();
         let mut is_poll_due = true;
         let mut is_changing_members = false;
-        let (mut links, mut elections) = (LossyLinks::default(), ElectionWatch::default());
+        let mut links = LossyLinks::default();
+        let mut elections = ElectionWatch::default();
         loop {
             let now = clock::monotonic();
             if is_poll_due {

@@ -70,8 +70,10 @@ pub(super) async fn discard_stale_replicas(
     control: &Control,
     options: &SupportOptions,
 ) -> Result<(), ControlError> {
-    let (broker, root) = (options.start.broker, &options.data_dir);
-    let (journals, accepted) = (&options.losses.journals, &options.losses.accepted);
+    let broker = options.start.broker;
+    let root = &options.data_dir;
+    let journals = &options.losses.journals;
+    let accepted = &options.losses.accepted;
     let cause = match journals.first() {
         Some(loss) => Some(loss.cause.to_string()),
         None if accepted.has_stale_replicas() => Some(String::from("a journal was lost")),
@@ -130,7 +132,8 @@ pub(super) async fn track_store(
     mut applied: watch::Receiver<AppliedIndex>,
     mut stop: oneshot::Receiver<()>,
 ) {
-    let (mut recorded, mut is_stopping) = (options.identity, false);
+    let mut recorded = options.identity;
+    let mut is_stopping = false;
     loop {
         let index = applied.borrow_and_update().0;
         let mut identity = recorded;
@@ -184,10 +187,12 @@ impl FloorWriter {
     pub fn spawn(stored: LogFloors, control: Control, options: &SupportOptions) -> Self {
         let (floors, mut changes) = watch::channel(stored);
         let (stop, mut stopped) = oneshot::channel();
-        let (drives, broker) = (options.drives.clone(), options.start.broker);
+        let drives = options.drives.clone();
+        let broker = options.start.broker;
         let pruned = floors.clone();
         let task = tokio::spawn(async move {
-            let (mut is_stopping, mut has_failed) = (false, false);
+            let mut is_stopping = false;
+            let mut has_failed = false;
             while !is_stopping {
                 is_stopping = tokio::select! {
                     () = tokio::time::sleep(FLOORS_INTERVAL) => false,

@@ -69,7 +69,9 @@ fn log_event(image: &Image, record: &MetadataRecord, applied: Applied) {
                 tracing::info!("broker {id} is {state}");
             }
             (_, Some(broker)) => {
-                let (zone, cordoned, draining) = (&broker.zone, broker.cordoned, broker.draining);
+                let zone = &broker.zone;
+                let cordoned = broker.cordoned;
+                let draining = broker.draining;
                 tracing::info!(zone, cordoned, draining, "broker {id} registration updated");
             }
             (_, None) => {}
@@ -82,7 +84,8 @@ fn log_event(image: &Image, record: &MetadataRecord, applied: Applied) {
         }
         Applied::Leaders(ids) => {
             for (name, partition) in ids.into_iter().filter_map(|id| named_partition(image, id)) {
-                let (leader, epoch) = (partition.leader, partition.leader_epoch);
+                let leader = partition.leader;
+                let epoch = partition.leader_epoch;
                 tracing::info!(%epoch, "broker {leader} elected leader of {name}");
             }
         }
@@ -96,7 +99,8 @@ fn log_event(image: &Image, record: &MetadataRecord, applied: Applied) {
                     .iter()
                     .find(|replica| replica.log_id == moved.log_id)
             {
-                let (broker, core) = (replica.broker, replica.core);
+                let broker = replica.broker;
+                let core = replica.core;
                 tracing::info!("replica of {name} on broker {broker} moved to core {core}");
             } else {
                 let replicas = partition

@@ -47,7 +47,8 @@ impl QuotaDriver {
 
     /// Updates the shares of `broker` and sends the usage to its cores.
     pub fn tick(&self, control: &Control, broker: BrokerId, cores: &CoreSenders) {
-        let (mut state, now) = (self.state(), clock::monotonic());
+        let mut state = self.state();
+        let now = clock::monotonic();
         let view = Arc::new(control.read(|image| {
             let peers = image
                 .brokers()

@@ -186,7 +186,8 @@ mod tests {
         control.propose(vec![operator.clone()]).await.unwrap();
 
         // A subscriber that does not read stalls the state machine.
-        let (subscription, proposer) = (control.subscribe(), control.clone());
+        let subscription = control.subscribe();
+        let proposer = control.clone();
         tokio::spawn(async move { proposer.propose(vec![operator; 2]).await });
         while subscription.records.is_empty() {
             sleep(RETRY_DELAY).await;
@@ -206,7 +207,8 @@ mod tests {
 
     #[tokio::test]
     async fn full_queue_rejects_only_its_own_tenant_and_role() {
-        let (queues, flooded) = (ChangeQueues::default(), (TenantId(1), Role::User));
+        let queues = ChangeQueues::default();
+        let flooded = (TenantId(1), Role::User);
         let first = queues.enter(flooded, QUEUED_CHANGES_MAX).await;
         let mut waiting = Vec::new();
         for _ in 1..QUEUED_CHANGES_MAX {

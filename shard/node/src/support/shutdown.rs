@@ -85,8 +85,9 @@ impl Support {
     /// Waits until other brokers have taken over all that they can.
     async fn wait_for_successors(&self) -> Result<(), &'static str> {
         let broker = self.options.start.broker;
-        let (mut fewest, mut progress_at, mut controller_at) =
-            (usize::MAX, Stopwatch::start(), Stopwatch::start());
+        let mut fewest = usize::MAX;
+        let mut progress_at = Stopwatch::start();
+        let mut controller_at = Stopwatch::start();
         let mut led = self
             .control
             .read(|image| Vec::from_iter(image.partitions().map(|(id, _)| id)));
@@ -101,7 +102,8 @@ impl Support {
                 break;
             }
             if remaining < fewest {
-                (fewest, progress_at) = (remaining, Stopwatch::start());
+                fewest = remaining;
+                progress_at = Stopwatch::start();
             }
             if has_controller {
                 controller_at = Stopwatch::start();

@@ -149,7 +149,8 @@ async fn serve(
     let mut line = String::new();
     reader.read_line(&mut line).await?;
     let mut words = line.split([' ', '?']);
-    let (method, path) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
+    let method = words.next().unwrap_or("");
+    let path = words.next().unwrap_or("");
     let response = respond(method, path, broker, requires_authentication);
     let head = format!(
         "HTTP/1.1 {}\r\ncontent-type: {}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",

@@ -209,7 +209,8 @@ struct Prober {
 impl Prober {
     fn start(&mut self, directory: &Path, probe: fn(&Path, Option<File>) -> Probed) {
         if self.running.is_none() {
-            let (directory, file) = (directory.to_owned(), self.file.take());
+            let directory = directory.to_owned();
+            let file = self.file.take();
             self.running = Some(spawn_blocking(move || probe(&directory, file)));
         }
     }
@@ -242,7 +243,8 @@ fn read_block(directory: &Path) -> Probed {
         .read(true)
         .custom_flags(libc::O_DIRECT)
         .open(directory.join(IDENTITY_NAME))?;
-    let (mut block, read) = (DirectBuffer::zeroed(BLOCK_BYTES), Stopwatch::start());
+    let mut block = DirectBuffer::zeroed(BLOCK_BYTES);
+    let read = Stopwatch::start();
     file.read_at(block.as_mut_slice(), 0)?;
     Ok((None, read.elapsed_ms()))
 }
@@ -257,7 +259,8 @@ fn write_block(directory: &Path, file: Option<File>) -> Probed {
             .custom_flags(flags)
             .open(directory)?,
     };
-    let (block, write) = (DirectBuffer::zeroed(BLOCK_BYTES), Stopwatch::start());
+    let block = DirectBuffer::zeroed(BLOCK_BYTES);
+    let write = Stopwatch::start();
     file.write_all_at(block.as_slice(), 0)?;
     Ok((Some(file), write.elapsed_ms()))
 }

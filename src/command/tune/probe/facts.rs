@@ -110,7 +110,8 @@ fn caches(report: &Report) -> String {
             "Instruction" => "i",
             _ => "",
         };
-        let (level, size) = (cache.level, ByteSize(cache.bytes));
+        let level = cache.level;
+        let size = ByteSize(cache.bytes);
         format!("L{level}{kind} {} x {size}", cache.count)
     });
     let caches: Vec<String> = caches.collect();
@@ -158,10 +159,8 @@ fn system(report: &Report) -> String {
         (None, Some(true)) => String::from("virtual machine"),
         (None, _) => String::from("machine unknown"),
     };
-    let (kernel, clock) = (
-        or_unknown(system.kernel.as_ref()),
-        or_unknown(system.clock.as_ref()),
-    );
+    let kernel = or_unknown(system.kernel.as_ref());
+    let clock = or_unknown(system.clock.as_ref());
     format!("{machine}, Linux {kernel}, clock {clock}")
 }
 

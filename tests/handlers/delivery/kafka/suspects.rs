@@ -94,7 +94,9 @@ fn only_poison_messages_are_dead_lettered_with_several_leaders() {
         }))
     };
 
-    let (mut sessions, mut crashes, mut shared_crashes) = (connect(), 0, 0);
+    let mut sessions = connect();
+    let mut crashes = 0;
+    let mut shared_crashes = 0;
     let group = wait::for_value("all messages are finished", || {
         for session in &mut sessions {
             session.fetch(&format!("worker-{crashes}"));
@@ -104,7 +106,8 @@ fn only_poison_messages_are_dead_lettered_with_several_leaders() {
             .iter()
             .any(|(partition, offset)| is_poison(*partition, *offset))
         {
-            (sessions, crashes) = (connect(), crashes + 1);
+            sessions = connect();
+            crashes = crashes + 1;
             shared_crashes += usize::from(held.len() > 1);
         }
         // A description waits for unavailable leaders, and the leases could expire meanwhile.

@@ -12,10 +12,8 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
     let offsets = json!([{ "partition": 0, "offset": 2 }]);
     let acl =
         json!({ "user": "target", "resource_type": "topic", "resource": "*", "operation": "all" });
-    let (member, consumer) = (
-        Acls(&[("group", "read")]),
-        Acls(&[("group", "read"), ("topic", "read")]),
-    );
+    let member = Acls(&[("group", "read")]);
+    let consumer = Acls(&[("group", "read"), ("topic", "read")]);
     let (needs, body) = match route.label {
         "live" | "ready" => (Nothing, Null),
         "get_openapi" | "whoami" | "list_permissions" => (Login, Null),

@@ -120,8 +120,10 @@ fn send_to_mirror<R: Request<Response: std::fmt::Debug> + 'static>(
 
 /// The match is exhaustive, so a new API does not compile without a case.
 pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
-    let (member_id, generation) = (target.member_id.as_str(), target.generation);
-    let (member, describe) = (Acls(&[("group", "read")]), Acls(&[("topic", "describe")]));
+    let member_id = target.member_id.as_str();
+    let generation = target.generation;
+    let member = Acls(&[("group", "read")]);
+    let describe = Acls(&[("topic", "describe")]);
     let subscriber = Acls(&[("group", "read"), ("topic", "describe")]);
     let principal = || Some(WireString::from("User:target"));
     let [payer, ending] = target.producers;

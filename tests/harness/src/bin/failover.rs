@@ -57,7 +57,8 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> io::Result<()> {
     let mut zones = TestCluster::start()?;
-    let (addresses, partitions) = (zones.addresses(), arguments.partitions);
+    let addresses = zones.addresses();
+    let partitions = arguments.partitions;
     zones.create_topic(TOPIC, partitions)?;
     let load = arguments
         .clients
@@ -120,7 +121,8 @@ fn run(arguments: &Arguments) -> io::Result<()> {
     for ((client, is_controller), mut times) in results {
         times.sort();
         if let (Some(median), Some(worst)) = (times.get(times.len() / 2), times.last()) {
-            let (median, worst) = (median.as_secs_f64(), worst.as_secs_f64());
+            let median = median.as_secs_f64();
+            let worst = worst.as_secs_f64();
             let controller = if is_controller { "yes" } else { "no" };
             println!(
                 "| {client} | {controller} | {} | {median:.2} | {worst:.2} |",

@@ -245,7 +245,8 @@ mod tests {
                 value: RECORDS.values.value(id).into(),
             }
         });
-        let (partitions, history) = (BTreeMap::from([(0, records.collect())]), ledger.history());
+        let partitions = BTreeMap::from([(0, records.collect())]);
+        let history = ledger.history();
         check_records(&RECORDS, &partitions, &history, history.attempted.clone()).join("; ")
     }
 

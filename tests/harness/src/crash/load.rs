@@ -187,7 +187,8 @@ impl Worker {
                     ErrorCode::NONE | ErrorCode::DUPLICATE_SEQUENCE_NUMBER
                         if response.base_offset >= 0 =>
                     {
-                        let (partition, offset) = (publish.partition, response.base_offset);
+                        let partition = publish.partition;
+                        let offset = response.base_offset;
                         self.ledger
                             .record_acknowledgement(partition, offset, &publish.records);
                         break;
@@ -401,7 +402,8 @@ fn encode(publish: &Publish, producer_id: i64, producer_epoch: i16, base_sequenc
         ..BatchOptions::default()
     });
     for record in &publish.records {
-        let (key, value) = (publish.key.as_bytes(), RECORDS.values.value(*record));
+        let key = publish.key.as_bytes();
+        let value = RECORDS.values.value(*record);
         let appended = builder.append(1_700_000_000_000, Some(key), Some(&value), &[]);
         assert!(
             appended.is_ok(),

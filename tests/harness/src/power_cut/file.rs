@@ -230,7 +230,9 @@ mod tests {
 
     #[test]
     fn unsynced_writes_can_be_lost_kept_and_torn_at_sectors() {
-        let (mut lost, mut kept, mut torn) = (0, 0, 0);
+        let mut lost = 0;
+        let mut kept = 0;
+        let mut torn = 0;
         for seed in 0..200 {
             let mut file = File::from_durable(&[1; 2048]);
             file.apply_change(write(0, &[2; 2048]));

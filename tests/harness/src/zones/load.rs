@@ -145,7 +145,8 @@ impl Load {
     pub fn start(addresses: &[String], topic: &str, partitions: i32) -> Self {
         let is_stopping = Arc::new(AtomicBool::new(false));
         let producers = (0..partitions).map(|partition| {
-            let (is_stopping, topic) = (Arc::clone(&is_stopping), topic.to_owned());
+            let is_stopping = Arc::clone(&is_stopping);
+            let topic = topic.to_owned();
             let addresses = addresses.to_vec();
             let acknowledged = Arc::new(AtomicUsize::new(0));
             let counter = Arc::clone(&acknowledged);

@@ -109,7 +109,8 @@ fn selection(arguments: &Arguments) -> Result<Selection, &'static str> {
 
 fn workloads(arguments: &Arguments) -> Result<Vec<Workload>, &'static str> {
     let Some(name) = &arguments.scenario else {
-        let (mode, mutant) = (arguments.mode, arguments.mutant);
+        let mode = arguments.mode;
+        let mutant = arguments.mutant;
         let selection = selection(arguments)?;
         let workload = |brokers: &usize| match brokers {
             1 | 3 | 4 if !arguments.basic => Ok(Workload::Combined(*brokers, selection)),
@@ -142,7 +143,8 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.list {
         for scenario in scenarios::all() {
-            let (name, last) = (scenario.name, scenario.variants - 1);
+            let name = scenario.name;
+            let last = scenario.variants - 1;
             print(&format!(
                 "{name}, variants 0 to {last}: {}",
                 scenario.description
@@ -192,7 +194,8 @@ fn main() -> ExitCode {
         if violation.is_some() || count == 1 {
             outcome.trace.lines().iter().for_each(|line| print(line));
         }
-        let (seed, features) = (run.seed, outcome.features);
+        let seed = run.seed;
+        let features = outcome.features;
         print(&format!(
             "seed {seed} {features:?}: {}\nreplay: {run}",
             violation?

@@ -68,7 +68,8 @@ impl World {
         self.grow_if_due();
         let index = self.rng.below(self.plan.topics.len() as u64) as usize;
         let index = self.rng.pick(&[0, index]);
-        let (plan, rates) = (self.plan.topics[index].clone(), &self.plan.administrator);
+        let plan = self.plan.topics[index].clone();
+        let rates = &self.plan.administrator;
         let Some(topic) = self.topic_named(plan.name) else {
             self.trace.cover("recreated topic");
             return self.create_topic(&plan);
@@ -149,7 +150,8 @@ impl World {
         if has_groups {
             contracts.extend([Feature::DeadLetter, Feature::ConvergeByVersion]);
         }
-        let (old, new) = (self.current_contract(), self.rng.pick(&contracts));
+        let old = self.current_contract();
+        let new = self.rng.pick(&contracts);
         let partition = self.source_partitions()[0];
         if old != new && self.change_setting(partition, "corelog.on_failure", new.to_string()) {
             self.trace.cover("changed contract");

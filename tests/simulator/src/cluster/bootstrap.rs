@@ -78,8 +78,10 @@ impl World {
         let Some(existing) = self.consensus.image.topic_named(DEFAULT_TENANT, plan.name) else {
             return self.create_topic(&plan);
         };
-        let (topic, expected) = (existing.id, existing.tag());
-        let (mut settings, mut added) = (existing.settings.clone(), Vec::new());
+        let topic = existing.id;
+        let expected = existing.tag();
+        let mut settings = existing.settings.clone();
+        let mut added = Vec::new();
         if self.rng.one_in(2) {
             settings.retention_bytes = self.rng.pick(&[None, Some(16 << 10)]);
             settings.segment_bytes = self.rng.pick(&[8 << 10, 128 << 10]);

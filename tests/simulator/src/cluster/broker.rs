@@ -214,11 +214,13 @@ impl Broker {
             corrupted.extend(std::mem::take(&mut disk.corrupted));
             directories.extend(std::mem::take(&mut disk.directories));
         }
-        let (faults, is_full) = (self.disks[0].faults, self.disks[0].is_full);
+        let faults = self.disks[0].faults;
+        let is_full = self.disks[0].is_full;
         self.disks.truncate(cores);
         while self.disks.len() < cores {
             let mut disk = Volume::default();
-            (disk.faults, disk.is_full) = (faults, is_full);
+            disk.faults = faults;
+            disk.is_full = is_full;
             self.disks.push(disk);
         }
         for partition in corrupted {

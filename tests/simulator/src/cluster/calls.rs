@@ -87,7 +87,9 @@ impl World {
         let payload = Payload::Call(Box::new(call));
         // The duplicate is often later than the next transaction, and is possible on a single broker too.
         if !self.in_liveness_phase && self.rng.one_in(self.plan.transactions.late_call_one_in) {
-            let (from, to, payload) = (broker, route.broker, payload.clone());
+            let from = broker;
+            let to = route.broker;
+            let payload = payload.clone();
             let delay_us = self.rng.skewed(8_000_000);
             self.schedule(delay_us, SimEvent::Message(Envelope { from, to, payload }));
         }

@@ -105,7 +105,8 @@ impl World {
         for number in 0..idempotent + non_idempotent {
             let (mut topic, mut partition) = self.random_partition();
             if number == 0 && !self.plan.features.is_empty() {
-                (topic, partition) = (SOURCE_TOPIC, 0);
+                topic = SOURCE_TOPIC;
+                partition = 0;
             }
             // A new producer may start at any sequence, including just before wraparound.
             let sequence = self.rng.pick(&[0, 0, i32::MAX - 20]);

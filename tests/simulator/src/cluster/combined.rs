@@ -149,7 +149,8 @@ pub(super) fn random_storage(
 ) -> TopicSettings {
     let copies = !rng.one_in(12);
     let mut local = |choices: &[&'static str]| if copies { rng.pick(choices) } else { "-2" };
-    let (local_bytes, local_ms) = (local(&["1", "1", "4000", "-2"]), local(&["500", "-2"]));
+    let local_bytes = local(&["1", "1", "4000", "-2"]);
+    let local_ms = local(&["500", "-2"]);
     let limits = [
         ["4000", "-1"],
         ["4000", "-1"],

@@ -71,7 +71,8 @@ impl World {
         if consumer.in_flight.is_some() || self.must_be_available {
             return;
         }
-        let (topic, partition_index) = (consumer.topic, consumer.partition_index);
+        let topic = consumer.topic;
+        let partition_index = consumer.partition_index;
         let target = self.partition_named(topic, partition_index);
         let Some(target) = target else {
             return;
@@ -91,7 +92,8 @@ impl World {
             consumer.position = 0;
         }
         consumer.epoch = consumer.epoch.max(route.epoch);
-        let (epoch, position) = (consumer.epoch, consumer.position);
+        let epoch = consumer.epoch;
+        let position = consumer.position;
         let timeout_ms = self.rng.pick(&[0, 0, 200, 2_000]);
         let id = match self.rng.below(8) {
             0 | 1 => self.request_latest_offset(client, target, route, epoch),
@@ -251,8 +253,10 @@ impl World {
         requested: &FetchPartition,
         fetched: &Fetched,
     ) -> CheckResult {
-        let (partition, mut offset) = (requested.partition, requested.offset.get());
-        let (start, end) = (fetched.log_start_offset.get(), fetched.high_watermark.get());
+        let partition = requested.partition;
+        let mut offset = requested.offset.get();
+        let start = fetched.log_start_offset.get();
+        let end = fetched.high_watermark.get();
         ensure(
             fetched.diverging.is_none(),
             "a consumer of committed records never diverges",
@@ -292,7 +296,8 @@ impl World {
         requested: &FetchPartition,
         error: &FetchRejection,
     ) -> CheckResult {
-        let (partition, offset) = (requested.partition, requested.offset.get());
+        let partition = requested.partition;
+        let offset = requested.offset.get();
         if !matches!(error.rejection, Rejection::OffsetOutOfRange(_)) {
             return self.check_rejection(pending, partition, error.rejection);
         }

@@ -305,7 +305,8 @@ impl World {
                 })?;
             }
             Fault::Drain => {
-                let (broker, drained) = (id, self.rng.one_in(2));
+                let broker = id;
+                let drained = self.rng.one_in(2);
                 self.submit_command(AdminCommand::Drain { broker, drained })?;
             }
             Fault::PlannedRestart => {

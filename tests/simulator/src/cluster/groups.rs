@@ -264,7 +264,8 @@ impl World {
             let group = member.group;
             partitions.retain(|id| !self.is_transaction_input(group, *id));
         }
-        let (sources, principal) = (self.source_partitions(), self.principal());
+        let sources = self.source_partitions();
+        let principal = self.principal();
         let Some(member) = self.clients.member(client) else {
             return Ok(());
         };
@@ -381,7 +382,8 @@ impl World {
                     .next_commit_number(&request.group, commit.offsets[0].partition);
                 let reason = self.required_rejection(pending, commit.fence.as_ref());
                 let offset = &mut commit.offsets[0];
-                (offset.offset, offset.metadata) = (Offset(number).into(), number.to_string());
+                offset.offset = Offset(number).into();
+                offset.metadata = number.to_string();
                 PendingGroupRequest::Commit(offset.partition, number, reason)
             }
             GroupAction::Sync(sync) => PendingGroupRequest::Sync(sync.fence.clone()),

@@ -172,7 +172,8 @@ impl InvariantChecker {
                 let StoredBatch {
                     base, end, epoch, ..
                 } = batch;
-                let (existing_end, before) = (existing.batch.end, existing.batch.epoch);
+                let existing_end = existing.batch.end;
+                let before = existing.batch.epoch;
                 format!(
                     "{partition} at offset {base}: broker {broker} has a batch with epoch \
                      {epoch} and end {end}, but the committed batch has epoch {before} and end \
@@ -222,8 +223,9 @@ impl InvariantChecker {
         if replica.check_leader().is_err() || replica.log().phase() != LogPhase::Ready {
             return Ok(());
         }
-        let (partition, epoch, start) =
-            (replica.partition(), replica.epoch(), replica.log().start());
+        let partition = replica.partition();
+        let epoch = replica.epoch();
+        let start = replica.log().start();
         let mut earlier = self
             .deletions
             .range((partition, LeaderEpoch::ZERO)..(partition, epoch));
@@ -245,7 +247,8 @@ impl World {
     fn record_originals(&mut self, id: BrokerId, core: usize) -> CheckResult {
         let cores = self.brokers[id.0 as usize - 1].running_cores();
         for replica in cores[core].state.replicas() {
-            let (partition, log) = (replica.partition(), replica.log());
+            let partition = replica.partition();
+            let log = replica.log();
             let end = replica.high_watermark().get();
             while let base = self.invariants.committed_end(partition)
                 && base < end
@@ -437,7 +440,9 @@ impl World {
             .get(usize::from(core.get()));
         let mut has_renewed = false;
         for leader in recipient.into_iter().flat_map(|core| core.state.replicas()) {
-            let (partition, epoch, end) = (leader.partition(), leader.epoch(), leader.log().end());
+            let partition = leader.partition();
+            let epoch = leader.epoch();
+            let end = leader.log().end();
             let renewed = leader.quiesced_followers().filter(|(_, peer)| {
                 message.responds_to.is_some()
                     && (peer.address, peer.generation) == (message.from, message.generation)
@@ -490,7 +495,8 @@ impl World {
                 )
             },
         )?;
-        let (durable, end) = (replica.log().durable_end(), replica.log().end());
+        let durable = replica.log().durable_end();
+        let end = replica.log().end();
         ensure(
             durable == end,
             "in-flight writes complete before the election response",
@@ -528,7 +534,8 @@ impl World {
                 .filter(|entry| Some(entry.epoch) >= first || entry.first_offset > Offset::ZERO)
                 .collect()
         };
-        let (expected, actual) = (entries(leader), entries(follower));
+        let expected = entries(leader);
+        let actual = entries(follower);
         let epoch_ended = leader.log().epoch() != Some(epoch);
         ensure(
             epoch_ended || actual == expected,

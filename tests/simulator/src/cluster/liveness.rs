@@ -232,7 +232,8 @@ impl World {
         })?;
         let cores = self.brokers[0].running_cores().iter();
         for replica in cores.flat_map(|core| core.state.replicas()) {
-            let (partition, phase) = (replica.partition(), replica.log().phase());
+            let partition = replica.partition();
+            let phase = replica.log().phase();
             ensure(
                 phase == LogPhase::Ready || !self.ledger.is_intact(partition),
                 "an intact partition is available after a restart",
@@ -330,7 +331,8 @@ impl World {
     /// only replica was corrupted, reads up to the first error.
     fn read_to_end(&mut self, partition: PartitionId) -> CheckResult {
         let is_intact = self.ledger.is_intact(partition);
-        let (mut position, mut since_us) = (0, self.now_us);
+        let mut position = 0;
+        let mut since_us = self.now_us;
         // The checker has not seen the batches that were committed on disks that it considers corrupted.
         let history = self.ledger.history(partition);
         let acknowledged = history.map_or(0, |history| history.acknowledged_end);
@@ -350,7 +352,8 @@ impl World {
                     && let Some(next) = next_position(&parts[0]).or(start.ok())
                     && next > position
                 {
-                    (position, since_us) = (next, self.now_us);
+                    position = next;
+                    since_us = self.now_us;
                     continue;
                 }
                 // It is also empty if the segment was left to the remote tier. The next fetch reads it from there.
@@ -409,7 +412,8 @@ impl World {
         let Some((_, leader, _)) = self.broker(leader.broker).replica(partition) else {
             return false;
         };
-        let (end, committed) = (leader.log().end(), leader.high_watermark());
+        let end = leader.log().end();
+        let committed = leader.high_watermark();
         let running = metadata
             .replicas
             .iter()
@@ -466,7 +470,8 @@ impl World {
         let Some(history) = self.ledger.history(partition) else {
             return Ok(());
         };
-        let (start, acknowledged) = (history.log_start_offset, history.acknowledged_end);
+        let start = history.log_start_offset;
+        let acknowledged = history.acknowledged_end;
         ensure(
             acknowledged <= end,
             "acknowledged records are not lost",

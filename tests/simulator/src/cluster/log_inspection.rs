@@ -38,11 +38,13 @@ fn collect_contiguous(mut bytes: &[u8], from: u64, next: &mut u64, batches: &mut
     while let Ok(header) = BatchHeader::parse(bytes)
         && let Some((batch, rest)) = bytes.split_at_checked(header.batch_bytes())
     {
-        let (base, end) = (header.base_offset as u64, header.next_offset() as u64);
+        let base = header.base_offset as u64;
+        let end = header.next_offset() as u64;
         if base != *next || end <= base {
             return;
         }
-        (*next, bytes) = (end, rest);
+        *next = end;
+        bytes = rest;
         if base >= from {
             batches.push(StoredBatch {
                 base,
@@ -85,7 +87,8 @@ pub fn on_disk(disk: &Volume, partition: PartitionId, from: u64) -> Vec<StoredBa
 
 /// Like [`on_disk`], but starts with the batch that contains `from`, because compaction merges batches.
 pub fn compacted_on_disk(replica: &Replica, disk: &Volume, from: u64) -> Vec<StoredBatch> {
-    let (partition, start) = (replica.partition(), replica.log().start());
+    let partition = replica.partition();
+    let start = replica.log().start();
     // A later segment may be left over from a merge.
     let files = disk.files(partition).into_iter().flatten();
     let bases = files.filter_map(|(file, _)| match file {

@@ -41,7 +41,8 @@ impl World {
         let Some(producer) = self.clients.producer(client) else {
             return;
         };
-        let (topic, number) = (producer.topic, producer.partition_index);
+        let topic = producer.topic;
+        let number = producer.partition_index;
         let target = self.partition_named(topic, number);
         let may_publish = self.may_publish(target);
         let Some(producer) = self.clients.producer(client) else {
@@ -123,7 +124,8 @@ impl World {
         let built = if self.plan.has_keyed_messages() {
             self.build_messages(target, producer_sequence, false)
         } else {
-            let (tag, sizes) = (self.ledger.next_tag(), self.plan.sizes);
+            let tag = self.ledger.next_tag();
+            let sizes = self.plan.sizes;
             let wall_ms = self.true_time().0;
             batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng)
         };

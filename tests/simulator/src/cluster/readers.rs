@@ -190,7 +190,8 @@ impl World {
         expected: &ReferenceScan,
         found: Option<(u64, i64)>,
     ) -> CheckResult {
-        let (ledger, partition) = (&self.ledger, pending.partition);
+        let ledger = &self.ledger;
+        let partition = pending.partition;
         let (start, end) = match self.describe(pending) {
             Some(now) => (now.log_start_offset.get(), now.high_watermark.get()),
             None => (expected.start, expected.end),
@@ -232,7 +233,8 @@ impl World {
         partition: PartitionId,
         offsets: &PartitionDescription,
     ) -> CheckResult {
-        let (start, end) = (offsets.log_start_offset.get(), offsets.high_watermark.get());
+        let start = offsets.log_start_offset.get();
+        let end = offsets.high_watermark.get();
         if self.plan.is_standalone() {
             self.ledger.observe_offsets(partition, start, end)
         } else {

@@ -141,7 +141,9 @@ impl World {
         let Some(mut pending) = self.requests.get(&id).cloned() else {
             return Ok(());
         };
-        let (broker, core, timeout_ms) = (pending.broker, pending.core, pending.timeout_ms);
+        let broker = pending.broker;
+        let core = pending.core;
+        let timeout_ms = pending.timeout_ms;
         let now_us = self.now_us;
         let target = self.broker_mut(broker);
         if target.is_paused {
@@ -348,7 +350,8 @@ impl World {
         sent: &[BatchIndex],
         published: &Published,
     ) -> CheckResult {
-        let (partition, broker) = (pending.partition, pending.broker);
+        let partition = pending.partition;
+        let broker = pending.broker;
         let first = published.first_offset.get();
         self.ledger
             .acknowledge(sent, first, published.log_start_offset.get())?;

@@ -29,12 +29,14 @@ pub(super) fn payload(payload: &Payload) -> String {
     let (partition, body) = match payload {
         Payload::Peer(core, message) => {
             let partition = abbreviate(&message.partition.to_string());
-            let (from, to) = (message.from.to_string(), message.to.to_string());
+            let from = message.from.to_string();
+            let to = message.to.to_string();
             let route = format!(".{core} {} to {}", abbreviate(&from), abbreviate(&to));
             (format!("{partition}{route}"), &message.body)
         }
         Payload::Report(partition, log, report) => {
-            let (partition, log) = (partition.to_string(), log.to_string());
+            let partition = partition.to_string();
+            let log = log.to_string();
             return format!(
                 "{} log {}: {report:?}",
                 abbreviate(&partition),
@@ -133,7 +135,8 @@ pub(super) fn client_request(request: &Request) -> String {
                 let header = &batch.header;
                 let bytes = batch.end - batch.start;
                 let records = header.last_offset_delta + 1;
-                let (id, epoch) = (header.producer_id, header.producer_epoch);
+                let id = header.producer_id;
+                let epoch = header.producer_epoch;
                 let sequence = header.base_sequence;
                 format!("({records} records, {bytes} bytes, producer {id}/{epoch}/{sequence})")
             });

@@ -719,7 +719,8 @@ impl World {
     }
 
     fn deliver_message(&mut self, envelope: Envelope) -> CheckResult {
-        let (from, to) = (envelope.from, envelope.to);
+        let from = envelope.from;
+        let to = envelope.to;
         if !self.network.is_connected(from, to) {
             // A message on a failed link is either lost or retransmitted later.
             if self.rng.one_in(3) {

@@ -62,7 +62,8 @@ impl<'a, D: Deployment> Group<'a, D> {
 
     #[track_caller]
     pub fn list(&self, query: &str) -> Vec<Value> {
-        let (mut all, mut token) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut token = String::new();
         loop {
             let page = self
                 .fixture

@@ -25,6 +25,7 @@ pub fn payloads(fetched: &Value) -> Value {
 }
 
 pub fn fetch_committed(fixture: &mut Fixture<impl TestBroker>, mut body: Value) -> Value {
-    (body["topic"], body["isolation"]) = (json!("orders"), json!("read_committed"));
+    body["topic"] = json!("orders");
+    body["isolation"] = json!("read_committed");
     fixture.fetch("g", body)
 }

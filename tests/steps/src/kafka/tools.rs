@@ -18,7 +18,10 @@ const FUTURE_MS: i64 = 32_503_680_000_000;
 pub fn check_record_errors(kafka: &mut Connection) {
     create_topic(kafka, "compacted", &[("cleanup.policy", "compact")]);
     let key = Some(&b"k"[..]);
-    let (valid, keyless, future, both) = ((1, key), (1, None), (FUTURE_MS, key), (FUTURE_MS, None));
+    let valid = (1, key);
+    let keyless = (1, None);
+    let future = (FUTURE_MS, key);
+    let both = (FUTURE_MS, None);
     for codec in [Codec::None, Codec::Gzip] {
         for (records, code, indexes) in [
             ([keyless, valid, keyless], ErrorCode::INVALID_RECORD, [0, 2]),
@@ -97,7 +100,8 @@ pub fn read_offsets_topic(kafka: &mut Connection) -> Vec<String> {
 
 /// Like [`read_offsets_topic`], for a broker that may not be the leader.
 pub fn try_read_offsets_topic(kafka: &mut Connection) -> Result<Vec<String>, ErrorCode> {
-    let (mut next, mut described) = (0, Vec::new());
+    let mut next = 0;
+    let mut described = Vec::new();
     wait::for_value("the reader reaches the end", || {
         let fetched = kafka.fetch(OFFSETS_TOPIC, 0, next).unwrap();
         if fetched.error_code != ErrorCode::NONE {
@@ -120,7 +124,8 @@ pub fn try_read_offsets_topic(kafka: &mut Connection) -> Result<Vec<String>, Err
 }
 
 fn describe(mut key: Bytes, value: Option<Bytes>) -> String {
-    let (key_type, mut subject) = (key.get_i16(), string(&mut key));
+    let key_type = key.get_i16();
+    let mut subject = string(&mut key);
     if key_type == 1 {
         subject += &format!(" {}/{}", string(&mut key), key.get_i32());
     }

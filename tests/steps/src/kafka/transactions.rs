@@ -204,10 +204,8 @@ impl Producer {
         let (name, version) = step
             .split_once('/')
             .map_or((step, None), |parts| (parts.0, parts.1.parse().ok()));
-        let (latest, id) = (
-            self.identities.last().copied().unwrap_or((1, 0)),
-            self.id.as_str(),
-        );
+        let latest = self.identities.last().copied().unwrap_or((1, 0));
+        let id = self.id.as_str();
         let identity @ (producer_id, producer_epoch) = match who {
             "" => latest,
             "old" => self.identities[self.identities.len() - 2],
@@ -216,7 +214,8 @@ impl Producer {
             "other" => (latest.0 + 1_000, latest.1),
             _ => panic!("unknown producer {who}"),
         };
-        let (coordinator, mut received) = (Some(TRANSACTION), (-1, -1));
+        let coordinator = Some(TRANSACTION);
+        let mut received = (-1, -1);
         let code = match name {
             "init" | "brief" | "untimed" | "endless" | "bump" => {
                 let timeouts =
@@ -387,7 +386,8 @@ impl Producer {
 
     /// Performs steps, and returns their outcomes and the final state.
     pub fn run(&mut self, steps: &str) -> String {
-        let (mut outcomes, mut state) = (Vec::new(), self.state());
+        let mut outcomes = Vec::new();
+        let mut state = self.state();
         for step in steps.split(' ') {
             let outcome = self.step(step);
             let before = std::mem::replace(&mut state, self.state());
@@ -447,7 +447,9 @@ pub fn run_cases(address: &str, is_corelog: bool) -> (String, Vec<String>) {
         .unwrap()
         .request(&request, 5)
         .unwrap();
-    let (mut recorded, mut mismatches, mut partitions) = (String::new(), Vec::new(), 0..);
+    let mut recorded = String::new();
+    let mut mismatches = Vec::new();
+    let mut partitions = 0..;
     for (index, line) in lines.iter().enumerate() {
         let Some((steps, kafka)) = line.split_once(" =>").filter(|_| is_case(line)) else {
             recorded += &format!("{line}\n");

@@ -42,7 +42,8 @@ pub async fn publish<R: Runtime>(producer: &Producer<R>, numbers: Range<u32>) {
 pub async fn publish_to<R: Runtime>(topic: &str, producer: &Producer<R>, numbers: Range<u32>) {
     let mut deliveries = Vec::new();
     for number in numbers {
-        let (key, value) = ((number % 7).to_string(), number.to_string());
+        let key = (number % 7).to_string();
+        let value = number.to_string();
         let record = ProducerRecord {
             key: Some(key.as_bytes()),
             value: Some(value.as_bytes()),

@@ -58,10 +58,8 @@ pub async fn publish<R: Runtime>(fixture: &Fixture<impl Deployment>, values: &[&
         linger_ms: WAIT_MS,
         ..ProducerSettings::default()
     };
-    let (producer, mut deliveries) = (
-        Producer::<R>::start(connect(fixture).await, settings),
-        Vec::new(),
-    );
+    let producer = Producer::<R>::start(connect(fixture).await, settings);
+    let mut deliveries = Vec::new();
     for value in values {
         deliveries.push(producer.enqueue(&record(value)).await.unwrap());
     }

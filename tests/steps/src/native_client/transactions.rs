@@ -66,7 +66,8 @@ pub async fn begin<R: Runtime>(
 
 /// Reads a topic up to the end that the isolation level allows.
 pub async fn read_all<R: Runtime>(address: &str, topic: &str, isolation: Isolation) -> Vec<u32> {
-    let (mut consumer, mut numbers) = (consumer::<R>(address, isolation).await, Vec::new());
+    let mut consumer = consumer::<R>(address, isolation).await;
+    let mut numbers = Vec::new();
     (consumer.assign_topic(topic, StartAt::Earliest).await).unwrap();
     while !consumer.is_at_end() {
         let batch = consumer.next(20).await.unwrap();

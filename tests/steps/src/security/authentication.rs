@@ -24,7 +24,8 @@ pub fn is_served(connection: &mut kafka::Connection) -> bool {
 
 /// Sums the series that have a label with this value.
 pub fn count(secured: &Secured<impl Deployment>, metric: &str, label: &str) -> u64 {
-    let (metrics, label) = (secured.metrics(0), format!("{label:?}"));
+    let metrics = secured.metrics(0);
+    let label = format!("{label:?}");
     let series = metrics
         .lines()
         .filter(|line| line.starts_with(metric) && line.contains(&label));

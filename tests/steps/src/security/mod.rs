@@ -320,7 +320,8 @@ impl<D: Deployment> Secured<D> {
 
     /// Follows the pages of a listing, and returns the names in each.
     pub fn pages(&self, user: &str, list: &str, field: &str, page_size: usize) -> Vec<Vec<String>> {
-        let (mut pages, mut token) = (Vec::new(), String::new());
+        let mut pages = Vec::new();
+        let mut token = String::new();
         loop {
             let path = format!("/v1/{list}?page_size={page_size}{token}");
             let page = self.get(user, &path);

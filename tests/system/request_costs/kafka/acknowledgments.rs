@@ -150,7 +150,8 @@ impl Case {
             ..template.clone()
         };
         let ranges = &fetched.acquired_records;
-        let (first, last) = (ranges[0].first_offset, ranges[ranges.len() - 1].last_offset);
+        let first = ranges[0].first_offset;
+        let last = ranges[ranges.len() - 1].last_offset;
         if self.lists_records {
             Vec::from_iter((first..=last).map(|offset| batch(offset, offset)))
         } else {

@@ -198,7 +198,8 @@ impl<'a> Resources<'a> {
             brokers.call(&request, 12).topics[0].topic_id
         });
 
-        let (small_batch, large_batch) = (zeros(0), zeros(LARGE_BATCH_BYTES));
+        let small_batch = zeros(0);
+        let large_batch = zeros(LARGE_BATCH_BYTES);
         brokers.produce(None, &topics[0], 0, large_batch.clone());
         for index in 1..partitions {
             brokers.produce(None, &topics[0], index, small_batch.clone());
@@ -275,7 +276,8 @@ impl<'a> Resources<'a> {
 
     /// Creates a topic unless it exists. It may still be in the process of deletion.
     fn ensure_topic(&self, name: &str, partitions: usize, settings: &Json) {
-        let (secured, admin) = (&self.fixture.secured, self.fixture.admin());
+        let secured = &self.fixture.secured;
+        let admin = self.fixture.admin();
         let topic = json!({ "name": name, "partitions": partitions, "settings": settings });
         let path = format!("/v1/topics/{name}");
         wait::until("the topic exists", || {

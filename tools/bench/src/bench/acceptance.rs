@@ -135,7 +135,8 @@ pub fn run(arguments: &AcceptanceArguments, output: &Output) -> Result<(), Failu
     let report = arguments.report.as_path();
     let write_error = |error| Failure::io(format!("failed to write {}", report.display()), &error);
     check_writable(report).map_err(write_error)?;
-    let (bar, stop) = (output.progress(Some(0), Unit::Steps), stop_on_signal()?);
+    let bar = output.progress(Some(0), Unit::Steps);
+    let stop = stop_on_signal()?;
     let measurements = match acceptance::run(&options, &bar, &|warning| output.note(warning), &stop)
     {
         Err(error) if stop.is_requested() => return Err(Failure::interrupted(error.to_string())),

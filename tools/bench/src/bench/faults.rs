@@ -125,7 +125,8 @@ pub fn run(arguments: &FaultsArguments, output: &Output) -> Result<(), Failure> 
 }
 
 fn secure(directory: &Path) -> Result<Security, Failure> {
-    let (security, password) = (DevSecurity::open(directory)?, Secret::generate()?);
+    let security = DevSecurity::open(directory)?;
+    let password = Secret::generate()?;
     let login = |user| {
         let profile = security.profile_of(user, &password);
         Ok::<_, Failure>(Login {

@@ -13,7 +13,8 @@ pub fn with_progress<T>(
     output: &Output,
     measure: impl FnOnce(Progress) -> T,
 ) -> Result<T, Failure> {
-    let (bar, stop) = (output.progress(Some(0), Unit::Steps), stop_on_signal()?);
+    let bar = output.progress(Some(0), Unit::Steps);
+    let stop = stop_on_signal()?;
     // The bar clears itself when it is dropped.
     Ok(measure(Box::new(move |done, steps| {
         bar.set_length(steps as u64);

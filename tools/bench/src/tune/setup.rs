@@ -74,10 +74,8 @@ impl SetupArguments {
             .call(&operations::describe_tenant(OPERATOR_TENANT))?
             .tenant
             .pool;
-        let (addresses, client) = (
-            self.bootstrap.addresses()?,
-            self.bootstrap.client_settings()?,
-        );
+        let addresses = self.bootstrap.addresses()?;
+        let client = self.bootstrap.client_settings()?;
         Ok(ExistingCluster::inspect(
             addresses,
             client,

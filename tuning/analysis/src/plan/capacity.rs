@@ -163,7 +163,8 @@ fn partition(
         .ok_or("the calibration has no single-partition workload")?;
     let prediction = predict(calibration, &workload);
     let prediction = prediction.map_err(|reason| reason.to_string())?;
-    let (records_per_s, limited_by) = (prediction.records_per_s, prediction.limited_by);
+    let records_per_s = prediction.records_per_s;
+    let limited_by = prediction.limited_by;
     let measured_replicas = calibration.brokers.count.min(REPLICAS_MAX);
     let bytes = |records: f64| records * workload.record_bytes as f64;
     let Caveats { bound, mut notes } = bound(measured_replicas, demand.replicas, &limited_by);
@@ -205,7 +206,8 @@ fn brokers(
         )?;
     let prediction = predict(calibration, &workload);
     let prediction = prediction.map_err(|reason| reason.to_string())?;
-    let (records_per_s, limited_by) = (prediction.records_per_s, prediction.limited_by);
+    let records_per_s = prediction.records_per_s;
+    let limited_by = prediction.limited_by;
     Ok(ClusterCapacity {
         has_small_batches: keyed.is_some() && profile.batch_bytes.is_none(),
         records_per_s,
@@ -268,7 +270,8 @@ pub struct Caveats {
 /// Returns the bound and caveats for a count derived from a measured rate, given the replication
 /// factor and bottleneck of the measurement.
 pub fn bound(measured_replicas: u32, replicas: u32, limited_by: &str) -> Caveats {
-    let (mut bound, mut reasons) = (Bound::Exact, Vec::new());
+    let mut bound = Bound::Exact;
+    let mut reasons = Vec::new();
     if measured_replicas != replicas {
         let (replica_bound, consequence) = if measured_replicas < replicas {
             (Bound::AtLeast, "more may be needed")

@@ -53,11 +53,13 @@ fn default_workload_matches_reference_values() {
 fn tiered_plan_keeps_only_the_local_retention_and_an_outage_on_disks() {
     let tiered = |outage_s| {
         plan(|demand| {
-            (demand.retention_s, demand.store_outage_s) = (30.0 * 86_400.0, outage_s);
+            demand.retention_s = 30.0 * 86_400.0;
+            demand.store_outage_s = outage_s;
             demand.local_retention_s = Some(3_600.0);
         })
     };
-    let (long, short) = (tiered(4.0 * 3_600.0), tiered(600.0));
+    let long = tiered(4.0 * 3_600.0);
+    let short = tiered(600.0);
     let written = long.value("written_bytes_per_byte").unwrap();
     for (name, value) in [
         ("retained_bytes", 5.4e12),
@@ -94,8 +96,12 @@ fn backlog_and_drain_time_match_simulation() {
         (1.2e6, 3_600, 0.0, 1.1e6),
         (5e6, 60, 1.5e6, 2.5e6),
     ] {
-        let (mut published, mut read, mut second) = (Vec::new(), 0.0, 0);
-        let (mut end, mut backlog, mut oldest) = (0.0, 0.0, 0.0_f64);
+        let mut published = Vec::new();
+        let mut read = 0.0;
+        let mut second = 0;
+        let mut end = 0.0;
+        let mut backlog = 0.0;
+        let mut oldest = 0.0_f64;
         loop {
             let is_peak = second < peak_s;
             end += if is_peak { peak } else { 1e6 };
@@ -221,7 +227,8 @@ fn calibration(brokers: u32) -> Calibration {
         (100, 1, 300_000.0),
         (100, 8, 900_000.0),
     ] {
-        let (low, high) = (median * 0.8, median * 1.25);
+        let low = median * 0.8;
+        let high = median * 1.25;
         text += &format!(
             "[[cells]]\nrecord_bytes = {record_bytes}\nbatch_bytes = 100000\nproducers = 4\nkeys = 0\n\
              partitions = {partitions}\nack_p50_us = 5000\nack_p99_us = 40000\nbroker_cpu_s_per_gb = 2.0\n\
@@ -269,7 +276,8 @@ fn keyed_measurements_replace_predictions_only_where_they_apply() {
     let mut calibration = calibration(3);
     for workload in corelog_tuning::calibration::Workload::KEYED {
         let mut cell = calibration.cells[0].clone();
-        (cell.workload, cell.records_per_s.median) = (workload, 37_500.0);
+        cell.workload = workload;
+        cell.records_per_s.median = 37_500.0;
         calibration.cells.push(cell);
     }
     let plan = |keys, key_records_per_s, record_bytes| {
@@ -389,7 +397,8 @@ fn conclusion_has_brokers_for_both_the_cores_and_the_drives() {
         Plan::new(Demand::default(), &manual_capacity(), &hardware).unwrap()
     };
     // Each zone needs 37 cores and 11 drives.
-    let (by_drives, by_cores) = (plan_with(4), plan_with(12));
+    let by_drives = plan_with(4);
+    let by_cores = plan_with(12);
     assert_eq!(
         by_drives.conclusion[0],
         "Use 9 brokers in 3 zones, and 128 partitions."

@@ -172,7 +172,8 @@ impl CostModel {
         if self.bandwidth <= 0.0 {
             return 0.0;
         }
-        let (mut weights, mut sum) = (PRIOR_WEIGHT, 0.0);
+        let mut weights = PRIOR_WEIGHT;
+        let mut sum = 0.0;
         for residual in &self.residuals {
             let distance = self.distance(point, &residual.point) / self.bandwidth;
             let weight = (-distance * distance / 2.0).exp();

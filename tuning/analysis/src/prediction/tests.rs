@@ -9,7 +9,8 @@ use super::*;
 /// Models separate core, disk and producer costs. The largest cost is the bottleneck.
 pub(crate) fn true_capacity(workload: &Workload) -> f64 {
     let point = Point::from_workload(workload);
-    let (records, bytes) = (point.batch_records, point.record_bytes);
+    let records = point.batch_records;
+    let bytes = point.record_bytes;
     let core = 25e-6 / records + 0.2e-6 + 0.9e-9 * bytes;
     let disk = 60e-6 / records / point.partitions + 1.8e-9 * bytes;
     let producer = (400e-6 / records + 1e-9 * bytes) / 4.0 / point.producers;
@@ -107,12 +108,15 @@ fn off_grid_predictions_are_within_15_percent_and_interval() {
         cell(workload, true_capacity(&workload) * noise)
     });
     let calibration = calibration(cells.collect());
-    let (mut close, mut inside, mut total) = (0, 0, 0);
+    let mut close = 0;
+    let mut inside = 0;
+    let mut total = 0;
     for workload in off_grid_workloads(3, 200) {
         let Ok(predicted) = predict(&calibration, &workload) else {
             continue;
         };
-        let (rate, truth) = (predicted.records_per_s, true_capacity(&workload));
+        let rate = predicted.records_per_s;
+        let truth = true_capacity(&workload);
         total += 1;
         close += usize::from((rate.median / truth - 1.0).abs() <= 0.15);
         inside += usize::from((rate.low..=rate.high).contains(&truth));

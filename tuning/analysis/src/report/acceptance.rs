@@ -60,7 +60,8 @@ pub fn page(run: &Measurements) -> String {
 fn charts(run: &Measurements) -> [Chart; 3] {
     let series = |name: &str, value: fn(&Interval) -> Option<f64>| {
         let points = run.timeline.iter().filter_map(|interval| {
-            let (x, y) = (interval.at_s, value(interval)?);
+            let x = interval.at_s;
+            let y = value(interval)?;
             let tooltip = format!("{} at {x:.0} s", format_number(y));
             Some(Point {
                 x,

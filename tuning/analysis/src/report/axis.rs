@@ -62,7 +62,8 @@ impl Axis {
         const RANGE_MIN: f64 = 0.1;
         let (min, max) = bounds(values);
         let step = round_step((max - min).max(max * RANGE_MIN) / (STEPS_MAX - 2.0));
-        let (first, last) = ((min / step).floor(), (max / step).ceil());
+        let first = (min / step).floor();
+        let last = (max / step).ceil();
         let steps = (last - first).clamp(1.0, STEPS_MAX) as u32;
         let ticks = (0..=steps).map(|index| (first + f64::from(index)) * step);
         Self {

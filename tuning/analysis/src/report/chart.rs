@@ -118,7 +118,8 @@ impl Chart {
     }
 
     fn draw_axes(&self) -> Markup {
-        let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
+        let right = WIDTH - RIGHT;
+        let bottom = HEIGHT - BOTTOM;
         html! {
             @for tick in &self.y.ticks {
                 @let y = rounded(self.svg_y(tick.value));

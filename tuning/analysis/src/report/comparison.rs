@@ -41,7 +41,8 @@ pub fn pairs<'a>(this: &'a Calibration, other: &'a Calibration) -> Vec<Pair<'a>>
 }
 
 fn pair<'a>(this: &'a Cell, other: &'a Cell) -> Pair<'a> {
-    let (this_rate, other_rate) = (this.records_per_s, other.records_per_s);
+    let this_rate = this.records_per_s;
+    let other_rate = other.records_per_s;
     let verdict = if this_rate.low > other_rate.high {
         Verdict::Faster
     } else if this_rate.high < other_rate.low {

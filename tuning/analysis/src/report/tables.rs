@@ -114,7 +114,8 @@ fn interval_header(max_ratio: f64) -> Markup {
 /// Maps a ratio to a position on a log scale, so that 2 and 1/2 are equally far from the center.
 fn interval_position(ratio: f64, max_ratio: f64) -> f64 {
     let fraction = (ratio.ln() / max_ratio.ln()).clamp(-1.0, 1.0);
-    let (half, margin) = (INTERVAL.0 / 2.0, 5.0);
+    let half = INTERVAL.0 / 2.0;
+    let margin = 5.0;
     ((half + fraction * (half - margin)) * 10.0).round() / 10.0
 }
 

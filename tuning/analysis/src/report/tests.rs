@@ -7,7 +7,8 @@ use super::*;
 
 fn cell(record_bytes: u64, batch_bytes: u64, partitions: u32, mb_per_s: f64) -> String {
     let median = mb_per_s * 1e6 / record_bytes as f64;
-    let (low, high) = (median * 0.9, median * 1.1);
+    let low = median * 0.9;
+    let high = median * 1.1;
     let mut text = format!(
         "[[cells]]\nrecord_bytes = {record_bytes}\nbatch_bytes = {batch_bytes}\nproducers = 4\nkeys = 0\n\
          partitions = {partitions}\nack_p50_us = 3000\nack_p99_us = 45000\nbroker_cpu_s_per_gb = 2.0\n\
@@ -82,7 +83,8 @@ fn file_contents_are_escaped() {
 
 #[test]
 fn page_has_no_external_resources() {
-    let (this, other) = (calibration(1.0), calibration(2.0));
+    let this = calibration(1.0);
+    let other = calibration(2.0);
     let page = page(source("a.toml", &this), Some(source("b.toml", &other)));
     for word in ["http:", "https:", "//", " src=", "url(", "@import"] {
         assert!(!page.contains(word), "{word}");
@@ -91,7 +93,8 @@ fn page_has_no_external_resources() {
 
 #[test]
 fn page_has_latency_batch_partition_and_core_charts() {
-    let (this, mut other) = (calibration(1.0), calibration(2.0));
+    let this = calibration(1.0);
+    let mut other = calibration(2.0);
     other.brokers.cores = 4;
     let page = page(source("a.toml", &this), Some(source("b.toml", &other)));
     for title in [

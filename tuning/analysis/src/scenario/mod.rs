@@ -232,7 +232,8 @@ impl Scenario {
             }
         }
         for pair in self.events.windows(2) {
-            let (first, second) = (pair[0].at_s, pair[1].at_s);
+            let first = pair[0].at_s;
+            let second = pair[1].at_s;
             if first > second {
                 return Err(format!(
                     "events must be sorted by at_s, but {second} follows {first}"

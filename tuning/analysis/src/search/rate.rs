@@ -95,10 +95,8 @@ pub fn is_disturbed(run: &Run) -> bool {
 /// Returns a warning that the results understate capacity if many runs were disturbed.
 pub fn disturbance_warning(calibration: &Calibration) -> Option<String> {
     let runs = || calibration.cells.iter().flat_map(|cell| &cell.runs);
-    let (total, disturbed) = (
-        runs().count(),
-        runs().filter(|run| is_disturbed(run)).count(),
-    );
+    let total = runs().count();
+    let disturbed = runs().filter(|run| is_disturbed(run)).count();
     let fraction = disturbed as f64 / total.max(1) as f64;
     (fraction > DISTURBED_FRACTION_MAX).then(|| {
         format!(

@@ -143,7 +143,8 @@ fn select_value(trials: &[Trial], tunable: &Tunable) -> Option<u64> {
         if rates.len() < ROUNDS {
             return None;
         }
-        let (first, last) = (rates.first()?, rates.last()?);
+        let first = rates.first()?;
+        let last = rates.last()?;
         let median = *rates.get(rates.len() / 2)?;
         noise = noise.max(NOISE_RANGE_FACTOR * (last - first) / median.max(1.0));
         medians.push((*value, median));

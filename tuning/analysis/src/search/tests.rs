@@ -231,7 +231,8 @@ fn noisy_brokers_get_more_repetitions() {
 #[test]
 fn interrupted_calibration_resumes() {
     let grid = Grid::quick();
-    let (mut uninterrupted, mut resumed) = (Vec::new(), Vec::new());
+    let mut uninterrupted = Vec::new();
+    let mut resumed = Vec::new();
     let searches = measure(&grid, &mut uninterrupted, 10_000, steady(0.0));
     let mut resumed_searches = 0;
     while measure(&grid, &mut resumed, 3, steady(0.0)) == 3 {
@@ -242,7 +243,8 @@ fn interrupted_calibration_resumes() {
 
 #[test]
 fn quick_grid_is_subset_of_full_grid() {
-    let (quick, full) = (Grid::quick(), Grid::full());
+    let quick = Grid::quick();
+    let full = Grid::full();
     assert!(
         quick
             .workloads
@@ -256,7 +258,8 @@ fn interval_is_tight_and_covers_future_median() {
     let mut rng = uniform_rng(5);
     // The sum of twelve uniform values is approximately normal.
     let mut value = || 100.0 + 4.0 * ((0..12).map(|_| rng()).sum::<f64>() - 6.0);
-    let (mut inside, mut tight) = (0, 0);
+    let mut inside = 0;
+    let mut tight = 0;
     for _ in 0..1_000 {
         let known: Vec<f64> = (0..4).map(|_| value()).collect();
         let mut further: Vec<f64> = (0..5).map(|_| value()).collect();

@@ -131,7 +131,8 @@ impl Snapshot {
 
     pub fn usage_since(&self, earlier: &Self) -> BrokerUsage {
         let mut latency = PublishLatency::default();
-        let (mut cores, mut drives) = (Vec::new(), Vec::new());
+        let mut cores = Vec::new();
+        let mut drives = Vec::new();
         for (id, after) in &self.0 {
             let Some(before) = earlier.0.get(id) else {
                 continue;

@@ -94,7 +94,8 @@ impl<'a> Member<'a> {
     }
 
     async fn consume(&mut self) -> Result<(), ClientError> {
-        let (mut committed_at, mut busy_until) = (Instant::now(), Instant::now());
+        let mut committed_at = Instant::now();
+        let mut busy_until = Instant::now();
         let mut records = 0;
         loop {
             records += self.poll().await?;

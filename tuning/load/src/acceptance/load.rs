@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn any_change_of_a_record_is_noticed() {
-        let (format, mut value) = (RecordFormat::new(), Vec::new());
+        let format = RecordFormat::new();
+        let mut value = Vec::new();
         let id = RecordId {
             producer: 5,
             sequence: 9,

@@ -91,7 +91,8 @@ impl<'a> Run<'a> {
     async fn run_phase(&mut self, mut phase: Phase, outage: &mut Outage<'_>) -> Result<(), Error> {
         self.bar.set_message(phase.kind.name());
         let end = self.start + Duration::from_secs_f64(phase.start_s + phase.seconds);
-        let (since_s, mut during) = (self.now_s, Sample::default());
+        let since_s = self.now_s;
+        let mut during = Sample::default();
         loop {
             sleep(POLL_INTERVAL.min(end.saturating_duration_since(Instant::now()))).await;
             outage.check()?;
@@ -155,7 +156,8 @@ impl<'a> Run<'a> {
     /// Ends the load, and waits until the group has read all that was acknowledged.
     async fn drain(&mut self) -> Result<(), Error> {
         self.bar.set_message("verifying");
-        let (mut progress, mut progressed_at) = (0, Instant::now());
+        let mut progress = 0;
+        let mut progressed_at = Instant::now();
         while progressed_at.elapsed() < STALL_TIMEOUT {
             self.coordinator.poll(Stage::Draining).await?;
             let total = self.coordinator.total();
@@ -172,7 +174,8 @@ impl<'a> Run<'a> {
                 return Ok(());
             }
             if consumed > progress {
-                (progress, progressed_at) = (consumed, Instant::now());
+                progress = consumed;
+                progressed_at = Instant::now();
             }
             sleep(POLL_INTERVAL).await;
         }

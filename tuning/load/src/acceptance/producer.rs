@@ -72,7 +72,8 @@ impl<'a> Publisher<'a> {
 
     /// Publishes until the run drains and every record has an outcome.
     pub async fn run(mut self) -> Result<(), Error> {
-        let (worker, timer) = (self.worker, PreciseTimer::new()?);
+        let worker = self.worker;
+        let timer = PreciseTimer::new()?;
         let start = worker.ready().await;
         let now_s = || start.elapsed().as_secs_f64();
         while !worker.signals.draining.is_requested() {

@@ -43,7 +43,8 @@ impl ExistingCluster {
         let described = admin.call(&operations::describe_cluster());
         let described =
             described.map_err(|error| Error::new(format!("cannot list the brokers: {error}")))?;
-        let (mut http_addresses, mut cores) = (Vec::new(), 0);
+        let mut http_addresses = Vec::new();
+        let mut cores = 0;
         for broker in described.brokers {
             if broker.state == BrokerState::Removed || broker.pool.as_deref() != pool {
                 continue;

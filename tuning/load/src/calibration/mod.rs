@@ -192,7 +192,8 @@ pub fn validate(
     let searches = repetitions * checks.len() as u32 * 2;
     bar.set_length(u64::from(searches * RUNS_PER_SEARCH));
     let target_us = calibration.target_ack_p99_us;
-    let (count, settings) = (calibration.brokers.count, calibration.serve.values());
+    let count = calibration.brokers.count;
+    let settings = calibration.serve.values();
     let mut measurement = Measurement::start(count, setup, &settings, stop, bar)?;
     let mut samples = vec![MeasuredRates::default(); checks.len()];
     // Interleave the checks so that drift in machine performance affects them equally.

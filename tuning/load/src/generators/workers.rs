@@ -129,8 +129,9 @@ impl Worker {
     async fn measure_usage(&self) -> Infallible {
         self.signals.running.until_requested().await;
         loop {
-            let (since, cpu_before, waiting_before) =
-                (Instant::now(), thread_cpu_s(), thread_waiting_s());
+            let since = Instant::now();
+            let cpu_before = thread_cpu_s();
+            let waiting_before = thread_waiting_s();
             sleep(USAGE_INTERVAL).await;
             let waiting = thread_waiting_s().zip(waiting_before);
             let usage = ThreadUsage {

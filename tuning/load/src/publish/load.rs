@@ -105,7 +105,8 @@ async fn connect_producers(
     load: &PublishLoad,
     worker: &Worker,
 ) -> Result<Vec<LoadProducer>, Error> {
-    let (topic, threads) = (&load.topic, worker.share.total_threads as usize);
+    let topic = &load.topic;
+    let threads = worker.share.total_threads as usize;
     let client = worker.connect(topic).await?;
     let partitions = client.metadata().partition_count(topic);
     let partitions =

@@ -204,7 +204,8 @@ async fn run_until(
     bar: &ProgressBar,
     stop: &StopRequest,
 ) -> Result<Sample, Error> {
-    let (since, position) = (Instant::now(), bar.position());
+    let since = Instant::now();
+    let position = bar.position();
     let mut during = Sample::default();
     loop {
         during.add(&coordinator.poll(Stage::Running).await?);

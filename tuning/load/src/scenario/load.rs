@@ -111,7 +111,8 @@ impl Load {
     /// Creates the state with no records scheduled.
     pub fn new(scenario: &Scenario) -> Self {
         let load = &scenario.load;
-        let (producers, groups) = (load.producers, scenario.groups.len());
+        let producers = load.producers;
+        let groups = scenario.groups.len();
         let record_bytes = usize::try_from(load.record_bytes).unwrap_or(usize::MAX);
         Self {
             record_format: RecordGenerator::new(record_bytes, load.keys, load.hot_key_share),
@@ -142,7 +143,8 @@ impl Load {
     /// Starts a phase in which the first `producers` producers share `records_per_s`. `None` means
     /// unlimited.
     pub fn begin_phase(&mut self, records_per_s: Option<f64>, producers: u32) {
-        let (phase, at_s) = (self.phases.len(), self.started_at.elapsed().as_secs_f64());
+        let phase = self.phases.len();
+        let at_s = self.started_at.elapsed().as_secs_f64();
         self.phases.push(PhaseStats::new(self.rate_limits.len()));
         for (index, schedule) in self.schedules.iter_mut().enumerate() {
             let producer_rate = if index < producers as usize {

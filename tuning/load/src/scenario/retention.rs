@@ -70,7 +70,8 @@ impl Retention {
         if let Some(history) = self.partitions.get_mut(partition)
             && log_start_offset > history.log_start_offset
         {
-            (history.log_start_offset, history.observed_s) = (log_start_offset, now_s);
+            history.log_start_offset = log_start_offset;
+            history.observed_s = now_s;
         }
     }
 

@@ -198,12 +198,14 @@ impl<'a> Runner<'a> {
                     .set_message("measuring the maximum rate");
                 let load = Rc::clone(&self.load);
                 let acknowledged = || load.borrow().delivery.acknowledged();
-                let (mut before, mut since) = (0, started_at);
+                let mut before = 0;
+                let mut since = started_at;
                 while started_at.elapsed() < MAX_RATE_PROBE_DURATION
                     && !self.supervision.stop.is_requested()
                 {
                     if started_at.elapsed() < MAX_RATE_PROBE_DURATION / 3 {
-                        (before, since) = (acknowledged(), Instant::now());
+                        before = acknowledged();
+                        since = Instant::now();
                     }
                     self.tick().await?;
                 }
@@ -356,7 +358,8 @@ impl<'a> Runner<'a> {
     /// Waits until every group has read all retained records and the brokers have deleted the expired ones, or until
     /// progress stops.
     async fn wait_until_consumed(&mut self) -> Result<(), Error> {
-        let (mut remaining_min, mut since) = (u64::MAX, Instant::now());
+        let mut remaining_min = u64::MAX;
+        let mut since = Instant::now();
         let load_ended_s = self.load.borrow().elapsed_s(since);
         while !self.supervision.stop.is_requested() && since.elapsed() < STALL_TIMEOUT {
             self.check_retention(load_ended_s).await;

@@ -101,7 +101,8 @@ fn check_scheduler(disk: &Disk, findings: &mut Vec<Finding>) {
         Some("bfq" | "cfq") => "fair queuing between processes adds overhead to each request",
         _ => return,
     };
-    let (name, scheduler) = (&disk.name, disk.scheduler.as_deref().unwrap_or_default());
+    let name = &disk.name;
+    let scheduler = disk.scheduler.as_deref().unwrap_or_default();
     findings.push(
         finding(
             Severity::Warning,

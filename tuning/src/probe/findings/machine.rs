@@ -107,7 +107,8 @@ fn check_limits(report: &Report, findings: &mut Vec<Finding>) {
             ),
         ));
     }
-    let (files, connections) = (limits.log_files_per_core, limits.connections_per_core);
+    let files = limits.log_files_per_core;
+    let connections = limits.connections_per_core;
     if files.min(connections) < DESCRIPTORS_MIN {
         findings.push(finding(
             Severity::Warning,
@@ -252,7 +253,8 @@ fn check_processors(report: &Report, findings: &mut Vec<Finding>) {
 }
 
 fn check_memory(report: &Report, findings: &mut Vec<Finding>) {
-    let (memory, limits) = (&report.memory, &report.limits);
+    let memory = &report.memory;
+    let limits = &report.limits;
     let needed_bytes = limits
         .memory_bytes_per_core
         .saturating_mul(limits.cores as u64);

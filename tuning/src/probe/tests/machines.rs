@@ -122,7 +122,8 @@ impl Machine {
     }
 
     fn link(&self, path: &str, target: &str) {
-        let (path, target) = (under(&self.root, path), under(&self.root, target));
+        let path = under(&self.root, path);
+        let target = under(&self.root, target);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::create_dir_all(&target).unwrap();
         symlink(target, path).unwrap();
@@ -145,7 +146,8 @@ impl Machine {
 
     fn probe_with_second_drive(&self, minor: u32) -> Report {
         let readings = read_machine(&self.root);
-        let (mut checks, mut second) = (passing_checks((259, 0)), passing_checks((259, minor)));
+        let mut checks = passing_checks((259, 0));
+        let mut second = passing_checks((259, minor));
         checks.directory.path = String::from("/mnt/0/a");
         second.directory.path = format!("/mnt/{minor}/b");
         checks

@@ -83,7 +83,8 @@ fn server() -> Readings {
     for cpu in 0..128 {
         let directory = format!("/sys/devices/system/cpu/cpu{cpu}");
         let socket = cpu % 64 / 32;
-        let (first, second) = (cpu % 64, cpu % 64 + 64);
+        let first = cpu % 64;
+        let second = cpu % 64 + 64;
         machine += &format!(
             "\
 {directory}/topology/thread_siblings_list = {first},{second}

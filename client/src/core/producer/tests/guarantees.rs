@@ -58,7 +58,8 @@ fn recreated_topic_rejects_removed_partitions() {
 
 #[test]
 fn receipt_reports_topic_durability() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     for (settings, expected) in [
         (&[][..], Durability::Unspecified),
         (&[("flush.messages", "1")][..], Durability::Unspecified),
@@ -100,7 +101,8 @@ fn unsupported_partitioner_rejects_keyed_records() {
 
 #[test]
 fn message_id_is_generated_unless_supplied() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     let record = ProducerRecord {
         partition: Some(0),
         ..ProducerRecord::to("t")
@@ -154,7 +156,8 @@ fn message_id_generation_can_be_disabled() {
         message_ids: false,
         ..no_linger()
     };
-    let (mut producer, metadata) = (producer(settings), metadata());
+    let mut producer = producer(settings);
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     let send = producer.next_request(&metadata, 0).unwrap();
     assert_eq!(record_headers(&send), [vec![]]);
@@ -194,7 +197,8 @@ fn backoff_grows_and_differs_between_producers() {
             linger_ms: 0,
             ..ProducerSettings::default()
         };
-        let (mut producer, metadata) = (ProducerCore::new(settings, seed), metadata());
+        let mut producer = ProducerCore::new(settings, seed);
+        let metadata = metadata();
         producer.set_topic("t", NonZeroU32::new(PARTITIONS).unwrap());
         producer.producer_id_request().unwrap();
         producer.on_producer_id(Ok((100, 0)));
@@ -219,7 +223,8 @@ fn backoff_grows_and_differs_between_producers() {
 
 #[test]
 fn metadata_refresh_is_immediate_then_backs_off() {
-    let (mut producer, metadata) = (producer(ProducerSettings::default()), Metadata::default());
+    let mut producer = producer(ProducerSettings::default());
+    let metadata = Metadata::default();
     publish_to(&mut producer, 0, 0);
     let mut refresh_times = Vec::new();
     for now_ms in 5..5_000 {
@@ -271,7 +276,8 @@ fn keyless_records_fill_batches_and_use_all_partitions() {
         value: Some(&[7; 100]),
         ..ProducerRecord::to("t")
     };
-    let (mut producer, metadata) = (producer(settings), metadata());
+    let mut producer = producer(settings);
+    let metadata = metadata();
     for burst in [1, 100] {
         let mut used = BTreeMap::new();
         for _ in 0..8 {
@@ -286,7 +292,8 @@ fn keyless_records_fill_batches_and_use_all_partitions() {
             }
         }
         assert_eq!(used.len(), PARTITIONS as usize, "{used:?}");
-        let (min, max) = (used.values().min().unwrap(), used.values().max().unwrap());
+        let min = used.values().min().unwrap();
+        let max = used.values().max().unwrap();
         assert!(max - min <= 25, "{used:?}");
     }
     let batches = outcomes(&mut producer);

@@ -134,7 +134,8 @@ fn batch_lingers_unless_full_or_flushed() {
         batch_bytes_max: 200,
         ..ProducerSettings::default()
     };
-    let (mut producer, metadata) = (producer(settings), metadata());
+    let mut producer = producer(settings);
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     assert!(producer.next_request(&metadata, 9).is_none());
     assert_eq!(producer.wake_after_ms(9), Some(10));
@@ -157,7 +158,8 @@ fn batch_lingers_unless_full_or_flushed() {
 fn single_record_producers_use_all_partitions() {
     let mut used = BTreeSet::new();
     for seed in 0..40 {
-        let (mut producer, metadata) = (ProducerCore::new(no_linger(), seed), metadata());
+        let mut producer = ProducerCore::new(no_linger(), seed);
+        let metadata = metadata();
         producer.set_topic("t", NonZeroU32::new(PARTITIONS).unwrap());
         producer.producer_id_request().unwrap();
         producer.on_producer_id(Ok((100, 0)));
@@ -170,7 +172,8 @@ fn single_record_producers_use_all_partitions() {
 
 #[test]
 fn requests_group_batches_by_leader() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     (0..4).for_each(|partition| {
         publish_to(&mut producer, partition, 0);
     });
@@ -186,7 +189,8 @@ fn requests_group_batches_by_leader() {
 
 #[test]
 fn keys_use_kafka_default_partitioner() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     let record = ProducerRecord {
         key: Some(b"foobar"),
         ..ProducerRecord::to("t")
@@ -199,7 +203,8 @@ fn keys_use_kafka_default_partitioner() {
 
 #[test]
 fn acknowledged_batch_reports_record_offsets() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     let ids = [
         publish_to(&mut producer, 0, 0),
         publish_to(&mut producer, 0, 0),
@@ -221,7 +226,8 @@ fn acknowledged_batch_reports_record_offsets() {
 
 #[test]
 fn duplicate_sequence_is_success() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     let send = producer.next_request(&metadata, 0).unwrap();
     let duplicate = response_to(&send, |_| ErrorCode::DUPLICATE_SEQUENCE_NUMBER);
@@ -271,7 +277,8 @@ fn sequences_count_records_and_survive_retries() {
 
 #[test]
 fn confirmed_leader_hint_ends_the_backoff() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     let send = producer.next_request(&metadata, 0).unwrap();
     let mut response = response_to(&send, |_| ErrorCode::NOT_LEADER_OR_FOLLOWER);
@@ -287,7 +294,8 @@ fn confirmed_leader_hint_ends_the_backoff() {
 
 #[test]
 fn retried_errors_and_lost_responses_are_counted() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     let unsent = producer.next_request(&metadata, 0).unwrap();
     producer.on_send_failed(unsent.id, false, 0);
@@ -302,7 +310,8 @@ fn retried_errors_and_lost_responses_are_counted() {
 
 #[test]
 fn new_batch_does_not_overtake_retry() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     let first = producer.next_request(&metadata, 0).unwrap();
     producer.on_send_failed(first.id, true, 0);
@@ -315,7 +324,8 @@ fn new_batch_does_not_overtake_retry() {
 /// Otherwise, a transient rejection of the first batch could let the second overtake it.
 #[test]
 fn pipelining_starts_after_first_acknowledgment() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     let first = producer.next_request(&metadata, 0).unwrap();
     publish_to(&mut producer, 0, 0);
@@ -402,7 +412,8 @@ fn invalid_record_does_not_fail_other_records() {
             codec,
             ..no_linger()
         };
-        let (mut producer, metadata) = (producer(settings), metadata());
+        let mut producer = producer(settings);
+        let metadata = metadata();
         for value in [b"0", b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8"] {
             let record = ProducerRecord {
                 partition: Some(0),
@@ -411,7 +422,8 @@ fn invalid_record_does_not_fail_other_records() {
             };
             producer.publish(&record, u64::from(value[0]), 0).unwrap();
         }
-        let (mut stored, mut expected) = (Vec::new(), (0, 0));
+        let mut stored = Vec::new();
+        let mut expected = (0, 0);
         while let Some(send) = producer.next_request(&metadata, 10) {
             let batch = send.request.topic_data[0].partition_data[0]
                 .records
@@ -450,7 +462,8 @@ fn invalid_record_does_not_fail_other_records() {
 /// A sequence gap in one partition must not fail unconfirmed batches of other partitions.
 #[test]
 fn epoch_bump_affects_only_one_partition() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     publish_to(&mut producer, 1, 0);
     let rejected = producer.next_request(&metadata, 0).unwrap();
@@ -478,7 +491,8 @@ fn epoch_bump_affects_only_one_partition() {
 
 #[test]
 fn epoch_exhaustion_requests_new_producer_id() {
-    let (mut producer, metadata) = (ProducerCore::new(no_linger(), SEED), metadata());
+    let mut producer = ProducerCore::new(no_linger(), SEED);
+    let metadata = metadata();
     producer.set_topic("t", NonZeroU32::new(PARTITIONS).unwrap());
     producer.producer_id_request().unwrap();
     producer.on_producer_id(Ok((100, i16::MAX)));
@@ -500,7 +514,8 @@ fn epoch_exhaustion_requests_new_producer_id() {
 
 #[test]
 fn unconfirmed_batch_is_not_resent_in_new_epoch() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     let lost = producer.next_request(&metadata, 0).unwrap();
     producer.on_send_failed(lost.id, true, 0);
@@ -519,7 +534,8 @@ fn expired_batch_is_unknown_if_sent_and_failed_otherwise() {
         delivery_timeout_ms: 100,
         ..no_linger()
     };
-    let (mut producer, metadata) = (producer(settings), metadata());
+    let mut producer = producer(settings);
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     let lost = producer.next_request(&metadata, 0).unwrap();
     producer.on_send_failed(lost.id, true, 95);
@@ -568,7 +584,8 @@ fn broker_message_is_reported_after_fencing_or_a_timeout() {
 
 #[test]
 fn fenced_producer_rejects_records() {
-    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let mut producer = producer(no_linger());
+    let metadata = metadata();
     publish_to(&mut producer, 0, 0);
     let send = producer.next_request(&metadata, 0).unwrap();
     producer.on_response(
@@ -591,7 +608,8 @@ fn full_buffer_rejects_records_until_batch_completes() {
         buffered_bytes_max: 400,
         ..no_linger()
     };
-    let (mut producer, metadata) = (producer(settings), metadata());
+    let mut producer = producer(settings);
+    let metadata = metadata();
     let value = [0_u8; 250];
     let record = ProducerRecord {
         partition: Some(0),

@@ -12,15 +12,18 @@ impl World {
     fn publish_in_transaction(&mut self, keys: &str) {
         let plain = self.batch_options;
         let options = &mut self.batch_options;
-        (options.producer_id, options.producer_epoch) = (7, 0);
-        (options.base_sequence, options.transactional) = (0, true);
+        options.producer_id = 7;
+        options.producer_epoch = 0;
+        options.base_sequence = 0;
+        options.transactional = true;
         self.source.open_from.get_or_insert(self.source.end);
         self.publish(keys);
         self.batch_options = plain;
     }
 
     fn end_transaction(&mut self, is_commit: bool) {
-        let (log, serial) = (&mut self.source, None);
+        let log = &mut self.source;
+        let serial = None;
         let offsets = log.open_from.take().unwrap()..log.end;
         log.aborted.extend(offsets.filter(|_| !is_commit));
         log.append(&EndMarker { is_commit, serial }.to_batch(7, 0, 1).unwrap());
@@ -30,8 +33,11 @@ impl World {
     pub(super) fn compact(&mut self, offset: u64) {
         let index = self.source.index_of(offset);
         let batch = &mut self.source.batches[index].1;
-        let (mut header, body) = (BatchHeader::parse(batch).unwrap(), &batch[HEADER_BYTES..]);
-        let (mut records, mut start, mut kept) = (record_refs(&header, body), 0, Vec::new());
+        let mut header = BatchHeader::parse(batch).unwrap();
+        let body = &batch[HEADER_BYTES..];
+        let mut records = record_refs(&header, body);
+        let mut start = 0;
+        let mut kept = Vec::new();
         while let Some(record) = records.next() {
             let end = body.len() - records.remaining_bytes();
             if record.unwrap().offset(&header) != offset as i64 {
@@ -45,7 +51,8 @@ impl World {
 }
 
 fn uncompressed(header: BatchHeader, body: &[u8]) -> Bytes {
-    let (codec, level) = (Codec::None, None);
+    let codec = Codec::None;
+    let level = None;
     recompress(header, body, Compression { codec, level })
         .unwrap()
         .freeze()
@@ -92,7 +99,8 @@ fn compacted_offsets_are_neither_delivered_nor_counted() {
             .into_iter()
             .for_each(|offset| world.compact(offset));
         let mut header = BatchHeader::parse(&world.source.batches[0].1).unwrap();
-        (header.record_count, header.last_offset_delta) = (0, i32::MAX - 1);
+        header.record_count = 0;
+        header.last_offset_delta = i32::MAX - 1;
         world.source.append(&uncompressed(header, &[]));
         world.publish("f");
         assert_eq!(world.drain(Outcome::Ack), [1, 3, 4 + (1 << 31)]);

@@ -239,7 +239,8 @@ fn keys_that_were_admitted_without_a_check_are_held_only_if_unfinished() {
         earlier.availability();
         earlier.run();
         let added = &mut topic.partitions[1];
-        (added.source, added.log) = (earlier.source, earlier.log);
+        added.source = earlier.source;
+        added.log = earlier.log;
         added.fail_over();
         added.publish("ea");
         assert_eq!(topic.drain(1), [1, 2, 5]);
@@ -301,7 +302,8 @@ fn tombstone_that_a_reset_keeps_waits_for_the_replay_of_its_source() {
             (0..2).for_each(|offset| earlier.compact(offset));
         }
         let added = &mut topic.partitions[1];
-        (added.source, added.log) = (earlier.source, earlier.log);
+        added.source = earlier.source;
+        added.log = earlier.log;
         added.fail_over();
         // The replay of the source makes the added partition check its keys.
         topic.partitions[0]

@@ -51,13 +51,11 @@ fn result_for_an_unknown_lease_waits_for_a_commit() {
     let [delivery] = world.expect([0]);
     let status = world.status();
     for holder in [Holder::Receipt(LeaseId(2)), Holder::Session(SessionId(1))] {
-        let (end, unknown) = (
-            world.log.end,
-            Delivery {
-                holder,
-                ..delivery.clone()
-            },
-        );
+        let end = world.log.end;
+        let unknown = Delivery {
+            holder,
+            ..delivery.clone()
+        };
         assert_eq!(world.try_settle(&unknown, Outcome::Ack), STALE);
         assert!(world.log.end > end && world.status() == status);
     }
@@ -67,7 +65,8 @@ fn result_for_an_unknown_lease_waits_for_a_commit() {
 fn rejected_settlement_changes_nothing() {
     let mut world = World::new(Contract::DeadLetter);
     world.publish("abc");
-    let (held, log_end) = (world.fetch(2), world.log.end);
+    let held = world.fetch(2);
+    let log_end = world.log.end;
     let ack = held[0].settlement(Outcome::Ack);
     for (settlement, error) in [
         (
@@ -161,7 +160,8 @@ fn retry_keeps_its_version_and_history_until_the_deadline() {
     let mut world = World::new(Contract::ConvergeByVersion);
     world.policy.deadline_ms = Some(1_500);
     world.publish("a");
-    let ([first], first_seen_ms) = (world.expect([0]), world.now.wall.0);
+    let [first] = world.expect([0]);
+    let first_seen_ms = world.now.wall.0;
     world.settle([&first], release());
     world.source.start = 1;
     world.fail_over();

@@ -37,7 +37,8 @@ fn unavailable_dead_letter_topic_stalls_delivery_without_loss() {
     ] {
         let mut world = World::new(Contract::DeadLetter);
         world.settings.dead_letters_pending_max = 2;
-        (world.policy.dead_letter_topic, world.publish_error) = (topic.into(), error);
+        world.policy.dead_letter_topic = topic.into();
+        world.publish_error = error;
         world.publish("ab");
         world.drain(reject());
         world.publish("c");
@@ -45,7 +46,8 @@ fn unavailable_dead_letter_topic_stalls_delivery_without_loss() {
         (0..10).for_each(|_| world.sleep(2_000));
         world.expect([]);
         assert_eq!(world.status().stall, Some(Stall::DeadLetterTopic));
-        (world.policy.dead_letter_topic, world.publish_error) = ("dlq".into(), None);
+        world.policy.dead_letter_topic = "dlq".into();
+        world.publish_error = None;
         world.sleep(2_000);
         world.expect([2]);
         assert_eq!(
@@ -210,7 +212,8 @@ fn message_that_cannot_be_copied_is_lost_with_its_source_record() {
 #[test]
 fn message_that_cannot_be_copied_is_retried_and_then_dead_lettered_without_content() {
     let mut world = with_oversized_message();
-    (world.recipient.worker, world.policy.attempts_max) = (Some(WorkerId(1)), 1);
+    world.recipient.worker = Some(WorkerId(1));
+    world.policy.attempts_max = 1;
     world.expect([0]);
     world.sleep(LEASE_MS);
     world.fail_over();

@@ -219,7 +219,8 @@ impl Workload {
 
     /// Checks the replay of the whole log, and of a random prefix that ends after the batches `before`.
     fn check_replay(&mut self, before: Range<usize>) {
-        let (world, after) = (&self.world, self.world.retained_batches());
+        let world = &self.world;
+        let after = self.world.retained_batches();
         let start = after.start.saturating_sub(self.rng.pick(&[0, 0, 1, 7, 30]));
         assert_eq!(
             describe(&world.load(start..after.end).unwrap()),
@@ -266,7 +267,8 @@ impl Workload {
                 self.settle(&delivery, Outcome::Ack);
             }
         }
-        let (dead, totals) = (self.world.dead_offsets(), self.world.status().totals);
+        let dead = self.world.dead_offsets();
+        let totals = self.world.status().totals;
         assert_eq!(dead.len() as u64, totals.dead_lettered);
         self.unfinished.retain(|offset| !dead.contains(offset));
         assert!(
@@ -291,7 +293,9 @@ fn seeds(count: u64) -> impl Iterator<Item = u64> {
 
 #[test]
 fn replay_equals_the_live_state_and_every_message_finishes_in_order() {
-    let (mut truncated, mut redriven, mut expired) = (0, 0, 0);
+    let mut truncated = 0;
+    let mut redriven = 0;
+    let mut expired = 0;
     for seed in seeds(100) {
         let mut workload = Workload::new(seed);
         for step in 0..800 {
@@ -322,8 +326,8 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
         for (offsets, batch) in &mut world.log.batches[batches.clone()] {
             let mut builder = BatchBuilder::new(BatchOptions::default());
             let corrupt = |_, original: &[u8]| {
-                let (mut bytes, at) =
-                    (original.to_vec(), rng.below(original.len() as u64) as usize);
+                let mut bytes = original.to_vec();
+                let at = rng.below(original.len() as u64) as usize;
                 match rng.below(12) {
                     0 => bytes[at] = rng.skewed(255) as u8,
                     1 => drop(bytes.splice(
@@ -350,7 +354,8 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
         let Ok(partition) = world.load(batches) else {
             continue;
         };
-        (world.partition, world.publish_error) = (Some(partition), Some(Rejection::NotLeader));
+        world.partition = Some(partition);
+        world.publish_error = Some(Rejection::NotLeader);
         world.calls.clear();
         let request = LeaseRequest {
             messages_max: 5,

@@ -34,7 +34,8 @@ fn reserve_with_id(world: &mut World, topic: u8, worker: Option<WorkerId>) -> (W
 fn with_suspect(other_logs: i32) -> World {
     let mut world = World::new(Contract::DeadLetter);
     world.add_retry_logs(other_logs);
-    (world.recipient.worker, world.policy.attempts_max) = (Some(WORKER), 1);
+    world.recipient.worker = Some(WORKER);
+    world.policy.attempts_max = 1;
     world.publish("a");
     world.expect([0]);
     expire(&mut world);
@@ -97,7 +98,8 @@ fn poison_message_in_a_large_batch_costs_few_crashes() {
         [(None, 1, 4), (Some(WORKER), 1, 4), (Some(WORKER), 5, 5)]
     {
         let mut world = World::new(Contract::DeadLetter);
-        (world.recipient.worker, world.policy.attempts_max) = (worker, attempts_max);
+        world.recipient.worker = worker;
+        world.policy.attempts_max = attempts_max;
         world.publish(&".".repeat(500));
         let mut crashes = 0;
         for _ in 0..60 {
@@ -132,7 +134,8 @@ fn shared_expiry_leaves_all_attempts_for_own_failures() {
 #[test]
 fn suspect_is_the_only_message_of_its_worker() {
     let mut world = World::new(Contract::DeadLetter);
-    (world.recipient.worker, world.policy.attempts_max) = (Some(WORKER), 1);
+    world.recipient.worker = Some(WORKER);
+    world.policy.attempts_max = 1;
     world.publish("a");
     world.expect([0]);
     world.sleep(LEASE_MS - 1);
@@ -328,7 +331,8 @@ fn returned_suspect_needs_no_new_reservations() {
 fn log_sends_no_reservations_until_it_may_claim_the_worker() {
     let mut world = World::new(Contract::DeadLetter);
     world.add_retry_logs(200);
-    (world.recipient.worker, world.policy.attempts_max) = (Some(WORKER), 1);
+    world.recipient.worker = Some(WORKER);
+    world.policy.attempts_max = 1;
     world.publish("a");
     world.expect([0]);
     expire(&mut world);

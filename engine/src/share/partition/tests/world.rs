@@ -37,7 +37,8 @@ pub struct Log {
 impl Log {
     pub fn append(&mut self, batch: &[u8]) {
         assert!(batch.len() <= crate::limits::BATCH_BYTES_MAX);
-        let (mut batch, first) = (batch.to_vec(), self.end);
+        let mut batch = batch.to_vec();
+        let first = self.end;
         corelog_batch::stamp(&mut batch, first as i64, 0);
         self.end = BatchHeader::parse(&batch).unwrap().next_offset() as u64;
         self.batches.push((first..self.end, batch.into()));
@@ -49,7 +50,8 @@ impl Log {
 
     /// Returns `None` while the fetch waits.
     fn fetch(&self, fetch: &Fetch, now: Monotonic) -> Option<CallResult> {
-        let (part, mut bytes) = (fetch.partitions[0], 0);
+        let part = fetch.partitions[0];
+        let mut bytes = 0;
         let is_committed = !fetch.isolation.is_uncommitted();
         let unstable = self.open_from.filter(|_| is_committed);
         let batches = self.batches[self.index_of(part.offset.0)..]
@@ -60,7 +62,8 @@ impl Log {
                     && unstable.is_none_or(|from| batch.0.start < from)
             });
         let batches = Vec::from_iter(batches.map(|batch| batch.1.clone()));
-        let (log_start_offset, high_watermark) = (Offset(self.start), Offset(self.end));
+        let log_start_offset = Offset(self.start);
+        let high_watermark = Offset(self.end);
         let result = if !(self.start..=self.end).contains(&part.offset.0) {
             Err(FetchRejection {
                 rejection: Rejection::OffsetOutOfRange(None),
@@ -144,7 +147,8 @@ pub struct World {
 
 impl World {
     pub fn new(contract: Contract) -> Self {
-        let (mut image, mut ids) = (image_with_broker(1), sequential_ids());
+        let mut image = image_with_broker(1);
+        let mut ids = sequential_ids();
         create(&mut image, &request("orders", 1), &mut ids);
         create(&mut image, &request("dlq", 1), &mut ids);
         create(&mut image, &request("retries", 1), &mut ids);
@@ -248,7 +252,8 @@ impl World {
             kind: SubscriptionKind::Share,
             start_offsets: Vec::new(),
         };
-        let (image, defaults) = (&self.image, TopicDefaults::default());
+        let image = &self.image;
+        let defaults = TopicDefaults::default();
         let records = crate::controller::subscribe(image, &request, &defaults, &mut ids);
         apply_all(&mut self.image, &records.unwrap());
     }
@@ -262,7 +267,8 @@ impl World {
             partitions: Some(2 * offsets.len() as u32),
             ..TopicChange::default()
         };
-        let (defaults, mut ids) = (TopicDefaults::default(), sequential_ids());
+        let defaults = TopicDefaults::default();
+        let mut ids = sequential_ids();
         let plan = change_topic(&self.image, &change, &defaults, &mut ids);
         apply_all(&mut self.image, &plan.unwrap().records);
         let slot_epoch = self.image.slot_map(topic).unwrap().epoch();
@@ -280,15 +286,14 @@ impl World {
     /// Replays these batches of the retry log.
     pub fn load(&self, indexes: Range<usize>) -> Result<SharePartition, String> {
         let mut effects = Vec::new();
-        let (cx, batches) = (&mut self.context(&mut effects), &self.log.batches[indexes]);
+        let cx = &mut self.context(&mut effects);
+        let batches = &self.log.batches[indexes];
         let mut partition = SharePartition::new(self.log_id, cx);
         batches
             .iter()
             .try_for_each(|batch| partition.replay(&batch.1, cx))?;
-        let (start, end) = (
-            batches.first().map_or(0, |batch| batch.0.start),
-            batches.last().map_or(0, |batch| batch.0.end),
-        );
+        let start = batches.first().map_or(0, |batch| batch.0.start);
+        let end = batches.last().map_or(0, |batch| batch.0.end);
         partition.activate(Offset(start)..Offset(end), cx)?;
         Ok(partition)
     }

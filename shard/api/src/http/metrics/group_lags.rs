@@ -153,7 +153,8 @@ impl Series {
             self.metrics.records = self.metrics.records.saturating_sub(empty);
         }
         if self.metrics.records == 0 {
-            (self.metrics.bytes, self.metrics.retention_percent) = (0, 0);
+            self.metrics.bytes = 0;
+            self.metrics.retention_percent = 0;
         }
         let mut largest = self.cursors.iter().take(AGE_LOOKUPS_MAX);
         let is_known = |cursor: &Cursor| {
@@ -187,7 +188,8 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
     service.lag().retain_current(&mut logs);
     // Retries for one offline partition would use up the time of all other groups.
     let service = &service.with_routing(Routing::ClusterWithoutRetries);
-    let (mut collected, mut observed) = (Vec::<Series>::new(), Vec::new());
+    let mut collected = Vec::<Series>::new();
+    let mut observed = Vec::new();
     let mut result = GroupLags::default();
     let collect_all = async {
         let mut limit = SharedLimit::new(LAGS_MAX);
@@ -302,7 +304,8 @@ fn topic_series(
     let topics = lags
         .chunk_by(|(left, _), (right, _)| left.topic == right.topic)
         .filter_map(|lags| {
-            let (mut series, mut statuses) = (Series::default(), Vec::new());
+            let mut series = Series::default();
+            let mut statuses = Vec::new();
             let metrics = &mut series.metrics;
             for (id, lag) in lags {
                 let stats = lag.stats.ok()?;

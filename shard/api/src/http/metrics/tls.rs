@@ -18,7 +18,8 @@ impl Snapshot {
                 .filter_map(|(_, core)| core.shard_counters.get(&counter))
                 .sum()
         };
-        let (mut established, mut failed) = (Vec::new(), Vec::new());
+        let mut established = Vec::new();
+        let mut failed = Vec::new();
         for (outcome, value) in Outcome::LABELS {
             let (samples, name) = match outcome {
                 Outcome::Tls | Outcome::Plaintext => (&mut established, "transport"),

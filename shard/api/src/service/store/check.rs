@@ -86,7 +86,8 @@ impl ObjectStore<'_> {
         };
         let next = match cursor {
             Cursor::Segments(topic, partition, offset) => {
-                let (topic, partition) = (TopicId(topic.to_be_bytes()), PartitionIndex(partition));
+                let topic = TopicId(topic.to_be_bytes());
+                let partition = PartitionIndex(partition);
                 Some(
                     check
                         .segments(PartitionId { topic, partition }, offset)
@@ -148,14 +149,13 @@ impl Check<'_> {
         if log.is_stale {
             return Err(Rejection::OffsetNotAvailable.into());
         }
-        let (topic, offset) = (
-            u128::from_be_bytes(id.topic.0),
-            if id == from { offset } else { 0 },
-        );
+        let topic = u128::from_be_bytes(id.topic.0);
+        let offset = if id == from { offset } else { 0 };
         if offset == 0 && shard.image(|image| first_uploaded(image, id.topic)) == Some(id) {
             self.topic_state(id.topic).await?;
         }
-        let (mut window, mut manifest) = (Window::default(), Manifest::default());
+        let mut window = Window::default();
+        let mut manifest = Manifest::default();
         if let Some(name) = ObjectName::manifest_of(&log) {
             match self
                 .objects
@@ -282,9 +282,11 @@ impl Check<'_> {
         from: u64,
         end: Option<u64>,
     ) -> Result<BTreeMap<String, corelog_store::ObjectInfo>> {
-        let (prefix, mut listed) = (Kind::Part.prefix(id), BTreeMap::new());
+        let prefix = Kind::Part.prefix(id);
+        let mut listed = BTreeMap::new();
         let bound = |offset: u64| self.objects.path(&format!("{prefix}{offset:020}"));
-        let (mut after, end) = (bound(from), end.map(bound));
+        let mut after = bound(from);
+        let end = end.map(bound);
         for _ in 0..LISTINGS_MAX {
             let mut page = self.objects.list(&prefix, Some(&after), PATHS_MAX).await?;
             page.retain(|object| end.as_ref().is_none_or(|end| object.path < *end));
@@ -377,7 +379,8 @@ impl Check<'_> {
             .first()
             .is_some_and(|current| current.id == entry.id && current.state == ObjectState::Pinned);
         for (id, (first, end)) in &entry.references {
-            let (topic, last) = (self.service.audit_name(id.topic), end.0.saturating_sub(1));
+            let topic = self.service.audit_name(id.topic);
+            let last = end.0.saturating_sub(1);
             let offsets = if last > first.0 {
                 format!("within offsets {first} to {last}")
             } else {

@@ -46,7 +46,9 @@ impl<'a> ObjectStore<'a> {
     /// Lists the topics of all clusters that share the store: up to `size` of them, after the token `after`.
     pub async fn list_topics(self, after: &str, size: usize) -> Result<TopicPage> {
         self.service.require_operator()?;
-        let (own, mut list, mut weight) = (self.own_namespace()?, TopicPage::default(), 0);
+        let own = self.own_namespace()?;
+        let mut list = TopicPage::default();
+        let mut weight = 0;
 
         let clusters = own.store.directories("").await.map_err(unavailable)?;
         for cluster in clusters.into_iter().filter(|cluster| {

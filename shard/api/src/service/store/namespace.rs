@@ -66,7 +66,8 @@ impl Manifests {
     fn add(&mut self, partition: u32, manifest: Manifest, time_ms: i64) {
         let age = |topic: &TopicDescription, time_ms| (topic.revision, topic.partitions, time_ms);
         if age(&manifest.topic, time_ms) > age(&self.description, self.described_at_ms) {
-            (self.description, self.described_at_ms) = (manifest.topic, time_ms);
+            self.description = manifest.topic;
+            self.described_at_ms = time_ms;
         }
         self.logs.insert(partition, manifest.log);
         self.updated_at_ms = self.updated_at_ms.max(time_ms);
@@ -404,7 +405,8 @@ impl Namespace<'_> {
             .manifest
             .map_or(0, |summary| summary.start.0)
             .max(from);
-        let (mut window, mut segments) = (Window::default(), manifest.segments.clone());
+        let mut window = Window::default();
+        let mut segments = manifest.segments.clone();
         let mut end = manifest.log.end.0;
         if let Some(page) = manifest.pages.iter().find(|page| page.end.0 > start) {
             let name = page.name(Kind::Page);
@@ -413,7 +415,8 @@ impl Namespace<'_> {
                     decode::<Vec<Extent>>(bytes)
                 })
                 .await?;
-            (segments, end) = (window.add(name, read).unwrap_or_default(), page.end.0);
+            segments = window.add(name, read).unwrap_or_default();
+            end = page.end.0;
         }
         segments.retain(|segment| segment.end.0 > start);
         let count = count_for(segments.iter().map(|segment| segment.bytes), bytes_min)
@@ -476,11 +479,9 @@ impl Namespace<'_> {
         part: &Needed,
         scan: impl FnOnce(Vec<Bytes>) -> T + Send + 'static,
     ) -> Result<(T, Option<Finding>)> {
-        let (path, size, blocks) = (
-            self.path(&part.name.path(id)),
-            part.size,
-            part.blocks.clone(),
-        );
+        let path = self.path(&part.name.path(id));
+        let size = part.size;
+        let blocks = part.blocks.clone();
         // The additional byte detects an object that is too long.
         let range = 0..size.unwrap_or(0).min(PART_BYTES_MAX) + 1;
         let read = found(&path, self.store.get_range(&path, range).await)?;

@@ -271,7 +271,8 @@ impl Restore<'_> {
     }
 
     async fn prepare(&self, progress: &mut Progress) -> Result<Cursor> {
-        let (mut original, interrupted) = (self.original().await?, self.find_interrupted().await?);
+        let mut original = self.original().await?;
+        let interrupted = self.find_interrupted().await?;
         let id = interrupted.unwrap_or_else(|| {
             let mut id = random_id();
             id[..8].copy_from_slice(&self.id_prefix());
@@ -312,7 +313,8 @@ impl Restore<'_> {
     /// Returns the id of an interrupted attempt.
     async fn find_interrupted(&self) -> Result<Option<TopicId>> {
         let prefix = self.id_prefix();
-        let (directories, mut after) = (format!("topics/{}", hex(&prefix)), None);
+        let directories = format!("topics/{}", hex(&prefix));
+        let mut after = None;
         while let Some(first) = self
             .target
             .list(&directories, after.as_deref(), 1)
@@ -342,7 +344,8 @@ impl Restore<'_> {
         original.logs = self.target.manifests(id).await?.logs(cursor.partitions);
         self.require_marker(id).await?;
         let copied = original.logs.iter().filter(|log| log.manifest.is_some());
-        let (found, expected) = (copied.count(), cursor.manifests);
+        let found = copied.count();
+        let expected = cursor.manifests;
         if found < expected {
             let detail = format!(
                 "the topic was not created, because only {found} of its {expected} copied manifests still exist; repeat the restore"
@@ -410,13 +413,11 @@ impl Restore<'_> {
         progress: &mut Progress,
     ) -> Result<()> {
         let partition = PartitionIndex(cursor.partition);
-        let (from, to) = (
-            PartitionId {
-                topic: self.source_topic,
-                partition,
-            },
-            PartitionId { topic, partition },
-        );
+        let from = PartitionId {
+            topic: self.source_topic,
+            partition,
+        };
+        let to = PartitionId { topic, partition };
         let Some((mut manifest, staged)) = self.staged_manifest(from, to, cursor, progress).await?
         else {
             cursor.partition += 1;
@@ -481,7 +482,8 @@ impl Restore<'_> {
 
         // The copy must describe the new topic, so that it can be restored in turn.
         let description = &mut manifest.topic;
-        (description.tenant, description.tenant_id) = (self.options.tenant.clone(), self.tenant);
+        description.tenant = self.options.tenant.clone();
+        description.tenant_id = self.tenant;
         description.name.clone_from(&self.options.name);
         // Without a revision, it is older than every description that this cluster writes.
         description.revision = None;
@@ -499,7 +501,9 @@ impl Restore<'_> {
             .await
             .map_err(unavailable)?;
         cursor.manifests = cursor.manifests.saturating_add(1);
-        (cursor.partition, cursor.manifest, cursor.offset) = (cursor.partition + 1, None, 0);
+        cursor.partition = cursor.partition + 1;
+        cursor.manifest = None;
+        cursor.offset = 0;
         Ok(())
     }
 
@@ -522,7 +526,9 @@ impl Restore<'_> {
                 manifest => return Ok(Some((manifest.map_err(lost)?, path(name)))),
             }
         }
-        (cursor.manifest, cursor.offset, cursor.references) = (None, 0, 0);
+        cursor.manifest = None;
+        cursor.offset = 0;
+        cursor.references = 0;
         let manifest = match self.source.newest_manifest(from).await? {
             Ok(Some((manifest, _))) => manifest,
             Ok(None) => return Ok(None),
@@ -605,7 +611,9 @@ impl Restore<'_> {
         window: &mut Window,
         mut skipped: usize,
     ) -> Result<(Vec<(Offset, PayloadRef)>, usize)> {
-        let (start, mut references, mut end) = (manifest.log.start, Vec::new(), None);
+        let start = manifest.log.start;
+        let mut references = Vec::new();
+        let mut end = None;
         let parts = window
             .needed
             .iter()
@@ -623,7 +631,8 @@ impl Restore<'_> {
         });
         let mut scans = stream::iter(scans).buffered(READS_MAX);
         while let Some((name, skipped, scanned)) = scans.next().await {
-            let (earlier, (new, finding)) = (references.len(), scanned?);
+            let earlier = references.len();
+            let (new, finding) = scanned?;
             references.extend(new);
             let count = count_for(
                 references.iter().map(|(_, reference)| reference.size),
@@ -658,7 +667,8 @@ impl Restore<'_> {
             last,
         }: &Payload,
     ) -> Result<Option<Finding>> {
-        let (id, size) = (reference.id, Some(reference.size));
+        let id = reference.id;
+        let size = Some(reference.size);
         let from = self.source.path(&payload_path(owner, id));
         if let Err(finding) = self.source.check_size(&from, size).await? {
             return Ok(Some(finding));

@@ -149,7 +149,8 @@ impl Tracer<'_> {
 
     /// The consumer groups that have no retry logs for the topic.
     async fn list_consumer_groups(&mut self) -> Vec<String> {
-        let (mut names, mut listed) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut listed = 0;
         let subscriptions = self.service.subscriptions();
         let visit = async |listing: GroupListing| {
             listed += 1;

@@ -207,7 +207,8 @@ impl Tracer<'_> {
         };
         self.inspect_redriven(group, subjects, &dead_letters, &mut inspections)
             .await;
-        let (mut verdicts, mut last_read) = (Vec::new(), None);
+        let mut verdicts = Vec::new();
+        let mut last_read = None;
         for (subject, inspection) in subjects.iter().zip(inspections) {
             consume_budget().await;
             let partition = subject.position.partition;
@@ -263,7 +264,8 @@ impl Tracer<'_> {
                 .as_ref()
                 .is_ok_and(|inspection| inspection.stage == Stage::Passed)
         };
-        let (mut redriven, mut results) = (Vec::new(), Vec::new());
+        let mut redriven = Vec::new();
+        let mut results = Vec::new();
         for (subject, result) in subjects.iter().zip(inspections) {
             if is_passed(result)
                 && dead_letters

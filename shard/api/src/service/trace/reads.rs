@@ -56,7 +56,8 @@ impl Tracer<'_> {
     pub(super) async fn await_dead_letter_topic(&self, group: &TracedGroup) {
         let service = self.service;
         let is_missing = group.logs.as_ref().is_some_and(|logs| {
-            let (tenant, name) = (&service.principal.tenant, &logs.policy.dead_letter_topic);
+            let tenant = &service.principal.tenant;
+            let name = &logs.policy.dead_letter_topic;
             service
                 .shard
                 .image(|image| image.topic_named(tenant, name).is_none())
@@ -183,10 +184,8 @@ impl Tracer<'_> {
         let mut reservation = timeout(RESERVE_TIMEOUT, reserve).await?;
         let now = service.shard.now().monotonic;
         let fetch = search_read(vec![requested], Isolation::ReadUncommitted, now);
-        let (origin, owner) = (
-            Origin::Broker(service.principal.tenant_id),
-            service.route(log).ok()?,
-        );
+        let origin = Origin::Broker(service.principal.tenant_id);
+        let owner = service.route(log).ok()?;
         let response = service
             .shard
             .send_from(origin, owner, Request::Fetch(fetch))

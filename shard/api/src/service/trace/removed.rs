@@ -85,8 +85,8 @@ impl Tracer<'_> {
             is_truncated: false,
         };
         let is_wanted = |dead_letter: &DeadLetter| {
-            let (partition, message) =
-                (PartitionIndex(dead_letter.partition), &dead_letter.message);
+            let partition = PartitionIndex(dead_letter.partition);
+            let message = &dead_letter.message;
             ends.get(&partition)
                 .is_some_and(|end| message.offset < *end)
                 && selects(query, partition, message)
@@ -173,7 +173,8 @@ impl Tracer<'_> {
         let requests =
             asked.map(|(&partition, &below)| (logs.of(partition), FindCopies { below, key }));
         let results = self.service.share_groups().call_each(requests).await;
-        let (mut is_complete, mut expired) = (ends.len() <= RETRY_LOGS_MAX, 0_u64);
+        let mut is_complete = ends.len() <= RETRY_LOGS_MAX;
+        let mut expired = 0_u64;
         for (&partition, result) in ends.keys().zip(results) {
             let Ok(found) = result else {
                 is_complete = false;
@@ -209,7 +210,8 @@ impl Tracer<'_> {
 
     /// Reads the position, because only that tells whether compaction has removed its message.
     async fn is_removed(&mut self, SourcePosition { partition, offset }: SourcePosition) -> bool {
-        let (service, source) = (self.service, self.source(partition));
+        let service = self.service;
+        let source = self.source(partition);
         match service.dead_letters().read_batches(source, offset, 1).await {
             Ok((read, _reservation)) if !read.batches.is_empty() => {
                 let _permit = service.shard.validation_permits.acquire().await;
@@ -243,6 +245,7 @@ fn selects(query: &TraceQuery, partition: PartitionIndex, message: &Message) -> 
 }
 
 fn id_of(query: &TraceQuery, partition: PartitionIndex, message: &Message) -> String {
-    let (topic, offset) = (query.source.bytes(), message.offset.get());
+    let topic = query.source.bytes();
+    let offset = message.offset.get();
     stable_message_id(message.headers.refs(), topic, partition.get(), offset).into_owned()
 }

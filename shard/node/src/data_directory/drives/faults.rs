@@ -125,7 +125,8 @@ impl StartWatch {
         // The awaited drive is the first, and never completes a probe.
         let states = std::iter::repeat_n(DriveState::Online, 1 + others.len());
         let mut watch = DriveWatch::new(states, self.timeout.as_millis() as u64);
-        let (stopwatch, mut has_warned) = (Stopwatch::start(), false);
+        let stopwatch = Stopwatch::start();
+        let mut has_warned = false;
         while !is_done_within(Duration::from_millis(DriveWatch::ROUND_MS), &is_done) {
             let indexes = DriveIndex::all(1 + others.len()).skip(1);
             for ((index, other), probe) in indexes.zip(&others).zip(&mut probes) {

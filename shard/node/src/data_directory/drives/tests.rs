@@ -88,7 +88,8 @@ impl Mounts {
 
     /// Runs `action` while every access to `file` fails, because it is a directory.
     fn while_broken<T>(&self, file: &str, action: impl FnOnce() -> T) -> T {
-        let (file, aside) = (self.0.join(file), self.0.join("intact"));
+        let file = self.0.join(file);
+        let aside = self.0.join("intact");
         let exists = fs::rename(&file, &aside).is_ok();
         fs::create_dir(&file).unwrap();
         let result = action();
@@ -610,7 +611,8 @@ fn restart_check_does_not_read_the_current_drives() {
 fn replacement_that_is_not_mounted_leaves_the_store_trusted() {
     let mounts = Mounts::new();
     let drives = mounts.open("ab").drives;
-    let (home, removed) = (&drives[0].path, [drives[1].id.to_string()]);
+    let home = &drives[0].path;
+    let removed = [drives[1].id.to_string()];
     fs::write(metadata_store::path(home), "").unwrap();
     mounts.open_as(1, "ax", &removed).unwrap_err();
     assert!(!metadata_store::is_stale(home).unwrap());

@@ -165,7 +165,8 @@ impl Drives {
         let moving = self
             .copy(transfer, moving, DirectoryMove::copy_rest)
             .await?;
-        let (source, target) = (moving.clone(), moving.clone());
+        let source = moving.clone();
+        let target = moving.clone();
         let published = match self.run(from, move |_| source.retire_original()).await {
             Ok(true) => self.run(to, move |_| target.publish_copy()).await,
             Ok(false) => return Err(io::ErrorKind::StorageFull.into()),

@@ -32,7 +32,8 @@ impl Drives {
             loop {
                 tokio::time::sleep(PROBE_INTERVAL).await;
                 // `open` also waits for a quorum, which may need this broker. An open store can do without the home.
-                let (home, mirrors) = (home.clone(), &self.0.mirrors);
+                let home = home.clone();
+                let mirrors = &self.0.mirrors;
                 if !mirrors.is_open()
                     && let Ok(Err(error)) =
                         spawn_blocking(move || home.watch.check_responds(&home.path)).await
@@ -80,7 +81,8 @@ impl Drives {
         step: impl FnOnce(DriveIndex, &Path) -> io::Result<T> + Clone + Send + 'static,
     ) -> io::Result<Vec<T>> {
         let runs = self.working().into_iter().map(|(index, _)| {
-            let (drive, step) = (self.list()[index.get()].clone(), step.clone());
+            let drive = self.list()[index.get()].clone();
+            let step = step.clone();
             let run = spawn_blocking(move || drive.run(move |root| step(index, root)));
             async move { (index, run.await) }
         });

@@ -114,7 +114,8 @@ impl Scan {
         &mut self,
         list: impl Fn(usize, Option<FileId>) -> F,
     ) -> Option<Damage> {
-        let (mut suspect, mut reads) = (None, 0);
+        let mut suspect = None;
+        let mut reads = 0;
         for _ in 0..ROUND_PAGES_MAX {
             let FilePage {
                 mut files,
@@ -150,7 +151,8 @@ impl Scan {
                 }
                 continue;
             }
-            (suspect, self.from) = (None, next);
+            suspect = None;
+            self.from = next;
             if next.is_none() {
                 self.core = (self.core + 1) % self.cores;
                 if self.core == 0 {

@@ -31,7 +31,8 @@ impl Fixture {
             sent.borrow_mut().push((broker, reply));
             Box::pin(async { response.await.ok() })
         });
-        let (leader, acknowledged_by) = (watch::Sender::new(leader), watch::Sender::new(None));
+        let leader = watch::Sender::new(leader);
+        let acknowledged_by = watch::Sender::new(None);
         let mut relay = ReportRelay::new(
             send,
             leader.subscribe(),
@@ -151,7 +152,8 @@ async fn former_controller_neither_delays_nor_displaces_its_successor() {
 
 #[test]
 fn repeated_report_keeps_its_place() {
-    let (mut queue, now) = (ReportQueue::default(), Monotonic::default());
+    let mut queue = ReportQueue::default();
+    let now = Monotonic::default();
     push_all(&mut queue, 0..2, now);
     queue.push(replica(0), established(2), now);
     push_all(&mut queue, 0..2, now);
@@ -161,7 +163,8 @@ fn repeated_report_keeps_its_place() {
 
 #[test]
 fn report_expires_unless_it_is_repeated() {
-    let (mut queue, now) = (ReportQueue::default(), Monotonic::default());
+    let mut queue = ReportQueue::default();
+    let now = Monotonic::default();
     push_all(&mut queue, 0..3, now);
     push_all(&mut queue, 1..2, now.plus_ms(1));
     assert_eq!(pop_all(&mut queue, now.plus_ms(EXPIRY_MS)), [message(1, 1)]);
@@ -170,7 +173,8 @@ fn report_expires_unless_it_is_repeated() {
 
 #[test]
 fn queue_is_bounded() {
-    let (mut queue, now) = (ReportQueue::default(), Monotonic::default());
+    let mut queue = ReportQueue::default();
+    let now = Monotonic::default();
     push_all(&mut queue, 0..QUEUED_MAX + 1, now);
     assert_eq!(pop_all(&mut queue, now).len(), QUEUED_MAX);
     assert_eq!(queue.counters.overflowed_reports.load(Ordering::Relaxed), 1);

@@ -196,7 +196,8 @@ impl World {
             owned: BTreeSet::new(),
             positions: BTreeMap::new(),
         };
-        let (epochs, sources) = (self.leader_epochs(), self.source_partitions());
+        let epochs = self.leader_epochs();
+        let sources = self.source_partitions();
         let deadline_us = self.now_us + RELEASE_TIMEOUT_US;
         while member.positions.len() < sources.len() && self.now_us < deadline_us {
             match self.advance_newcomer(&mut member, &sources, start) {

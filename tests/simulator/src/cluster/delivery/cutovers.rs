@@ -44,13 +44,15 @@ impl World {
 
     /// Adds partitions to the source topic if that is due. The changes are spread over the safety phase.
     pub(in crate::cluster) fn grow_if_due(&mut self) {
-        let (planned, started) = (self.plan.administrator.growths, self.shares.growths);
+        let planned = self.plan.administrator.growths;
+        let started = self.shares.growths;
         let is_due = self.trace.events() * (planned + 1) > self.plan.steps * (started + 1);
         if started >= planned || !(is_due || self.rng.one_in(50)) {
             return;
         }
         let partitions = self.source_partitions();
-        let (topic, count) = (partitions[0].topic, partitions.len() as u32);
+        let topic = partitions[0].topic;
+        let count = partitions.len() as u32;
         let slot = self
             .slot_map()
             .and_then(|slot_map| slot_map.table().slot_of(b"key-0"));
@@ -184,9 +186,11 @@ impl World {
         if topic.slot_map.is_none() && topic.settings.contract() == Contract::DeadLetter {
             return Ok(());
         }
-        let (map, hashes) = (topic.current_slots(), topic.checked_hashes());
+        let map = topic.current_slots();
+        let hashes = topic.checked_hashes();
         for id in self.source_partitions() {
-            let (keys, lineage) = (self.committed_keys(id, 0)?, map.lineage(id.partition.0));
+            let keys = self.committed_keys(id, 0)?;
+            let lineage = map.lineage(id.partition.0);
             for other in (0..id.partition.0).filter(|other| !lineage.contains(other)) {
                 let shared = &keys & &self.committed_keys(sibling(id, other), 0)?;
                 ensure(shared.is_empty(), ONE_PARTITION, || {

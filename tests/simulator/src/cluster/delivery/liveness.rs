@@ -69,7 +69,8 @@ impl World {
                     .check_histories(|_, observed| observed.history.check_safety())
                     .and(Err(violation));
             }
-            let (before, until_us) = (progress(self), self.now_us + POLL_INTERVAL_US);
+            let before = progress(self);
+            let until_us = self.now_us + POLL_INTERVAL_US;
             while self.now_us < until_us && self.run_next_event()? {}
             if progress(self) != before {
                 since_us = self.now_us;

@@ -29,12 +29,14 @@ impl World {
         producer_sequence: Option<ProducerSequence>,
         transactional: bool,
     ) -> GeneratedBatch {
-        let (tag, is_owned) = (self.ledger.next_tag(), self.key_filter(target));
+        let tag = self.ledger.next_tag();
+        let is_owned = self.key_filter(target);
         let wall_ms = self.true_time().0;
         // Records of the liveness phase must not supersede a value that a replica wrongly has.
         let is_probe = self.in_liveness_phase && self.ledger.is_compacted(target);
         let prefix = if is_probe { "probe" } else { "key" };
-        let (plan, rng) = (&self.plan.messages, &mut self.rng);
+        let plan = &self.plan.messages;
+        let rng = &mut self.rng;
         let oldest = tag
             .checked_div(plan.batches_per_key)
             .filter(|_| !is_probe)

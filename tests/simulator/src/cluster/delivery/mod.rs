@@ -216,10 +216,8 @@ impl World {
             (Request::Fetch(fetch), Ok(Response::Fetched(parts))) => {
                 let log_start = match &parts[0].result {
                     Ok(fetched) => {
-                        let (from, end) = (
-                            fetch.partitions[0].offset.get(),
-                            fetched.high_watermark.get(),
-                        );
+                        let from = fetch.partitions[0].offset.get();
+                        let end = fetched.high_watermark.get();
                         self.ledger
                             .check_read(partition, from, end, &fetched.batches)?;
                         self.check_visibility(
@@ -380,7 +378,8 @@ impl World {
         self.shares.logs.iter().try_for_each(|(log, observed)| {
             check(&self.shares, observed).map_err(|Violation { invariant, details }| {
                 let Observed { group, status, .. } = observed;
-                let (plan, settings) = (&self.plan.delivery, &self.plan.core.share);
+                let plan = &self.plan.delivery;
+                let settings = &self.plan.core.share;
                 let context =
                     format!("group {group}, retry log {log}: {status:?}\n{plan:?}\n{settings:?}");
                 Violation::new(invariant, format!("{details}\n{context}"))
@@ -391,7 +390,8 @@ impl World {
     /// Whether producers may create batches for a partition. With share groups, the batches of each topic are
     /// spread over the safety phase.
     pub(super) fn may_publish(&self, target: Option<PartitionId>) -> bool {
-        let (plan, steps) = (&self.plan.delivery, self.plan.steps);
+        let plan = &self.plan.delivery;
+        let steps = self.plan.steps;
         if self.in_liveness_phase || plan.groups.is_empty() {
             return !self.in_liveness_phase;
         }

@@ -130,7 +130,8 @@ impl World {
             configs: vec![("corelog.key_order".into(), Some(key_order.into()))],
             ..TopicRequest::default()
         };
-        let (image, defaults) = (&self.consensus.image, self.topic_defaults());
+        let image = &self.consensus.image;
+        let defaults = self.topic_defaults();
         let records = create_topic(image, &request, &defaults, &mut || self.rng.id());
         self.commit_decision(records.map(|creation| creation.records));
     }
@@ -146,7 +147,8 @@ impl World {
             return;
         }
         if self.can_reach_metadata_log(id) && (self.in_liveness_phase || !self.rng.one_in(4)) {
-            let (image, defaults) = (&self.consensus.image, self.topic_defaults());
+            let image = &self.consensus.image;
+            let defaults = self.topic_defaults();
             let records = create_dead_letter_topic(image, retry, &defaults, &mut || self.rng.id());
             self.commit_decision(records);
         }
@@ -168,7 +170,8 @@ impl World {
         if plan.groups.is_empty() {
             return;
         }
-        let (group, policy) = (self.rng.pick(plan.groups), &plan.policy);
+        let group = self.rng.pick(plan.groups);
+        let policy = &plan.policy;
         let attempts = policy.attempts_max + self.rng.pick(&[0, policy.attempts_added]);
         let backoff_ms = policy.backoff_ms * self.rng.between(1, 2);
         if self.rng.one_in(2) {
@@ -187,7 +190,8 @@ impl World {
         if self.plan.delivery.committed_readers.contains(&group) {
             self.configure_group(group, "share.isolation.level", "read_committed".into());
         }
-        let (sources, is_shadow) = (self.source_partitions(), group == SHADOW_GROUP);
+        let sources = self.source_partitions();
+        let is_shadow = group == SHADOW_GROUP;
         let ends = sources
             .iter()
             .map(|source| self.invariants.committed_end(*source));
@@ -206,7 +210,8 @@ impl World {
                 starts.clone()
             },
         };
-        let (image, defaults) = (&self.consensus.image, self.topic_defaults());
+        let image = &self.consensus.image;
+        let defaults = self.topic_defaults();
         let records = subscribe(image, &request, &defaults, &mut || self.rng.id());
         self.commit_decision(records);
         self.observe_retry_logs(group, &starts);
@@ -214,7 +219,8 @@ impl World {
 
     /// Starts the histories of a group's new retry logs. Those without an element in `starts` start at offset 0.
     pub(super) fn observe_retry_logs(&mut self, group: &'static str, starts: &[Offset]) {
-        let (sources, known) = (self.source_partitions(), self.shares.logs_of(group));
+        let sources = self.source_partitions();
+        let known = self.shares.logs_of(group);
         let image = &self.consensus.image;
         let Some(retry) = image.retry_topic(group, sources[0].topic) else {
             return;
@@ -316,7 +322,8 @@ impl World {
         } else {
             group
         };
-        let (origins, targets) = (self.shares.logs_of(origin), self.shares.logs_of(group));
+        let origins = self.shares.logs_of(origin);
+        let targets = self.shares.logs_of(group);
         let from_offset = self.rng.pick(&[0, 0, 0, 10]);
         let state = if self.rng.one_in(4) {
             RedriveState::Paused
@@ -414,7 +421,8 @@ impl World {
         match (purpose, result) {
             (Purpose::Reset(index), _) => {
                 let reset = &mut history.resets[*index];
-                (reset.span, reset.is_confirmed) = (span, result.is_ok());
+                reset.span = span;
+                reset.is_confirmed = result.is_ok();
                 if result.is_ok() {
                     self.trace.reach(Feature::Resets);
                 }
@@ -452,7 +460,8 @@ impl World {
             .logs
             .values()
             .any(|log| !log.history.redrives.is_empty());
-        let (observed, totals) = (self.shares.log(pending.partition), &status.totals);
+        let observed = self.shares.log(pending.partition);
+        let totals = &status.totals;
         observed.status = status.clone();
         observed.history.statuses.push(Status {
             span,

@@ -214,10 +214,12 @@ impl World {
     /// Settles or extends some of the deliveries from one retry log.
     fn process_messages(&mut self, client: usize) {
         let unsettled = std::mem::take(&mut self.worker(client).unsettled);
-        let (log, mut actions) = (unsettled[0].log, Vec::new());
+        let log = unsettled[0].log;
+        let mut actions = Vec::new();
         for held in unsettled {
             let message = &self.delivery(held).message;
-            let (failure, redrives) = (messages::failure(&message.content), message.redrives);
+            let failure = messages::failure(&message.content);
+            let redrives = message.redrives;
             let failure = failure
                 .filter(|_| !self.shares.is_draining && (redrives == 0 || self.rng.one_in(3)));
             let choice = (!self.in_liveness_phase).then(|| self.rng.below(20));
@@ -241,7 +243,8 @@ impl World {
     }
 
     fn record_settlement(&mut self, held: Held, action: Action) -> usize {
-        let (span, reply) = (Span::open(self.now_us), Reply::Unknown);
+        let span = Span::open(self.now_us);
+        let reply = Reply::Unknown;
         let settlements = &mut self.delivery(held).settlements;
         settlements.push(Settlement {
             span,
@@ -255,7 +258,8 @@ impl World {
         let Some(route) = self.route(log).filter(|_| !actions.is_empty()) else {
             return;
         };
-        let (mut settlements, mut ranges) = (Vec::new(), Vec::new());
+        let mut settlements = Vec::new();
+        let mut ranges = Vec::new();
         for range in actions
             .chunk_by(|(a, x), (b, y)| (a.holder, a.offset + 1, x) == (b.holder, b.offset, y))
         {
@@ -321,7 +325,8 @@ impl World {
                 let reply = self.attribute(reply, held, range.len());
                 let end_us = self.now_us;
                 let settlement = &mut self.delivery(held).settlements[index];
-                (settlement.span.end_us, settlement.reply) = (end_us, reply);
+                settlement.span.end_us = end_us;
+                settlement.reply = reply;
                 let is_retried = reply == Reply::Unknown && settlement.action != Action::Forge;
                 if is_retried && !self.worker(pending.client).uses_sessions && !self.rng.one_in(4) {
                     self.worker(pending.client).unsettled.push(held);

@@ -174,7 +174,8 @@ impl World {
 
     /// Checks that a restore would find the current state of every topic that has been tiered. Returns their paths.
     fn current_topic_states(&self) -> Result<Vec<&String>, Violation> {
-        let (image, mut paths) = (&self.consensus.image, Vec::new());
+        let image = &self.consensus.image;
+        let mut paths = Vec::new();
         for (id, partition) in image.partitions() {
             let topic = image.topic(id.topic);
             let Some(topic) = topic.filter(|_| id.partition.0 == 0 && partition.remote.is_some())
@@ -186,7 +187,8 @@ impl World {
                 let starts = state.logs.iter().map(|log| log.start);
                 state.description.settings == topic.settings && starts.eq(topic.iter().map(start))
             };
-            let (prefix, mut objects) = (Kind::State.prefix(id), self.objects.store.objects.iter());
+            let prefix = Kind::State.prefix(id);
+            let mut objects = self.objects.store.objects.iter();
             let newest = objects.rfind(|(path, _)| path.starts_with(&prefix));
             ensure(
                 newest.is_some_and(|(_, bytes)| decode(bytes).is_ok_and(is_current)),

@@ -66,7 +66,8 @@ impl World {
         (partition, request): (PartitionId, Request),
         purpose: ObjectRequest,
     ) -> Option<RequestId> {
-        let (route, kind) = (self.route(partition)?, RequestKind::Object(purpose));
+        let route = self.route(partition)?;
+        let kind = RequestKind::Object(purpose);
         let pending = PendingRequest::new(client, route, partition, 1_500, kind);
         Some(self.send_request(pending, request))
     }

@@ -56,7 +56,8 @@ impl World {
 
     /// Opens a session, or looks up a published payload as a download does.
     pub(in crate::cluster) fn run_uploader(&mut self, client: usize) -> Option<()> {
-        let (image, payloads) = (&self.consensus.image, &self.objects.payloads);
+        let image = &self.consensus.image;
+        let payloads = &self.objects.payloads;
         if self.in_liveness_phase {
             return None;
         }
@@ -113,7 +114,8 @@ impl World {
             sha256: DIGEST,
             ..session.reference.clone()
         };
-        let (path, content) = (self.path_of(&reference), Bytes::from_static(CONTENT));
+        let path = self.path_of(&reference);
+        let content = Bytes::from_static(CONTENT);
         let is_prompt = !self.rng.one_in(self.plan.objects.bad_upload_one_in);
         if is_prompt {
             self.objects.store.objects.insert(path, content);
@@ -206,7 +208,8 @@ impl World {
         let mut valid_until_ms = u64::MAX;
         for record in corelog_batch::record_refs(&header, &body).flatten() {
             let timestamp_ms = record.timestamp_ms(&header);
-            let (mut value, mut added) = (record.value, Vec::new());
+            let mut value = record.value;
+            let mut added = Vec::new();
             if value.is_some()
                 && let Some(upload) = self.choose_upload(topic)
             {
@@ -238,7 +241,8 @@ impl World {
         let Some(sent) = builder.build().ok().filter(|_| valid_until_ms < u64::MAX) else {
             return batch;
         };
-        let (index, sent) = (self.ledger.next_tag() as BatchIndex, sent.freeze());
+        let index = self.ledger.next_tag() as BatchIndex;
+        let sent = sent.freeze();
         let bytes = batches::validate(sent.clone()).bytes().clone();
         self.objects
             .payloads

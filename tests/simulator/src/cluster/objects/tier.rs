@@ -68,7 +68,8 @@ impl World {
         while self.plan.objects.is_enabled
             && let Some(record) = self.consensus.record(self.objects.tiers.checked_records)
         {
-            let (tiers, image) = (&mut self.objects.tiers, &self.consensus.image);
+            let tiers = &mut self.objects.tiers;
+            let image = &self.consensus.image;
             tiers.checked_records += 1;
             for topic in image.topics() {
                 let settings = &topic.settings;
@@ -110,7 +111,8 @@ impl World {
 
     /// Checks a remote log after a proposal from the leader of `epoch`.
     fn check_remote_log(&mut self, id: PartitionId, epoch: LeaderEpoch) -> CheckResult {
-        let (tiers, image) = (&mut self.objects.tiers, &self.consensus.image);
+        let tiers = &mut self.objects.tiers;
+        let image = &self.consensus.image;
         let Some((partition, log)) = image.partition(id).zip(image.remote_log(id)) else {
             return Ok(());
         };
@@ -186,7 +188,8 @@ impl World {
             segments.extend(page);
         }
         segments.extend(manifest.segments);
-        let (start, mut next) = (summary.start, summary.start.get());
+        let start = summary.start;
+        let mut next = summary.start.get();
         for segment in segments.iter().filter(|segment| segment.end > start) {
             let index: SegmentIndex =
                 decode(&load(self, segment.name(Kind::Index))?).map_err(invalid)?;
@@ -274,7 +277,8 @@ impl World {
         let image = &self.consensus.image;
         for replica in self.broker(id).running_cores()[core].state.replicas() {
             // A replica can be described in any phase.
-            let (partition, tiers) = (replica.partition(), replica.describe().remote);
+            let partition = replica.partition();
+            let tiers = replica.describe().remote;
             let start = tiers.map_or(replica.log().start(), |tiers| tiers.local_start);
             let is_tiered = image
                 .topic(partition.topic)

@@ -307,7 +307,8 @@ fn election_compares_all_responses(world: &mut World, _: u64) -> CheckResult {
 /// fails.
 fn pending_change_blocks_next_change(world: &mut World, _: u64) -> CheckResult {
     let moves = world.prepare_moves()?;
-    let (first, second) = (moves[0], moves[1]);
+    let first = moves[0];
+    let second = moves[1];
     let filter = HoldFilter {
         appends_to: vec![first.from, second.from],
         caught_up: true,
@@ -386,7 +387,8 @@ fn election_fences_withdrawn_set(world: &mut World, _: u64) -> CheckResult {
 /// a new log, and the leader fails.
 fn election_ignores_replacement_log(world: &mut World, _: u64) -> CheckResult {
     world.set_initial_roles()?;
-    let (lagging, lost) = (CONTROLLER, BrokerId(3));
+    let lagging = CONTROLLER;
+    let lost = BrokerId(3);
     world.hold_messages(HoldFilter {
         appends_to: vec![lagging],
         ..HoldFilter::default()
@@ -426,7 +428,8 @@ pub(super) fn two_voters() -> Plan {
 fn change_is_withdrawn_after_voter_loss(world: &mut World, _: u64) -> CheckResult {
     world.publish_batches(3)?;
     let partition = world.first_partition();
-    let (leader, from) = (world.voters()?[0], world.voters()?[1]);
+    let leader = world.voters()?[0];
+    let from = world.voters()?[1];
     let zone = world.broker(from).zone;
     let mut others = world.broker_ids().into_iter();
     let to = others.find(|id| *id != from && world.broker(*id).zone == zone);
@@ -434,7 +437,8 @@ fn change_is_withdrawn_after_voter_loss(world: &mut World, _: u64) -> CheckResul
     let mut others = world.broker_ids().into_iter();
     let bystander = others.rfind(|id| ![leader, from, to].contains(id));
     world.move_controller(bystander.unwrap_or(leader))?;
-    let (mut replica_count, mut is_pending) = (2, false);
+    let mut replica_count = 2;
+    let mut is_pending = false;
     for _ in 0..10_000 {
         // A new controller rejects commands until it knows which brokers are live.
         if replica_count == 2 {

@@ -162,7 +162,8 @@ fn set_up(world: &mut World) -> Result<Vec<Queue>, Violation> {
         kind: SubscriptionKind::Share,
         start_offsets: Vec::new(),
     };
-    let (image, defaults) = (&world.consensus.image, TopicDefaults::default());
+    let image = &world.consensus.image;
+    let defaults = TopicDefaults::default();
     let records = subscribe(image, &request, &defaults, &mut || world.rng.id());
     let is_subscribed = world.commit_decision(records);
     world.expect(is_subscribed, "the group subscribes")?;
@@ -369,7 +370,8 @@ fn nack_after_deletion(world: &mut World, variant: u64) -> CheckResult {
     }
     restart(world)?;
     let result = queue.settle(world, receipt, nack(10))?;
-    let (delivered, expired) = (queue.process(world)?.concat(), queue.expired(world)?);
+    let delivered = queue.process(world)?.concat();
+    let expired = queue.expired(world)?;
     let is_retried = result == Ok(Settled::Applied) && delivered == [0] && expired == 0;
     let is_reported = result == Err(Rejection::MessageLost) && expired == 1;
     ensure(is_retried || is_reported && !has_content, NACKS, || {
@@ -394,7 +396,8 @@ fn nack_on_full_disk(world: &mut World, variant: u64) -> CheckResult {
     queue.delete_records(world, 1)?;
     restart(world)?;
     world.report_disk_level(BrokerId(1), DiskLevel::Normal)?;
-    let (delivered, expired) = (queue.process(world)?.concat(), queue.expired(world)?);
+    let delivered = queue.process(world)?.concat();
+    let expired = queue.expired(world)?;
     let is_retried = delivered == [0] && expired == 0;
     let is_reported = first == Ok(Settled::Pending) && delivered.is_empty() && expired == 1;
     ensure(is_retried || is_reported && !is_copied, NACKS, || {
@@ -509,7 +512,8 @@ fn deletion_behind_retry(world: &mut World, _: u64) -> CheckResult {
         format!("{expired} of 2 are counted while the key waits")
     })?;
     world.run_for_ms(3_000)?;
-    let (delivered, expired) = (queue.process(world)?.concat(), queue.expired(world)?);
+    let delivered = queue.process(world)?.concat();
+    let expired = queue.expired(world)?;
     ensure(delivered == [0, 3] && expired == 2, LOSSES, || {
         format!("{delivered:?} are delivered, and {expired} are counted")
     })
@@ -541,7 +545,8 @@ fn expired_batch(world: &mut World, _: u64) -> CheckResult {
 }
 
 fn lost_reservation(world: &mut World, _: u64) -> CheckResult {
-    let (queues, worker) = (set_up(world)?, Some(WorkerId(1)));
+    let queues = set_up(world)?;
+    let worker = Some(WorkerId(1));
     queues[0].publish(world, "alice", Some("healthy"))?;
     queues[1].publish(world, "bob", Some("poison"))?;
     queues[0].lease_one(world, worker, 100)?;
@@ -560,7 +565,8 @@ fn lost_reservation(world: &mut World, _: u64) -> CheckResult {
 }
 
 fn suspect_beside_other_lease(world: &mut World, _: u64) -> CheckResult {
-    let (queues, worker) = (set_up(world)?, Some(WorkerId(1)));
+    let queues = set_up(world)?;
+    let worker = Some(WorkerId(1));
     queues[0].publish(world, "alice", Some("healthy"))?;
     queues[1].publish(world, "bob", Some("poison"))?;
     queues[0].lease_one(world, worker, 100)?;

@@ -319,7 +319,8 @@ fn log_failure_before_leader_assignment(world: &mut World, variant: u64) -> Chec
 }
 
 fn segment_is_lost(world: &mut World, variant: u64) -> CheckResult {
-    let (partition, follower) = (world.first_partition(), world.voters()?[1]);
+    let partition = world.first_partition();
+    let follower = world.voters()?[1];
     let is_sealed = |world: &World, base| {
         let files = world.broker(follower).disks[0].files(partition);
         files.is_some_and(|files| files.contains_key(&LogFile::Seal(Offset(base))))

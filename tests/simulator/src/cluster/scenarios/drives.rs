@@ -73,11 +73,9 @@ fn replica_leaves_its_drive(world: &mut World, variant: u64) -> CheckResult {
     let id = world.voters()?[variant as usize % 2];
     world.await_in_sync(&[id])?;
     let fault = DriveFault::ALL[variant as usize / 2];
-    let (drive, log, starts) = (
-        drive_of(world, id),
-        voting_log(world, id),
-        world.broker(id).start_count,
-    );
+    let drive = drive_of(world, id);
+    let log = voting_log(world, id);
+    let starts = world.broker(id).start_count;
     world.send_to(id);
     world.run_steps(3)?;
     world.inject_drive_fault(id, drive, fault)?;
@@ -108,7 +106,8 @@ fn leader_hands_over_before_it_changes_drives(world: &mut World, _: u64) -> Chec
     world.publish_batches(5)?;
     let voters = world.voters()?;
     world.await_in_sync(&voters)?;
-    let (id, partition) = (voters[0], world.first_partition());
+    let id = voters[0];
+    let partition = world.first_partition();
     world.inject_drive_fault(id, drive_of(world, id), DriveFault::Drain)?;
     world.run_until("the replica closes", |world| {
         world.broker(id).running_cores()[0]
@@ -139,7 +138,8 @@ fn failed_drives_of_a_majority_return(world: &mut World, variant: u64) -> CheckR
 
 /// If the record applied, the next start would miss a log that has never acknowledged anything.
 fn late_initialization_on_a_failed_drive(world: &mut World, _: u64) -> CheckResult {
-    let (id, partition) = (BrokerId(1), world.first_partition());
+    let id = BrokerId(1);
+    let partition = world.first_partition();
     world.run_for_ms(500)?;
     world.send_to(id);
     let mut proposal = None;

@@ -63,7 +63,8 @@ fn first_batches<const COUNT: usize>(world: &mut World) -> [BatchIndex; COUNT] {
 }
 
 fn delete_all_records(world: &mut World) -> CheckResult {
-    let (partition, end) = (world.first_partition(), world.committed_end());
+    let partition = world.first_partition();
+    let end = world.committed_end();
     let mut response = None;
     if let Some(id) = world.delete_records(SCENARIO_CLIENT, partition, end) {
         response = world.await_response(id)?;
@@ -75,7 +76,8 @@ fn delete_all_records(world: &mut World) -> CheckResult {
 /// loses power as soon as it is assigned.
 fn voter_misses_deletion(world: &mut World, variant: u64) -> CheckResult {
     let voters = world.voters()?;
-    let (leader, absent) = (voters[0], voters[1 + variant as usize % 2]);
+    let leader = voters[0];
+    let absent = voters[1 + variant as usize % 2];
     world.move_controller(world.third_broker(leader, absent))?;
     world.publish_batches(3)?;
     world.await_in_sync(&voters)?;

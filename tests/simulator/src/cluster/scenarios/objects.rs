@@ -68,11 +68,10 @@ fn tiered(mut plan: Plan) -> Plan {
         ],
     );
     settings.segment_bytes = 2 << 10;
-    (plan.objects.is_enabled, plan.objects.latency_us) = (true, 2_000);
-    (
-        plan.core.config.object_grace_ms,
-        plan.core.config.object_sweep_interval_ms,
-    ) = (2_000, 2_000);
+    plan.objects.is_enabled = true;
+    plan.objects.latency_us = 2_000;
+    plan.core.config.object_grace_ms = 2_000;
+    plan.core.config.object_sweep_interval_ms = 2_000;
     plan
 }
 
@@ -167,7 +166,8 @@ fn unsafe_recovery_below_remote_end(world: &mut World, _: u64) -> CheckResult {
 
 fn scrubber_repairs_unread_batch(world: &mut World, variant: u64) -> CheckResult {
     world.publish_batches(20)?;
-    let (partition, voters) = (world.first_partition(), world.voters()?);
+    let partition = world.first_partition();
+    let voters = world.voters()?;
     world.await_in_sync(&voters)?;
     let id = voters[variant as usize];
     let stored = |world: &World| on_disk(&world.broker(id).disks[0], partition, 0);

@@ -86,7 +86,8 @@ fn unsafe_recovery_from_one_replica(world: &mut World, variant: u64) -> CheckRes
 /// Publishes would stall if the lagging replica became part of every majority.
 fn removal_waits_for_a_lagging_replica(world: &mut World, variant: u64) -> CheckResult {
     let voters = set_up(world)?;
-    let (partition, lagging) = (world.first_partition(), voters[2]);
+    let partition = world.first_partition();
+    let lagging = voters[2];
     world
         .network
         .hold(move |envelope| is_append(envelope) && envelope.to == lagging);

@@ -107,7 +107,8 @@ fn flood_causes_no_duplicates(world: &mut World, variant: u64) -> CheckResult {
         4 => (brokers.iter()).for_each(|id| world.broker_mut(*id).wall_offset_ms = 3_600_000),
         // Retention deletes the batches, so the follower gets the producers from a snapshot.
         _ => {
-            let (partition, end) = (world.first_partition(), world.committed_end());
+            let partition = world.first_partition();
+            let end = world.committed_end();
             while (world.broker(leader).replica(partition))
                 .is_some_and(|(_, replica, _)| replica.log().start().get() < end)
             {
@@ -134,7 +135,8 @@ fn flood_causes_no_duplicates(world: &mut World, variant: u64) -> CheckResult {
 /// A follower replicates more producers than its budget holds, most of which are idle by then.
 fn catch_up_does_not_reactivate_producers(world: &mut World, _: u64) -> CheckResult {
     let brokers = world.voters()?;
-    let (leader, follower) = (brokers[0], brokers[2]);
+    let leader = brokers[0];
+    let follower = brokers[2];
     world.move_controller(leader)?;
     world.publish_batches(1)?;
     world.stop_broker(follower);

@@ -104,7 +104,8 @@ fn copied_bytes(world: &World) -> u64 {
 }
 
 fn copy_follows_its_rate_limit(world: &mut World, variant: u64) -> CheckResult {
-    let (voters, partition) = (super::operators::set_up(world)?, world.first_partition());
+    let voters = super::operators::set_up(world)?;
+    let partition = world.first_partition();
     let log_bytes = |world: &World| {
         let replica = world.broker(voters[0]).replica(partition);
         replica.map_or(0, |(_, replica, _)| replica.log().bytes())

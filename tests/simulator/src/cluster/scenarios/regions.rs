@@ -87,7 +87,8 @@ fn distant_regions_are_stable(world: &mut World, _: u64) -> CheckResult {
 /// The ledger checks that every acknowledged record survives.
 fn leader_region_fails(world: &mut World, variant: u64) -> CheckResult {
     let preferred = set_up(world)?;
-    let (loses_power, has_controller) = (variant & 1 == 0, variant & 2 == 0);
+    let loses_power = variant & 1 == 0;
+    let has_controller = variant & 2 == 0;
     world.move_controller(world.voters()?[usize::from(!has_controller)])?;
     world.publish_batches(10)?;
     world.isolate(preferred);
@@ -105,7 +106,8 @@ fn leader_region_fails(world: &mut World, variant: u64) -> CheckResult {
 
 fn replica_moves_to_the_leader_zone(world: &mut World, _: u64) -> CheckResult {
     let preferred = set_up(world)?;
-    let (partition, replicas) = (world.first_partition(), world.voters()?.split_off(1));
+    let partition = world.first_partition();
+    let replicas = world.voters()?.split_off(1);
     let has_replica = |world: &World| {
         world
             .consensus

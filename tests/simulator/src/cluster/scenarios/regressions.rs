@@ -160,7 +160,8 @@ fn one_of_two_logs_lost(world: &mut World, variant: u64) -> CheckResult {
 /// The move must not block the replacement of the lost voter.
 fn voter_lost_during_replica_move(world: &mut World, variant: u64) -> CheckResult {
     world.publish_batches(3)?;
-    let (partition, (from, to)) = (world.first_partition(), used_and_spare(world));
+    let partition = world.first_partition();
+    let (from, to) = used_and_spare(world);
     // A new controller rejects commands until it knows which brokers are live.
     world.run_for_ms(2_000)?;
     world.submit_command(AdminCommand::MoveReplica {
@@ -182,7 +183,8 @@ fn voter_lost_during_replica_move(world: &mut World, variant: u64) -> CheckResul
 fn wiped_broker_is_decommissioned(world: &mut World, variant: u64) -> CheckResult {
     world.publish_batches(3)?;
     world.run_for_ms(2_000)?;
-    let (partition, (lost, _)) = (world.first_partition(), used_and_spare(world));
+    let partition = world.first_partition();
+    let (lost, _) = used_and_spare(world);
     world.power_off(lost);
     world.wipe_disks(lost);
     world.run_until("the log is marked lost", |world| {
@@ -202,8 +204,10 @@ fn wiped_broker_is_decommissioned(world: &mut World, variant: u64) -> CheckResul
 
 /// One of two voters is a fence quorum, so the voter that has received no epoch entry can be elected.
 fn leader_with_empty_history(world: &mut World, _: u64) -> CheckResult {
-    let (partition, voters) = (world.first_partition(), world.voters()?);
-    let (first, empty) = (voters[0], voters[1]);
+    let partition = world.first_partition();
+    let voters = world.voters()?;
+    let first = voters[0];
+    let empty = voters[1];
     let to = world.third_broker(first, empty);
     let entries = |world: &World, id| {
         let replica = world.broker(id).replica(partition);
@@ -245,7 +249,8 @@ fn leader_with_empty_history(world: &mut World, _: u64) -> CheckResult {
 
 fn corrupt_leader_epoch(world: &mut World, _: u64) -> CheckResult {
     world.publish_batches(30)?;
-    let (partition, voters) = (world.first_partition(), world.voters()?);
+    let partition = world.first_partition();
+    let voters = world.voters()?;
     world.await_in_sync(&voters)?;
     let second = world.invariants.committed_from(partition, 1).next();
     let Some(batch) = second.map(|committed| committed.batch.clone()) else {
@@ -262,7 +267,8 @@ fn corrupt_leader_epoch(world: &mut World, _: u64) -> CheckResult {
 fn retention_during_follower_reset(world: &mut World, variant: u64) -> CheckResult {
     world.publish_batches(1)?;
     let voters = world.voters()?;
-    let (leader, follower) = (voters[0], voters[2]);
+    let leader = voters[0];
+    let follower = voters[2];
     world.move_controller(leader)?;
     let end = world.committed_end();
     world.isolate(follower);
@@ -283,8 +289,10 @@ fn retention_during_follower_reset(world: &mut World, variant: u64) -> CheckResu
 /// A follower cannot tell whether its log matches an append that does not name the epoch of the preceding record.
 fn history_pruned_before_log_start(world: &mut World, _: u64) -> CheckResult {
     world.publish_batches(3)?;
-    let (partition, voters) = (world.first_partition(), world.voters()?);
-    let (leader, follower) = (voters[0], voters[2]);
+    let partition = world.first_partition();
+    let voters = world.voters()?;
+    let leader = voters[0];
+    let follower = voters[2];
     world.await_in_sync(&voters)?;
     let last_replicated = Offset(world.committed_end() - 1);
     world
@@ -330,7 +338,8 @@ fn history_pruned_before_log_start(world: &mut World, _: u64) -> CheckResult {
 /// A disk is unmounted before its log is in the metadata, so the broker creates the log again. The
 /// first log lacks acknowledged records, and must not take the place of the second after a remount.
 fn disk_swap_before_initialization(world: &mut World, _: u64) -> CheckResult {
-    let (partition, voters) = (world.first_partition(), world.voters()?);
+    let partition = world.first_partition();
+    let voters = world.voters()?;
     let swapped = voters[2];
     let replica = |world: &World| world.consensus.image.replica(partition, swapped).copied();
     world.set_controller(voters[0]);

@@ -23,7 +23,8 @@ fn without_balancing() -> Plan {
 }
 
 fn planned_restart(world: &mut World, variant: u64) -> CheckResult {
-    let (is_drain, fails_over) = (variant & 1 == 1, variant & 2 == 2);
+    let is_drain = variant & 1 == 1;
+    let fails_over = variant & 2 == 2;
     world.publish_batches(3)?;
     let voters = world.voters()?;
     let broker = voters[0];

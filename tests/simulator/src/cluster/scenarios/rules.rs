@@ -134,7 +134,9 @@ fn create_divergent_leaders(
 ) -> Result<[BrokerId; 3], Violation> {
     world.publish_batches(1)?;
     let voters = world.voters()?;
-    let (first, second, last) = (voters[0], voters[1], voters[2]);
+    let first = voters[0];
+    let second = voters[1];
+    let last = voters[2];
     world.move_controller(last)?;
     world
         .network
@@ -176,7 +178,9 @@ fn swap_isolated_broker(
 fn late_acknowledgement_from_old_epoch(world: &mut World, _: u64) -> CheckResult {
     world.publish_batches(1)?;
     let voters = world.voters()?;
-    let (leader, ahead, other) = (voters[0], voters[1], voters[2]);
+    let leader = voters[0];
+    let ahead = voters[1];
+    let other = voters[2];
     world.move_controller(other)?;
     world.stall_batches(leader);
     world.network.hold(move |envelope| {
@@ -251,7 +255,8 @@ fn disk_silently_loses_promise(world: &mut World, _: u64) -> CheckResult {
 fn late_append_after_follower_restart(world: &mut World, _: u64) -> CheckResult {
     world.publish_batches(1)?;
     let voters = world.voters()?;
-    let (old_leader, slow) = (voters[0], voters[2]);
+    let old_leader = voters[0];
+    let slow = voters[2];
     world.move_controller(voters[1])?;
     let lagging_end = log_end_offset(world, slow);
     world.isolate(slow);
@@ -426,7 +431,8 @@ fn quiesced_followers(world: &World, leader: BrokerId) -> usize {
 fn quiesced_follower_is_fenced(world: &mut World, _: u64) -> CheckResult {
     world.publish_batches(1)?;
     let voters = world.voters()?;
-    let (old_leader, controller) = (voters[0], voters[1]);
+    let old_leader = voters[0];
+    let controller = voters[1];
     world.move_controller(controller)?;
     world.run_until("both followers are quiesced", |world| {
         quiesced_followers(world, old_leader) == 2

@@ -132,7 +132,9 @@ fn figure_8(world: &mut World, variant: u64) -> CheckResult {
 fn stalled_writes_complete_late(world: &mut World, variant: u64) -> CheckResult {
     world.publish_batches(2)?;
     let voters = world.voters()?;
-    let (leader, slow, other) = (voters[0], voters[1], voters[2]);
+    let leader = voters[0];
+    let slow = voters[1];
+    let other = voters[2];
     world.move_controller(other)?;
     world.stall(leader);
     world.stall(slow);
@@ -309,7 +311,8 @@ fn acknowledgement_matches_record(world: &mut World, variant: u64) -> CheckResul
 fn disk_wiped_during_election(world: &mut World, variant: u64) -> CheckResult {
     world.publish_batches(3)?;
     let voters = world.voters()?;
-    let (step, unmounts) = (variant / 2, variant % 2 == 1);
+    let step = variant / 2;
+    let unmounts = variant % 2 == 1;
     world.plan.restart_delay_us = 20_000;
     world.kill(voters[0]);
     world.run_steps(step)?;
@@ -344,7 +347,8 @@ pub(super) fn one_spare_broker() -> Plan {
 fn zone_loss_during_replica_move(world: &mut World, variant: u64) -> CheckResult {
     world.publish_batches(3)?;
     let partition = world.first_partition();
-    let (step, failure_case) = (variant / 3 * 4, variant % 3);
+    let step = variant / 3 * 4;
+    let failure_case = variant % 3;
     let has_replica = |id| world.consensus.image.replica(partition, id).is_some();
     let (from, to) = if has_replica(BrokerId(3)) {
         (BrokerId(3), BrokerId(4))

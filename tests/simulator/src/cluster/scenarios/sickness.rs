@@ -18,7 +18,8 @@ pub const SCENARIOS: &[Scenario] = &[Scenario {
 fn sick_leader_is_demoted(world: &mut World, variant: u64) -> CheckResult {
     world.publish_batches(2)?;
     let voters = world.voters()?;
-    let (sick, sickness) = (voters[0], SICKNESSES[variant as usize / 2]);
+    let sick = voters[0];
+    let sickness = SICKNESSES[variant as usize / 2];
     world.move_controller(voters[variant as usize % 2])?;
     world.sicken(sick, sickness);
     if sickness == Sickness::LossyLink {

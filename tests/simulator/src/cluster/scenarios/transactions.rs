@@ -125,7 +125,8 @@ fn standalone(mut plan: Plan) -> Plan {
     let internal = plan.offsets_topic.iter_mut();
     let internal = internal.chain(&mut plan.transactions.coordinators);
     for topic in plan.topics.iter_mut().chain(internal) {
-        (topic.replicas, topic.settings.durability) = (1, Durability::OneDisk);
+        topic.replicas = 1;
+        topic.settings.durability = Durability::OneDisk;
     }
     plan
 }
@@ -163,7 +164,8 @@ fn verification_after_marker(world: &mut World, variant: u64) -> CheckResult {
 
 fn coordinator_fails_before_decision(world: &mut World, _: u64) -> CheckResult {
     world.run_for_ms(500)?;
-    let (log, partition) = (coordinator(world), world.user_partitions()[0]);
+    let log = coordinator(world);
+    let partition = world.user_partitions()[0];
     let [leader, ..] = roles(world, log);
     world.await_commit_request()?;
     world.suspend_producers();
@@ -197,7 +199,8 @@ fn marker_truncated(world: &mut World, _: u64) -> CheckResult {
 }
 
 fn crash_during_swap(world: &mut World, variant: u64) -> CheckResult {
-    let (id, partition) = (BrokerId(1), world.user_partitions()[0]);
+    let id = BrokerId(1);
+    let partition = world.user_partitions()[0];
     let file_names = |world: &World| -> Vec<LogFile> {
         let files = world.broker(id).disks[0]
             .files(partition)

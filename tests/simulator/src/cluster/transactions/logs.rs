@@ -151,7 +151,8 @@ impl Log {
                 State::Visible | State::Undecided => None,
             };
             ensure(situation.is_some(), LATEST_VALUES, || {
-                let (offset, key) = (record.offset, &record.key);
+                let offset = record.offset;
+                let key = &record.key;
                 format!("{} lacks offset {offset} ({key:?}, {state:?})", context())
             })?;
             trace.cover(situation.unwrap_or_default());
@@ -200,7 +201,8 @@ impl World {
             if phase != LogPhase::Ready {
                 continue;
             }
-            let (end, stable) = (offsets.high_watermark.get(), offsets.stable_end().get());
+            let end = offsets.high_watermark.get();
+            let stable = offsets.stable_end().get();
             log.replicas.insert(id, (incarnation, end, stable));
             // A restarted, reopened or replaced log has a lower high watermark.
             let previous =
@@ -231,7 +233,8 @@ impl World {
             else {
                 return Ok(());
             };
-            let (base, producer) = (batch.base, header.producer_id);
+            let base = batch.base;
+            let producer = header.producer_id;
             log.end = batch.end;
             let is_commit = records
                 .first()
@@ -334,7 +337,8 @@ impl World {
             .flat_map(log_inspection::parse_batches)
         {
             let context = || {
-                let (base, aborted) = (batch.base, &fetched.aborted);
+                let base = batch.base;
+                let aborted = &fetched.aborted;
                 format!(
                     "batch {base} of {partition} from broker {broker} (stable up to {stable}, {aborted:?})"
                 )
@@ -382,7 +386,8 @@ impl World {
         let Some((_, replica, disk)) = found else {
             return Vec::new();
         };
-        let (start, end) = (replica.log().start(), replica.high_watermark());
+        let start = replica.log().start();
+        let end = replica.high_watermark();
         let end = end.min(replica.log().durable_end()).get();
         let batches = log_inspection::compacted_on_disk(replica, disk, start.get()).into_iter();
         let batches = batches

@@ -273,7 +273,8 @@ impl World {
         (partition, request): (PartitionId, Request),
         expected: PendingTransactionRequest,
     ) -> Option<RequestId> {
-        let (route, kind) = (self.route(partition)?, RequestKind::Transaction(expected));
+        let route = self.route(partition)?;
+        let kind = RequestKind::Transaction(expected);
         let pending = PendingRequest::new(client, route, partition, REQUEST_TIMEOUT_MS, kind);
         Some(self.send_request(pending, request))
     }
@@ -299,11 +300,13 @@ impl World {
             self.fetch_offset(client, id, requires_stable);
             return Ok(());
         }
-        let (brokers, partitions) = (self.broker_ids(), self.user_partitions());
+        let brokers = self.broker_ids();
+        let partitions = self.user_partitions();
         if partitions.is_empty() {
             return Ok(());
         }
-        let (broker, partition) = (self.rng.pick(&brokers), self.rng.pick(&partitions));
+        let broker = self.rng.pick(&brokers);
+        let partition = self.rng.pick(&partitions);
         self.check_stored_records(broker, partition)
     }
 

@@ -274,7 +274,8 @@ impl World {
             return;
         }
         let index = self.transactions.all.len();
-        let (partitions, mut writes) = (self.tenant_partitions(), Vec::new());
+        let partitions = self.tenant_partitions();
+        let mut writes = Vec::new();
         let mut batches = Vec::new();
         for _ in 0..self.rng.between(1, 4) {
             let partition = self.rng.pick(&partitions);
@@ -299,7 +300,8 @@ impl World {
             let fence = self.random_fence(self.input_of(id).0);
             writes.insert(position, Operation::Offsets(fence));
         }
-        let (mut operations, mut added) = (Vec::new(), BTreeSet::new());
+        let mut operations = Vec::new();
+        let mut added = BTreeSet::new();
         for write in writes {
             let participant = self.participant_of(id, &write);
             if protocol == Protocol::V1 && added.insert(participant.clone()) {
@@ -360,7 +362,8 @@ impl World {
         for index in 0..self.running(client).steps.len() {
             let process = self.running(client);
             let step = &process.steps[index];
-            let (operation, is_queued) = (step.operation.clone(), step.in_flight.is_none());
+            let operation = step.operation.clone();
+            let is_queued = step.in_flight.is_none();
             let (is_next, may_overlap) = match (&operation, process.identity) {
                 (Operation::Write(partition, _), Some(producer)) => {
                     let is_next = unacknowledged.insert(*partition);
@@ -382,7 +385,8 @@ impl World {
                     self.send_operation(client, &operation, true)?;
                 }
                 let step = &mut self.running(client).steps[index];
-                (step.in_flight, step.is_next) = (in_flight, is_next);
+                step.in_flight = in_flight;
+                step.is_next = is_next;
                 step.attempts += 1 + u32::from(is_duplicated);
             }
             if !may_overlap {
@@ -430,7 +434,8 @@ impl World {
     ) -> Result<Option<RequestId>, Violation> {
         let latency_us = self.plan.conditions.latency_us;
         self.clients.delay_us = self.rng.skewed(if is_late { LATE_US } else { latency_us });
-        let (id, now_us) = (self.instance(client).id, self.now_us);
+        let id = self.instance(client).id;
+        let now_us = self.now_us;
         let Process {
             number,
             identity,
@@ -521,13 +526,12 @@ impl World {
         pending: &PendingRequest,
         outcome: requests::Outcome,
     ) -> CheckResult {
-        let (client, now_us) = (pending.client, self.now_us);
+        let client = pending.client;
+        let now_us = self.now_us;
         let instance = self.instance(client);
         let mut steps = instance.process.iter().flat_map(|process| &process.steps);
-        let (id, index) = (
-            instance.id,
-            steps.position(|step| step.in_flight == Some(request)),
-        );
+        let id = instance.id;
+        let index = steps.position(|step| step.in_flight == Some(request));
         let result = match outcome {
             requests::Outcome::Completed(result) => result,
             requests::Outcome::Unknown => Err(Rejection::RequestTimedOut),

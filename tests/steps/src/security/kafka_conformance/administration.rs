@@ -225,7 +225,8 @@ pub fn alter_credentials(text: &str) -> AlterUserScramCredentialsRequest {
     let mut request = AlterUserScramCredentialsRequest::default();
     for entry in text.split(", ") {
         let words: Vec<_> = entry.split(' ').collect();
-        let (name, mechanism) = (nullable(words[1]).unwrap(), words[2].parse().unwrap());
+        let name = nullable(words[1]).unwrap();
+        let mechanism = words[2].parse().unwrap();
         match words[0] {
             "delete" => request
                 .deletions

@@ -163,7 +163,8 @@ pub fn assert_matches(transcript: &str, files: &[&str]) {
         .iter()
         .map(|file| fs::read_to_string(file).unwrap())
         .collect();
-    let (actual, expected) = (cases(transcript), cases(&expected));
+    let actual = cases(transcript);
+    let expected = cases(&expected);
     let mut mismatches = String::new();
     for (case, outcome) in &actual {
         let wanted = expected.get(case).unwrap_or(&"no such case");

@@ -42,10 +42,8 @@ pub fn brokers(demand: &Demand, hardware: &Hardware, totals: &[Section]) -> Sect
             items: vec![unknown],
         };
     };
-    let (zones, broker_drives) = (
-        f64::from(demand.replicas),
-        f64::from(hardware.broker_drives),
-    );
+    let zones = f64::from(demand.replicas);
+    let broker_drives = f64::from(hardware.broker_drives);
     let (disks, _) = known("disks").unwrap_or_default();
     let by_drives = round_up(disks / zones / broker_drives);
     let per_zone = by_cores.max(by_drives);

@@ -68,10 +68,8 @@ pub fn network(demand: &Demand) -> Section {
     .with_input("replicas", replicas, Unit::Count)
     .with_input("read", read, Unit::BytesPerS)
     .limited_by(phase);
-    let (received, sent) = (
-        demand.peak_bytes_per_s() * (replicas + demand.uploads()),
-        published * sent_copies + read,
-    );
+    let received = demand.peak_bytes_per_s() * (replicas + demand.uploads());
+    let sent = published * sent_copies + read;
     let per_zone = PlanItem::new(
         "zone_network_bytes_per_s",
         Unit::BytesPerS,

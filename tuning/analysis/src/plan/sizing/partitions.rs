@@ -137,7 +137,8 @@ fn unrounded_partitions(demand: &Demand, capacity: &PartitionCapacity) -> Partit
         .records_per_s
         .map(|rate| divide_by_rate(demand.peak_records_per_s, rate));
     let zero = Estimate::exact(0.0);
-    let (bytes, records) = (by_bytes.unwrap_or(zero), by_records.unwrap_or(zero));
+    let bytes = by_bytes.unwrap_or(zero);
+    let records = by_records.unwrap_or(zero);
     let unrounded = Estimate {
         median: bytes.median.max(records.median),
         low: bytes.low.max(records.low),

@@ -93,7 +93,8 @@ pub fn processors(
 /// Projects the brokers per zone and the cores from the counted cost of a record.
 fn from_cost(demand: &Demand, hardware: &Hardware, cost: &RecordCost) -> (PlanItem, PlanItem) {
     const CORES: &str = "zones * ceil(peak_records_per_s * (1 + headroom) * record_instructions / core_instructions_per_s)";
-    let (zones, broker_cores) = (f64::from(demand.replicas), f64::from(hardware.broker_cores));
+    let zones = f64::from(demand.replicas);
+    let broker_cores = f64::from(hardware.broker_cores);
     let peak = demand.peak_records_per_s * (1.0 + demand.headroom);
     let zone_cores = round_up(peak * cost.instructions() * INSTRUCTION_S).max(1.0);
     let note = "projected from the counted cost of a record; pass --calibration for your hardware";

@@ -97,7 +97,8 @@ pub fn disks(demand: &Demand, hardware: &Hardware, cost: impl Fn(f64) -> RecordC
             PlanItem::unknown("disks", Unit::Count, reason, DISKS)
         }
         _ => {
-            let (size, speed) = (by_size.unwrap_or(0.0), by_speed.unwrap_or(0.0));
+            let size = by_size.unwrap_or(0.0);
+            let speed = by_speed.unwrap_or(0.0);
             let count = replicas * round_up(size.max(speed) / replicas);
             let is_known = by_size.is_some() && by_speed.is_some();
             let mut item = PlanItem::new("disks", Unit::Count, Estimate::exact(count), DISKS)
@@ -137,10 +138,8 @@ fn outage(demand: &Demand) -> Option<PlanItem> {
             .value
             .map_or(0.0, |bytes| bytes.0)
     };
-    let (local, unsent) = (
-        bytes(demand.local_retention_s?),
-        bytes(demand.store_outage_s),
-    );
+    let local = bytes(demand.local_retention_s?);
+    let unsent = bytes(demand.store_outage_s);
     let excess = Estimate::exact((unsent - local).max(0.0));
     let item = PlanItem::new(
         "store_outage_bytes",
