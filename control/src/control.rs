@@ -304,7 +304,10 @@ impl Control {
     async fn rebalance_voters_inner(&self, exited: &HashMap<BrokerId, IncarnationId>) {
         let leader = *self.leader.borrow();
         let is_leader = self.peers.as_ref().map(|(own, _)| own.broker) == leader;
-        let Some(own) = leader.filter(|_| is_leader) else {
+        if !is_leader {
+            return;
+        }
+        let Some(own) = leader else {
             return;
         };
         self.members.rebalance_voters(own, exited).await;

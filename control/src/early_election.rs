@@ -46,7 +46,10 @@ pub(crate) async fn replace_exited_leader(
     let before = raft.metrics().borrow().clone();
     let membership = before.membership_config.membership();
     let is_voter = membership.voter_ids().any(|id| id == before.id);
-    let Some(node) = membership.get_node(&leader).filter(|_| is_voter) else {
+    if !is_voter {
+        return;
+    }
+    let Some(node) = membership.get_node(&leader) else {
         return;
     };
     if before.current_leader != Some(leader) || !has_exited(&node.addr, identity, timeouts).await {

@@ -293,7 +293,11 @@ impl JoiningMember<'_> {
         let nodes = self.members.nodes();
         let known = leader.and_then(|leader| nodes.get_key_value(&leader));
         // The stored vote of a member that receives no appends may name a leader that is long gone.
-        let known = known.filter(|_| attempt.is_multiple_of(2));
+        let known = if attempt.is_multiple_of(2) {
+            known
+        } else {
+            None
+        };
         let client = match (redirect, known) {
             (None, Some((id, node))) => {
                 self.network

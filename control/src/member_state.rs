@@ -65,7 +65,10 @@ impl Status {
             log: Some(id),
         });
         let reached = seen.acknowledged.max(written.unwrap_or_default());
-        let entry = reached.log.filter(|_| reached > position)?;
+        if reached <= position {
+            return None;
+        }
+        let entry = reached.log?;
         Some(format!(
             "broker {peer} has seen it store metadata entry {entry}, which is missing"
         ))

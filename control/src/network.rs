@@ -175,8 +175,9 @@ impl RaftClient {
         option: &RPCOption,
     ) -> (AppendExtent, io::Result<Response>) {
         // A heartbeat confirms the leadership, so it needs a response of its own.
-        let Some(client) = self.client.clone().filter(|_| !request.entries.is_empty()) else {
-            return (extent, self.call(Request::Append(request), option).await);
+        let client = match &self.client {
+            Some(client) if !request.entries.is_empty() => client.clone(),
+            _ => return (extent, self.call(Request::Append(request), option).await),
         };
         self.pending
             .take_if(|pending| !pending.extent.is_prefix_of(&extent));

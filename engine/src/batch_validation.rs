@@ -355,7 +355,11 @@ impl PublishRules {
         // A delayed message is only in the topic until a worker of its group fetches, and the messages behind it are never
         // copied. The last tenth of the retention is left for workers to process them.
         let retention_ms = settings.retention().ms;
-        let retention_ms = retention_ms.filter(|_| holds(Rule::DelayWithinRetention));
+        let retention_ms = if holds(Rule::DelayWithinRetention) {
+            retention_ms
+        } else {
+            None
+        };
         let delay_ms_max = retention_ms.map_or(DELAY_MS_MAX, |ms| DELAY_MS_MAX.min(ms - ms / 10));
         Self {
             batch_bytes_max: settings.max_message_bytes as usize,
@@ -676,7 +680,10 @@ impl BatchValidator {
         };
         // A client splits a batch that is too large, unless the response blames its records.
         let is_about_records = error.rejection != Rejection::MessageTooLarge;
-        let Some(batch) = self.batches.last().filter(|_| is_about_records) else {
+        if !is_about_records {
+            return Err(error);
+        }
+        let Some(batch) = self.batches.last() else {
             return Err(error);
         };
         let (invalid, timestamp_error) =
@@ -693,7 +700,7 @@ impl BatchValidator {
         let is_rewritten = self.rules.mirror_source.is_none()
             && (scan.has_uploads || scan.reserved_header_at.is_some());
         // Headers that are removed do not count toward the limits.
-        if let Some(error) = scan.header_error.filter(|_| !is_rewritten) {
+        if !is_rewritten && let Some(error) = scan.header_error {
             return Err(error.into());
         }
         let limit = self.rules.decompressed_record_bytes_max;
@@ -929,7 +936,11 @@ mod tests {
                 };
                 let result = BatchValidator::new(batch.clone(), rules).step(usize::MAX);
                 // A producer's references are removed.
-                let cause = cause.filter(|_| name != OBJECT || mirror_source.is_some());
+                let cause = if name != OBJECT || mirror_source.is_some() {
+                    cause
+                } else {
+                    None
+                };
                 let expected = cause.map(|cause| BatchError::Record { index: 1, cause }.into());
                 assert_eq!(result.err(), expected);
             }

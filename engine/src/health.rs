@@ -189,9 +189,11 @@ impl BrokerHealth {
     pub fn assign_version(&mut self, previous: &Self, fresh: u64) {
         self.degraded
             .sort_unstable_by_key(|report| report.partition);
-        let kept = previous
-            .degraded_version
-            .filter(|_| previous.degraded == self.degraded);
+        let kept = if previous.degraded == self.degraded {
+            previous.degraded_version
+        } else {
+            None
+        };
         self.degraded_version = (!self.degraded.is_empty()).then(|| kept.unwrap_or(fresh));
     }
 

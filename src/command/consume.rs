@@ -191,6 +191,10 @@ pub fn parse_start(text: &str) -> Result<StartAt, String> {
         }));
     }
     let from_age = || {
+        // jiff would read a time of day such as 12:00:00 as a duration.
+        if text.contains(':') {
+            return None;
+        }
         let age = parse_duration(text.trim_start_matches(['@', '-'])).ok()?;
         // Negative timestamps have special meanings in ListOffsets.
         Some((wall_ms() - i64::try_from(age.as_millis()).ok()?).max(0))
@@ -199,9 +203,8 @@ pub fn parse_start(text: &str) -> Result<StartAt, String> {
         ("earliest" | "beginning" | "start", _) => Ok(StartAt::Earliest),
         ("latest" | "end", _) => Ok(StartAt::Latest),
         (_, Ok(offset @ 0..)) => Ok(StartAt::Offset(offset)),
-        // jiff would read a time of day such as 12:00:00 as a duration.
         _ => parse_time_ms(time.unwrap_or(text))
-            .or_else(|| from_age().filter(|_| !text.contains(':')))
+            .or_else(from_age)
             .map(StartAt::Time)
             .ok_or_else(|| {
                 "expected earliest, latest, an offset, an age such as 1h, or a time such as \
@@ -400,11 +403,10 @@ impl WithheldCheck {
     ) -> Result<bool, Failure> {
         let lacks_partitions = consumer.positions().count() < self.slot_partitions;
         let is_incremental = arguments.group_protocol == Some(GroupProtocol::Consumer);
-        let Some(group) = arguments
-            .group
-            .as_ref()
-            .filter(|_| lacks_partitions || is_incremental)
-        else {
+        if !lacks_partitions && !is_incremental {
+            return Ok(false);
+        }
+        let Some(group) = arguments.group.as_ref() else {
             return Ok(false);
         };
         if self.client.is_none() {

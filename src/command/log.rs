@@ -84,7 +84,7 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
         )));
     }
     let total_bytes = segments.iter().map(|segment| segment.bytes).sum();
-    let bar = output.progress(Some(total_bytes).filter(|_| !is_inspecting), Unit::Bytes);
+    let bar = output.progress((!is_inspecting).then_some(total_bytes), Unit::Bytes);
     let mut corrupt_count = 0;
     let mut scan = SegmentScan::default();
     for segment in &segments {

@@ -292,9 +292,11 @@ async fn show_status(arguments: &StatusArguments, output: &Output) -> Result<(),
         ];
         Table::new(header, rows)
     })?;
-    for topic in topics.iter().filter(|_| !output.is_json()) {
-        if let Some(detail) = &topic.detail {
-            output.note(&format!("topic {}: {detail}", topic.topic));
+    if !output.is_json() {
+        for topic in topics.iter() {
+            if let Some(detail) = &topic.detail {
+                output.note(&format!("topic {}: {detail}", topic.topic));
+            }
         }
     }
     match topics.iter().filter(|topic| !topic.is_mirrored()).count() {

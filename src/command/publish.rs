@@ -122,8 +122,11 @@ impl PublishArguments {
 
     /// With `--topic`, the first positional argument is also a message.
     fn messages(&self) -> Vec<&String> {
-        let first = self.topic.iter().filter(|_| self.topic_flag.is_some());
-        first.chain(&self.messages).collect()
+        if self.topic_flag.is_some() {
+            self.topic.iter().chain(&self.messages).collect()
+        } else {
+            self.messages.iter().collect()
+        }
     }
 
     fn deliver_at_ms(&self) -> Option<u64> {

@@ -106,8 +106,16 @@ impl<'a> HttpRecord<'a> {
         let decode =
             |bytes: Option<&[u8]>| decoder.decode_or_note(&self.message.topic, bytes?, output);
         DecodedFields {
-            key: decode(self.key.as_deref().filter(|_| format.decodes_key())),
-            value: decode(self.value.as_deref().filter(|_| format.decodes_value())),
+            key: if format.decodes_key() {
+                decode(self.key.as_deref())
+            } else {
+                None
+            },
+            value: if format.decodes_value() {
+                decode(self.value.as_deref())
+            } else {
+                None
+            },
         }
     }
 

@@ -786,12 +786,14 @@ fn backlog_with_payloads_in_consecutive_responses_is_copied() {
     // Ordinary records come first, so that the mirror has many fetches in flight when it reaches the payloads.
     for round in 0..24 {
         kafka.produce("videos", 0, batch(100, 9_000)).unwrap();
-        for index in (0..9).filter(|_| round >= 16) {
-            let path = "/v1/topics/videos/messages:publish";
-            let header = "content-type: application/octet-stream\r\n";
-            let payload = format!("{round}-{index} ").repeat(500);
-            let response = http.request_with("POST", path, header, payload.as_bytes());
-            assert_eq!(response.unwrap().status, 200);
+        if round >= 16 {
+            for index in 0..9 {
+                let path = "/v1/topics/videos/messages:publish";
+                let header = "content-type: application/octet-stream\r\n";
+                let payload = format!("{round}-{index} ").repeat(500);
+                let response = http.request_with("POST", path, header, payload.as_bytes());
+                assert_eq!(response.unwrap().status, 200);
+            }
         }
     }
     let (_mirror, log) = start_logged(&source, &target);

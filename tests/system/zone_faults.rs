@@ -222,7 +222,7 @@ fn spawn_all(zones: &mut TestCluster) {
 fn power_loss_in_all_zones_loses_no_acknowledged_records() {
     for disk_round in 0..rounds().div_ceil(4) as u64 {
         // A disk without a seed loses all unsynced writes. With a seed, some survive or are torn.
-        let seed_for = |zone| Some(disk_round * 3 + zone).filter(|_| zone > 0);
+        let seed_for = |zone| (zone > 0).then_some(disk_round * 3 + zone);
         let disks: Vec<Disk> = (0..3).map(|zone| Disk::new(seed_for(zone))).collect();
         let mut zones = start_on_disks(&disks);
         let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);

@@ -44,7 +44,10 @@ fn format_bytes(value: f64) -> String {
         .and_then(|(number, unit)| Some((number.parse().ok()?, unit)));
     // `ByteSize` holds neither fractions nor values above 2^64.
     let is_in_range = (1e3..u64::MAX as f64).contains(&value);
-    let (number, unit) = scaled.filter(|_| is_in_range).unwrap_or((value, "B"));
+    let (number, unit) = match scaled {
+        Some(scaled) if is_in_range => scaled,
+        _ => (value, "B"),
+    };
     format!("{} {unit}", format_number(number))
 }
 

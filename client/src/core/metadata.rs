@@ -69,8 +69,10 @@ fn slot_table(topic: &corelog_wire::MetadataResponseTopic) -> Option<SlotTable> 
         partition: partition.cast_unsigned(),
     });
     let hash = *KeyHash::ALL.get(usize::try_from(table.key_hash).ok()?)?;
+    if count as usize != topic.partitions.len() {
+        return None;
+    }
     SlotTable::from_parts(count, table.hash_seed.cast_unsigned(), ranges.collect())
-        .filter(|_| count as usize == topic.partitions.len())
         .map(|table| table.with_hash(hash))
 }
 

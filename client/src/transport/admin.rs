@@ -463,11 +463,13 @@ impl<R: Runtime> Client<R> {
         let mut positions: BTreeMap<(String, i32), (Option<i64>, Option<String>)> = BTreeMap::new();
         // Assignments of other protocol types are opaque.
         let members = described.members.iter();
-        for member in members.filter(|_| described.protocol_type == CONSUMER_PROTOCOL_TYPE) {
-            let assignment = decode_assignment(&member.member_assignment).unwrap_or_default();
-            for (topic, partition) in assigned_partitions(&assignment) {
-                let (_, owner) = positions.entry((topic.to_owned(), partition)).or_default();
-                *owner = Some(member.member_id.to_string());
+        if described.protocol_type == CONSUMER_PROTOCOL_TYPE {
+            for member in members {
+                let assignment = decode_assignment(&member.member_assignment).unwrap_or_default();
+                for (topic, partition) in assigned_partitions(&assignment) {
+                    let (_, owner) = positions.entry((topic.to_owned(), partition)).or_default();
+                    *owner = Some(member.member_id.to_string());
+                }
             }
         }
         for topic in &fetched.topics {

@@ -54,9 +54,10 @@ impl EndMarker {
 
     /// Decodes a batch, including its header. Returns `None` if it is not a marker.
     pub fn parse(header: &BatchHeader, batch: &[u8]) -> Option<Self> {
-        let body = batch
-            .get(HEADER_BYTES..)
-            .filter(|_| header.attributes.is_control())?;
+        if !header.attributes.is_control() {
+            return None;
+        }
+        let body = batch.get(HEADER_BYTES..)?;
         let record = record_refs(header, body).next()?.ok()?;
         let [_, _, 0, kind @ (0 | 1), ..] = *record.key? else {
             return None;

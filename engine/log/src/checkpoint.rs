@@ -112,7 +112,9 @@ impl Checkpointer {
         if self.is_snapshot_lost {
             store.state.mark_dirty();
         }
-        if let Some(snapshot) = snapshot.filter(|_| !store.state.latest().clean) {
+        if !store.state.latest().clean
+            && let Some(snapshot) = snapshot
+        {
             self.start(snapshot, store);
         }
     }
@@ -261,7 +263,11 @@ impl PendingCheckpoint {
         }
         self.step = Step::WritingState {
             version: state.set_checkpoint(self.checkpoint, self.is_stop),
-            replaced: old.snapshot_file().filter(|_| is_new_offset),
+            replaced: if is_new_offset {
+                old.snapshot_file()
+            } else {
+                None
+            },
         };
     }
 }

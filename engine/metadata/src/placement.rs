@@ -38,7 +38,10 @@ impl Topic {
     pub fn key_routing(&self) -> Option<KeyRouting> {
         let map = self.slot_map.as_deref();
         let placement = self.settings.placement;
-        let Some(placement) = placement.filter(|_| self.partitioner != Partitioner::Routed) else {
+        if self.partitioner == Partitioner::Routed {
+            return map.map(SlotMap::routing);
+        }
+        let Some(placement) = placement else {
             return map.map(SlotMap::routing);
         };
         let hash = placement.candidates().unwrap_or_default().preferred();
@@ -85,9 +88,10 @@ impl Topic {
 impl Image {
     /// The routing that dead letters follow in `topic`. A topic that has one keeps it.
     pub fn dead_letter_routing(&self, topic: TopicId) -> Option<KeyRouting> {
-        let topic = self
-            .topic(topic)
-            .filter(|_| holds(Rule::DeadLetterPlaced))?;
+        if !holds(Rule::DeadLetterPlaced) {
+            return None;
+        }
+        let topic = self.topic(topic)?;
         topic.key_routing()
     }
 }

@@ -213,10 +213,10 @@ impl Image {
             .registry
             .tenant_named(tenant)
             .map(|tenant| &tenant.quotas);
-        let Some(quota) = quotas
-            .and_then(|quotas| quotas.get(&Quota::Partitions))
-            .filter(|_| added > 0)
-        else {
+        if added == 0 {
+            return Ok(());
+        }
+        let Some(quota) = quotas.and_then(|quotas| quotas.get(&Quota::Partitions)) else {
             return Ok(());
         };
         let used: usize = self

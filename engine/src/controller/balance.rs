@@ -105,7 +105,11 @@ impl PartitionScan {
                 queue.enqueue(id, partition, view.now).handover_target = Some(to);
             }
         }
-        self.cursor = last.filter(|_| visited == PARTITIONS_PER_STEP_MAX);
+        self.cursor = if visited == PARTITIONS_PER_STEP_MAX {
+            last
+        } else {
+            None
+        };
         self.next_step = if self.cursor.is_some() {
             view.now.plus_ms(STEP_INTERVAL_MS)
         } else {
@@ -132,7 +136,9 @@ fn urgency(id: PartitionId, partition: &Partition, view: &View<'_>) -> usize {
 pub(super) fn update_fencing(view: &View<'_>, out: &mut Decisions<'_>) {
     for (id, broker) in view.image.brokers() {
         let fenced = !view.is_live(id);
-        if let Some(incarnation) = broker.incarnation.filter(|_| broker.fenced != fenced) {
+        if broker.fenced != fenced
+            && let Some(incarnation) = broker.incarnation
+        {
             out.propose(vec![MetadataRecord::BrokerFenced {
                 broker: id,
                 incarnation,

@@ -62,16 +62,12 @@ impl CoreBalancer {
                 followers.filter_map(|follower| core_move(broker, report, follower, view));
             if let Some((_, id, to)) = core_moves.max() {
                 let since = uneven_cores.get(&broker).copied().unwrap_or(now);
-                match view
-                    .image
-                    .replica(id, broker)
-                    .filter(|_| now.ms_since(since) >= delay_ms)
-                {
-                    Some(replica) => {
+                match view.image.replica(id, broker) {
+                    Some(replica) if now.ms_since(since) >= delay_ms => {
                         out.send_request(replica, id, ControlRequest::MoveToCore(to));
                         self.moved.insert(id, now);
                     }
-                    None => _ = self.uneven_cores.insert(broker, since),
+                    _ => _ = self.uneven_cores.insert(broker, since),
                 }
             }
         }

@@ -176,7 +176,11 @@ impl<'a> Decisions<'a> {
         id: PartitionId,
         broker: BrokerId,
     ) -> Option<ReplicaAssignment> {
-        let source = source_of(view.image, id).filter(|_| view.settings.config.colocate_retry_logs);
+        let source = if view.settings.config.colocate_retry_logs {
+            source_of(view.image, id)
+        } else {
+            None
+        };
         let source_core = source
             .and_then(|source| view.image.replica(source, broker))
             .map(|replica| replica.core);

@@ -452,8 +452,10 @@ impl Evacuation {
 
     /// The next leader of the source of a retry log.
     fn source_leader(&self, id: PartitionId, view: &View<'_>) -> Option<BrokerId> {
-        let source =
-            source_of(view.image, id).filter(|_| view.settings.config.colocate_retry_logs)?;
+        if !view.settings.config.colocate_retry_logs {
+            return None;
+        }
+        let source = source_of(view.image, id)?;
         let current = view.image.partition(source)?.leader;
         Some(self.wave.get(&source).copied().unwrap_or(current))
     }

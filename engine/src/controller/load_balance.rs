@@ -137,7 +137,10 @@ impl LoadBalancer {
                 self.overloaded_since.insert(from, since);
                 let is_due =
                     moves_left > 0 && now.ms_since(since) >= view.settings.balance_after_ms;
-                let Some(partition) = view.image.partition(id).filter(|_| is_due) else {
+                if !is_due {
+                    break;
+                }
+                let Some(partition) = view.image.partition(id) else {
                     break;
                 };
                 queue.enqueue(id, partition, now).handover_target = Some(log_id);

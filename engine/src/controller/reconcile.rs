@@ -466,7 +466,11 @@ impl PartitionReconciler {
                 return Some(self.start_election(id, partition, view, out));
             }
             let repeat_ms = HANDOVER_REPEATS_MS.get(handover.repeats);
-            let repeat_ms = repeat_ms.filter(|_| self.is_handover_urgent);
+            let repeat_ms = if self.is_handover_urgent {
+                repeat_ms
+            } else {
+                None
+            };
             // A sick leader may be unable to take part in a handover.
             if handover.repeats == HANDOVER_REPEATS_MS.len()
                 && view.exclusion(leader.broker) == Some(LeaderExclusion::Demoted)

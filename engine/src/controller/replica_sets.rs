@@ -341,7 +341,11 @@ pub(super) fn movable_to_pool<'a>(
 ) -> impl Iterator<Item = &'a Replica> {
     let pool = Pool::of_partition(view.image, id);
     // A colocated retry log leaves a broker only after its source. Otherwise it could take the last room and then move back.
-    let source = source_of(view.image, id).filter(|_| view.settings.config.colocate_retry_logs);
+    let source = if view.settings.config.colocate_retry_logs {
+        source_of(view.image, id)
+    } else {
+        None
+    };
     partition.replicas.iter().filter(move |replica| {
         let mut brokers = view.image.brokers();
         pool.fit(replica.broker) != PoolFit::Own

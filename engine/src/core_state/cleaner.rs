@@ -129,9 +129,10 @@ impl Cleaner {
             Turn::Start(id) => id,
         };
         self.queued.remove(&id);
-        let replica = partitions
-            .get_mut(id)
-            .filter(|_| !self.paused.contains_key(&id))?;
+        if self.paused.contains_key(&id) {
+            return None;
+        }
+        let replica = partitions.get_mut(id)?;
         let divisor = if self.paused.is_empty() {
             1
         } else {

@@ -702,7 +702,11 @@ impl PendingFetch {
         if self.fetch.watcher.is_none() {
             cx.counters.bytes_out += self.response_bytes() as u64;
         }
-        let watcher = self.fetch.watcher.filter(|_| !cx.env.is_stopping);
+        let watcher = if !cx.env.is_stopping {
+            self.fetch.watcher
+        } else {
+            None
+        };
         let slots = self.fetch.partitions.iter().zip(self.slots);
         let parts = slots.map(|(requested, slot)| {
             let result = slot.expect("a fetch completed with a read in flight");

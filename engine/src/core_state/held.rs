@@ -197,7 +197,11 @@ impl HeldWrites {
     fn advance(&mut self, queue: QueueId, to: &mut Appenders, cx: &mut CoreContext) {
         let mut waiting = VecDeque::new();
         for mut held in self.queues.remove(&queue).unwrap_or_default() {
-            let ahead = waiting.front().filter(|_| queue.producer.is_some());
+            let ahead = if queue.producer.is_some() {
+                waiting.front()
+            } else {
+                None
+            };
             let outcome = self.poll(&mut held, ahead, to.partitions, cx);
             if outcome == Ok(false) {
                 waiting.push_back(held);

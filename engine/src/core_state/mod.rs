@@ -386,11 +386,10 @@ impl CoreState {
                 bytes: replica.log().bytes(),
                 load: replica.write_load(),
             };
-            let Some(partition) = self
-                .image()
-                .partition(size.partition)
-                .filter(|_| size.bytes > 0)
-            else {
+            if size.bytes == 0 {
+                continue;
+            }
+            let Some(partition) = self.image().partition(size.partition) else {
                 continue;
             };
             if partition.leader == broker {

@@ -86,7 +86,10 @@ impl Readahead {
         bytes_max: usize,
         cx: &mut Context,
     ) {
-        let Some(next) = end_offset(served).filter(|_| !cx.env.is_stopping) else {
+        if cx.env.is_stopping {
+            return;
+        }
+        let Some(next) = end_offset(served) else {
             return;
         };
         let key = Key {

@@ -66,7 +66,11 @@ impl Scrubber {
     pub fn advance(&mut self, partitions: &mut Partitions, cx: &mut Context) {
         let config = &cx.env.settings.config;
         if config.scrub_bytes_per_s_per_core == 0 || cx.env.is_stopping {
-            self.cursor = self.cursor.filter(|_| self.reading.is_some());
+            self.cursor = if self.reading.is_some() {
+                self.cursor
+            } else {
+                None
+            };
             return;
         }
         let first_pass = cx.now.plus_ms(config.scrub_interval_ms.min(FIRST_PASS_MS));

@@ -388,7 +388,9 @@ impl Slot {
     /// Keeps the offsets of the result, and expects the next fetch to continue after its batches.
     fn take_result(&mut self) -> PartitionResult {
         let fetched = self.result.as_mut().map_err(|error| *error)?;
-        if let Some(offset) = self.watch.filter(|_| !fetched.batches.is_empty()) {
+        if !fetched.batches.is_empty()
+            && let Some(offset) = self.watch
+        {
             self.requested.offset = offset;
             self.requested.skips_deleted = false;
         }

@@ -105,7 +105,11 @@ impl Broker {
     fn read(&mut self, requested: &FetchPartition, watcher: Option<Watcher>) -> FetchedPartition {
         let index = requested.partition.partition.get() as usize;
         let end = Offset(self.ends[index]);
-        self.watches[index] = watcher.filter(|_| !self.loading.contains(&index));
+        self.watches[index] = if !self.loading.contains(&index) {
+            watcher
+        } else {
+            None
+        };
         let batch = Bytes::from_static(&[0; RECORD_BYTES]);
         FetchedPartition {
             partition: requested.partition,

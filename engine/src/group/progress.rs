@@ -233,7 +233,10 @@ impl Positions<'_> {
     /// The partitions of `topic` that the group must not read yet.
     pub fn undrained(self, topic: &Topic) -> BTreeSet<u32> {
         let map = topic.slot_map.as_deref();
-        let Some(map) = map.filter(|_| holds(Rule::SourcesCommitted)) else {
+        if !holds(Rule::SourcesCommitted) {
+            return BTreeSet::new();
+        }
+        let Some(map) = map else {
             return BTreeSet::new();
         };
         let mut undrained = map.undrained(|index| self.finished(partition_of(topic.id, index)));
@@ -714,11 +717,13 @@ impl Group {
     pub(super) fn describe_progress(&self, image: &Image) -> GroupProgress {
         let mut withheld = Vec::new();
         let topics = self.grown_topics(image).into_iter();
-        for topic in topics.filter(|_| !self.is_streams()) {
-            let waits = self.positions().waits(topic);
-            for waits in waits.chunk_by(|a, b| a.withheld.partition == b.withheld.partition) {
-                let open = waits.iter().find(|wait| !wait.is_over());
-                withheld.push(open.unwrap_or(&waits[0]).withheld);
+        if !self.is_streams() {
+            for topic in topics {
+                let waits = self.positions().waits(topic);
+                for waits in waits.chunk_by(|a, b| a.withheld.partition == b.withheld.partition) {
+                    let open = waits.iter().find(|wait| !wait.is_over());
+                    withheld.push(open.unwrap_or(&waits[0]).withheld);
+                }
             }
         }
         GroupProgress {

@@ -212,7 +212,11 @@ impl Group {
         if self.deleting {
             return Err(Rejection::CoordinatorUnavailable);
         }
-        let fence = fence.filter(|_| holds(Rule::OffsetsFenced));
+        let fence = if holds(Rule::OffsetsFenced) {
+            fence
+        } else {
+            None
+        };
         match fence.map_or(Ok(()), |fence| self.check_fence(fence)) {
             Err(Rejection::StaleMemberEpoch) => Err(Rejection::IllegalGeneration(None)),
             result => result,
@@ -303,8 +307,10 @@ impl Group {
                 self.remove_pending_offset(key);
             }
         }
-        for (partition, stored) in changes.committed.into_iter().filter(|_| is_committed) {
-            self.put_offset(partition, stored);
+        if is_committed {
+            for (partition, stored) in changes.committed {
+                self.put_offset(partition, stored);
+            }
         }
     }
 

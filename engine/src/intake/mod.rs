@@ -205,7 +205,7 @@ impl<R> Intake<R> {
         if !is_due {
             collector.window.record(count, at);
         }
-        let window_end = collector.window_end.filter(|_| !is_due);
+        let window_end = if !is_due { collector.window_end } else { None };
         let group = Group {
             tenant,
             recipient,

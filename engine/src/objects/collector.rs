@@ -275,20 +275,22 @@ impl Collector {
             return self.sweep.on_store(token, result, table, cx);
         };
         // After a failure, the next pass repeats the deletion.
-        for id in ids.into_iter().filter(|_| result.is_ok()) {
-            let Some(object) = table.get(id) else {
-                continue;
-            };
-            cx.counters.store.payloads_deleted += u64::from(!object.pins.is_empty());
-            let last_upload_ms = object
-                .expires_at_ms
-                .saturating_add(cx.config.object_grace_ms);
-            if cx.now.for_expiry().wall.0 < last_upload_ms {
-                table.update(id, |object| {
-                    (object.state, object.pins) = (ObjectState::Expired, Vec::new())
-                });
-            } else {
-                table.write(id, None);
+        if result.is_ok() {
+            for id in ids {
+                let Some(object) = table.get(id) else {
+                    continue;
+                };
+                cx.counters.store.payloads_deleted += u64::from(!object.pins.is_empty());
+                let last_upload_ms = object
+                    .expires_at_ms
+                    .saturating_add(cx.config.object_grace_ms);
+                if cx.now.for_expiry().wall.0 < last_upload_ms {
+                    table.update(id, |object| {
+                        (object.state, object.pins) = (ObjectState::Expired, Vec::new())
+                    });
+                } else {
+                    table.write(id, None);
+                }
             }
         }
     }
@@ -315,17 +317,19 @@ pub(super) fn may_have_lost_pins(id: ObjectId, cx: &StateContext) -> bool {
 
 impl Check {
     fn add(&mut self, id: ObjectId, object: &Object, cx: &StateContext) {
-        for pin in object.pins.iter().filter(|_| holds(Rule::RetryLogAsked)) {
-            let offsets = pin.offsets.unwrap_or_default();
-            for retry in cx.image.retry_topics_on(pin.partition.topic) {
-                let log = PartitionId {
-                    topic: retry.id,
-                    ..pin.partition
-                };
-                self.unsent.entry(log).or_default().push(Question {
-                    object: self.objects.len(),
-                    offsets,
-                });
+        if holds(Rule::RetryLogAsked) {
+            for pin in object.pins.iter() {
+                let offsets = pin.offsets.unwrap_or_default();
+                for retry in cx.image.retry_topics_on(pin.partition.topic) {
+                    let log = PartitionId {
+                        topic: retry.id,
+                        ..pin.partition
+                    };
+                    self.unsent.entry(log).or_default().push(Question {
+                        object: self.objects.len(),
+                        offsets,
+                    });
+                }
             }
         }
         self.objects.push(CheckedObject {

@@ -186,9 +186,8 @@ impl Probes {
                 }
             }
             (Some(probe), Step::Confirm(end, epoch), Ok(CallResponse::ReferenceBounds(bounds))) => {
-                if let Some(compaction) = bounds
-                    .compaction
-                    .filter(|_| bounds.oldest_ticket.epoch == epoch)
+                if bounds.oldest_ticket.epoch == epoch
+                    && let Some(compaction) = bounds.compaction
                 {
                     probe.unchecked.start = probe.unchecked.start.max(end);
                     probe.required_horizon = probe.required_horizon.max(compaction.reach);

@@ -111,12 +111,12 @@ impl Replica {
     pub(super) fn initialize_or_defer(&mut self, cx: &mut Context) {
         let id = self.partition();
         let may_defer = self.may_defer(cx.env);
-        match self.role.leader_mut().filter(|_| may_defer) {
-            Some(leader) => {
+        match self.role.leader_mut() {
+            Some(leader) if may_defer => {
                 leader.startup = Startup::Deferred;
                 cx.deferred.queue.push_back(id);
             }
-            None => self.store.log.initialize(cx.disk(id)),
+            _ => self.store.log.initialize(cx.disk(id)),
         }
     }
 

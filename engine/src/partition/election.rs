@@ -131,7 +131,9 @@ impl Replica {
                     .role
                     .follower_mut()
                     .filter(|follower| follower.epoch() < epoch);
-                if let Some(follower) = stale.filter(|_| holds(Rule::RecordedPromise)) {
+                if holds(Rule::RecordedPromise)
+                    && let Some(follower) = stale
+                {
                     follower.clear_queue();
                 }
                 if self.store.epoch < epoch || self.is_unreplicated() {

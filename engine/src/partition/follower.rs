@@ -330,8 +330,10 @@ impl FollowerState {
         let is_ready = store.is_initialized() && store.log.phase() == LogPhase::Ready;
         // Acknowledging a message implies that its log start offset is durable locally.
         let is_ready = is_ready && !store.has_pending_start();
-        let Some(AppliedMessage { leader, sent_at }) = self.last_message.filter(|_| is_ready)
-        else {
+        if !is_ready {
+            return;
+        }
+        let Some(AppliedMessage { leader, sent_at }) = self.last_message else {
             return;
         };
         let is_stale = metadata.leader_epoch > self.epoch && holds(Rule::RecordedPromise);

@@ -307,7 +307,10 @@ impl LeaderState {
         let is_fenced = store.log.promised() > store.epoch && holds(Rule::FencedLeader);
         let committed = store.committed();
         let end = store.log.end();
-        let Some(quorum_end) = quorum_end.filter(|_| !is_fenced) else {
+        if is_fenced {
+            return false;
+        }
+        let Some(quorum_end) = quorum_end else {
             return false;
         };
         // Once the epoch is established, only its voters can pass the log start on to the next leader.

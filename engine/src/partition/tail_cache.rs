@@ -128,7 +128,9 @@ impl TailCache {
             next = Some(batch.end);
         }
         // A reset empties the cache before the log.
-        if let Some(end) = next.filter(|_| log.phase() == LogPhase::Ready) {
+        if log.phase() == LogPhase::Ready
+            && let Some(end) = next
+        {
             invariant_eq!(1, end, log.end());
         }
     }

@@ -87,7 +87,11 @@ impl Store {
     /// The offset up to which retention may delete local segments.
     pub(super) fn deletable_end(&self) -> Offset {
         let remote = self.tiering().governing();
-        let remote = remote.filter(|_| holds(Rule::VerifiedBeforeDeletion));
+        let remote = if holds(Rule::VerifiedBeforeDeletion) {
+            remote
+        } else {
+            None
+        };
         remote.map_or(Offset(u64::MAX), |remote| remote.end)
     }
 

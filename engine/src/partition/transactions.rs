@@ -152,9 +152,11 @@ impl Replica {
             .serial
             .and_then(|serial| transactions.marker_of(producer.id, serial));
         // A later transaction opens only after the original is committed.
-        let mut needless = original
-            .filter(|offset| *offset < high_watermark || open_epoch.is_some())
-            .filter(|_| holds(Rule::LateMarkerIgnored));
+        let mut needless = if holds(Rule::LateMarkerIgnored) {
+            original.filter(|offset| *offset < high_watermark || open_epoch.is_some())
+        } else {
+            None
+        };
         // A marker that ends no transaction would take an offset that belongs to the mirrored source.
         if self.is_read_only()
             && marker.serial.is_some()

@@ -146,9 +146,10 @@ pub struct ProducerTable {
 /// Batch validation has already rejected a producer id with a negative epoch or one above
 /// [`ProducerEpoch::MAX`].
 pub fn batch_producer(header: &BatchHeader) -> Option<Producer> {
-    let id = u64::try_from(header.producer_id)
-        .ok()
-        .filter(|_| !header.attributes.is_control())?;
+    if header.attributes.is_control() {
+        return None;
+    }
+    let id = u64::try_from(header.producer_id).ok()?;
     let epoch = u16::try_from(header.producer_epoch).ok()?;
     Some(Producer {
         id: ProducerId(id),

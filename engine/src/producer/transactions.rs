@@ -195,7 +195,10 @@ impl TransactionTable {
             self.markers
                 .extend(marker.previous.map(|previous| (producer, previous)));
             self.open.remove(&producer);
-            let Some(open) = marker.open.filter(|_| holds(Rule::TransactionReopened)) else {
+            if !holds(Rule::TransactionReopened) {
+                continue;
+            }
+            let Some(open) = marker.open else {
                 continue;
             };
             self.open.insert(producer, open);
@@ -254,13 +257,16 @@ impl TransactionTable {
             .rev()
             .take_while(|marker| marker.offset >= high_watermark);
         let ending = uncommitted.filter_map(|marker| Some(marker.open?.first));
-        let ending = ending.filter(|_| holds(Rule::MarkerCommitted));
-        let open = self
-            .starts
-            .first()
-            .copied()
-            .filter(|_| holds(Rule::OpenTransactionHidden));
-        ending.chain(open).fold(high_watermark, Offset::min)
+        let mut stable = high_watermark;
+        if holds(Rule::MarkerCommitted) {
+            stable = ending.fold(stable, Offset::min);
+        }
+        if holds(Rule::OpenTransactionHidden)
+            && let Some(first) = self.starts.first()
+        {
+            stable = stable.min(*first);
+        }
+        stable
     }
 
     /// Whether the producer's transactional batch at `offset` is aborted.

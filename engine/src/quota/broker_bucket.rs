@@ -271,7 +271,9 @@ impl BrokerBucket {
 
     fn advance(&mut self, now: Monotonic) {
         let in_debt_until = self.repaid_at().min(now);
-        if let Some((_, end)) = self.backlog.as_mut().filter(|_| self.balance < 0.0) {
+        if self.balance < 0.0
+            && let Some((_, end)) = self.backlog.as_mut()
+        {
             *end = in_debt_until.plus_ms(WAITING_MS).max(*end);
         }
         let elapsed_s = now.0.saturating_sub(self.updated.0) as f64 / 1e6;

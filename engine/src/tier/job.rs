@@ -138,7 +138,7 @@ impl Job {
         let image = &cx.env.image;
         // A second one could have the same name and another content.
         let is_writing = self.writes.iter().any(|(name, _)| name.kind == Kind::State);
-        if let Some(topic) = image.topic(self.id.topic).filter(|_| !is_writing) {
+        if !is_writing && let Some(topic) = image.topic(self.id.topic) {
             let name = state_name(topic, self.epoch, self.attempt);
             let state = encode(&TopicState::new(image, topic));
             self.writes.push_back((name, vec![state]));

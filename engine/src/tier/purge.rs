@@ -56,7 +56,11 @@ impl Purge {
     /// The next partition of the catalog that may still need the deletion.
     fn pending_catalog(&self, image: &Image) -> Option<PartitionId> {
         let is_pending = self.released_catalogs < image.objects_topic()?.partition_count();
-        catalog_for(image, self.released_catalogs.into()).filter(|_| is_pending)
+        if is_pending {
+            catalog_for(image, self.released_catalogs.into())
+        } else {
+            None
+        }
     }
 }
 

@@ -143,7 +143,7 @@ impl StateSchedule {
 
     /// The state to read again, if that is due.
     pub fn take_check(&mut self) -> Option<ObjectName> {
-        self.stored
-            .filter(|_| core::mem::take(&mut self.needs_check))
+        let stored = self.stored?;
+        core::mem::take(&mut self.needs_check).then_some(stored)
     }
 }

@@ -94,10 +94,11 @@ impl Case<'_> {
 
     fn in_share_group(&self, contract: Contract, isolation: Isolation, start: Offset) -> Verdict {
         let inspection = &self.evidence.inspection;
-        let transaction = self
-            .subject
-            .transaction
-            .filter(|_| isolation == Isolation::ReadCommitted);
+        let transaction = if isolation == Isolation::ReadCommitted {
+            self.subject.transaction
+        } else {
+            None
+        };
         match inspection.stage {
             Stage::Undelivered | Stage::Passed if transaction == Some(Transaction::Aborted) => {
                 Verdict::new(

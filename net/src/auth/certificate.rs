@@ -32,7 +32,11 @@ impl ClientCertificate {
             .filter(|attribute| attribute.oid == COMMON_NAME)
             .count()
             == 1;
-        let name = subject.common_name().ok().flatten().filter(|_| is_unique);
+        let name = if is_unique {
+            subject.common_name().ok().flatten()
+        } else {
+            None
+        };
         let expires_s = fields.validity().not_after.to_unix_duration().as_secs();
         Ok(Self {
             user: name.map(|name| name.value().into_owned()),

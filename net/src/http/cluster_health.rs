@@ -219,9 +219,8 @@ impl ClusterHealth {
             .filter(|(_, broker)| !broker.is_decommissioned())
         {
             let level = view.disk_levels.get(&id).copied().unwrap_or_default();
-            if let Some(problem) = view
-                .sickness(id)
-                .filter(|_| !view.unreachable.contains(&id))
+            if !view.unreachable.contains(&id)
+                && let Some(problem) = view.sickness(id)
             {
                 let remedy = format!(
                     "compare its stages in `corelog cluster latency`, and repair its machine after `corelog cluster drain {id}`"
@@ -367,7 +366,9 @@ impl ClusterHealth {
             format!(
                 "the restart of a voter would lose the controller quorum ({reachable} of {voters} voters reachable)"
             )
-        } else if let Some((zone, votes)) = essential.filter(|_| zones.len() >= 3) {
+        } else if zones.len() >= 3
+            && let Some((zone, votes)) = essential
+        {
             format!(
                 "the loss of zone {zone} would lose the controller quorum ({votes} of {voters} voters are there)"
             )

@@ -171,7 +171,11 @@ pub fn validate_fetch(body: api::FetchRequest) -> Result<FetchRequest, Problem> 
             "worker_id must not be empty, and requires lease_ms",
         ));
     }
-    let only_topic = topics.first().filter(|_| topics.len() == 1);
+    let only_topic = if topics.len() == 1 {
+        topics.first()
+    } else {
+        None
+    };
     let default_topic = only_topic.map(|name| shared_name(name)).transpose()?;
     let mut positions = BTreeMap::new();
     for position in body.positions {

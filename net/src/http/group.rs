@@ -464,7 +464,11 @@ pub fn describe_group_response(
         catch_up_ms: lag_records
             .and_then(|records| catch_up_ms(records, paused, net_records_per_s)),
         lag_bytes: total(|lag| lag.lag_bytes),
-        lag_ms: oldest_ms.filter(|_| lag_records.is_some_and(|records| records == 0 || has_age)),
+        lag_ms: if lag_records.is_some_and(|records| records == 0 || has_age) {
+            oldest_ms
+        } else {
+            None
+        },
         partitions,
         withheld: withheld.into(),
     };

@@ -561,9 +561,11 @@ fn envelope_of(header: &BatchHeader, record: &Record) -> Envelope {
     };
     Envelope {
         producer_id: header.producer_id.try_into().ok(),
-        producer_epoch: u16::try_from(header.producer_epoch)
-            .ok()
-            .filter(|_| has_producer),
+        producer_epoch: if has_producer {
+            u16::try_from(header.producer_epoch).ok()
+        } else {
+            None
+        },
         sequence: (has_producer && header.base_sequence >= 0).then_some(sequence.cast_unsigned()),
         transactional: header.attributes.is_transactional(),
         leader_epoch: header.leader_epoch.try_into().ok(),

@@ -38,7 +38,7 @@ pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> 
     let paused = entries.iter().take(size).map(|(partition, paused)| {
         let key = paused.key.as_ref().map(|key| key.as_slice());
         let message_key = key.map(str::from_utf8).transpose().ok();
-        let binary_key = key.filter(|_| message_key.is_none());
+        let binary_key = if message_key.is_none() { key } else { None };
         api::PausedKey {
             partition: partition.get(),
             offset: paused.offset.get(),

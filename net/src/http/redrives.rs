@@ -84,7 +84,11 @@ fn filter_view(filter: &DeadLetterFilter) -> api::DeadLetterFilter {
         to_ms: filter.to_ms,
         error_class: filter.error_class.map(ToApi::to_api),
         message_key: text.map(Into::into),
-        message_key_base64: key.filter(|_| text.is_none()).map(|key| BASE64.encode(key)),
+        message_key_base64: if text.is_none() {
+            key.map(|key| BASE64.encode(key))
+        } else {
+            None
+        },
         partition: filter.partition,
         from_offset: filter.from_offset.map(Offset::get),
         to_offset: filter.to_offset.map(Offset::get),

@@ -321,7 +321,11 @@ impl<'a> Scan<'a> {
         let mut end = *stop.iter().flatten().fold(latest, Ord::min);
         let mut start = start.unwrap_or(end);
         let position = self.search.filter.position;
-        let derived = position.filter(|_| self.scope == SearchScope::MessageId);
+        let derived = if self.scope == SearchScope::MessageId {
+            position
+        } else {
+            None
+        };
         if let Some(offset) = self.search.offset.or(derived.map(|(_, offset)| offset)) {
             start = start.max(offset);
             end = end.min(Offset(offset.get() + 1));

@@ -130,7 +130,7 @@ pub fn create_topic_response(topic_info: &TopicInfo) -> HttpResponse {
 pub fn alter_topic_response(topic_info: &TopicInfo, validate_only: bool) -> HttpResponse {
     let response = topic_info.response(200, &topic_view(topic_info));
     HttpResponse {
-        etag: response.etag.filter(|_| !validate_only),
+        etag: if !validate_only { response.etag } else { None },
         ..response
     }
 }

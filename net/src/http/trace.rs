@@ -85,7 +85,11 @@ impl TraceRequest {
     pub fn query(&self, topic: &Topic, has_dead_letters: bool) -> Result<TraceQuery, Problem> {
         let (scope, partitions) = self.search.scope(topic, has_dead_letters)?;
         let filter = &self.search.filter;
-        let derived = filter.position.filter(|_| scope == SearchScope::MessageId);
+        let derived = if scope == SearchScope::MessageId {
+            filter.position
+        } else {
+            None
+        };
         let partitions = partitions.into_iter().map(|index| PartitionId {
             topic: topic.id,
             partition: PartitionIndex(index),
@@ -141,7 +145,11 @@ pub fn trace_response(topic: &str, trace: Trace, page: SearchPage) -> HttpRespon
             timestamp_ms: subject.timestamp_ms,
             message_id: subject.id.clone(),
             message_key: text.map(str::to_owned),
-            message_key_base64: key.filter(|_| text.is_none()).map(|key| BASE64.encode(key)),
+            message_key_base64: if text.is_none() {
+                key.map(|key| BASE64.encode(key))
+            } else {
+                None
+            },
             transaction: subject.transaction.map(ToApi::to_api),
             removed: subject.is_removed,
             groups: groups.collect(),

@@ -206,11 +206,12 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
     };
     let group = |group: &corelog_wire::OffsetFetchRequestGroup| OffsetFetchPlan {
         group: group.group_id.detached(),
-        fence: group
-            .member_id
-            .as_ref()
-            .filter(|_| group.member_epoch >= 0)
-            .map(|id| member_fence(group.member_epoch, id, &None)),
+        fence: match &group.member_id {
+            Some(id) if group.member_epoch >= 0 => {
+                Some(member_fence(group.member_epoch, id, &None))
+            }
+            _ => None,
+        },
         unstable: Vec::new(),
         topics: group
             .topics

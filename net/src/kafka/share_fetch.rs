@@ -236,9 +236,8 @@ impl Acknowledged {
         let (_, index) = key;
         let data = self.0.entry(key).or_default();
         data.partition_index = index;
-        if let Some(error) = error
-            .filter(|_| data.error_code.is_none())
-            .map(Into::<DetailedRejection>::into)
+        if data.error_code.is_none()
+            && let Some(error) = error.map(Into::<DetailedRejection>::into)
         {
             data.error_code = acknowledge_error_code(error.rejection);
             data.error_message = Some(error.detail.into());

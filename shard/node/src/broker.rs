@@ -750,11 +750,12 @@ fn open_directory(
         }
     });
     let find_cluster = find_cluster.as_ref().map(|find| find as FindCluster<'_>);
-    let joined_cluster = find_cluster
-        .filter(|_| !any_exists(&options.settings.data_dirs))
-        .map(|find| find())
-        .transpose()
-        .map_err(|error| BrokerError::new("failed to join the cluster", error))?;
+    let joined_cluster = match find_cluster {
+        Some(find) if !any_exists(&options.settings.data_dirs) => {
+            Some(find().map_err(|error| BrokerError::new("failed to join the cluster", error))?)
+        }
+        _ => None,
+    };
     let directory = DataDirectory::open(
         &options.settings.data_dirs,
         &options.settings.removed_drives,

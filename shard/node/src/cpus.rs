@@ -116,9 +116,11 @@ impl Cpus {
 
     /// The drives on the NUMA node of `core`. Empty on a machine with one node.
     pub fn near_drives(&self, core: usize) -> Vec<DriveIndex> {
-        let own = self
-            .node_of(core)
-            .filter(|_| self.topology.nodes().len() > 1);
+        let own = if self.topology.nodes().len() > 1 {
+            self.node_of(core)
+        } else {
+            None
+        };
         let near = self
             .drive_nodes
             .iter()

@@ -374,7 +374,10 @@ fn prefix(parts: &[impl Deref<Target = [u8]>], mut bytes: usize) -> Vec<IoSlice<
     let parts = parts.iter().take(PARTS_PER_CALL);
     parts
         .map_while(|part| {
-            let prefix = part.get(..part.len().min(bytes)).filter(|_| bytes > 0)?;
+            if bytes == 0 {
+                return None;
+            }
+            let prefix = part.get(..part.len().min(bytes))?;
             bytes -= prefix.len();
             Some(IoSlice::new(prefix))
         })

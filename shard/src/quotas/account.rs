@@ -264,9 +264,8 @@ impl Account {
             table.add(self.tenant, quota, usage[quota as usize]);
         }
         for (rate, state) in Rate::ALL.into_iter().zip(&self.rates) {
-            if let Some(limit) = self
-                .limit(quotas, rate)
-                .filter(|_| state.waiting.is_empty())
+            if state.waiting.is_empty()
+                && let Some(limit) = self.limit(quotas, rate)
             {
                 let send = |request| self.send(quotas, rate, request);
                 state

@@ -31,9 +31,11 @@ impl Shard {
 
     /// The inbox of another core. During shutdown, a core does not read messages that arrive after the one that ends its loop.
     pub(super) fn open_inbox(&self, core: CoreIndex) -> Option<&Sender<ToCore>> {
-        self.cores
-            .get(usize::from(core.get()))
-            .filter(|_| !self.is_stopping())
+        if !self.is_stopping() {
+            self.cores.get(usize::from(core.get()))
+        } else {
+            None
+        }
     }
 
     fn pending(

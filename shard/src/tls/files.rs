@@ -122,14 +122,17 @@ impl TlsFiles {
         let peer_pair = file("peer_tls_certificate_file", &options.peer_certificate_file)
             .zip(file("peer_tls_key_file", &options.peer_key_file))
             .or_else(|| pair.clone());
-        let client = pair
-            .filter(|_| mode != TlsMode::Off)
-            .map(|(certificate, key)| {
-                let ca = file("tls_client_ca_file", &options.client_ca_file);
-                let build = move |files: &FileSet| files.listener_config(mode, client_auth);
-                Watched::load(certificate, key, ca, Box::new(build))
-            });
-        let peer_host = peer_host.filter(|_| peer_mode != PeerTlsMode::Off);
+        let client_pair = if mode == TlsMode::Off { None } else { pair };
+        let client = client_pair.map(|(certificate, key)| {
+            let ca = file("tls_client_ca_file", &options.client_ca_file);
+            let build = move |files: &FileSet| files.listener_config(mode, client_auth);
+            Watched::load(certificate, key, ca, Box::new(build))
+        });
+        let peer_host = if peer_mode != PeerTlsMode::Off {
+            peer_host
+        } else {
+            None
+        };
         let peer = peer_pair.zip(peer_host).map(|((certificate, key), host)| {
             let ca = file("peer_tls_ca_file", &options.peer_ca_file);
             let build = move |files: &FileSet| files.peer_config(peer_mode, &host);

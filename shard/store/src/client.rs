@@ -148,7 +148,11 @@ impl Client {
     /// A client for the paths relative to the URL. It issues no presigned URLs.
     pub fn without_prefix(&self) -> Self {
         let prefix = format!("{}/", self.prefix.trim_matches('/'));
-        let root = self.root.strip_suffix(&prefix).filter(|_| prefix != "/");
+        let root = if prefix != "/" {
+            self.root.strip_suffix(&prefix)
+        } else {
+            None
+        };
         Self {
             objects: Arc::clone(&self.objects),
             directory: self.directory.clone(),
@@ -196,7 +200,11 @@ impl Client {
     }
 
     fn check_directory(&self) -> Result<(), Error> {
-        let required = self.object_directory().filter(|_| self.is_in_use);
+        let required = if self.is_in_use {
+            self.object_directory()
+        } else {
+            None
+        };
         match required.or_else(|| self.directory.clone()) {
             Some(directory) if !directory.is_dir() => Err(Error::Unavailable(format!(
                 "the directory {} does not exist; mount or restore it",

@@ -74,8 +74,14 @@ impl Presigner {
         option: impl Fn(&str) -> Option<String>,
     ) -> object_store::Result<Self> {
         let is_encrypted = option("server_side_encryption").is_some();
-        let headers = ENCRYPTION_HEADERS.iter().filter(|_| is_encrypted);
-        let headers = headers.filter_map(|(key, name)| Some((String::from(*name), option(key)?)));
+        let headers = if is_encrypted {
+            &ENCRYPTION_HEADERS[..]
+        } else {
+            &[]
+        };
+        let headers = headers
+            .iter()
+            .filter_map(|(key, name)| Some((String::from(*name), option(key)?)));
         Ok(Self {
             s3,
             http: ReqwestConnector::default().connect(http)?,

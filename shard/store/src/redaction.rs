@@ -13,7 +13,9 @@ pub fn redact_urls(mut text: &str) -> String {
         let (mut url, after) = rest.split_at(rest.find(is_end).unwrap_or(rest.len()));
         let (location, _) = url.split_once('?').unwrap_or((url, ""));
         // A password may contain an unescaped slash, so only a URL without a host is known to have no user.
-        if let Some(at) = location.rfind('@').filter(|_| !url.starts_with('/')) {
+        if !url.starts_with('/')
+            && let Some(at) = location.rfind('@')
+        {
             redacted += REDACTED;
             url = &url[at..];
         }

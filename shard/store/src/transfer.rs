@@ -89,7 +89,10 @@ impl Store {
         self.request(Operation::Get, |client| async move {
             let expected_size: usize = parts.iter().map(Bytes::len).sum();
             let (size, response) = client.get(&path, None).await?;
-            let Some(response) = response.filter(|_| size == expected_size as u64) else {
+            if size != expected_size as u64 {
+                return Ok(false);
+            }
+            let Some(response) = response else {
                 return Ok(false);
             };
             let mut body = body_of(response, client);

@@ -101,7 +101,9 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
     let process = async |message: &Message| {
         let mut spool = None;
         let mut permit = None;
-        if let Some(payload) = message.stored_payload().filter(|_| format.has_value()) {
+        if format.has_value()
+            && let Some(payload) = message.stored_payload()
+        {
             // While the store is down, a waiting message must not use up its lease and an attempt.
             let Ok(acquired) = timeout(DOWNLOAD_WAIT_MAX, downloads.acquire()).await else {
                 return Ok(Err(Nack::unprocessed()));

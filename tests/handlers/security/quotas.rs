@@ -389,7 +389,11 @@ fn markers_of_added_partitions_count_as_ingress(secured: &Secured) {
     let tenant = Tenant::new(secured, "markers", json!({"ingress_bytes_per_s": 1_000}));
     let producer = wait::for_value("the id is created", || {
         let response = tenant.post(0, "/v1/transactions/a", json!({ "timeout_ms": 3_600_000 }));
-        response.json().ok().filter(|_| response.status == 200)
+        if response.status == 200 {
+            response.json().ok()
+        } else {
+            None
+        }
     });
     let request = AddPartitionsToTxnRequest {
         transactional_id: "a".into(),

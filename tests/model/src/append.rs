@@ -60,7 +60,7 @@ impl AppendHandler<'_> {
     /// The batch in the message, if any.
     fn batch(&self) -> Option<Batch> {
         let batch = self.leadership.log.get(self.message.from);
-        batch.filter(|_| self.message.has_batch)
+        if self.message.has_batch { batch } else { None }
     }
 
     /// Whether the follower has a batch with the same epoch and offset.

@@ -195,14 +195,14 @@ impl Model for LinkModel {
         let follower = &mut next.follower;
         match action {
             Action::Append => {
-                leader.end = leader.end + 1;
+                leader.end += 1;
                 leader.has_asked = false;
                 leader.agreed = None;
                 let end = leader.end;
                 next.send(Message::Append { end });
             }
             Action::RequestQuiesce => {
-                leader.requests = leader.requests + 1;
+                leader.requests += 1;
                 leader.has_asked = true;
                 leader.agreed = None;
                 let request = leader.requests;

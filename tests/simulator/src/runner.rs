@@ -182,7 +182,10 @@ pub fn search<T: Send + Sync>(
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let runs = Mutex::new(runs);
     let found = OnceLock::new();
-    let next = || runs.lock().ok()?.next().filter(|_| found.get().is_none());
+    let next = || match found.get() {
+        Some(_) => None,
+        None => runs.lock().ok()?.next(),
+    };
     std::thread::scope(|scope| {
         for _ in 0..threads.unwrap_or(cpus).max(1) {
             scope.spawn(|| {

@@ -596,7 +596,9 @@ fn replica_repairs_itself() {
         // The segments of a peer are identical, and there is no older copy.
         let damages = Vec::from_iter(damages.iter().filter(|damage| UNREADABLE.contains(damage)));
         // A broker creates `audit` with its first entry.
-        if let Some(damage) = damages.iter().cycle().nth(index).filter(|_| path.exists()) {
+        if path.exists()
+            && let Some(damage) = damages.iter().cycle().nth(index)
+        {
             inflict(**damage, &path, || unreachable!());
         }
     }

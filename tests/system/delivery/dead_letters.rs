@@ -249,7 +249,11 @@ fn pending_dead_letters_are_unknown_while_a_retry_log_is_unavailable() {
     brokers[2].kill9().unwrap();
     let page = wait::for_value("the listing succeeds", || {
         let response = brokers[1].http().ok()?.request("GET", path, b"").ok()?;
-        response.json().ok().filter(|_| response.status == 200)
+        if response.status == 200 {
+            response.json().ok()
+        } else {
+            None
+        }
     });
     assert_eq!(page.get("dead_letters_pending"), Some(&Value::Null));
     let dry_run = json!({ "topic": "t", "dry_run": true });

@@ -198,8 +198,11 @@ let content = content(&message);
             };
             let mut state = self.state();
             state.is_paused |= state.pauses_at_redelivery && delivery.message.attempt > 1;
-            let failure = Cause::parse(&delivery.message.content.value)
-                .filter(|_| state.repaired_us.is_none());
+            let failure = if state.repaired_us.is_none() {
+                Cause::parse(&delivery.message.content.value)
+            } else {
+                None
+            };
             let deliveries = &mut state.histories[number(message, "partition") as usize].deliveries;
             let receipt = (message.clone(), deliveries.len());
             deliveries.push(delivery);
@@ -434,7 +437,11 @@ fn delivery_invariants_hold_when_zones_fail_during_retries_and_redrives() {
     for workload in &workloads {
         wait::until(workload.name, || {
             let is_complete = workload.are_redrives_complete(&fixture);
-            let paused_keys = workload.describe(&fixture).filter(|_| is_complete);
+            let paused_keys = if is_complete {
+                workload.describe(&fixture)
+            } else {
+                None
+            };
             // Expired leases can use up the attempts of another message.
             if paused_keys > Some(0) {
                 workload.redrive(&fixture, 100);

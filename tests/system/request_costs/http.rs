@@ -467,10 +467,8 @@ fn long_headers_cost_what_they_send() {
             let route = operation.route;
             let path = operation.path(Names::Existing, None);
             let has_all = is_long() || route.label == "publish";
-            for name in FOR_SOME_ROUTES
-                .iter()
-                .chain(FOR_ALL_ROUTES.iter().filter(|_| has_all))
-            {
+            let common = if has_all { FOR_ALL_ROUTES } else { &[] };
+            for name in FOR_SOME_ROUTES.iter().chain(common) {
                 // The most list elements and parameters that fit.
                 let header = format!("{name}: {}\r\n", "*/*;q=1,".repeat(1_700));
                 assert_ne!(client.send(route, &path, &header, "").status, 431);
@@ -533,7 +531,11 @@ fn send_oversized_fields(operation: Operation<'_>, clients: &mut [Client<'_>]) {
         for field in fields.iter().filter(|field| field.limit.is_some()) {
             let is_top_text = field.path.len() == 1 && !field.is_list;
             let plan = Plan {
-                focus: longest.filter(|_| is_top_text).unwrap_or(field),
+                focus: if is_top_text {
+                    longest.unwrap_or(field)
+                } else {
+                    field
+                },
                 shared: Some(if is_top_text { field.path[0] } else { owner }),
                 names: Names::Existing,
                 oversized: Some(&field.path),

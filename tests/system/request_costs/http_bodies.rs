@@ -152,7 +152,11 @@ impl<'a> Schemas<'a> {
         number: usize,
         is_nested: bool,
     ) -> String {
-        let existing = (self.existing)(name, number).filter(|_| names != Names::Unknown);
+        let existing = if names != Names::Unknown {
+            (self.existing)(name, number)
+        } else {
+            None
+        };
         let data_bytes = if is_nested { 16 } else { 1_000 };
         existing.unwrap_or_else(|| match length_max(self.alternatives(schema)[0], name) {
             Some(length) if name == "name" => format!("{number:b>length$}"),
@@ -166,7 +170,7 @@ impl<'a> Schemas<'a> {
     fn list(self, schema: &'a Value, plan: &Plan<'_>, path: &[&str], max: usize) -> Value {
         let is_oversized = plan.oversized == Some(path);
         let entry_plan = Plan {
-            oversized: plan.oversized.filter(|_| !is_oversized),
+            oversized: if !is_oversized { plan.oversized } else { None },
             ..*plan
         };
         let entry = |index| match schema.get("items") {

@@ -526,22 +526,24 @@ fn request_over_a_limit_names_it_and_changes_nothing() {
     // The limits on entries do not depend on the array, and such requests are slow to generate.
     for (index, schema) in schemas().iter().enumerate() {
         let is_selected = is_long() || index % 8 == 0;
-        for path in schema.arrays.iter().filter(|_| is_selected) {
-            let case = format!("{:?} v{}, {path:?}", schema.api, schema.version);
-            let extreme = Extreme::Entries(path.clone(), LIMITS.array_elements_max + 1);
-            let body = schema.request(&resources, Names::Repeated, &extreme);
-            let size = measure(schema.api, schema.version, body.clone(), usize::MAX).unwrap();
-            let (response, cost) = clients[0].send(schema, &body);
-            cost.check_charged(body.len(), ENTRY_BYTES * size.entries as u64)
-                .expect(&case);
-            let limit = size.exceeded.unwrap();
-            assert!(
-                response.is_some() || matches!(limit, Limit::RequestEntries { .. }),
-                "{case} has no response"
-            );
-            *expected
-                .entry(limit.label().replace("kafka_", ""))
-                .or_default() += 1;
+        if is_selected {
+            for path in schema.arrays.iter() {
+                let case = format!("{:?} v{}, {path:?}", schema.api, schema.version);
+                let extreme = Extreme::Entries(path.clone(), LIMITS.array_elements_max + 1);
+                let body = schema.request(&resources, Names::Repeated, &extreme);
+                let size = measure(schema.api, schema.version, body.clone(), usize::MAX).unwrap();
+                let (response, cost) = clients[0].send(schema, &body);
+                cost.check_charged(body.len(), ENTRY_BYTES * size.entries as u64)
+                    .expect(&case);
+                let limit = size.exceeded.unwrap();
+                assert!(
+                    response.is_some() || matches!(limit, Limit::RequestEntries { .. }),
+                    "{case} has no response"
+                );
+                *expected
+                    .entry(limit.label().replace("kafka_", ""))
+                    .or_default() += 1;
+            }
         }
     }
     assert_eq!(rejections(&fixture), expected);

@@ -157,7 +157,11 @@ impl Profile {
         }
         Self {
             // Other bootstrap brokers may belong to another cluster.
-            http: file.http.filter(|_| self.bootstrap.is_none()),
+            http: if self.bootstrap.is_none() {
+                file.http
+            } else {
+                None
+            },
             bootstrap: self.bootstrap.or(file.bootstrap),
             tls: self.tls.or(implies_tls.then_some(true)).or(file.tls),
             ca_file: self.ca_file.or(file.ca_file),

@@ -54,9 +54,10 @@ impl BaseUnit {
                 let unit_nanos = unit.as_nanos();
                 // Rounding could turn a short retention time or timeout into 0.
                 let count = u64::try_from(nanos / unit_nanos).ok();
-                count
-                    .filter(|_| nanos % unit_nanos == 0)
-                    .ok_or_else(|| format!("expected a multiple of {unit:?}"))
+                match count {
+                    Some(count) if nanos % unit_nanos == 0 => Ok(count),
+                    _ => Err(format!("expected a multiple of {unit:?}")),
+                }
             }
         }
     }

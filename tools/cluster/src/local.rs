@@ -486,7 +486,10 @@ impl LocalBroker {
         let exit_status = self.process.exit_status();
         let exit_status =
             exit_status.map_err(|error| Error::io("failed to poll a broker process", &error))?;
-        let Some(status) = exit_status.filter(|_| !self.is_exit_reported) else {
+        if self.is_exit_reported {
+            return Ok(None);
+        }
+        let Some(status) = exit_status else {
             return Ok(None);
         };
         // An exit forced by a second signal is also deliberate.

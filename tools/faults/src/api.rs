@@ -146,11 +146,16 @@ impl Api {
             Ok(Ok(reply)) => Reply {
                 status: reply.status.as_u16(),
                 body: String::from_utf8_lossy(&reply.body).into_owned(),
-                content: operation
-                    .decode(&reply.body)
-                    .ok()
-                    .filter(|_| reply.status.is_success()),
-                problem: reply.problem().filter(|_| !reply.status.is_success()),
+                content: if reply.status.is_success() {
+                    operation.decode(&reply.body).ok()
+                } else {
+                    None
+                },
+                problem: if !reply.status.is_success() {
+                    reply.problem()
+                } else {
+                    None
+                },
             },
             Ok(Err(error)) => unanswered(error.to_string()),
             Err(error) => unanswered(error.to_string()),

@@ -251,9 +251,11 @@ impl Converter {
             let object = copy.as_ref().map(|(_, upload_id)| upload_id.as_bytes());
             let headers = record.headers.clone().map(|header| HeaderRef {
                 key: header.key,
-                value: object
-                    .filter(|_| header.key == OBJECT.as_bytes())
-                    .or(header.value),
+                value: if header.key == OBJECT.as_bytes() {
+                    object.or(header.value)
+                } else {
+                    header.value
+                },
             });
             let id = id.as_ref().map(|id| HeaderRef {
                 key: MESSAGE_ID.as_bytes(),

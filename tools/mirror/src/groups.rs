@@ -217,7 +217,12 @@ async fn copy(
             since: Instant::now(),
         });
         let own_topic = group.offsets.keys().next().map(|(topic, _)| topic.as_str());
-        let Some(topic) = own_topic.or(any_copy.filter(|_| is_new)) else {
+        let topic = if is_new {
+            own_topic.or(any_copy)
+        } else {
+            own_topic
+        };
+        let Some(topic) = topic else {
             continue;
         };
         let target = &mirror.target;
@@ -306,10 +311,11 @@ fn settings_request<'a>(groups: impl Iterator<Item = &'a WireString>) -> Describ
 
 fn explicit_settings(config: &DescribeConfigsResult) -> Settings {
     Vec::from_iter(config.configs.iter().map(|setting| {
-        let value = setting
-            .value
-            .as_ref()
-            .filter(|_| setting.config_source != SOURCE_DEFAULT);
+        let value = if setting.config_source != SOURCE_DEFAULT {
+            setting.value.as_ref()
+        } else {
+            None
+        };
         (setting.name.to_string(), value.map(ToString::to_string))
     }))
 }

@@ -213,7 +213,10 @@ impl Copier {
                 is_needed = true;
                 let key = PartitionKey::new(name, index);
                 let target = pair.target.partition(index);
-                let Some(target) = target.filter(|_| !self.failed.contains_key(&key)) else {
+                if self.failed.contains_key(&key) {
+                    continue;
+                }
+                let Some(target) = target else {
                     continue;
                 };
                 let end = target.log.log_end_offset;
@@ -416,7 +419,11 @@ impl Copier {
                 let (Some(data), Some(target)) = (responses.remove(&read.key), target) else {
                     continue;
                 };
-                let payloads = Some(payloads).filter(|_| started_at.elapsed() < PAYLOAD_TIME_MAX);
+                let payloads = if started_at.elapsed() < PAYLOAD_TIME_MAX {
+                    Some(payloads)
+                } else {
+                    None
+                };
                 match self
                     .convert(read, request.is_estimate, &data, payloads)
                     .await
@@ -665,7 +672,8 @@ let mut bytes = 0;
                     Err(failure) => Err(failure.clone()),
                 };
                 match result {
-                    Ok(()) => queue.extend(Some((index, rest)).filter(|_| !rest.is_empty())),
+                    Ok(()) if rest.is_empty() => {}
+Ok(()) => queue.push_back((index, rest)),
                     Err(failure) => failures.push((index, failure)),
                 }
             }

@@ -146,10 +146,8 @@ pub fn validation_cases(calibration: &Calibration) -> Result<Vec<ValidationCase>
     if grid >= CELLS_MIN {
         workloads.extend(workloads_between_grid_cells(calibration));
     }
-    if let Some(cell) = calibration
-        .keyed_cells()
-        .next()
-        .filter(|_| keyed >= CELLS_MIN)
+    if keyed >= CELLS_MIN
+        && let Some(cell) = calibration.keyed_cells().next()
     {
         let with_batches = |(bytes, records)| cell.workload.with_batches(bytes, records);
         workloads.extend(KEYED_BATCHES.map(with_batches));

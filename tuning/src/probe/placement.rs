@@ -77,7 +77,10 @@ impl Placement {
         let all = topology.physical_cores(topology.usable()).concat();
         let per_broker = all.len() / share.brokers.max(1);
         let own = all.chunks_exact(per_broker.max(1)).nth(share.index);
-        let Some(own) = own.filter(|_| cores <= per_broker) else {
+        if cores > per_broker {
+            return Self::default();
+        }
+        let Some(own) = own else {
             return Self::default();
         };
         let (reserved, mut others) = reserve(topology, own);

@@ -153,7 +153,11 @@ impl Storage {
     /// The NUMA node of the disks, if they all have the same one.
     pub fn numa_node(&self) -> Option<usize> {
         let node = self.disks.first()?.numa_node;
-        node.filter(|_| self.disks.iter().all(|disk| disk.numa_node == node))
+        if self.disks.iter().all(|disk| disk.numa_node == node) {
+            node
+        } else {
+            None
+        }
     }
 
     /// The CPU that handles nearly all interrupts of the first disk, if there is one.
@@ -326,7 +330,11 @@ impl Disk {
             name: name.to_owned(),
             model: text("device/model").map(str::to_owned),
             is_virtio,
-            rotational: flag("queue/rotational").filter(|_| !is_virtio),
+            rotational: if !is_virtio {
+                flag("queue/rotational")
+            } else {
+                None
+            },
             logical_block_bytes: readings.number(&path("queue/logical_block_size")),
             physical_block_bytes: readings.number(&path("queue/physical_block_size")),
             write_cache: text("queue/write_cache").map(str::to_owned),

@@ -81,7 +81,7 @@ impl PartitionState {
             StartAt::Earliest | StartAt::Latest | StartAt::Time(_) => None,
         };
         Self {
-            start: Some(start).filter(|_| offset.is_none()),
+            start: if offset.is_none() { Some(start) } else { None },
             next_offset: offset.unwrap_or(0),
             fetch_offset: offset.unwrap_or(0),
             ..Self::default()
@@ -125,8 +125,10 @@ impl PartitionState {
     /// Whether the topic id can still be trusted, given a metadata refresh at `refreshed_at_ms`.
     /// Offsets of a deleted topic are invalid in a recreated topic of the same name.
     pub fn is_topic_id_fresh(&self, refreshed_at_ms: u64, now_ms: u64, max_wait_ms: i32) -> bool {
-        let Some(requested_at_ms) = self.requested_at_ms.filter(|_| self.topic_id != Uuid::ZERO)
-        else {
+        if self.topic_id == Uuid::ZERO {
+            return true;
+        }
+        let Some(requested_at_ms) = self.requested_at_ms else {
             return true;
         };
         let idle_ms = now_ms.saturating_sub(requested_at_ms.max(refreshed_at_ms));

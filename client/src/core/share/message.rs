@@ -63,8 +63,11 @@ impl Message {
 
     /// The error text of the previous attempt.
     pub fn last_error(&self) -> Option<&str> {
-        self.text_header(headers::LAST_ERROR)
-            .filter(|_| self.attempt > 1)
+        if self.attempt > 1 {
+            self.text_header(headers::LAST_ERROR)
+        } else {
+            None
+        }
     }
 
     /// The version, if the topic has `corelog.on_failure=converge-by-version`.

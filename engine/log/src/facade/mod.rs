@@ -435,7 +435,11 @@ impl Log {
     pub fn closed_end(&self, offset: Offset) -> Option<Offset> {
         let segments = &self.store.segments;
         let base = segments.containing(offset)?;
-        segments.after(base).filter(|_| segments.is_closed(base))
+        if segments.is_closed(base) {
+            segments.after(base)
+        } else {
+            None
+        }
     }
 
     /// The segment that contains `offset`, if it is closed. If its seal must be read first, a later call
@@ -445,9 +449,10 @@ impl Log {
         offset: Offset,
         queue: &mut dyn DiskQueue,
     ) -> Option<ClosedSegment> {
-        let end = self
-            .closed_end(offset)
-            .filter(|_| self.store.status.is_ready())?;
+        if !self.store.status.is_ready() {
+            return None;
+        }
+        let end = self.closed_end(offset)?;
         let base = self.store.segments.containing(offset)?;
         let append_ms = self.store.segments[base].last_append_ms();
         if append_ms.is_none() {

@@ -293,7 +293,11 @@ impl Journal {
                 request,
                 background,
             } = issued;
-            let small_append = operations.small_append(*operation).filter(|_| is_enabled);
+            let small_append = if is_enabled {
+                operations.small_append(*operation)
+            } else {
+                None
+            };
             if small_append.is_some_and(|append| {
                 self.append(*operation, request, append, (is_shared, now), &mut blocked)
             }) {
@@ -514,7 +518,7 @@ impl Journal {
         let is_in_use = self.is_in_use(now);
         let is_finished = self.position >= self.file_bytes() || (self.has_data && !is_in_use);
         if is_finished && self.can_rotate() {
-            self.generation = self.generation + 1;
+            self.generation += 1;
             self.position = BLOCK;
             self.has_data = false;
             let unflushed = self

@@ -85,8 +85,8 @@ impl Tail {
             return self.clear();
         }
         let mut flushed = (end - end % BLOCK_BYTES as u64 - self.start) as usize;
-        self.start = self.start + flushed as u64;
-        self.bytes = self.bytes - flushed;
+        self.start += flushed as u64;
+        self.bytes -= flushed;
         while let Some(part) = self.parts.pop_front_if(|part| part.len() <= flushed) {
             flushed -= part.len();
         }

@@ -141,7 +141,10 @@ impl TimeLookups {
             "timestamp lookup up to offset {up_to} is past the durable end"
         );
         let start = store.state.log_start().offset;
-        let base = store.segments.containing(start).filter(|_| start < up_to)?;
+        if start >= up_to {
+            return None;
+        }
+        let base = store.segments.containing(start)?;
         let id = store.status.next_read_id();
         self.pending.push(TimeLookup {
             id,
@@ -205,7 +208,11 @@ impl TimeLookups {
             return; // A truncation or reset canceled the lookup.
         };
         let lookup = &mut self.pending[index];
-        let scan = lookup.scan.as_mut().filter(|_| lookup.is_suspended);
+        let scan = if lookup.is_suspended {
+            lookup.scan.as_mut()
+        } else {
+            None
+        };
         let scan = scan.expect("lookup has no request in flight");
         lookup.is_suspended = false;
         match read {

@@ -161,8 +161,10 @@ impl BlockScan {
                 return Ok(false);
             }
             self.batch = None;
-            let next = self.batches.next().filter(|_| !self.search.is_complete());
-            let Some(Ok((header, batch))) = next else {
+            if self.search.is_complete() {
+                return Ok(true);
+            }
+            let Some(Ok((header, batch))) = self.batches.next() else {
                 return Ok(true);
             };
             let offset = Offset::from_wire(header.base_offset).unwrap_or_default();

@@ -91,7 +91,12 @@ impl TailScan {
         }
         let end = self.cursor;
         let durable_end = state.durable_end;
-        let evidence = match segments.after(end.base).filter(|_| end.offset < limit) {
+        let next_segment = if end.offset < limit {
+            segments.after(end.base)
+        } else {
+            None
+        };
+        let evidence = match next_segment {
             Some(next) if next == end.offset => {
                 let last_append_ms = segments.last_append_ms();
                 segments[end.base].set_end(end.position, last_append_ms);

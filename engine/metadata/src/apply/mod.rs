@@ -490,8 +490,11 @@ impl Image {
             subscription: None,
             slot_map: crate::slot_map::SlotMap::initial(created),
             revision: 0,
-            key_history: crate::KeyHistory::new(&created.settings, created.partitions.len() as u32)
-                .filter(|_| !created.internal),
+            key_history: if !created.internal {
+                crate::KeyHistory::new(&created.settings, created.partitions.len() as u32)
+            } else {
+                None
+            },
         };
         Ok(self.insert_topic(topic, &created.partitions))
     }

@@ -238,7 +238,11 @@ pub struct ClusterConfig<'a> {
 impl<'a> ClusterConfig<'a> {
     /// The stored values of a setting, in order of precedence.
     pub fn values(self, setting: ClusterSetting) -> impl Iterator<Item = (ConfigSource, &'a str)> {
-        let broker = self.broker.filter(|_| setting.is_per_broker());
+        let broker = if setting.is_per_broker() {
+            self.broker
+        } else {
+            None
+        };
         [
             (ConfigSource::Broker, broker),
             (ConfigSource::Cluster, Some(self.cluster)),

@@ -303,7 +303,10 @@ fn duration_ms(text: &str) -> Option<u64> {
                 let is_decimal = number
                     .bytes()
                     .all(|byte| byte.is_ascii_digit() || byte == b'.');
-                total += number.parse::<f64>().ok().filter(|_| is_decimal)? * unit_ms;
+                if !is_decimal {
+                    return None;
+                }
+                total += number.parse::<f64>().ok()? * unit_ms;
                 rest = tail;
             }
         }

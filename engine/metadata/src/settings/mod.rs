@@ -368,22 +368,24 @@ impl TopicSettings {
                 self.retention_bytes,
             ),
         ];
-        for (setting, total_setting, total) in limits.into_iter().filter(|_| self.is_tiered()) {
-            let local = self.local_limit(setting, total);
-            let name = total_setting.name();
-            let problem = if local.unwrap_or(u64::MAX) > total.unwrap_or(u64::MAX) {
-                "must not exceed"
-            } else if local != total && self.flag(Setting::RemoteCopyDisable) {
-                "must be -2 while remote.log.copy.disable is true, or equal"
-            } else {
-                continue;
-            };
-            let reason = format!(
-                "({}) {problem} {name} ({})",
-                format_limit(local),
-                format_limit(total)
-            );
-            return Err(invalid(setting.name(), &reason));
+        if self.is_tiered() {
+            for (setting, total_setting, total) in limits {
+                let local = self.local_limit(setting, total);
+                let name = total_setting.name();
+                let problem = if local.unwrap_or(u64::MAX) > total.unwrap_or(u64::MAX) {
+                    "must not exceed"
+                } else if local != total && self.flag(Setting::RemoteCopyDisable) {
+                    "must be -2 while remote.log.copy.disable is true, or equal"
+                } else {
+                    continue;
+                };
+                let reason = format!(
+                    "({}) {problem} {name} ({})",
+                    format_limit(local),
+                    format_limit(total)
+                );
+                return Err(invalid(setting.name(), &reason));
+            }
         }
         Ok(())
     }
@@ -425,8 +427,16 @@ impl TopicSettings {
     /// The retention limits of both tiers together.
     pub fn retention(&self) -> RetentionLimits {
         RetentionLimits {
-            ms: self.retention_ms.filter(|_| self.applies_retention()),
-            bytes: self.retention_bytes.filter(|_| self.applies_retention()),
+            ms: if self.applies_retention() {
+                self.retention_ms
+            } else {
+                None
+            },
+            bytes: if self.applies_retention() {
+                self.retention_bytes
+            } else {
+                None
+            },
         }
     }
 

@@ -97,7 +97,9 @@ impl Run {
                     usage: usage.get(id),
                 })
             });
-            if let Some(planned) = planned.filter(|_| !self.active.contains_key(&id)) {
+            if !self.active.contains_key(&id)
+                && let Some(planned) = planned
+            {
                 self.total.add(planned.usage);
                 self.active.insert(
                     id,
@@ -176,9 +178,17 @@ impl Run {
             state,
             total: self.total,
             done,
-            waits_for: waits_for.filter(|_| state == RebalanceState::Running),
+            waits_for: if state == RebalanceState::Running {
+                waits_for
+            } else {
+                None
+            },
             copying: self.active.len() as u64,
-            remaining_ms: remaining_ms.filter(|_| state == RebalanceState::Running),
+            remaining_ms: if state == RebalanceState::Running {
+                remaining_ms
+            } else {
+                None
+            },
         }
     }
 

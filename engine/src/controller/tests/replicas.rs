@@ -199,7 +199,7 @@ impl World {
         } else {
             5_000
         };
-        if leader_state.handover.is_none() && now_ms % append_interval_ms == 0 {
+        if leader_state.handover.is_none() && now_ms.is_multiple_of(append_interval_ms) {
             self.counter += 1;
             Rc::make_mut(&mut log.batches).push(self.counter);
         }
@@ -254,7 +254,7 @@ impl World {
         if leader_state.has_committed && partition.established_epoch < epoch {
             reports.push(ReplicaReport::Established { epoch });
         }
-        if now_ms >= leader_state.committed_at + COMMIT_TIMEOUT_MS && now_ms % 500 == 0 {
+        if now_ms >= leader_state.committed_at + COMMIT_TIMEOUT_MS && now_ms.is_multiple_of(500) {
             reports.push(ReplicaReport::Stuck { epoch });
         }
         for learner in partition

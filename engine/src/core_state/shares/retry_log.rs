@@ -434,7 +434,11 @@ impl RetryLog {
     }
 
     fn active(&self) -> Option<&SharePartition> {
-        self.partition.as_ref().filter(|_| self.loader.is_loaded())
+        if self.loader.is_loaded() {
+            self.partition.as_ref()
+        } else {
+            None
+        }
     }
 
     pub fn next_wake(&self) -> Option<Monotonic> {

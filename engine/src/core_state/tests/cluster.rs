@@ -365,8 +365,10 @@ impl Cluster {
             loop {
                 let node = self.nodes.get_mut(&broker).unwrap();
                 let next = self.records.get(node.applied_records).cloned();
-                let Some(record) = next.filter(|_| node.core.is_some() && !node.is_metadata_paused)
-                else {
+                if node.core.is_none() || node.is_metadata_paused {
+                    break;
+                }
+                let Some(record) = next else {
                     break;
                 };
                 node.applied_records += 1;
@@ -536,8 +538,10 @@ impl Cluster {
     /// Completes one pending disk request. Returns `false` if there is none.
     pub fn complete_one(&mut self) -> bool {
         let busy = self.nodes.iter_mut().find_map(|(broker, node)| {
-            let is_running = !node.is_stalled && node.core.is_some();
-            let mut disks = node.disks.iter_mut().filter(|_| is_running);
+            if node.is_stalled || node.core.is_none() {
+                return None;
+            }
+            let mut disks = node.disks.iter_mut();
             let (owner, disk) = disks.find(|(_, disk)| !disk.pending.is_empty())?;
             let (operation, result) = disk.complete(0);
             assert_eq!(node.operations.remove(&operation), Some(*owner));

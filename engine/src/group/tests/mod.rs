@@ -345,9 +345,13 @@ impl Harness {
             .collect();
         for (instance, joined) in joined {
             let fence = fence(joined, instance.as_deref());
-            let assignments = member_ids
+            let assigned = if joined.leader == joined.member_id {
+                &member_ids[..]
+            } else {
+                &[]
+            };
+            let assignments = assigned
                 .iter()
-                .filter(|_| joined.leader == joined.member_id)
                 .map(|id| (id.clone(), Bytes::from(format!("for {id}"))))
                 .collect();
             syncs.push((

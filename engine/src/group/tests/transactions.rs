@@ -326,10 +326,10 @@ let mut pending = BTreeMap::new();
                 _ if id.is_some_and(|id| harness.take_response(id).is_err()) => {}
                 Step::Pending(id, index) => _ = pending.insert((id, index), offset),
                 Step::End(id, commits) => {
-                    for ((_, index), offset) in pending.extract_if(.., |key, _| key.0 == id).filter(|_| commits) {
+                    if commits { for ((_, index), offset) in pending.extract_if(.., |key, _| key.0 == id)  {
                         let latest = committed.entry(index).or_default();
                         *latest = offset.max(*latest);
-                    }
+                    } }
                 }
                 Step::Commit(index) => _ = committed.insert(index, offset),
                 Step::DeleteOffset(index) => {

@@ -260,9 +260,11 @@ impl Replica {
                 horizon: state.horizon,
             };
             let must_send = state.must_send(progress, is_quiesced);
-            for replica in others.filter(|_| must_send) {
-                self.store
-                    .send(replica.log_id, PeerBody::Compaction(progress), cx);
+            if must_send {
+                for replica in others {
+                    self.store
+                        .send(replica.log_id, PeerBody::Compaction(progress), cx);
+                }
             }
         }
         if awaits_groups {
@@ -357,7 +359,11 @@ impl Replica {
         } else {
             self.store.high_watermark()
         };
-        let expired_end = self.expired_tombstones(settings, env).filter(|_| compacts);
+        let expired_end = if compacts {
+            self.expired_tombstones(settings, env)
+        } else {
+            None
+        };
         let goals = [self.compaction.target, self.compacted_end()];
         let mut end = goals
             .into_iter()

@@ -409,7 +409,10 @@ impl Pass {
 
     /// Returns the bytes that the map moved to grow.
     fn map_record(&mut self, record: &RecordRef<'_>, offset: Offset) -> usize {
-        let Some(key) = record.key.filter(|_| self.dirty.contains(&offset)) else {
+        if !self.dirty.contains(&offset) {
+            return 0;
+        }
+        let Some(key) = record.key else {
             return 0;
         };
         self.has_tombstones |= record.value.is_none();

@@ -236,7 +236,7 @@ impl Replica {
                 break;
             }
             expected = batch.end;
-            bytes = bytes + batch.bytes.len();
+            bytes += batch.bytes.len();
         }
         if bytes > 0 {
             let none = Copies {

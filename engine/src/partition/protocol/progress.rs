@@ -198,7 +198,11 @@ impl FollowerProgress {
 
     /// The follower's durable match offset. `None` until it has the epoch entry, or if it is lost.
     pub fn match_offset(&self) -> Option<Offset> {
-        self.match_offset.filter(|_| !self.is_lost())
+        if !self.is_lost() {
+            self.match_offset
+        } else {
+            None
+        }
     }
 
     /// The shortest round trip to the follower in milliseconds, or zero within a region.

@@ -241,7 +241,10 @@ impl Partitions {
 
     /// Chooses the largest suitable log of the fullest drive, which takes the fewest moves.
     fn next_balancing_move(&self, env: &Environment) -> Option<DriveMove> {
-        let to = drive_balance::target(&env.drives).filter(|_| self.moving.is_none())?;
+        if self.moving.is_some() {
+            return None;
+        }
+        let to = drive_balance::target(&env.drives)?;
         let candidates = self.iter().filter_map(|replica| {
             let source = env.drive(replica.store.drive);
             let target = env.drive(to);

@@ -177,13 +177,19 @@ impl Buffers {
             .map(|failed| failed.first)
             .or(needs.leased);
         let omitted = next_omitted(state, &self.copies, cx).map(|omitted| omitted.offset);
-        let ready = omitted
-            .or_else(|| window.ready().next().map(|(first, _)| first))
-            .filter(|_| needs.has_demand);
+        let ready = if needs.has_demand {
+            omitted.or_else(|| window.ready().next().map(|(first, _)| first))
+        } else {
+            None
+        };
         let ahead = needs
             .frontier
             .and_then(|frontier| source.extent_end(frontier));
-        let ahead = ahead.filter(|_| capacity >= 8 * read_bytes);
+        let ahead = if capacity >= 8 * read_bytes {
+            ahead
+        } else {
+            None
+        };
 
         let first_run = window
             .first_unparked()
@@ -203,7 +209,11 @@ impl Buffers {
         // Only a large batch fills the cache this far. The next one waits until its messages are leased.
         let is_overfull = source.memory_bytes() > 2 * cx.settings.buffer_bytes;
         let next = if is_overfull {
-            needs.frontier.filter(|_| ready.is_none())
+            if ready.is_none() {
+                needs.frontier
+            } else {
+                None
+            }
         } else {
             ahead.or(needs.frontier)
         };

@@ -100,7 +100,11 @@ pub(super) fn unpark(offset: u64, hash: KeyHash, state: &mut State, cx: &ShareCo
 fn list(offset: u64, hash: KeyHash, key: Option<ByteVec>, state: &mut State, cx: &ShareContext) {
     state.write(Entry::LastFailure(PausedKey {
         // Under `pause-partition`, `key` belongs to another message.
-        key: key.filter(|_| hash != KeyHash::PARTITION),
+        key: if hash != KeyHash::PARTITION {
+            key
+        } else {
+            None
+        },
         offset: Offset(offset),
         since_ms: cx.now.wall.0,
         attempts: 0,

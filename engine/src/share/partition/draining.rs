@@ -349,7 +349,11 @@ impl Draining {
 
     /// The source and the cutover offset that the whole partition waits for.
     pub fn stalled_by(&self, state: &State) -> Option<SourcePosition> {
-        self.obstacle.filter(|_| self.blocks_partition(state))
+        if self.blocks_partition(state) {
+            self.obstacle
+        } else {
+            None
+        }
     }
 
     pub fn is_due(&self, state: &State, now: Monotonic) -> bool {
@@ -407,11 +411,10 @@ fn find_sources(partition: PartitionIndex, cx: &ShareContext) -> Option<Vec<Sour
     // Other kinds deliver only redriven messages, and never read the sources. Versions ascend without a wait.
     let is_ordered =
         cx.subscription.kind == SubscriptionKind::Share && cx.policy.contract.is_ordered();
-    let Some(map) = cx
-        .image
-        .slot_map(cx.subscription.source)
-        .filter(|_| is_ordered)
-    else {
+    if !is_ordered {
+        return Some(Vec::new());
+    }
+    let Some(map) = cx.image.slot_map(cx.subscription.source) else {
         return Some(Vec::new());
     };
     let mut offsets: BTreeMap<u32, Offset> = BTreeMap::new();

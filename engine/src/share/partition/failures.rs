@@ -117,9 +117,11 @@ fn park(
         &failure.error,
     );
     let history = &mut message.history;
-    history.response_limit = lease
-        .response_limit
-        .filter(|_| failure.class == ErrorClass::LeaseExpired);
+    history.response_limit = if failure.class == ErrorClass::LeaseExpired {
+        lease.response_limit
+    } else {
+        None
+    };
     if delivery.is_shared_expiry() {
         let earlier = history.shared_expiries.map_or(0, NonZeroU8::get);
         history.shared_expiries = NonZeroU8::new(earlier.saturating_add(1));
@@ -167,10 +169,10 @@ pub(super) fn listed_key(key: &[u8]) -> ByteVec {
 fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -> Option<u64> {
     let failure = &delivery.failure;
     let history = &message.history;
-    let delay_ms = failure
-        .delay_ms
-        .filter(|_| !delivery.is_shared_expiry() || excess_expiries(history) == 0)
-        .unwrap_or_else(|| backoff_ms(message, delivery, cx));
+    let delay_ms = match failure.delay_ms {
+        Some(delay_ms) if !delivery.is_shared_expiry() || excess_expiries(history) == 0 => delay_ms,
+        _ => backoff_ms(message, delivery, cx),
+    };
     let due_ms = delivery.at_ms.saturating_add(delay_ms);
     let age_ms = due_ms.saturating_sub(history.deadline_start_ms());
     let is_within_limits = |attempts: u32| {
@@ -269,7 +271,11 @@ pub(super) fn report(
         return Ok(Settled::Duplicate);
     }
     let is_at_limit = state.reported.len() >= cx.settings.reported_offsets_max;
-    let evicted = state.reported.first().copied().filter(|_| is_at_limit);
+    let evicted = if is_at_limit {
+        state.reported.first().copied()
+    } else {
+        None
+    };
     if evicted.is_some_and(|oldest| offset < oldest.min(failure.committed.0)) {
         // The group has committed past the offset, and an earlier report may have been evicted.
         return Err(Rejection::InvalidRequest);
@@ -280,7 +286,11 @@ pub(super) fn report(
     if state.is_full(cx) || cx.is_congested || is_uncommitted {
         return Err(Rejection::Overloaded);
     }
-    let evicted = evicted.max(state.reported.last().copied().filter(|_| is_rewound));
+    let evicted = if is_rewound {
+        evicted.max(state.reported.last().copied())
+    } else {
+        evicted
+    };
     let mut message =
         Message::find(&failure.batch, failure.offset).ok_or(Rejection::InvalidRequest)?;
     if !state.admits_copy(message.bytes(), cx) {

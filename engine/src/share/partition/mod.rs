@@ -567,10 +567,11 @@ impl SharePartition {
     pub fn status(&self) -> ShareStatus {
         ShareStatus {
             stall: self.stall,
-            waits_for: self
-                .draining
-                .stalled_by(&self.state)
-                .filter(|_| self.stall == Some(Stall::Draining)),
+            waits_for: if self.stall == Some(Stall::Draining) {
+                self.draining.stalled_by(&self.state)
+            } else {
+                None
+            },
             redrives: self.redrives.progress(),
             not_redriven: self.redrives.not_redriven(),
             ..admin::status(&self.state)
@@ -664,7 +665,11 @@ impl SharePartition {
         let needs = Needs {
             has_demand: self.has_demand(cx),
             frontier: reads_source.then_some(self.state.progress.frontier),
-            rescan: self.rescan.position().filter(|_| reads_source),
+            rescan: if reads_source {
+                self.rescan.position()
+            } else {
+                None
+            },
             leased: self.watch.position(),
             dead_letters: &self.outbox_batch,
         };
@@ -741,11 +746,11 @@ impl SharePartition {
             .leased()
             .next()
             .map(|leased| leased.lease.deadline);
-        let due_ms = self
-            .state
-            .parked
-            .next_due_after(now_ms)
-            .filter(|_| self.has_demand(cx));
+        let due_ms = if self.has_demand(cx) {
+            self.state.parked.next_due_after(now_ms)
+        } else {
+            None
+        };
         let due = due_ms.map(|due_ms| now.plus_ms(due_ms - now_ms));
         let readers = self.buffers.readers().chain([&self.snapshots.reader]);
         readers
@@ -757,9 +762,11 @@ impl SharePartition {
                 self.outbox.next_wake(),
                 self.redrives.next_wake(),
                 self.isolation.next_wake(now),
-                self.draining
-                    .next_wake(&self.state)
-                    .filter(|_| self.reads_source(cx)),
+                if self.reads_source(cx) {
+                    self.draining.next_wake(&self.state)
+                } else {
+                    None
+                },
             ])
             .flatten()
             .min()
@@ -773,7 +780,11 @@ impl SharePartition {
 
 /// The worker to reserve.
 fn known_worker(worker: Option<WorkerId>) -> Option<WorkerId> {
-    worker.filter(|_| holds(Rule::WorkerReserved))
+    if holds(Rule::WorkerReserved) {
+        worker
+    } else {
+        None
+    }
 }
 
 /// Whether the next due message has yet to be read from the retry log.

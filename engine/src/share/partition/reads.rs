@@ -88,9 +88,10 @@ impl Reader {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.in_flight
-            .filter(|_| self.is_reading())
-            .map_or(0, |read| read.bytes_max)
+        match self.in_flight {
+            Some(read) if self.is_reading() => read.bytes_max,
+            _ => 0,
+        }
     }
 
     pub fn next_wake(&self, now: Monotonic) -> Option<Monotonic> {

@@ -150,7 +150,11 @@ impl<'a> Selection<'a> {
         if leased > 0 && state.window.memory_bytes() > cx.memory_bytes_max {
             capacity = 0;
         }
-        let suspects = next_suspects(offer, state, copies, cx).filter(|_| capacity > 0);
+        let suspects = if capacity > 0 {
+            next_suspects(offer, state, copies, cx)
+        } else {
+            None
+        };
         let prefers_suspects =
             suspects.is_some() && (!state.has_leased_suspects || !holds(Rule::SuspectsSplit));
         if offer != Offer::OnlyIsolated && !prefers_suspects {
@@ -165,7 +169,9 @@ impl<'a> Selection<'a> {
                 selection.add_parked(state.parked.redriven(), copies, &mut capacity);
             }
         }
-        if let Some(kind) = suspects.filter(|_| selection.parts.is_empty()) {
+        if selection.parts.is_empty()
+            && let Some(kind) = suspects
+        {
             selection.kind = kind;
             selection.messages_left = limits.messages_max.min(selection.response_limit());
             selection.add_parked(state.parked.due(cx.now.wall.0), copies, &mut capacity);
@@ -204,7 +210,11 @@ impl<'a> Selection<'a> {
         let limit = response.min(self.response_limit()).div_ceil(SPLIT_FACTOR);
         // The limit applies to each core, so a response of many cores can be large with one message of each.
         let is_split = limit > 1 || (recipient.spans_cores && self.response_limit() > 1);
-        NonZeroU16::new(u16::try_from(limit).unwrap_or(u16::MAX)).filter(|_| is_split)
+        if is_split {
+            NonZeroU16::new(u16::try_from(limit).unwrap_or(u16::MAX))
+        } else {
+            None
+        }
     }
 
     fn is_full(&self) -> bool {

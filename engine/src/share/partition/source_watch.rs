@@ -140,9 +140,12 @@ impl SourceWatch {
             let window = &state.window;
             let cursor = self.endangered.start;
             let next = window.find(cursor).or_else(|| window.next(cursor));
-            let Some((first, run)) = next.filter(|_| has_room(state, cx)) else {
-                self.endangered = 0..0;
-                return;
+            let (first, run) = match next {
+                Some(next) if has_room(state, cx) => next,
+                _ => {
+                    self.endangered = 0..0;
+                    return;
+                }
             };
             let offset = first.max(cursor);
             let run = run.clone();

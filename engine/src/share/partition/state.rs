@@ -302,11 +302,15 @@ impl State {
         let old = self.head(key);
         change(self);
         let new = self.head(key);
-        for (head, is_ready) in [(old.filter(|_| old != new), false), (new, true)] {
-            if let Some(offset) = head {
-                self.window.set_ready(offset, is_ready);
-                self.parked.set_ready(offset, is_ready);
-            }
+        if old != new
+            && let Some(offset) = old
+        {
+            self.window.set_ready(offset, false);
+            self.parked.set_ready(offset, false);
+        }
+        if let Some(offset) = new {
+            self.window.set_ready(offset, true);
+            self.parked.set_ready(offset, true);
         }
         if let Some(backlog) = self.backlogs.get(key)
             && !self.is_blocked(key, backlog.cursor)

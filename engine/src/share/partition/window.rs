@@ -195,7 +195,11 @@ impl Window {
 
     pub fn put(&mut self, first: u64, run: Run) {
         let position = self.runs.get(&first).and_then(|slot| slot.position);
-        let position = position.filter(|_| matches!(run.phase, Phase::Pending));
+        let position = if matches!(run.phase, Phase::Pending) {
+            position
+        } else {
+            None
+        };
         self.remove(first..run.end(first));
         self.insert(first, run, position);
     }

@@ -317,7 +317,10 @@ fn limit_fields(schema: &mut Value, field: &str, length_max: Option<usize>) {
         schema.entry("maxItems").or_insert(json!(max));
     }
     let is_free_text = !schema.contains_key("enum") && !schema.contains_key("pattern");
-    if let Some(max) = length_max.filter(|_| types.contains("string") && is_free_text) {
+    if types.contains("string")
+        && is_free_text
+        && let Some(max) = length_max
+    {
         schema.entry("maxLength").or_insert(json!(max));
     }
     for (keyword, value) in schema {

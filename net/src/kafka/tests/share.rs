@@ -95,7 +95,7 @@ let mut model = BTreeMap::new();
                 let is_new = model.range(offsets.clone()).next().is_none();
                 assert_eq!(deliver(&mut session, lease, first, count), is_new);
                 let holder = Holder::Receipt(LeaseId(lease));
-                model.extend(offsets.filter(|_| is_new).map(|offset| (offset, holder)));
+                if is_new { model.extend(offsets.map(|offset| (offset, holder))); }
                 continue;
             }
             let settled = session.take(KEY, offsets.clone()).into_iter().flat_map(|delivery| {

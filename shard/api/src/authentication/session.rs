@@ -387,7 +387,7 @@ pub(crate) async fn sweep_sessions(shard: Rc<Shard>, sessions: Rc<Sessions>) {
         while let Some(session) = sessions.last_before(cursor) {
             session.sweep(now);
             cursor = session.id;
-            count = count + 1;
+            count += 1;
             if count.is_multiple_of(SWEEP_BATCH) {
                 yield_now().await;
             }

@@ -155,8 +155,13 @@ fn parse_head(
         .map_err(|problem| (NO_ROUTE, problem))?;
     let bytes_max = body_bytes_max(&route);
     let header = |name: HeaderName| parts.headers.get(name).map(HeaderValue::as_bytes);
-    let content_length = header(CONTENT_LENGTH)
-        .filter(|_| !parts.headers.contains_key(TRANSFER_ENCODING))
+    // Transfer-Encoding overrides Content-Length (RFC 9112, section 6.3).
+    let content_length = if parts.headers.contains_key(TRANSFER_ENCODING) {
+        None
+    } else {
+        header(CONTENT_LENGTH)
+    };
+    let content_length = content_length
         .and_then(|length| str::from_utf8(length).ok())
         .and_then(|length| length.parse().ok());
     let head = RequestHead {

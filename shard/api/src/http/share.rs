@@ -346,7 +346,11 @@ pub(super) async fn skip_key(
         key,
         offset,
     } = skip_target(&body, partitions)?;
-    let by_key = key.as_deref().filter(|_| body.partition.is_none());
+    let by_key = if body.partition.is_none() {
+        key.as_deref()
+    } else {
+        None
+    };
     let candidates = service.topics().read(&body.topic, |topic| {
         let owner = topic.key_routing()?.table.partition_of(by_key?);
         let map = topic.slot_map.as_ref();
@@ -395,7 +399,7 @@ pub(super) async fn reset(
         previous.insert(*source, status.start_offset);
         leased = leased.saturating_add(status.leased);
     }
-    if let Some((source, _)) = targets.first().filter(|_| !is_dry_run) {
+    if !is_dry_run && let Some((source, _)) = targets.first() {
         let offsets =
             BTreeMap::from_iter(targets.iter().map(|(id, offset)| (id.partition, *offset)));
         let topic = service

@@ -203,16 +203,20 @@ pub(super) async fn describe_topic(
         .partitions()
         .call_each(partitions.iter().map(|id| Ok(DescribeReplicas(*id))));
     let shows_keys = context.service.topics().permits_hot_keys(info.id);
-    let queried = partitions.iter().filter(|_| shows_keys);
+    let queried = if shows_keys { &partitions[..] } else { &[] };
     let hot_keys = context
         .service
         .partitions()
-        .call_each(queried.map(|id| Ok(DescribeHotKeys(*id))));
-    let checked = partitions.iter().filter(|_| info.placement.is_some());
+        .call_each(queried.iter().map(|id| Ok(DescribeHotKeys(*id))));
+    let checked = if info.placement.is_some() {
+        &partitions[..]
+    } else {
+        &[]
+    };
     let conflicts = context
         .service
         .partitions()
-        .call_each(checked.map(|id| Ok(DescribeConflict(*id))));
+        .call_each(checked.iter().map(|id| Ok(DescribeConflict(*id))));
     let ((described, responses), (hot_keys, conflicts)) =
         zip(zip(described, match_offsets), zip(hot_keys, conflicts)).await;
     if let Some(placement) = &mut info.placement {
@@ -246,10 +250,13 @@ fn replica_states(
     let Some(partition) = placement.partition(id) else {
         return Vec::new();
     };
-    let leader = placement
-        .active_leader(partition)
-        .filter(|_| !placement.has_outdated_leader(view, id, partition))
-        .map(|replica| replica.log_id);
+    let leader = if placement.has_outdated_leader(view, id, partition) {
+        None
+    } else {
+        placement
+            .active_leader(partition)
+            .map(|replica| replica.log_id)
+    };
     let state = |replica: &Replica| {
         let match_offset = match_offsets
             .iter()

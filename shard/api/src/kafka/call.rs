@@ -233,10 +233,11 @@ impl fmt::Display for Disconnect {
 impl Call {
     /// The broker's external HTTP address, if it has one and the client uses the external listener.
     pub fn external_http(&self) -> Option<String> {
-        let address = self.shard.settings().external_http.as_ref();
-        address
-            .filter(|_| self.addressing == Addressing::External)
-            .cloned()
+        if self.addressing == Addressing::External {
+            self.shard.settings().external_http.clone()
+        } else {
+            None
+        }
     }
 
     /// The service for a listing of all coordinators, or else of those on the client's node.

@@ -73,15 +73,17 @@ async fn requested_topics(call: &Call, request: &MetadataRequest) -> Vec<Metadat
     let auto_create =
         request.allow_auto_topic_creation && call.service.cluster().auto_creates_topics();
     let mut rejections = BTreeMap::new();
-    for topic in requested.iter().filter(|_| auto_create) {
-        consume_budget().await;
-        let Some(name) = missing_topic(call, topic_key(topic)) else {
-            continue;
-        };
-        match create(call, &name).await {
-            Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
-            Err(rejection) => {
-                rejections.insert(TopicKey::Name(name), rejection);
+    if auto_create {
+        for topic in requested.iter() {
+            consume_budget().await;
+            let Some(name) = missing_topic(call, topic_key(topic)) else {
+                continue;
+            };
+            match create(call, &name).await {
+                Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
+                Err(rejection) => {
+                    rejections.insert(TopicKey::Name(name), rejection);
+                }
             }
         }
     }

@@ -68,18 +68,21 @@ pub(super) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatReq
     let service = call.service.clone();
     let result = async move {
         let status = sent.await?;
-        for assigned in status.assignment.iter().flatten().filter(|_| subscribes) {
-            consume_budget().await;
-            // ShareFetch reports a topic that the member may not read, as in Kafka, and other lasting
-            // errors of one topic.
-            if service.permits_topic(TopicAccess::Read, assigned.topic)
-                && let Err(error) = service
-                    .subscriptions()
-                    .subscribe(&group, assigned.topic, SubscriptionKind::Share, None)
-                    .await
-                && (error.rejection.is_retriable() || error.rejection == Rejection::WrongGroupType)
-            {
-                return Err(error);
+        if subscribes {
+            for assigned in status.assignment.iter().flatten() {
+                consume_budget().await;
+                // ShareFetch reports a topic that the member may not read, as in Kafka, and other lasting
+                // errors of one topic.
+                if service.permits_topic(TopicAccess::Read, assigned.topic)
+                    && let Err(error) = service
+                        .subscriptions()
+                        .subscribe(&group, assigned.topic, SubscriptionKind::Share, None)
+                        .await
+                    && (error.rejection.is_retriable()
+                        || error.rejection == Rejection::WrongGroupType)
+                {
+                    return Err(error);
+                }
             }
         }
         Ok::<_, DetailedRejection>(status)

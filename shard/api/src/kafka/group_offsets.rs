@@ -116,7 +116,11 @@ async fn fetch_group(
     let stored = stored
         .chain(&plan.unstable)
         .map(|id| TopicRef::Id(id.topic));
-    let requested = plan.topic_keys().filter(|_| result.is_ok());
+    let requested = result
+        .is_ok()
+        .then(|| plan.topic_keys())
+        .into_iter()
+        .flatten();
     let topics = requested.map(TopicRef::from).chain(stored);
     let checked = service.catalog_of(TopicAccess::Describe, topics).await;
     checked.read(|catalog| plan.response(catalog, result))

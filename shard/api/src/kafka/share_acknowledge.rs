@@ -229,10 +229,11 @@ async fn settle_receipts(
                 .map(|settlement| (key, settlement.as_ref().err().copied())),
         );
         let settlements = Vec::from_iter(converted.into_iter().flatten());
-        operations.extend(
-            log.filter(|_| !settlements.is_empty())
-                .zip(Some(Settle(settlements))),
-        );
+        if !settlements.is_empty()
+            && let Some(log) = log
+        {
+            operations.push((log, Settle(settlements)));
+        }
     }
     let mut results = settle_all(call, operations).await.into_iter();
     for (key, error) in checks {

@@ -293,7 +293,11 @@ impl Fetch<'_> {
         if leases.as_ref().is_none_or(|leases| leases.bytes() == 0) {
             self.back_off().await;
         }
-        leases.filter(|_| !self.sessions.is_disconnected.get())
+        if !self.sessions.is_disconnected.get() {
+            leases
+        } else {
+            None
+        }
     }
 
     async fn back_off(&self) {

@@ -332,11 +332,8 @@ async fn alter_topic(
     }
     let offsets: BTreeMap<PartitionIndex, Offset> = checked.iter().flatten().copied().collect();
     let mut errors: BTreeMap<PartitionIndex, DetailedRejection> = BTreeMap::new();
-    if let Some(source) = sources
-        .iter()
-        .flatten()
-        .next()
-        .filter(|_| !offsets.is_empty())
+    if !offsets.is_empty()
+        && let Some(source) = sources.iter().flatten().next()
     {
         match service
             .subscriptions()

@@ -191,7 +191,11 @@ pub(super) async fn write_markers(
     let abort = async |marker: &WritableTxnMarker, name: &WireString, index: i32| {
         allowed?;
         let producer = producer(marker.producer_id, marker.producer_epoch).ok();
-        let producer = producer.filter(|_| !marker.transaction_result);
+        let producer = if !marker.transaction_result {
+            producer
+        } else {
+            None
+        };
         let producer = producer.ok_or(Rejection::InvalidRequest)?;
         let partition = call.service.partitions().find(name, index)?;
         call.service.transactions().abort(partition, producer).await

@@ -26,7 +26,7 @@ impl Service {
         let is_unauthenticated = self.principal.version.is_none()
             && self.grant.is_none()
             && self.shard.settings().requires_authentication;
-        let share = share.filter(|_| !is_unauthenticated);
+        let share = if !is_unauthenticated { share } else { None };
         corelog_runtime::tenants::assign(share.unwrap_or(Share::UNAUTHENTICATED));
     }
 

@@ -21,10 +21,11 @@ impl CheckedCatalog<'_> {
     /// Like [`Service::catalog`]. Consuming the decisions keeps them from outliving a revocation.
     pub fn read<T>(self, read: impl FnOnce(Catalog<'_>) -> T) -> T {
         let decided = |access: TopicAccess, name: &str| {
-            self.decisions
-                .get(name)
-                .copied()
-                .filter(|_| access == self.access)
+            if access == self.access {
+                self.decisions.get(name).copied()
+            } else {
+                None
+            }
         };
         self.service.catalog_with(&decided, read)
     }

@@ -67,7 +67,11 @@ impl<'a> Cluster<'a> {
     /// Waits for the current elections of the partitions, and starts to watch for later ones.
     pub async fn watch_leaders(self, ids: impl Iterator<Item = PartitionId>) -> LeaderWatch<'a> {
         let shard = &self.service.shard;
-        let ids = Vec::from_iter(ids.filter(|_| !self.service.is_standalone()));
+        let ids = if self.service.is_standalone() {
+            Vec::new()
+        } else {
+            Vec::from_iter(ids)
+        };
         if let Some(deadline) = self.failover_deadline() {
             self.wait_for_failover(ids.clone(), deadline).await;
         }

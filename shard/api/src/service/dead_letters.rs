@@ -158,7 +158,9 @@ impl DeadLetters<'_> {
         let deadline = self.service.shard.now().monotonic.plus_ms(PREVIEW_MS_MAX);
         let is_wanted = |dead_letter: &DeadLetter| dead_letter.matches(&selection.filter);
         let mut next = Some(PagePosition::default());
-        while let Some(start) = next.filter(|_| self.service.shard.now().monotonic < deadline) {
+        while let Some(start) = next
+            && self.service.shard.now().monotonic < deadline
+        {
             let (page, _reservation) = self
                 .read_page(&scope, &is_wanted, start, usize::MAX, decoded_bytes)
                 .await?;
@@ -340,9 +342,10 @@ impl DeadLetters<'_> {
         let mut reservation = Reservation::new(&self.service.shard.pools, Pool::Responses);
         for _ in 0..PAGE_READS_MAX {
             let has_capacity = entries.len() < size && retained_bytes < PAGE_BYTES;
-            let Some((topic, PagePosition { partition, offset })) =
-                scope.topic.zip(next).filter(|_| has_capacity)
-            else {
+            if !has_capacity {
+                break;
+            }
+            let Some((topic, PagePosition { partition, offset })) = scope.topic.zip(next) else {
                 break;
             };
             let (read, _read_reservation) = match self

@@ -63,7 +63,11 @@ impl Drives<'_> {
         }
         for (drive, content) in drives.iter_mut().zip(&mut contents) {
             // The free space would reveal how much other tenants store.
-            drive.space = drive.space.filter(|_| service.is_operator());
+            drive.space = if service.is_operator() {
+                drive.space
+            } else {
+                None
+            };
             retain_yielding(&mut content.logs, |(id, _)| {
                 service.serves(*id) && service.permits_topic(TopicAccess::Describe, id.topic)
             })

@@ -325,7 +325,11 @@ impl Fetcher<'_> {
             }
         };
         let send = |owner, part| {
-            let session = session.filter(|_| merged.contains(&owner));
+            let session = if merged.contains(&owner) {
+                session
+            } else {
+                None
+            };
             shard.send_to_owner(
                 owner,
                 Request::Fetch(Fetch { session, ..part }),
@@ -346,10 +350,11 @@ impl Fetcher<'_> {
         let mut merged = Vec::new();
         for (broker, cores) in brokers {
             // The choice must not depend on the order of the partitions, which rotates.
-            let lowest = cores
-                .into_iter()
-                .min()
-                .filter(|_| broker != shard.settings().broker);
+            let lowest = if broker != shard.settings().broker {
+                cores.into_iter().min()
+            } else {
+                None
+            };
             let core = lowest.unwrap_or(shard.core());
             owners
                 .iter_mut()

@@ -146,12 +146,13 @@ impl Groups<'_> {
                 "" => Err(Rejection::InvalidGroupId),
                 _ => self.send_to_coordinator(coordinator, tenant, group, action),
             });
-        let entry = audited_as.filter(|_| sent.is_ok()).map(|operation| {
-            self.service.begin_audit(
+        let entry = match audited_as {
+            Some(operation) if sent.is_ok() => Some(self.service.begin_audit(
                 operation,
                 format_args!("group {}/{group}", self.service.principal.tenant),
-            )
-        });
+            )),
+            _ => None,
+        };
         let service = self.service.clone();
         async move {
             let mut response = sent?.await;

@@ -64,7 +64,8 @@ impl Partitions<'_> {
             _ => None,
         };
         let sent = self.service.authorize_and_send(partition, request);
-        let entry = deletion.filter(|_| sent.is_ok()).map(|(id, before)| {
+        let deletion = if sent.is_ok() { deletion } else { None };
+        let entry = deletion.map(|(id, before)| {
             let topic = self.service.audit_name(id.topic);
             let index = id.partition;
             let before = before.map_or("the high watermark".into(), |offset| {

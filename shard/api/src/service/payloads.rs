@@ -293,12 +293,11 @@ impl<'a> Payloads<'a> {
     }
 
     fn presigning_store(self, rate: Rate) -> Option<&'a Store> {
-        self.service
-            .shard
-            .settings()
-            .store
-            .as_ref()
-            .filter(|_| !self.service.meter.is_limited(rate))
+        if !self.service.meter.is_limited(rate) {
+            self.service.shard.settings().store.as_ref()
+        } else {
+            None
+        }
     }
 
     fn choose_url(

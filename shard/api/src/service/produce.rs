@@ -593,11 +593,10 @@ impl Publisher<'_> {
                 .topic_for(TopicAccess::Write, topic)
                 .ok()?;
             let bytes = usize::try_from(topic.settings.integer(Setting::InlineMaxBytes)).ok();
-            Some(
-                bytes
-                    .filter(|_| self.service.shard.settings().store.is_some())
-                    .unwrap_or(usize::MAX),
-            )
+            match bytes {
+                Some(bytes) if self.service.shard.settings().store.is_some() => Some(bytes),
+                _ => Some(usize::MAX),
+            }
         })
     }
 

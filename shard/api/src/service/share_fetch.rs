@@ -223,7 +223,10 @@ impl PendingFetch {
 
 impl Drop for PendingFetch {
     fn drop(&mut self) {
-        let Some(pending) = self.response.take().filter(|_| !self.is_probe()) else {
+        if self.is_probe() {
+            return;
+        }
+        let Some(pending) = self.response.take() else {
             return;
         };
         pending.complete_early();
@@ -435,7 +438,7 @@ impl ShareFetcher<'_> {
         {
             return (leases, true);
         }
-        let direct = lease.filter(|_| owners.len() == 1);
+        let direct = if owners.len() == 1 { lease } else { None };
         let requests = owners.iter().map(|core| CoreFetch {
             owner: core.owner,
             logs: core.logs.clone(),
@@ -443,7 +446,7 @@ impl ShareFetcher<'_> {
         });
         let mut responses = self.exchange(requests.collect(), worker, wait_until).await;
         let mut merged = Leases::new(self.service, Vec::new());
-        let Some(lease) = lease.filter(|_| direct.is_none()) else {
+        let (Some(lease), None) = (lease, direct) else {
             merged
                 .logs
                 .extend(responses.into_iter().flat_map(Leases::deliver));

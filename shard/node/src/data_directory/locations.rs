@@ -80,9 +80,12 @@ pub(crate) fn locate_logs(
     let mut ambiguous: BTreeMap<DriveIndex, Vec<(PartitionId, Replica)>> = BTreeMap::new();
     for (id, candidates) in found {
         let is_ambiguous = candidates.len() > 1 || has_failed_drive;
-        let Some(replica) = image.replica(id, broker).filter(|_| is_ambiguous) else {
-            locations.current.insert(id, candidates[0]);
-            continue;
+        let replica = match image.replica(id, broker) {
+            Some(replica) if is_ambiguous => replica,
+            _ => {
+                locations.current.insert(id, candidates[0]);
+                continue;
+            }
         };
         for index in candidates {
             ambiguous.entry(index).or_default().push((id, *replica));

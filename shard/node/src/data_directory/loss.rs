@@ -414,7 +414,9 @@ impl Acceptance<'_> {
         if self.is_dry_run {
             return Ok(());
         }
-        if let Some(store) = identity.store.as_mut().filter(|_| list.is_rolled_back) {
+        if list.is_rolled_back
+            && let Some(store) = identity.store.as_mut()
+        {
             store.index = stored.last_index();
             metadata_store::update_identity(root, &identity)?;
         }
@@ -520,7 +522,7 @@ impl Acceptance<'_> {
     fn recreate_object_store(&mut self, image: &Image, cluster: ClusterId) -> io::Result<()> {
         let missing = missing_directory(&store_drive(self.members)?.path, image, cluster);
         let has_default_store = image.brokers().count() == 1 && self.members.drives.len() == 1;
-        if let Some(directory) = missing.filter(|_| has_default_store) {
+        if has_default_store && let Some(directory) = missing {
             if !self.is_dry_run {
                 create_all(&directory)?;
             }

@@ -267,12 +267,15 @@ pub(super) fn settle(drives: &[&Drive], has_all_drives: bool) -> io::Result<()> 
         }
     }
     for name in [OUTGOING_NAME, INCOMING_NAME] {
-        for drive in drives.iter().filter(|_| has_all_drives) {
-            drive.run(move |root| {
-                ignore_not_found(
-                    fs::remove_dir_all(root.join(name)).and_then(|()| File::open(root)?.sync_all()),
-                )
-            })?;
+        if has_all_drives {
+            for drive in drives.iter() {
+                drive.run(move |root| {
+                    ignore_not_found(
+                        fs::remove_dir_all(root.join(name))
+                            .and_then(|()| File::open(root)?.sync_all()),
+                    )
+                })?;
+            }
         }
     }
     Ok(())

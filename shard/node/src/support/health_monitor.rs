@@ -103,7 +103,7 @@ impl HealthMonitor {
         let report = self.quotas.state().report(clock::monotonic());
         let loads = self.loads.borrow();
         let mut load = loads.get(&self.broker).map(|(_, load)| load.clone());
-        if let Some(load) = load.as_mut().filter(|_| !is_for_controller) {
+        if !is_for_controller && let Some(load) = load.as_mut() {
             load.leaders.clear();
             load.followers.clear();
         }

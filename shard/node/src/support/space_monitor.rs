@@ -73,7 +73,11 @@ impl SpaceMonitor {
                 path: drive.path.to_string_lossy().into_owned(),
                 state: status.state,
                 is_draining: status.is_draining,
-                space: report.filter(|_| status.state != DriveState::Failed),
+                space: if status.state != DriveState::Failed {
+                    *report
+                } else {
+                    None
+                },
                 incoming_bytes,
             })
             .collect()

@@ -107,7 +107,7 @@ fn only_poison_messages_are_dead_lettered_with_several_leaders() {
             .any(|(partition, offset)| is_poison(*partition, *offset))
         {
             sessions = connect();
-            crashes = crashes + 1;
+            crashes += 1;
             shared_crashes += usize::from(held.len() > 1);
         }
         // A description waits for unavailable leaders, and the leases could expire meanwhile.

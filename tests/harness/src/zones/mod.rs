@@ -349,7 +349,11 @@ fn shared_fields_are_equal(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Object(left), Value::Object(right)) => left.iter().all(|(key, value)| {
             // A prediction changes with every measurement.
-            let other = right.get(key).filter(|_| key != "disk_full_in_ms");
+            let other = if key != "disk_full_in_ms" {
+                right.get(key)
+            } else {
+                None
+            };
             other.is_none_or(|other| shared_fields_are_equal(value, other))
         }),
         (Value::Array(left), Value::Array(right)) if left.len() == right.len() => {

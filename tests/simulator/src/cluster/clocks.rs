@@ -72,7 +72,11 @@ impl World {
 
     /// Changes the error of the wrong clock. The first call selects the controller or `candidate` for it.
     pub(super) fn set_wrong_clock(&mut self, candidate: BrokerId) {
-        let controller = self.consensus.leader.filter(|_| self.rng.one_in(2));
+        let controller = if self.rng.one_in(2) {
+            self.consensus.leader
+        } else {
+            None
+        };
         let id = *self
             .clocks
             .wrong

@@ -25,8 +25,10 @@ impl Consensus {
     /// has no effect.
     pub fn commit(&mut self, record: MetadataRecord) -> bool {
         let applied = self.image.apply(&record).is_ok();
-        for topic in record.deleted_topics().into_iter().filter(|_| applied) {
-            self.deletions.insert(topic, self.records.len());
+        if applied {
+            for topic in record.deleted_topics() {
+                self.deletions.insert(topic, self.records.len());
+            }
         }
         self.records.push(record);
         applied

@@ -170,7 +170,11 @@ impl World {
     ) -> RequestId {
         let bytes_max = self.rng.pick(&[1, 4 << 10, 64 << 10]);
         let previous = self.invariants.batch_at(partition, offset.wrapping_sub(1));
-        let previous = previous.filter(|_| epoch.is_some() && self.plan.objects.is_enabled);
+        let previous = if epoch.is_some() && self.plan.objects.is_enabled {
+            previous
+        } else {
+            None
+        };
         let part = FetchPartition {
             partition,
             offset: Offset(offset),
@@ -187,7 +191,7 @@ impl World {
             bytes_min: 1,
             bytes_max,
             wait_until: Monotonic::default(),
-            client_zone: reader_zone.filter(|_| epoch.is_none()),
+            client_zone: if epoch.is_none() { reader_zone } else { None },
             isolation,
             reader: None,
             session: None,

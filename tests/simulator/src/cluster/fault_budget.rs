@@ -196,8 +196,9 @@ impl World {
         let is_corrupted = self.corrupt_replica(id, partition, |_| true);
         let replica = self.consensus.image.replica(partition, id);
         let log_id = replica.map(|replica| replica.log_id);
-        let corrupted_logs = &mut self.fault_budget.corrupted_logs;
-        corrupted_logs.extend(log_id.filter(|_| is_corrupted));
+        if is_corrupted {
+            self.fault_budget.corrupted_logs.extend(log_id);
+        }
         is_corrupted
     }
 

@@ -163,17 +163,12 @@ impl World {
         };
         let id = self.rng.pick(&self.broker_ids());
         let to = CoreIndex(self.rng.below(self.broker(id).cores.into()) as u16);
-        match self
-            .consensus
-            .image
-            .replica(partition, id)
-            .filter(|_| self.broker(id).is_up())
-        {
-            Some(replica) => {
+        match self.consensus.image.replica(partition, id) {
+            Some(replica) if self.broker(id).is_up() => {
                 let event = Event::Control(partition, ControlRequest::MoveToCore(to));
                 self.step(id, replica.core.0.into(), event)
             }
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 

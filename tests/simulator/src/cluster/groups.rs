@@ -497,9 +497,13 @@ impl World {
             }
             (PendingGroupRequest::MemberHeartbeat(id), Ok(GroupResponse::MemberStatus(status))) => {
                 let epoch = status.member_epoch.cast_unsigned();
-                partitions_of(status.assignment.as_deref().unwrap_or_default())
-                    .filter(|_| is_intact)
-                    .try_for_each(|partition| self.groups.record_owner(group, partition, id, epoch))
+                if is_intact {
+                    partitions_of(status.assignment.as_deref().unwrap_or_default()).try_for_each(
+                        |partition| self.groups.record_owner(group, partition, id, epoch),
+                    )
+                } else {
+                    Ok(())
+                }
             }
             (Sync(fence), Ok(GroupResponse::Synced { assignment, .. }))
                 if has_member_epochs(group) =>
@@ -655,8 +659,12 @@ impl World {
                     member.stale_fence = Some(member.fence.clone());
                 }
                 let is_leader = joined.leader == joined.member_id;
-                let members = joined.members.into_iter().filter(|_| is_leader);
-                member.member_ids = members.map(|peer| peer.member_id).collect();
+                let members = if is_leader {
+                    joined.members
+                } else {
+                    Vec::new()
+                };
+                member.member_ids = members.into_iter().map(|peer| peer.member_id).collect();
                 member.fence.member_id = joined.member_id;
                 member.fence.generation = joined.generation;
                 member.state = MemberState::Joined;

@@ -182,7 +182,7 @@ impl World {
             _ => None,
         };
         let applied = self.consensus.commit(record);
-        if let Some((moved, replica)) = moved.filter(|_| applied) {
+        if applied && let Some((moved, replica)) = moved {
             self.trace.cover("move between cores");
             self.broker_mut(replica.broker).move_directory(
                 moved.partition,

@@ -107,7 +107,9 @@ impl World {
 
     fn produce_non_idempotent(&mut self, client: usize, target: PartitionId) {
         let route = self.route(target);
-        if let Some(route) = route.filter(|_| self.may_publish(Some(target))) {
+        if self.may_publish(Some(target))
+            && let Some(route) = route
+        {
             let count = self.rng.pick(self.plan.batches_per_publish);
             let sent: Vec<BatchIndex> =
                 (0..count).map(|_| self.build_batch(target, None)).collect();

@@ -451,7 +451,12 @@ pub fn run_cases(address: &str, is_corelog: bool) -> (String, Vec<String>) {
     let mut mismatches = Vec::new();
     let mut partitions = 0..;
     for (index, line) in lines.iter().enumerate() {
-        let Some((steps, kafka)) = line.split_once(" =>").filter(|_| is_case(line)) else {
+        let case = if is_case(line) {
+            line.split_once(" =>")
+        } else {
+            None
+        };
+        let Some((steps, kafka)) = case else {
             recorded += &format!("{line}\n");
             continue;
         };
@@ -461,7 +466,10 @@ pub fn run_cases(address: &str, is_corelog: bool) -> (String, Vec<String>) {
         let difference = lines
             .get(index + 1)
             .and_then(|next| next.strip_prefix(DIFFERENCE)?.strip_prefix(" =>"));
-        let expected = difference.filter(|_| is_corelog).unwrap_or(kafka).trim();
+        let expected = match difference {
+            Some(difference) if is_corelog => difference.trim(),
+            _ => kafka.trim(),
+        };
         if actual != expected {
             mismatches.push(format!(
                 "{steps}\n    actual   {actual}\n    expected {expected}"

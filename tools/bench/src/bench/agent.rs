@@ -55,9 +55,11 @@ impl GeneratorArguments {
             agents.extend(parse_addresses("--agent", list, DEFAULT_PORT)?);
         }
         Ok(Generators {
-            threads: self
-                .threads
-                .or(default_threads.filter(|_| agents.is_empty())),
+            threads: if agents.is_empty() {
+                self.threads.or(default_threads)
+            } else {
+                self.threads
+            },
             agents,
             secret: self
                 .agent_secret_file

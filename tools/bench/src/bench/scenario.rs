@@ -74,7 +74,10 @@ fn parse_positive(text: &str) -> Result<f64, String> {
 
 /// Runs a scenario and prints the result.
 pub fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
-    let Some(name_or_path) = arguments.scenario.as_ref().filter(|_| !arguments.list) else {
+    if arguments.list {
+        return library::list(output);
+    }
+    let Some(name_or_path) = arguments.scenario.as_ref() else {
         return library::list(output);
     };
     let (name, file) = library::find(name_or_path)?;

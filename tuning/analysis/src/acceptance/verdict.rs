@@ -40,7 +40,11 @@ impl Measurements {
         let slow = self
             .judged_phases()
             .find(|result| !self.meets_target(result));
-        let missed = slow.or(of_kind(PhaseKind::CatchUp).filter(|_| self.catch_up_s.is_none()));
+        let missed = if self.catch_up_s.is_none() {
+            slow.or(of_kind(PhaseKind::CatchUp))
+        } else {
+            slow
+        };
         let bottleneck = match missed {
             Some(result) => format!(
                 "In the {} phase, {}.",

@@ -49,7 +49,7 @@ impl ExistingCluster {
             if broker.state == BrokerState::Removed || broker.pool.as_deref() != pool {
                 continue;
             }
-            let Some(address) = broker.http.filter(|_| broker.state == BrokerState::Up) else {
+            let (Some(address), Some(BrokerState::Up)) = (broker.http, broker.state.known()) else {
                 return Err(Error::new(format!(
                     "broker {} is not up; calibrate once `corelog cluster status` shows all brokers as up",
                     broker.id

@@ -256,10 +256,10 @@ fn report(
         errors: total.errors,
         first_error: total.first_error.clone(),
         durability: String::new(),
-        broker_cpu_s_per_gb: broker_usage
-            .as_ref()
-            .filter(|_| bytes > 0.0)
-            .map(|broker| broker.cpu_s / (bytes / GB)),
+        broker_cpu_s_per_gb: match &broker_usage {
+            Some(broker) if bytes > 0.0 => Some(broker.cpu_s / (bytes / GB)),
+            _ => None,
+        },
         broker_rss_mb: broker_usage.map(|broker| broker.rss_mb),
         generator_cpu_s: 0.0,
         generator_threads: total.finished as usize,

@@ -112,7 +112,11 @@ pub async fn publish(
         }
         let now = Instant::now();
         // With a full buffer, only a response allows progress.
-        let due = load.borrow().next_due_time(index).filter(|_| !is_full);
+        let due = if !is_full {
+            load.borrow().next_due_time(index)
+        } else {
+            None
+        };
         let wake = due.map_or(now + SLEEP_MAX, |at| {
             at.clamp(now + SLEEP_MIN, now + SLEEP_MAX)
         });

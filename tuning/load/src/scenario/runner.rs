@@ -460,10 +460,10 @@ impl<'a> Runner<'a> {
                     mb_per_s: bytes / summary.seconds / MB,
                     ack_latency: LatencySummary::from_latencies(&stats.ack_latency),
                     groups: groups.collect(),
-                    broker_cpu_s_per_gb: summary
-                        .broker_cpu_s
-                        .filter(|_| bytes > 0.0)
-                        .map(|cpu_s| cpu_s / (bytes / GB)),
+                    broker_cpu_s_per_gb: match summary.broker_cpu_s {
+                        Some(cpu_s) if bytes > 0.0 => Some(cpu_s / (bytes / GB)),
+                        _ => None,
+                    },
                     broker_memory_mb: summary.broker_memory_mb,
                     generator_cpu: summary.generator_cpu_s / summary.seconds,
                     errors: stats.errors.clone(),

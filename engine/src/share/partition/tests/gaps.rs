@@ -25,7 +25,9 @@ impl World {
         let log = &mut self.source;
         let serial = None;
         let offsets = log.open_from.take().unwrap()..log.end;
-        log.aborted.extend(offsets.filter(|_| !is_commit));
+        if !is_commit {
+            log.aborted.extend(offsets);
+        }
         log.append(&EndMarker { is_commit, serial }.to_batch(7, 0, 1).unwrap());
     }
 

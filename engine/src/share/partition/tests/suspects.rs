@@ -277,7 +277,10 @@ fn new_leader_does_not_count_an_unconfirmed_expiry() {
 #[test]
 fn silent_leader_delays_a_suspect_briefly_and_excuses_its_expiry() {
     let mut world = with_suspect(200);
-    respond_all(&mut world, |log| idle(log).filter(|_| log % 2 == 0));
+    respond_all(
+        &mut world,
+        |log| if log % 2 == 0 { idle(log) } else { None },
+    );
     world.expect([]);
     world.sleep(3_000);
     world.expect([0]);

@@ -53,7 +53,7 @@ impl Log {
         let part = fetch.partitions[0];
         let mut bytes = 0;
         let is_committed = !fetch.isolation.is_uncommitted();
-        let unstable = self.open_from.filter(|_| is_committed);
+        let unstable = if is_committed { self.open_from } else { None };
         let batches = self.batches[self.index_of(part.offset.0)..]
             .iter()
             .take_while(|batch| {

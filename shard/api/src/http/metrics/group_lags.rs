@@ -212,8 +212,10 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
             missing.retain(|id| service.catalog(|catalog| catalog.topic(*id).is_ok()));
             for (id, mut series) in topic_series(&positions, &shares, &logs) {
                 service.catalog(|catalog| {
-                    let Some(topic) = catalog.topic(id).ok().filter(|_| limit.fits(tenant, 1))
-                    else {
+                    if !limit.fits(tenant, 1) {
+                        return;
+                    }
+                    let Some(topic) = catalog.topic(id).ok() else {
                         return;
                     };
                     limit.add(tenant, 1);

@@ -501,7 +501,7 @@ impl Restore<'_> {
             .await
             .map_err(unavailable)?;
         cursor.manifests = cursor.manifests.saturating_add(1);
-        cursor.partition = cursor.partition + 1;
+        cursor.partition += 1;
         cursor.manifest = None;
         cursor.offset = 0;
         Ok(())

@@ -322,7 +322,12 @@ impl Tracer<'_> {
     }
 
     fn reader(&self, group: &TracedGroup, partition: PartitionIndex) -> Result<Reader, Rejection> {
-        let Some(logs) = group.logs.as_ref().filter(|_| group.is_share()) else {
+        let logs = if group.is_share() {
+            group.logs.as_ref()
+        } else {
+            None
+        };
+        let Some(logs) = logs else {
             let committed = group.committed.as_ref().map_err(|rejection| *rejection)?;
             return Ok(Reader::Consumer {
                 committed: committed.get(&partition).copied(),

@@ -138,10 +138,10 @@ impl Tracer<'_> {
         offset: Offset,
         last: &mut Option<CopyRead>,
     ) -> Option<Message> {
-        self.copy_reads_left = self
-            .copy_reads_left
-            .checked_sub(1)
-            .filter(|_| self.has_time())?;
+        if !self.has_time() {
+            return None;
+        }
+        self.copy_reads_left = self.copy_reads_left.checked_sub(1)?;
         let service = self.service;
         // The next read waits for the pool of this memory.
         last.take_if(|read| !read.contains(log, offset));

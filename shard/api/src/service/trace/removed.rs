@@ -161,7 +161,10 @@ impl Tracer<'_> {
         ends: &BTreeMap<PartitionIndex, Offset>,
         candidates: &mut Candidates<'_>,
     ) -> bool {
-        let Some(logs) = group.logs.as_ref().filter(|_| self.has_time()) else {
+        if !self.has_time() {
+            return false;
+        }
+        let Some(logs) = group.logs.as_ref() else {
             return false;
         };
         let key = self

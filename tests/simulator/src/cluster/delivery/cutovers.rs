@@ -56,7 +56,7 @@ impl World {
         let slot = self
             .slot_map()
             .and_then(|slot_map| slot_map.table().slot_of(b"key-0"));
-        let moved = slot.filter(|_| self.rng.one_in(2));
+        let moved = if self.rng.one_in(2) { slot } else { None };
         let total = if slot.is_some() { count + 1 } else { 2 * count };
         if total > PARTITIONS_MAX {
             return;
@@ -107,7 +107,11 @@ impl World {
     pub(super) fn key_filter(&mut self, id: PartitionId) -> impl Fn(&str) -> bool + use<> {
         let plan = &self.plan.messages;
         let topic = self.consensus.image.topic(id.topic);
-        let topic = topic.filter(|_| !self.plan.features.is_empty());
+        let topic = if !self.plan.features.is_empty() {
+            topic
+        } else {
+            None
+        };
         let table = topic.map(|topic| {
             let table = topic.current_slots().table().clone();
             let Some(candidates) = topic.checked_hashes() else {

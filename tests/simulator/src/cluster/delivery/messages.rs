@@ -37,10 +37,11 @@ impl World {
         let prefix = if is_probe { "probe" } else { "key" };
         let plan = &self.plan.messages;
         let rng = &mut self.rng;
-        let oldest = tag
-            .checked_div(plan.batches_per_key)
-            .filter(|_| !is_probe)
-            .unwrap_or(0);
+        let oldest = if is_probe {
+            0
+        } else {
+            tag.checked_div(plan.batches_per_key).unwrap_or(0)
+        };
         let codec = rng.pick(&[Codec::None, Codec::None, Codec::None, Codec::Lz4]);
         let mut builder = BatchBuilder::new(BatchOptions {
             transactional,

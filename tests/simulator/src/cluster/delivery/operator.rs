@@ -37,7 +37,10 @@ impl World {
             return Ok(());
         }
         let log = self.rng.pick(&logs);
-        let Some(route) = self.route(log).filter(|_| self.rng.one_in(4)) else {
+        if !self.rng.one_in(4) {
+            return Ok(());
+        }
+        let Some(route) = self.route(log) else {
             return Ok(());
         };
         let is_faulty = !self.in_liveness_phase;

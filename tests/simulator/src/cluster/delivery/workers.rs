@@ -220,8 +220,11 @@ impl World {
             let message = &self.delivery(held).message;
             let failure = messages::failure(&message.content);
             let redrives = message.redrives;
-            let failure = failure
-                .filter(|_| !self.shares.is_draining && (redrives == 0 || self.rng.one_in(3)));
+            let failure = if !self.shares.is_draining && (redrives == 0 || self.rng.one_in(3)) {
+                failure
+            } else {
+                None
+            };
             let choice = (!self.in_liveness_phase).then(|| self.rng.below(20));
             if held.log != log || matches!(choice, Some(0..=3)) {
                 self.worker(client).unsettled.push(held);
@@ -255,7 +258,10 @@ impl World {
     }
 
     fn send_settlements(&mut self, client: usize, log: PartitionId, actions: Vec<(Held, Action)>) {
-        let Some(route) = self.route(log).filter(|_| !actions.is_empty()) else {
+        if actions.is_empty() {
+            return;
+        }
+        let Some(route) = self.route(log) else {
             return;
         };
         let mut settlements = Vec::new();

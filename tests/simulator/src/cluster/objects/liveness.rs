@@ -178,8 +178,10 @@ impl World {
         let mut paths = Vec::new();
         for (id, partition) in image.partitions() {
             let topic = image.topic(id.topic);
-            let Some(topic) = topic.filter(|_| id.partition.0 == 0 && partition.remote.is_some())
-            else {
+            if id.partition.0 != 0 || partition.remote.is_none() {
+                continue;
+            }
+            let Some(topic) = topic else {
                 continue;
             };
             let start = |(id, _)| image.remote_log(id).unwrap_or_default().start;

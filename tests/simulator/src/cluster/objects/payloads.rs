@@ -238,7 +238,10 @@ impl World {
             let appended = builder.append_with(timestamp_ms, record.key, value, all);
             assert!(appended.is_ok(), "{appended:?}");
         }
-        let Some(sent) = builder.build().ok().filter(|_| valid_until_ms < u64::MAX) else {
+        if valid_until_ms == u64::MAX {
+            return batch;
+        }
+        let Ok(sent) = builder.build() else {
             return batch;
         };
         let index = self.ledger.next_tag() as BatchIndex;
@@ -338,9 +341,11 @@ impl World {
     pub(super) fn check_readable_references(&self, id: BrokerId) -> CheckResult {
         let image = &self.consensus.image;
         for (&partition, offsets) in &self.objects.payloads.dangling {
-            let assigned = image
-                .replica(partition, id)
-                .filter(|_| !self.is_corrupted(id, partition));
+            let assigned = if !self.is_corrupted(id, partition) {
+                image.replica(partition, id)
+            } else {
+                None
+            };
             let replica = assigned
                 .and_then(|assigned| self.broker(id).replica_with_log(partition, assigned.log_id));
             let Some(replica) = replica.filter(|replica| replica.log().phase() == LogPhase::Ready)

@@ -357,7 +357,11 @@ impl World {
         self.trace
             .cover_if(is_inside, "DeleteRecords inside a batch");
         // A leader that has not learned yet that its topic is tiered deletes only local records.
-        let remote = remote.filter(|_| !self.objects.tiers.untiered.contains(&id.topic));
+        let remote = if !self.objects.tiers.untiered.contains(&id.topic) {
+            remote
+        } else {
+            None
+        };
         ensure(
             start >= offset && remote.is_none_or(|remote| remote.start.get() >= offset),
             "DeleteRecords covers both tiers",

@@ -135,7 +135,9 @@ impl World {
                 };
                 let result = world.check_compacted((id, partition), *end);
                 // New records close the active segment and raise the dirty ratio.
-                if let Some(route) = world.route(partition).filter(|_| result.is_err()) {
+                if result.is_err()
+                    && let Some(route) = world.route(partition)
+                {
                     let sent = [(); 3].map(|()| world.build_batch(partition, None));
                     world.publish(SCENARIO_CLIENT, partition, route, &sent);
                 }

@@ -80,7 +80,10 @@ pub(in crate::cluster) fn is_compacted_copy(
     let end = originals.iter().try_fold(copy.base, |next, original| {
         (original.base == next && original.epoch == copy.epoch).then_some(original.end)
     });
-    let Some((header, records)) = decode(copy).filter(|_| end == Some(copy.end)) else {
+    if end != Some(copy.end) {
+        return false;
+    }
+    let Some((header, records)) = decode(copy) else {
         return false;
     };
     let identity = |header: &BatchHeader| {
@@ -351,7 +354,10 @@ impl World {
             let first = records
                 .first()
                 .and_then(|record| log.records.get(&record.offset));
-            let Some((_, state)) = first.filter(|_| isolation == Isolation::ReadCommitted) else {
+            if isolation != Isolation::ReadCommitted {
+                continue;
+            }
+            let Some((_, state)) = first else {
                 continue;
             };
             let details = || format!("{} is {state:?}", context());

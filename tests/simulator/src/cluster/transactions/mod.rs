@@ -395,7 +395,9 @@ impl World {
                     transactions.observe(index, Outcome::Commit, Evidence::Offset)?;
                 }
                 // A deposed coordinator may serve stale offsets until its lease expires.
-                if let Some(floor) = floor.filter(|_| !self.is_recently_deposed(pending)) {
+                if !self.is_recently_deposed(pending)
+                    && let Some(floor) = floor
+                {
                     self.transactions.stable_us[request.id] = self.now_us;
                     ensure(offset >= floor, DURABILITY, details)?;
                 }

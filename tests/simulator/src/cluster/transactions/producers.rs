@@ -352,7 +352,11 @@ impl World {
         });
         let fences: Vec<&MemberFence> = members.flat_map(|member| member.fences()).collect();
         let index = self.rng.below(fences.len() as u64) as usize;
-        let fence = fences.get(index).filter(|_| !self.in_liveness_phase);
+        let fence = if !self.in_liveness_phase {
+            fences.get(index)
+        } else {
+            None
+        };
         fence.map(|fence| (*fence).clone())
     }
 

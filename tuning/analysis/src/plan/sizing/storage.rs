@@ -224,11 +224,12 @@ pub fn object_storage(demand: &Demand) -> Section {
         )
         .with_bound(Bound::AtLeast)
     });
-    let tiered = tiered
-        .into_iter()
-        .filter(|_| demand.local_retention_s.is_some());
+    let mut items = vec![retained, upload];
+    if demand.local_retention_s.is_some() {
+        items.extend(tiered);
+    }
     Section {
         title: "Object storage",
-        items: [retained, upload].into_iter().chain(tiered).collect(),
+        items,
     }
 }
