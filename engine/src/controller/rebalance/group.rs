@@ -12,6 +12,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::array::from_fn;
+use core::num::NonZeroU64;
 
 use super::report::{ReplicaMove, Usage};
 use crate::ids::{BrokerId, PartitionId, TopicId};
@@ -63,8 +64,8 @@ pub(super) struct Member {
     weights: Vector,
     /// The replicas and bytes that the broker can still receive.
     room: Usage,
-    /// See [`Self::missing_bytes`].
-    margin_bytes_max: u64,
+    /// `None` if the broker has not reported its disks.
+    capacity_bytes: Option<NonZeroU64>,
     usage: Usage,
     topics: BTreeMap<TopicId, u32>,
     candidates: Vec<Candidate>,
@@ -79,7 +80,7 @@ impl Member {
             broker,
             weights: [cores, capacity_bytes.max(1) as f64, cores],
             room,
-            margin_bytes_max: capacity_bytes / MARGIN_DIVISOR,
+            capacity_bytes: NonZeroU64::new(capacity_bytes),
             usage: Usage::default(),
             topics: BTreeMap::new(),
             candidates: Vec::new(),
@@ -104,8 +105,13 @@ impl Member {
     /// The space that the broker lacks for this many bytes. They must leave as much again, up to a part of the disk, so
     /// that large logs do not take the space that the small ones need.
     pub fn missing_bytes(&self, bytes: u64) -> u64 {
-        let needed = bytes.saturating_add(bytes.min(self.margin_bytes_max));
+        let margin_max = self.capacity_bytes.map_or(0, NonZeroU64::get) / MARGIN_DIVISOR;
+        let needed = bytes.saturating_add(bytes.min(margin_max));
         needed.max(1).saturating_sub(self.room.bytes)
+    }
+
+    pub fn has_reported_disks(&self) -> bool {
+        self.capacity_bytes.is_some()
     }
 
     pub fn usage(&self) -> Usage {

@@ -60,7 +60,7 @@ impl Targets {
         Group::new(members?, 0.0).best_target(self.usage.get(id))
     }
 
-    /// The disk space that `broker` lacks for a replica of a partition. Zero if it fits, or if the model lacks the broker.
+    /// The disk space that `broker` lacks for a replica of a partition. Zero if it fits, or if its free space is unknown.
     pub fn missing_bytes(&self, id: PartitionId, broker: BrokerId) -> u64 {
         self.missing_bytes_for_all([id], broker)
     }
@@ -72,10 +72,13 @@ impl Targets {
         broker: BrokerId,
     ) -> u64 {
         let sizes = partitions.into_iter().map(|id| self.usage.get(id).bytes);
-        let member = self.brokers.get(&broker);
-        member.map_or(0, |member| {
-            member.missing_bytes(sizes.fold(0, u64::saturating_add))
-        })
+        match self.brokers.get(&broker) {
+            Some(member) if member.has_reported_disks() => {
+                member.missing_bytes(sizes.fold(0, u64::saturating_add))
+            }
+            // The broker has just started, or has missed a poll. If it is short of space, the copy pauses there.
+            _ => 0,
+        }
     }
 
     /// Whether the broker's disk is full, and the replicas that are leaving it do not free enough.

@@ -158,6 +158,18 @@ fn moves_that_do_not_fit_are_refused_with_the_missing_bytes() {
 }
 
 #[test]
+fn move_to_a_broker_that_has_not_reported_its_disks_is_accepted() {
+    let (mut world, partitions) = four_brokers();
+    report(&mut world, EMPTY, DiskSpace::default());
+    let result = world.command(AdminCommand::MoveReplica {
+        partition: partitions[0],
+        from: BrokerId(3),
+        to: BrokerId(4),
+    });
+    assert_eq!(result, Ok(()));
+}
+
+#[test]
 fn replacement_waits_for_space_and_is_reported() {
     let (mut world, _) = four_brokers();
     report(&mut world, EMPTY, disk(3_750, 0));
