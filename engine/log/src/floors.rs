@@ -62,7 +62,9 @@ impl LogFloors {
         loss_epoch: Option<LeaderEpoch>,
     ) -> Offset {
         let applies = |floor: &&LogFloor| {
-            Some(floor.log_id) == initialized && loss_epoch <= Some(floor.epoch)
+            // A loss that was accepted later may have removed the records that the floor covers.
+            let is_void = loss_epoch.is_some_and(|lost_in| lost_in > floor.epoch);
+            Some(floor.log_id) == initialized && !is_void
         };
         let floor = self.0.get(&id).filter(applies);
         floor.map_or(Offset::ZERO, |floor| floor.end)

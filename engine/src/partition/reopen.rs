@@ -30,10 +30,18 @@ const REOPEN_BACKOFF_MS_MAX: u64 = 32_000;
 #[derive(Clone, Copy, Debug)]
 struct ReopenState {
     log_id: LogId,
-    backoff_ms: u64,
-    /// When to reopen the log. `None` from reopening until the first durable write.
-    due: Option<Monotonic>,
+    phase: Phase,
     leadership_epochs: LeadershipEpochs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// The log is reopened without having failed.
+    Saved,
+    /// The log has failed, and is reopened at `due`.
+    Waiting { backoff_ms: u64, due: Monotonic },
+    /// The log has failed and was reopened, but has not completed a durable write since.
+    Reopened { backoff_ms: u64 },
 }
 
 /// The failed logs of a core. An entry remains until the reopened log completes a durable write.
@@ -65,13 +73,18 @@ impl FailedLogs {
             return self.remove(id);
         }
         let previous = self.logs.get(&id).filter(|state| state.log_id == log_id);
-        let backoff_ms = previous.map_or(REOPEN_BACKOFF_MS, |state| {
-            (2 * state.backoff_ms).clamp(REOPEN_BACKOFF_MS, REOPEN_BACKOFF_MS_MAX)
-        });
+        let backoff_ms = match previous.map(|state| state.phase) {
+            None | Some(Phase::Saved) => REOPEN_BACKOFF_MS,
+            Some(Phase::Waiting { backoff_ms, .. } | Phase::Reopened { backoff_ms }) => {
+                (2 * backoff_ms).min(REOPEN_BACKOFF_MS_MAX)
+            }
+        };
         let reopen = ReopenState {
             log_id,
-            backoff_ms,
-            due: Some(now.plus_ms(backoff_ms)),
+            phase: Phase::Waiting {
+                backoff_ms,
+                due: now.plus_ms(backoff_ms),
+            },
             leadership_epochs: replica.leadership_epochs,
         };
         self.logs.insert(id, reopen);
@@ -81,8 +94,7 @@ impl FailedLogs {
     pub fn save(&mut self, replica: &Replica) {
         let state = ReopenState {
             log_id: replica.store.log.log_id(),
-            backoff_ms: 0,
-            due: None,
+            phase: Phase::Saved,
             leadership_epochs: replica.leadership_epochs,
         };
         self.logs.insert(replica.partition(), state);
@@ -93,7 +105,7 @@ impl FailedLogs {
         if self
             .logs
             .get(&id)
-            .is_some_and(|state| state.backoff_ms == 0)
+            .is_some_and(|state| state.phase == Phase::Saved)
         {
             self.remove(id);
         }
@@ -101,7 +113,7 @@ impl FailedLogs {
 
     pub fn has_due(&self, now: Monotonic) -> bool {
         let mut logs = self.logs.values();
-        logs.any(|state| state.due.is_some_and(|due| due <= now))
+        logs.any(|state| matches!(state.phase, Phase::Waiting { due, .. } if due <= now))
     }
 
     /// Returns the logs that the caller must reopen now, and saves the state of their replicas. A log for which `take_slot`
@@ -114,9 +126,10 @@ impl FailedLogs {
     ) -> Vec<PartitionId> {
         let mut due = Vec::new();
         self.logs.retain(|id, state| {
-            if state.due.is_none_or(|due| now < due) {
-                return true;
-            }
+            let backoff_ms = match state.phase {
+                Phase::Waiting { backoff_ms, due } if due <= now => backoff_ms,
+                _ => return true,
+            };
             let has_failed = |replica: &&Replica| {
                 replica.store.log.log_id() == state.log_id && replica.store.has_failed()
             };
@@ -124,8 +137,9 @@ impl FailedLogs {
                 // The log was discarded or deleted.
                 return false;
             };
+            // Invariant 1.
             if !replica.store.log.is_writing() && take_slot(replica) {
-                state.due = None;
+                state.phase = Phase::Reopened { backoff_ms };
                 // The replica may have been elected since it failed.
                 state.leadership_epochs = replica.leadership_epochs;
                 due.push(*id);
@@ -151,7 +165,10 @@ impl FailedLogs {
     /// The partition's log, if it has failed. One that [`FailedLogs::save`] has stored does not count.
     pub fn failed_log(&self, id: PartitionId) -> Option<LogId> {
         let state = self.logs.get(&id)?;
-        (state.backoff_ms > 0).then_some(state.log_id)
+        match state.phase {
+            Phase::Waiting { .. } | Phase::Reopened { .. } => Some(state.log_id),
+            Phase::Saved => None,
+        }
     }
 
     pub fn contains(&self, id: PartitionId) -> bool {
@@ -161,7 +178,7 @@ impl FailedLogs {
     /// Whether no log is waiting for its backoff and all of them satisfy `is_open`.
     pub fn all_reopened(&self, is_open: impl Fn(PartitionId) -> bool) -> bool {
         let mut logs = self.logs.iter();
-        logs.all(|(id, state)| state.due.is_none() && is_open(*id))
+        logs.all(|(id, state)| !matches!(state.phase, Phase::Waiting { .. }) && is_open(*id))
     }
 
     pub fn remove(&mut self, id: PartitionId) {

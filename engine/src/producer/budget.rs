@@ -15,6 +15,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::ProducerTable;
+use super::eviction::Oldest;
 use crate::ids::{PartitionId, TopicId};
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
@@ -32,8 +33,8 @@ struct TableUsage {
     entries: usize,
     /// The part of `entries` that transactions take.
     transaction_entries: usize,
-    /// A lower bound of [`ProducerTable::oldest_ms`].
-    oldest_ms: u64,
+    /// A lower bound of [`ProducerTable::oldest`].
+    oldest: Oldest,
 }
 
 /// Decides which producers are admitted and which are evicted.
@@ -46,7 +47,7 @@ pub struct ProducerBudget {
     tables: BTreeMap<PartitionId, TableUsage>,
     /// The part of `used` that transactions take.
     transactions_used: usize,
-    by_age: BTreeSet<(u64, PartitionId)>,
+    by_age: BTreeSet<(Oldest, PartitionId)>,
     /// The number of entries of each topic that has any.
     by_topic: BTreeMap<TopicId, usize>,
     /// Smallest difference between the wall clock and the monotonic clock, in the previous and the current window.
@@ -95,24 +96,22 @@ impl ProducerBudget {
 
     /// Accounts for changes to a table.
     pub fn track(&mut self, partition: PartitionId, table: &ProducerTable) {
-        let Some(oldest_ms) = table.oldest_ms() else {
+        let Some(oldest) = table.oldest() else {
             return self.release(partition);
         };
         let known = self.tables.get(&partition);
-        if known
-            .is_some_and(|known| known.entries == table.entries() && known.oldest_ms <= oldest_ms)
-        {
+        if known.is_some_and(|known| known.entries == table.entries() && known.oldest <= oldest) {
             return;
         }
         self.release(partition);
         let usage = TableUsage {
             entries: table.entries(),
             transaction_entries: table.transactions().entries(),
-            oldest_ms,
+            oldest,
         };
         self.transactions_used += usage.transaction_entries;
         self.tables.insert(partition, usage);
-        self.by_age.insert((oldest_ms, partition));
+        self.by_age.insert((oldest, partition));
         self.used += table.entries();
         *self.by_topic.entry(partition.topic).or_default() += table.entries();
     }
@@ -121,7 +120,7 @@ impl ProducerBudget {
     pub fn release(&mut self, partition: PartitionId) {
         if let Some(usage) = self.tables.remove(&partition) {
             self.transactions_used -= usage.transaction_entries;
-            self.by_age.remove(&(usage.oldest_ms, partition));
+            self.by_age.remove(&(usage.oldest, partition));
             self.used -= usage.entries;
             let entries = self.by_topic.entry(partition.topic).or_default();
             *entries -= usage.entries;
@@ -149,8 +148,8 @@ impl ProducerBudget {
 
     /// Returns the partition to evict from, if memory is short and it may have an idle producer.
     pub fn eviction_candidate(&self, idle_before_ms: u64) -> Option<PartitionId> {
-        let &(oldest_ms, partition) = self.by_age.first()?;
-        (self.is_under_pressure() && oldest_ms < idle_before_ms).then_some(partition)
+        let &(oldest, partition) = self.by_age.first()?;
+        (self.is_under_pressure() && oldest.is_idle(idle_before_ms)).then_some(partition)
     }
 
     /// Whether `table` may grow by one producer, on a core that hosts `replicas` replicas.
@@ -195,7 +194,7 @@ impl ProducerBudget {
         let mut used = 0;
         let mut transactions_used = 0;
         for (partition, usage) in checker.walk(&self.tables) {
-            let is_indexed = self.by_age.contains(&(usage.oldest_ms, *partition));
+            let is_indexed = self.by_age.contains(&(usage.oldest, *partition));
             invariant!(
                 4,
                 is_indexed,

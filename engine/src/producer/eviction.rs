@@ -64,19 +64,43 @@ fn key(id: ProducerId, state: &ProducerState) -> LastAppend {
     }
 }
 
+/// The least recently active producer of a table. Tables are evicted from in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Oldest {
+    /// [`ProducerTable::tick`] has found it idle.
+    Idle,
+    /// The time of its last append, in milliseconds since the Unix epoch.
+    AppendedAt(u64),
+    /// Outboxes are never idle, but they count toward the budget.
+    OnlyOutboxes,
+}
+
+impl Oldest {
+    pub(super) fn is_idle(self, idle_before_ms: u64) -> bool {
+        match self {
+            Self::Idle => true,
+            Self::AppendedAt(ms) => ms < idle_before_ms,
+            Self::OnlyOutboxes => false,
+        }
+    }
+}
+
 impl ProducerTable {
-    /// Append time of the least recently active producer, or 0 if [`ProducerTable::tick`] found it idle.
-    pub fn oldest_ms(&self) -> Option<u64> {
+    /// `None` if the table is empty.
+    pub(super) fn oldest(&self) -> Option<Oldest> {
         let Some(LastAppend {
             appended_ms, end, ..
         }) = self.recency.order.first()
         else {
-            // Outboxes are never idle, but they count toward the budget.
-            return (!self.is_empty()).then_some(u64::MAX);
+            return (!self.is_empty()).then_some(Oldest::OnlyOutboxes);
         };
         let idle_below = self.recency.idle_below;
         let is_idle = idle_below > Offset::ZERO && end <= idle_below;
-        Some(if is_idle { 0 } else { appended_ms })
+        Some(if is_idle {
+            Oldest::Idle
+        } else {
+            Oldest::AppendedAt(appended_ms)
+        })
     }
 
     /// Measures idleness on the monotonic clock as well. Append time never decreases, so after a wall clock has been
@@ -94,7 +118,9 @@ impl ProducerTable {
 
     /// Evicts the least recently active producer if it is idle. Returns whether it did.
     pub fn evict_idle(&mut self, idle_before_ms: u64) -> bool {
-        let is_idle = self.oldest_ms().is_some_and(|ms| ms < idle_before_ms);
+        let is_idle = self
+            .oldest()
+            .is_some_and(|oldest| oldest.is_idle(idle_before_ms));
         if is_idle {
             self.evict_oldest();
         }
