@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 
@@ -26,6 +27,17 @@ pub(super) struct Reader<'a, 'c> {
     pub cx: &'a mut Context<'c>,
 }
 
+/// The batches that a fetch takes from one block.
+struct BlockRead {
+    batches: Bytes,
+    /// The offset after them.
+    end: Offset,
+    /// False if a limit has cut off the rest of the block.
+    ends_block: bool,
+    /// The base offsets of the aborted ones, under `read_committed`.
+    aborted: Vec<Offset>,
+}
+
 impl Cache {
     /// Reads whole batches, starting with the one that contains `offset`. Only the first may exceed `bytes_max` or end
     /// above `up_to`. Under `read_committed`, also returns their aborted transactions.
@@ -42,39 +54,31 @@ impl Cache {
         let mut aborted = BTreeSet::new();
         let mut next = offset;
         let mut spare_bytes = bytes_max;
-        let mut outcome = Ok(());
-        while outcome.is_ok() && spare_bytes > 0 && (next == offset || next < up_to) {
-            outcome = reader.block_at(next).and_then(|location| {
-                let block = reader.cache.block(id, &location, reader.cx)?;
-                let (chunk, end) = slice(&block, next..up_to, spare_bytes, chunks.is_empty());
-                let index = reader.cache.index(id, &location.segment, reader.cx)?;
-                if let Some(set) = index.aborted.get(&location.block.end)
-                    && isolation == Isolation::ReadCommitted
-                {
-                    let batches = corelog_batch::batches(block.clone()).map_while(Result::ok);
-                    let headers = batches.map(|(header, _)| header).enumerate();
-                    let marked = headers
-                        .take_while(|(_, header)| header.base_offset < end.to_wire())
-                        .filter(|(index, header)| {
-                            set.contains(*index) && header.next_offset() > next.to_wire()
-                        });
-                    aborted.extend(
-                        marked.filter_map(|(_, header)| Offset::from_wire(header.base_offset)),
-                    );
-                }
-                spare_bytes = if end == location.block.end {
-                    spare_bytes.saturating_sub(chunk.len())
-                } else {
-                    0
+        let mut miss = None;
+        // The first batch is returned even if it ends above `up_to`.
+        while spare_bytes > 0 && (next == offset || next < up_to) {
+            let read =
+                match reader.read_block(next..up_to, spare_bytes, chunks.is_empty(), isolation) {
+                    Ok(read) => read,
+                    // A block is still loading or has failed. The fetch gets the batches before it.
+                    Err(error) => {
+                        miss = Some(error);
+                        break;
+                    }
                 };
-                next = end;
-                chunks.extend((!chunk.is_empty()).then_some(chunk));
-                Ok(())
-            });
+            aborted.extend(read.aborted);
+            next = read.end;
+            spare_bytes = spare_bytes.saturating_sub(read.batches.len());
+            if !read.batches.is_empty() {
+                chunks.push(read.batches);
+            }
+            if !read.ends_block {
+                break;
+            }
         }
         reader.prefetch(next);
         if chunks.is_empty() {
-            return Err(outcome.err().unwrap_or(INCONSISTENT));
+            return Err(miss.unwrap_or(INCONSISTENT));
         }
         if aborted.is_empty() {
             return Ok((chunks, Vec::new()));
@@ -148,11 +152,13 @@ impl<'a, 'c> Reader<'a, 'c> {
             later.iter().find(is_match).copied()
         };
         loop {
+            // The pages list the older segments, and the manifest itself the newer ones.
             let (pages, segments) = self.extents()?;
             let Some(page) = find(pages, from) else {
                 return Ok(find(segments, from));
             };
             match find(self.cache.page(self.id, &page, self.cx)?, from) {
+                // The largest timestamp of the page is below `from`.
                 None => from = page.end,
                 found => return Ok(found),
             }
@@ -181,6 +187,42 @@ impl<'a, 'c> Reader<'a, 'c> {
         Ok(None)
     }
 
+    /// Reads from the block that contains the start of `offsets`. See [`slice()`] for the limits.
+    fn read_block(
+        &mut self,
+        offsets: Range<Offset>,
+        bytes_max: usize,
+        is_first: bool,
+        isolation: Isolation,
+    ) -> Result<BlockRead, Miss> {
+        let start = offsets.start;
+        let location = self.block_at(start)?;
+        let block = self.cache.block(self.id, &location, self.cx)?;
+        let (batches, end) = slice(&block, offsets, bytes_max, is_first);
+        let index = self.cache.index(self.id, &location.segment, self.cx)?;
+        let mut aborted = Vec::new();
+        if isolation == Isolation::ReadCommitted
+            && let Some(positions) = index.aborted.get(&location.block.end)
+        {
+            // The index identifies an aborted batch by its position in the whole block.
+            let whole = corelog_batch::batches(block).map_while(Result::ok);
+            for (position, (header, _)) in whole.enumerate() {
+                if header.base_offset >= end.to_wire() {
+                    break;
+                }
+                if positions.contains(position) && header.next_offset() > start.to_wire() {
+                    aborted.extend(Offset::from_wire(header.base_offset));
+                }
+            }
+        }
+        Ok(BlockRead {
+            batches,
+            end,
+            ends_block: end == location.block.end,
+            aborted,
+        })
+    }
+
     /// The error for an offset above the remote log is retriable, because the leader is about to correct that log.
     fn block_at(&mut self, mut offset: Offset) -> Result<BlockLocation, Miss> {
         if self.log.is_stale || offset >= self.log.end {
@@ -200,7 +242,10 @@ impl<'a, 'c> Reader<'a, 'c> {
         }
     }
 
-    /// The largest timestamp at or above the log start.
+    /// The largest timestamp at or above the log start, or -1.
+    ///
+    /// The maximum of the page, segment and block that contain the log start may belong to a deleted record. Each of the three
+    /// is therefore replaced by its parts.
     fn max_timestamp_ms(&mut self, searches: &mut Searches) -> Result<i64, Miss> {
         let start = self.log.start;
         let max_above = |extents: &[Extent]| {
@@ -219,6 +264,7 @@ impl<'a, 'c> Reader<'a, 'c> {
             .blocks;
         let later = blocks.iter().filter(|block| block.end > location.block.end);
         max = max.max(later.map(|block| block.max_timestamp_ms).max());
+        // The first block is loaded only if it could change the result.
         if max < Some(location.block.max_timestamp_ms) {
             let block = self.cache.block(self.id, &location, self.cx)?;
             let query = BlockQuery {
@@ -238,9 +284,11 @@ impl<'a, 'c> Reader<'a, 'c> {
 }
 
 /// The batches of a block in `offsets` that fit in `bytes_max`, and the offset after them.
+///
+/// If `is_first`, one batch may exceed both limits, so that a consumer always makes progress (KIP-74).
 fn slice(
     block: &Bytes,
-    offsets: core::ops::Range<Offset>,
+    offsets: Range<Offset>,
     bytes_max: usize,
     is_first: bool,
 ) -> (Bytes, Offset) {
@@ -250,9 +298,10 @@ fn slice(
         let next = Offset::from_wire(header.next_offset()).unwrap_or_default();
         let fits = range.len() + batch.len() <= bytes_max && next <= offsets.end;
         if next <= offsets.start {
-            range = range.end + batch.len()..range.end + batch.len();
+            range.end += batch.len();
+            range.start = range.end;
         } else if fits || (is_first && range.is_empty()) {
-            range.end = range.end + batch.len();
+            range.end += batch.len();
             end = next;
         } else {
             break;
