@@ -22,7 +22,7 @@ use corelog_engine::log::Replay;
 use corelog_runtime::channel::reply;
 use corelog_runtime::{BLOCK_BYTES, DirectBuffer};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::sleep;
 
 use super::{CHECK_INTERVAL, Findings};
@@ -117,56 +117,85 @@ impl Scan {
         let mut suspect = None;
         let mut reads = 0;
         for _ in 0..ROUND_PAGES_MAX {
-            let FilePage {
-                mut files,
-                drives,
-                next,
-            } = list(self.core, self.from).await;
-            files.retain(|(file, _)| drives.get(&file.partition) == Some(&self.drive));
-            let mut inspector = Inspector {
-                root: self.data_dir.clone(),
-                since_s: self.previous_began_s - CHANGE_MARGIN_S,
-                reads,
-            };
-            let journal = next.is_none().then_some(CoreIndex(self.core as u16));
-            let check = move || {
-                let log_file = files.into_iter().find_map(|(file, expected)| {
-                    inspector.inspect(file, |path, bytes| {
-                        expected.mismatch(bytes, |position, length| read(path, position, length))
-                    })
-                });
-                (
-                    log_file.or_else(|| inspector.inspect_journal(journal?)),
-                    inspector.reads,
-                )
-            };
-            let damage;
-            (damage, reads) = spawn_blocking(check).await.ok()?;
-            if let Some(damage) = damage {
-                if suspect.replace(damage.file) == Some(damage.file) {
+            let page = list(self.core, self.from).await;
+            let next = page.next;
+            // This fails only if the runtime is shutting down.
+            let checked = self.check_page(page).await.ok()?;
+            reads += checked.reads;
+            if let Some(damage) = checked.damage {
+                if suspect == Some(damage.file) {
+                    // Invariant 3: the next round starts here again.
                     return Some(damage);
                 }
+                // Invariant 2: the core may have removed the file since it listed it, so ask again.
+                suspect = Some(damage.file);
+                // Journals are in no page, and are checked with the last one.
                 if !matches!(damage.file.file, LogFile::Journal(_)) {
                     self.from = Some(damage.file);
                 }
                 continue;
             }
             suspect = None;
-            self.from = next;
-            if next.is_none() {
-                self.core = (self.core + 1) % self.cores;
-                if self.core == 0 {
-                    self.previous_began_s =
-                        std::mem::replace(&mut self.pass_began_s, system_time_s());
-                    break;
-                }
-            }
-            if reads >= ROUND_READS_MAX {
+            let has_ended_pass = self.advance(next);
+            // Invariant 1.
+            if has_ended_pass || reads >= ROUND_READS_MAX {
                 break;
             }
         }
         None
     }
+
+    /// Checks the files of a page that are on this drive, and after the last page the core's journal.
+    async fn check_page(&self, page: FilePage) -> Result<CheckedPage, JoinError> {
+        let FilePage {
+            mut files,
+            drives,
+            next,
+        } = page;
+        files.retain(|(file, _)| drives.get(&file.partition) == Some(&self.drive));
+        let mut inspector = Inspector {
+            root: self.data_dir.clone(),
+            since_s: self.previous_began_s - CHANGE_MARGIN_S,
+            reads: 0,
+        };
+        let core = CoreIndex(self.core as u16);
+        spawn_blocking(move || {
+            let mut damage = files.into_iter().find_map(|(file, expected)| {
+                inspector.inspect(file, |path, bytes| {
+                    expected.mismatch(bytes, |position, length| read(path, position, length))
+                })
+            });
+            if damage.is_none() && next.is_none() {
+                damage = inspector.inspect_journal(core);
+            }
+            CheckedPage {
+                damage,
+                reads: inspector.reads,
+            }
+        })
+        .await
+    }
+
+    /// Moves to the next page, or to the next core after the last one. Returns whether a pass over all cores has ended.
+    fn advance(&mut self, next: Option<FileId>) -> bool {
+        self.from = next;
+        if next.is_some() {
+            return false;
+        }
+        self.core = (self.core + 1) % self.cores;
+        if self.core > 0 {
+            return false;
+        }
+        self.previous_began_s = self.pass_began_s;
+        self.pass_began_s = system_time_s();
+        true
+    }
+}
+
+struct CheckedPage {
+    damage: Option<Damage>,
+    /// The number of files that were read.
+    reads: usize,
 }
 
 /// Checks files on a blocking thread. It ignores the errors of the disk, which the logs report themselves.
