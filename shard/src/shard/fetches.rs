@@ -10,6 +10,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
+use std::ops::ControlFlow;
 use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
 use std::task::Poll;
@@ -114,6 +115,7 @@ impl Shard {
         mut fetch: Fetch,
         responder: Responder<RequestResult>,
     ) {
+        // The requests to the owners must not start sessions of their own.
         fetch.session = None;
         let (interrupt, interrupted) = local_reply();
         self.sessions.in_progress.borrow_mut().insert(id, interrupt);
@@ -142,6 +144,7 @@ impl Shard {
             let share = partitions()
                 .next()
                 .map(|first| image.share_of_topic(first.topic));
+            // This core rejects the partitions that have no replica here.
             let core_of = |id| {
                 image
                     .replica(id, broker)
@@ -208,6 +211,7 @@ impl Shard {
             match next {
                 Next::Read(reads) => {
                     let send = |(core, read)| (core, self.send_to_core(core, Request::Fetch(read)));
+                    // All requests are sent before the first is awaited, so that the cores read in parallel.
                     for (core, pending) in Vec::from_iter(reads.into_iter().map(send)) {
                         let response = pending.await;
                         watcher.interest().on_response(core, response);
@@ -216,15 +220,15 @@ impl Shard {
                 Next::Wait(until) => {
                     let wait = Duration::from_micros(until.0 - now.0);
                     let changed = watcher.changed();
-                    let is_interrupted = async {
+                    let on_interrupt = async {
                         interrupted.as_mut().await;
-                        true
+                        ControlFlow::Break(())
                     };
-                    let may_continue = async {
+                    let on_change = async {
                         timeout(wait, changed).await;
-                        false
+                        ControlFlow::Continue(())
                     };
-                    if or(is_interrupted, may_continue).await {
+                    if or(on_interrupt, on_change).await.is_break() {
                         break;
                     }
                 }
@@ -274,20 +278,7 @@ pub async fn read_parked(
     send: impl Fn(Owner, Fetch) -> PendingResponse,
     interrupted: impl Future<Output = ()>,
 ) -> Vec<PartitionResult> {
-    let mut parts = Vec::new();
-    let mut positions = BTreeMap::new();
-    for (index, &owner) in owners.iter().enumerate() {
-        let position = *positions.entry(owner).or_insert_with(|| {
-            parts.push(ParkedPart {
-                owner,
-                indexes: Vec::new(),
-                bytes: 0,
-                bytes_min: 0,
-            });
-            parts.len() - 1
-        });
-        parts[position].indexes.push(index);
-    }
+    let mut parts = group_by_owner(owners);
     let has_ended = Cell::new(false);
     let mut interrupted = pin!(async {
         interrupted.await;
@@ -331,6 +322,7 @@ pub async fn read_parked(
         let may_wait = parts.iter().any(ParkedPart::has_share)
             && !has_ended.get()
             && clock::monotonic() < fetch.wait_until;
+        // An owner that is near its byte limit could not add much in another round.
         let is_limited = parts.iter().any(|part| part.bytes > bytes_max / 2);
         if missing_bytes == 0
             || !may_wait
@@ -343,6 +335,25 @@ pub async fn read_parked(
             return results;
         }
     }
+}
+
+/// One part for each owner, in the order of their first partitions.
+fn group_by_owner(owners: &[Owner]) -> Vec<ParkedPart> {
+    let mut parts = Vec::new();
+    let mut positions = BTreeMap::new();
+    for (index, &owner) in owners.iter().enumerate() {
+        let position = *positions.entry(owner).or_insert_with(|| {
+            parts.push(ParkedPart {
+                owner,
+                indexes: Vec::new(),
+                bytes: 0,
+                bytes_min: 0,
+            });
+            parts.len() - 1
+        });
+        parts[position].indexes.push(index);
+    }
+    parts
 }
 
 /// Sets the size that each owner waits for. Those that have just reached theirs get half of the bytes, so that a single busy
@@ -390,6 +401,7 @@ impl ParkedPart {
                 }
             }
             other => {
+                // A peer that sends the wrong number of results is treated like one that is gone.
                 let error = other.err().unwrap_or(Rejection::NotLeader).into();
                 for index in &self.indexes {
                     results[*index] = Err(error);
@@ -426,6 +438,7 @@ async fn collect_responses(
                 *response = Some(result);
             }
         }
+        // The loop polls the new timer, which would otherwise not wake this task.
         while responses.iter().any(Option::is_none) && next_check.as_mut().poll(context).is_ready()
         {
             next_check.set(sleep(LOSS_CHECK_INTERVAL));
