@@ -207,6 +207,7 @@ async fn copy(
                 continue;
             }
         };
+        // Without a recent copy, everything is written again.
         let earlier = earlier.remove(&name);
         let earlier = earlier.filter(|snapshot| snapshot.since.elapsed() < REFRESH_INTERVAL);
         let CopiedGroup {
@@ -216,6 +217,7 @@ async fn copy(
             group: Group::default(),
             since: Instant::now(),
         });
+        // The settings are written on the condition that this topic still has its role.
         let own_topic = group.offsets.keys().next().map(|(topic, _)| topic.as_str());
         let topic = if is_new {
             own_topic.or(any_copy)
@@ -223,6 +225,7 @@ async fn copy(
             own_topic
         };
         let Some(topic) = topic else {
+            // The group reads no mirrored topic.
             continue;
         };
         let target = &mirror.target;
@@ -260,6 +263,7 @@ async fn read(
         mirror.scope.groups.contains(&group.group_id)
             && !groups.contains_key(group.group_id.as_str())
     });
+    // A group without a type exists only as settings, so no coordinator lists it.
     let (configured, missing): (Vec<_>, Vec<_>) =
         unread.partition(|group| group.group_type.is_empty());
     if let Some(group) = missing.first() {
@@ -341,109 +345,16 @@ async fn read_broker(
     let (share, consumer): (Vec<_>, Vec<_>) = (listed.groups.into_iter().zip(configs))
         .partition(|(group, _)| group.group_type.eq_ignore_ascii_case("share"));
 
-    // The partitions are named, because a request for all of them omits one whose first offset is still pending.
-    let checked = if stable.is_empty() {
-        &[]
-    } else {
-        consumer.as_slice()
-    };
-    for checked in checked.chunks(STABLE_GROUPS_MAX) {
-        let requests = Vec::from_iter(checked.iter().map(|(group, _)| OffsetFetchRequest {
-            group_id: group.group_id.clone(),
-            topics: Some(stable.to_vec()),
-            require_stable: true,
-            ..OffsetFetchRequest::default()
-        }));
-        for (request, response) in requests
-            .iter()
-            .zip(source.call_all(address, &requests).await?)
-        {
-            let name = request.group_id.as_str();
-            let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-            for code in partitions
-                .map(|partition| partition.error_code)
-                .chain([response.error_code])
-            {
-                if code == ErrorCode::UNSTABLE_OFFSET_COMMIT {
-                    return Err(MirrorError::new(format!(
-                        "group {name} has offsets in an open transaction, or in a partition without a leader; see `corelog transaction list`"
-                    )));
-                }
-                check(|| format!("reading group {name}"), code, &None)?;
-            }
-        }
+    let consumer_ids = Vec::from_iter(consumer.iter().map(|(group, _)| &group.group_id));
+    let share_ids = Vec::from_iter(share.iter().map(|(group, _)| &group.group_id));
+    if !stable.is_empty() {
+        require_stable(source, address, &consumer_ids, stable).await?;
     }
-    let requests = Vec::from_iter(consumer.iter().map(|(group, _)| OffsetFetchRequest {
-        group_id: group.group_id.clone(),
-        topics: None,
-        ..OffsetFetchRequest::default()
-    }));
-    let mut positions = Vec::new();
-    for response in source.call_all(address, &requests).await? {
-        let mut codes = vec![response.error_code];
-        let mut group = Group::default();
-        for topic in response.topics {
-            let offsets = group
-                .offsets
-                .entry((topic.name.to_string(), Uuid::ZERO))
-                .or_default();
-            for partition in topic.partitions {
-                codes.push(partition.error_code);
-                let metadata = partition.metadata.as_deref().unwrap_or_default().to_owned();
-                offsets.insert(
-                    partition.partition_index,
-                    Position {
-                        offset: partition.committed_offset,
-                        metadata,
-                    },
-                );
-            }
-        }
-        positions.push((codes, group));
-    }
-    let requests =
-        Vec::from_iter(
-            share
-                .iter()
-                .map(|(group, _)| DescribeShareGroupOffsetsRequest {
-                    groups: vec![DescribeShareOffsetsGroup {
-                        group_id: group.group_id.clone(),
-                        topics: None,
-                    }],
-                }),
-        );
-    for mut response in source.call_all(address, &requests).await? {
-        let described = response.groups.pop().unwrap_or_default();
-        let mut codes = vec![described.error_code];
-        let mut group = Group::default();
-        group.is_share = true;
-        for topic in described.topics {
-            if topic.may_repeat_skipped {
-                group.topics_with_skips.insert(topic.topic_name.to_string());
-            }
-            let key = (topic.topic_name.to_string(), Uuid::ZERO);
-            let offsets = group.offsets.entry(key).or_default();
-            for partition in topic
-                .partitions
-                .into_iter()
-                .filter(|partition| !partition.is_shadow)
-            {
-                codes.push(partition.error_code);
-                group.has_pending_dead_letters |= partition.has_pending_dead_letters;
-                if partition.has_deleted_messages {
-                    group.incomplete_topics.insert(topic.topic_name.to_string());
-                }
-                offsets.insert(
-                    partition.partition_index,
-                    Position::at(partition.start_offset),
-                );
-            }
-        }
-        positions.push((codes, group));
-    }
+    let mut positions = read_consumer_groups(source, address, &consumer_ids).await?;
+    positions.extend(read_share_groups(source, address, &share_ids).await?);
 
     let listed = consumer.into_iter().chain(share);
-    for ((listed, config), (codes, mut group)) in listed.zip(positions) {
+    for ((listed, config), ReadGroup { codes, mut group }) in listed.zip(positions) {
         let name = listed.group_id.to_string();
         let mut codes = codes.into_iter().chain([config.error_code]);
         if let Some(code) = codes.find(|code| *code != ErrorCode::NONE) {
@@ -454,6 +365,122 @@ async fn read_broker(
         groups.insert(name, group);
     }
     outcome
+}
+
+/// The offsets of a group. They are complete only if none of the `codes` is an error.
+struct ReadGroup {
+    group: Group,
+    codes: Vec<ErrorCode>,
+}
+
+/// Fails if one of the consumer groups has an offset of the `partitions` in an open transaction.
+async fn require_stable(
+    source: &Cluster,
+    address: &str,
+    ids: &[&WireString],
+    partitions: &[OffsetFetchRequestTopic],
+) -> Result<(), MirrorError> {
+    for ids in ids.chunks(STABLE_GROUPS_MAX) {
+        // The partitions are named, because a request for all of them omits one whose first offset is still pending.
+        let requests = Vec::from_iter(ids.iter().map(|id| OffsetFetchRequest {
+            group_id: WireString::clone(id),
+            topics: Some(partitions.to_vec()),
+            require_stable: true,
+            ..OffsetFetchRequest::default()
+        }));
+        let responses = source.call_all(address, &requests).await?;
+        for (id, response) in ids.iter().zip(responses) {
+            let name = id.as_str();
+            let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            let codes = partitions.map(|partition| partition.error_code);
+            for code in codes.chain([response.error_code]) {
+                if code == ErrorCode::UNSTABLE_OFFSET_COMMIT {
+                    return Err(MirrorError::new(format!(
+                        "group {name} has offsets in an open transaction, or in a partition without a leader; see `corelog transaction list`"
+                    )));
+                }
+                check(|| format!("reading group {name}"), code, &None)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Reads the committed offsets of consumer groups, in the order of `ids`.
+async fn read_consumer_groups(
+    source: &Cluster,
+    address: &str,
+    ids: &[&WireString],
+) -> Result<Vec<ReadGroup>, MirrorError> {
+    let requests = Vec::from_iter(ids.iter().map(|id| OffsetFetchRequest {
+        group_id: WireString::clone(id),
+        topics: None,
+        ..OffsetFetchRequest::default()
+    }));
+    let mut groups = Vec::new();
+    for response in source.call_all(address, &requests).await? {
+        let mut codes = vec![response.error_code];
+        let mut group = Group::default();
+        for topic in response.topics {
+            let key = (topic.name.to_string(), Uuid::ZERO);
+            let offsets = group.offsets.entry(key).or_default();
+            for partition in topic.partitions {
+                codes.push(partition.error_code);
+                let position = Position {
+                    offset: partition.committed_offset,
+                    metadata: partition.metadata.as_deref().unwrap_or_default().to_owned(),
+                };
+                offsets.insert(partition.partition_index, position);
+            }
+        }
+        groups.push(ReadGroup { group, codes });
+    }
+    Ok(groups)
+}
+
+/// Reads the start offsets of share groups, in the order of `ids`.
+async fn read_share_groups(
+    source: &Cluster,
+    address: &str,
+    ids: &[&WireString],
+) -> Result<Vec<ReadGroup>, MirrorError> {
+    let request = |id: &&WireString| DescribeShareGroupOffsetsRequest {
+        groups: vec![DescribeShareOffsetsGroup {
+            group_id: WireString::clone(id),
+            topics: None,
+        }],
+    };
+    let requests = Vec::from_iter(ids.iter().map(request));
+    let mut groups = Vec::new();
+    for mut response in source.call_all(address, &requests).await? {
+        let described = response.groups.pop().unwrap_or_default();
+        let mut codes = vec![described.error_code];
+        let mut group = Group {
+            is_share: true,
+            ..Group::default()
+        };
+        for topic in described.topics {
+            let name = topic.topic_name.to_string();
+            if topic.may_repeat_skipped {
+                group.topics_with_skips.insert(name.clone());
+            }
+            let offsets = group.offsets.entry((name.clone(), Uuid::ZERO)).or_default();
+            for partition in topic.partitions {
+                if partition.is_shadow {
+                    continue;
+                }
+                codes.push(partition.error_code);
+                group.has_pending_dead_letters |= partition.has_pending_dead_letters;
+                if partition.has_deleted_messages {
+                    group.incomplete_topics.insert(name.clone());
+                }
+                let position = Position::at(partition.start_offset);
+                offsets.insert(partition.partition_index, position);
+            }
+        }
+        groups.push(ReadGroup { group, codes });
+    }
+    Ok(groups)
 }
 
 /// Keeps the offsets of mirrored topics, and lowers them to the mirrored records.
@@ -499,6 +526,7 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
                 // The switchover verifies that these records have expired, or that their loss is accepted.
                 *position = Position::at(target.log.log_start_offset);
             }
+            // The group has read records that are not mirrored yet. At its own offset, it would skip the ones that take their place.
             let is_ahead = position.offset > target.log.high_watermark;
             if is_ahead {
                 *position = Position::at(target.log.high_watermark);
