@@ -112,6 +112,7 @@ async fn run(setup: CoreSetup) {
             ToCore::Accepted(accepted, protocol) => server.serve(accepted, protocol, None),
             ToCore::TokenKeys(keys) => server.handlers.on_token_keys(keys),
             ToCore::Metadata(_) => {
+                // The records may revoke the logins of open connections.
                 server.handlers.on_metadata();
                 shard.on_message(message);
             }

@@ -258,6 +258,8 @@ impl SegmentAppender {
             return self.create_file(io, queue);
         }
         let file = LogFile::Segment(self.base);
+        // Direct I/O writes whole blocks, so the next write repeats the durable bytes of the last block. They are not
+        // in memory after a restart, a truncation or an idle period.
         if !self.staged.is_empty() && matches!(self.partial_block, PartialBlock::OnDisk) {
             self.partial_block = PartialBlock::Reading;
             let start = block_start(self.durable_position);
@@ -265,6 +267,7 @@ impl SegmentAppender {
             let task = Task::Append(AppendTask::ReadPartialBlock);
             io.read(queue, task, file, start, length);
         }
+        // The file is being truncated, which could cut off a write that completes first.
         if self.is_releasing {
             return;
         }
@@ -385,6 +388,7 @@ impl SegmentAppender {
         let first_block = block_start(start);
         let write_bytes_max = (settings.write_bytes_max.max(BLOCK_BYTES) as u64 / BLOCK) * BLOCK;
         let mut end = range.end.min(first_block + write_bytes_max);
+        // The disk may reorder concurrent requests, so the zeros of an extension could overwrite the data.
         if let Some(extension) = &self.extending
             && first_block < extension.end
             && block_end(end) > extension.start
@@ -421,6 +425,7 @@ impl SegmentAppender {
             .iter()
             .take_while(|batch| batch.end() <= written_to)
             .count();
+        // No batch becomes durable if this write has overtaken an earlier one, or covers only a part of a batch.
         let last = &self.staged[durable_batches.checked_sub(1)?];
         let durable_position = last.end();
         let durable_offset = last.end_offset;
@@ -588,6 +593,7 @@ impl SegmentAppender {
             self.crc = Some(0);
             self.first_append_ms = None;
         } else if end != self.end {
+            // The running checksum includes the discarded batches.
             self.crc = None;
         }
         self.staged.retain(|batch| batch.end() <= end);

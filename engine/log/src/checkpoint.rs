@@ -81,6 +81,7 @@ impl Checkpointer {
     /// Starts a checkpoint at the log end, if the log has a segment.
     pub fn start(&mut self, snapshot: Bytes, store: &mut Store) {
         assert!(self.is_idle(), "a checkpoint is already in progress");
+        // The log may still have its clean-shutdown mark, which would block the write of the new snapshot.
         if self.is_snapshot_lost {
             store.state.mark_dirty();
         }
@@ -109,6 +110,7 @@ impl Checkpointer {
     /// none is written, and the next startup scans the log.
     pub fn stop(&mut self, snapshot: Option<Bytes>, store: &mut Store) {
         self.pending = None;
+        // Even a log that is unchanged since its last clean shutdown needs a checkpoint to replace the snapshot.
         if self.is_snapshot_lost {
             store.state.mark_dirty();
         }
@@ -143,6 +145,7 @@ impl Checkpointer {
                 }
                 Step::WritingState { version, replaced } if store.state.is_durable(version) => {
                     let offset = pending.checkpoint.offset;
+                    // Until this state was durable, a crash would have made recovery load the previous snapshot.
                     store.obsolete.extend(replaced);
                     store.status.report(LogProgress::Checkpointed(offset));
                     self.is_snapshot_lost = false;
@@ -189,6 +192,8 @@ impl Checkpointer {
             ..Checkpoint::start_of(first, store.segments.last_append_ms())
         };
         store.state.set_checkpoint(checkpoint, false);
+        // If a segment were cut first, a crash would leave a log that ends below its checkpoint, which recovery treats
+        // as data loss.
         store.state.barrier();
     }
 }

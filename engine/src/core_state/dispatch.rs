@@ -418,6 +418,7 @@ impl Subsystems {
                     .write_marker(id, partition, marker, partitions, cx)?
             }
             Request::ReferenceBounds(partition) => {
+                // A held publish may have pinned objects whose references are not in the log yet.
                 let oldest_ticket = self.held.oldest_ticket(partition);
                 let bounds = reference_bounds(partition, oldest_ticket, partitions, env)?;
                 return Ok(Some(Response::ReferenceBounds(bounds)));
@@ -434,6 +435,7 @@ impl Subsystems {
             }
             Request::DescribePartition(partition) => {
                 let leader = partitions.readable_leader(partition, None, env)?;
+                // A new leader's high watermark can be lower than one that its predecessor has reported.
                 leader.check_high_watermark()?;
                 return Ok(Some(Response::Partition(leader.describe())));
             }
@@ -732,13 +734,16 @@ impl Subsystems {
             }
             PartitionEvent::ShareCursorNeeded => share_cursors.query(id, partitions, cx),
             PartitionEvent::RewriteAdvanced => cleaner.advance(partitions, cx),
+            // A completed readahead may still have records that the rewrite has removed.
             PartitionEvent::Rewritten => cache.readahead.on_rewritten(id, cx.memory),
             PartitionEvent::Repaired => coordinators.on_repaired(id, partitions, cx),
             PartitionEvent::SteppedDown => {
+                // The state in memory may include transitions that are never committed, so it cannot be reused.
                 shares.unload(id, Rejection::NotLeader, cx);
                 catalogs.unload(id, Rejection::NotLeader, cx);
                 transactions.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
+                // Waiting consumers would otherwise learn of the leader change only when their fetches time out.
                 fetches.retry_parked(
                     id,
                     &mut Sources {

@@ -137,6 +137,8 @@ impl Fetches {
         for requested in &mut fetch.partitions {
             if let Some(replica) = sources.partitions.get(requested.partition) {
                 let retained = requested.offset.max(replica.store.log_start());
+                // A gap is valid only in the leader epoch in which it was found, because
+                // `unsafe-recover` reuses offsets.
                 let epoch = replica.epoch();
                 requested.offset = replica.gaps.skip(epoch, fetch.isolation, retained);
                 requested.leader_epoch = Some(epoch);
@@ -300,6 +302,7 @@ impl Fetches {
         // A batch must stay readable even if it is larger than the whole budget.
         let reservation_max = DISK_READ_BYTES_MAX.max(cx.memory.budget.limit_bytes() / 2);
         let reserved_bytes = bytes_max.min(reservation_max);
+        // A tenant may always have one read in flight, or it could never read a batch that exceeds its share.
         let is_within_share = self.read_limit.used(state.tenant) == 0
             || self.read_limit.fits(state.tenant, reserved_bytes)
             || !cx.env.image.has_several_tenants();
@@ -385,6 +388,7 @@ impl Fetches {
         self.read_limit.release(state.tenant, reserved_bytes);
         let requested = state.fetch.partitions[index];
         state.slots[index] = match (sources.partitions.resolve(partition, cx.env), result) {
+            // The replica was closed while the read was in flight.
             (Err(rejection), _) => Some(Err(rejection.into())),
             (Ok(replica), Ok(chunks)) => {
                 // The next fetch could not use a readahead that exceeds its limit.
@@ -665,6 +669,7 @@ impl PendingFetch {
 
     /// Whether the fetch has expired, has enough data, or has a result that waiting cannot change.
     fn is_complete(&self, now: Monotonic) -> bool {
+        // A response that a size limit has cut off may never reach `bytes_min`, however many records arrive.
         self.complete_early
             || now >= self.deadline
             || self.response_bytes() >= self.fetch.bytes_min.max(1)
@@ -682,6 +687,7 @@ impl PendingFetch {
     /// tail cache; uncached data counts as sufficient.
     fn has_min_bytes(&mut self, replica: &Replica) -> bool {
         let bytes_min = self.fetch.bytes_min;
+        // A fetch that is past its own timeout waits only for the remote tier, so any record completes it.
         if bytes_min <= 1 || self.deadline > self.fetch.wait_until {
             return true;
         }

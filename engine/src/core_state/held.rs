@@ -185,6 +185,7 @@ impl HeldWrites {
         };
         let queued = self.queues.get(&write.queue()).map_or(0, VecDeque::len);
         let limit = self.limits.of(write);
+        // A tenant may always have one held write, or a write that exceeds its share would fail on every retry.
         let fits = limit.used(tenant) == 0 || limit.fits(tenant, bytes);
         if fits && queued < queue_max {
             Ok(())
@@ -197,6 +198,7 @@ impl HeldWrites {
     fn advance(&mut self, queue: QueueId, to: &mut Appenders, cx: &mut CoreContext) {
         let mut waiting = VecDeque::new();
         for mut held in self.queues.remove(&queue).unwrap_or_default() {
+            // The writes without a producer id come from unrelated clients, so they do not wait for each other.
             let ahead = if queue.producer.is_some() {
                 waiting.front()
             } else {
@@ -302,6 +304,8 @@ impl HeldWrites {
             partition,
             producer,
         });
+        // The marker can overtake the coordinator's confirmation. The held offset commit must then be rejected, because
+        // its transaction has ended.
         if let Some(held) = writes.and_then(VecDeque::front_mut)
             && let Stage::Verifying(verification) = &mut held.stage
         {
@@ -323,6 +327,7 @@ impl HeldWrites {
             Stage::Pinning(pins) if pins.ticket() == ticket => Some(pins),
             _ => None,
         });
+        // The publish may have timed out before the catalog responded.
         if let Some(pins) = pins {
             pins.on_response(result);
             self.advance(queue, to, cx);

@@ -162,11 +162,13 @@ impl Loader {
     ) {
         let from = self.next;
         match result.map(|chunks| self.replay(chunks, apply)) {
+            // Only progress shows that an unreadable log has recovered. A timeout or an empty read does not.
             Ok(Ok(())) if self.next > from => self.state = LoadState::Loading,
             Ok(Ok(())) | Err(ReadError::Unavailable) => {}
             Ok(Err(reason)) => self.invalidate(reason, cx),
             Err(ReadError::Unreadable(reason)) => self.fail(LoadState::Unreadable, reason, cx),
         }
+        // A read that fails immediately would otherwise be repeated in a tight loop.
         self.read = if self.next > from {
             Read::Due
         } else {

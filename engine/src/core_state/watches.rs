@@ -100,6 +100,7 @@ impl Watches {
     pub fn on_records(&mut self, replica: &Replica) {
         self.report(replica.partition(), |watch| {
             let end = replica.store.readable_end(watch.isolation);
+            // The high watermark can advance while an open transaction holds back the last stable offset.
             if end <= watch.end {
                 return 0;
             }

@@ -50,6 +50,8 @@ impl TargetRole {
     ) -> Option<Self> {
         let assigned = partition.replica_of(log_id)?;
         let is_only_voter = partition.has_sole_voter_on(env.settings.broker);
+        // A restarted leader must not resume its epoch. Followers may have batches that it never flushed, and it would
+        // assign their offsets again.
         let is_own_incarnation =
             |incarnation| incarnation == env.settings.incarnation || !holds(Rule::LeadershipOnce);
         Some(match partition.leadership {
@@ -120,6 +122,7 @@ impl Replica {
                     self.election_epoch = Some(epoch);
                     self.store.epoch = self.store.epoch.max(epoch);
                 }
+                // Queued appends of the old leader would change the log after the promise has reported its end.
                 if let Role::Follower(follower) = &mut self.role {
                     follower.clear_queue();
                 }
@@ -220,6 +223,7 @@ impl Replica {
             return false;
         }
         let queue = cx.disk(self.store.partition);
+        // A log that was reopened after a failed write may have lost batches that followers have in this epoch.
         let has_led = self.leadership_epochs.last_led >= Some(epoch) && holds(Rule::LeadershipOnce);
         let promised = self.store.log.promised();
         let log = &self.store.log;
@@ -262,6 +266,8 @@ impl Replica {
         let follower = FollowerState::new(self.store.log.promised());
         self.set_role(Role::Follower(Box::new(follower)));
         cx.counters.leaderships_lost += 1;
+        // The next leader may put other batches at these offsets, so the high watermark no longer proves that the
+        // pending publishes are stored.
         if holds(Rule::OwnBatch) {
             self.reject_pending(Rejection::NotLeader, cx);
         }

@@ -86,6 +86,7 @@ impl FollowerState {
         if !holds(Rule::MatchedHighWatermark) {
             self.leader_high_watermark = self.leader_high_watermark.max(message.high_watermark);
         }
+        // A delayed message from before the request to quiesce does not mean that the leader has resumed sending.
         if self
             .last_message
             .is_none_or(|last| last.sent_at < message.sent_at)
@@ -237,10 +238,14 @@ impl FollowerState {
                     self.match_offset = self.match_offset.max(to);
                     self.queue.push_front(message);
                 }
+                // Every elected leader has all committed records, so some replica has lost durable state. Truncating
+                // could destroy the last copy.
                 (_, Some(TruncationDecision::Forbidden)) => {
                     store.reject_truncation(to, message.epoch);
                     break;
                 }
+                // The leader's message can arrive before the metadata of its epoch. Only that metadata tells whether an
+                // unsafe recovery permits the truncation.
                 (Step::Wait, _) | (_, Some(TruncationDecision::Defer)) => {
                     self.queue.push_front(message);
                     break;
@@ -302,6 +307,7 @@ impl FollowerState {
     /// Finishes a message that is fully applied to the log.
     fn finish_append(&mut self, store: &mut Store, message: &LeaderMessage, cx: &mut Context) {
         self.leader_high_watermark = self.leader_high_watermark.max(message.high_watermark);
+        // Messages can be reordered, and a late one must not move the acknowledged timestamp backward.
         let newest = self
             .last_message
             .map_or(message.sent_at, |last| last.sent_at);
@@ -336,10 +342,13 @@ impl FollowerState {
         let Some(AppliedMessage { leader, sent_at }) = self.last_message else {
             return;
         };
+        // The promise may not be durable yet. It may also be outdated, if a disk has lost a newer one across a restart,
+        // and the acknowledgment would then let a deposed leader commit.
         let is_stale = metadata.leader_epoch > self.epoch && holds(Rule::RecordedPromise);
         if promised != self.epoch || is_stale {
             return;
         }
+        // Above the match offset, the log may still hold records of a deposed leader.
         let end = if holds(Rule::MatchedAcknowledgement) {
             durable_end.min(self.match_offset)
         } else {

@@ -307,9 +307,12 @@ impl LeaderState {
         let is_fenced = store.log.promised() > store.epoch && holds(Rule::FencedLeader);
         let committed = store.committed();
         let end = store.log.end();
+        // This replica has promised a newer epoch, whose leader may lack the records that late acknowledgments cover.
         if is_fenced {
             return false;
         }
+        // Until a quorum has the epoch entry, a later leader can overwrite even the records that are on a quorum (Raft
+        // paper, figure 8).
         let Some(quorum_end) = quorum_end else {
             return false;
         };
@@ -318,6 +321,8 @@ impl LeaderState {
             return false;
         }
         let has_advanced = quorum_end > committed || !self.is_entry_committed;
+        // Idle time must not count toward the commit timeout, or the first publish after a pause would make the leader
+        // report that it is stuck.
         if has_advanced || committed == end || self.was_all_committed {
             self.committed_at = now;
         }
@@ -351,6 +356,7 @@ impl LeaderState {
                 && follower.is_in_sync(&env.link_contacts, now)
                 && follower.is_nearly_caught_up(&store.leader_offsets(), settings, now)
         };
+        // The target is down or lagging. Blocking publishes for it would only make the partition unavailable.
         if now.ms_since(received_at) >= settings.handover_ms {
             self.handover_request = None;
         } else if to == store.log.log_id() || self.followers.iter().any(is_ready) {
@@ -574,6 +580,7 @@ impl Role {
     pub(crate) fn check_lease(&self, env: &Environment) -> Result<(), Rejection> {
         let earliest = env.lease_window_start();
         match self.leader() {
+            // The followers may not have created their logs yet, so current metadata stands in for their responses.
             Some(leader) if leader.is_provisional() && env.metadata_current_at >= earliest => {
                 Ok(())
             }

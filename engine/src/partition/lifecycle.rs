@@ -37,6 +37,7 @@ impl Replica {
             }
             LogProgress::RewriteAdvanced => self.store.notify(PartitionEvent::RewriteAdvanced, cx),
             LogProgress::Rewritten(end) => {
+                // The cache would otherwise keep serving the batches that the rewrite has replaced.
                 self.store.evict_tail(end, cx.memory);
                 self.store.notify(PartitionEvent::Rewritten, cx);
             }
@@ -69,6 +70,7 @@ impl Replica {
                 self.advance_deletions(cx);
             }
             LogProgress::NoSpace => {
+                // The queued append would at once restart the truncation or reset that has just run out of space.
                 if self.store.on_disk_full()
                     && let Some(follower) = self.role.follower_mut()
                 {
@@ -113,6 +115,7 @@ impl Replica {
         self.store.refresh_initialized(cx.env);
         if self.is_unreplicated() {
             cx.scheduler.schedule_poll(self.partition());
+            // Nothing is committed before this record, so publishes that are already durable may be waiting for it.
             self.on_high_watermark(cx)
         } else {
             self.invalidate_role(cx)
@@ -179,6 +182,7 @@ impl Replica {
         let now = env.now.for_expiry();
         let deletable = self.store.deletable_end();
         let end = match self.role {
+            // Followers take the log start from the leader, so that they never delete records that it still serves.
             Role::Follower(_) => None,
             Role::Unreplicated => Some(self.store.log.end()),
             Role::Leader(_) => Some(self.store.high_watermark()),
@@ -194,6 +198,7 @@ impl Replica {
         let start = self.store.log.start();
         self.store.prune_transactions();
         let producers = self.store.producers_mut();
+        // Expiry follows the log's append time, so a period without appends does not expire any producer.
         let expired_before_ms = log_time_ms.saturating_sub(settings.producer_expiry_ms);
         producers.tick(end, cx.now, settings.config.producer_horizon_ms);
         let before_ms = expired_before_ms.min(idle_before_ms);

@@ -73,6 +73,7 @@ impl PendingPublish {
     }
 
     fn complete(&self, partition: PartitionId, outcome: Result<(), Rejection>, cx: &mut Context) {
+        // The producer may have later batches in flight, and they must not overtake the retry of this one.
         if let (Some(start), Err(rejection)) = (self.start, outcome) {
             let event = PartitionEvent::BatchFailed(start, rejection);
             cx.scheduler.notify(partition, event);
@@ -194,6 +195,8 @@ impl Publishes {
         let start = batches.start();
         let original = check_sequence(store, &batches, cx)?;
         let (first_offset, append_time_ms) = match original {
+            // The producer has retried after a timeout or a lost response. The original may not be committed yet, so
+            // the retry waits for the same offset.
             Some(original) => {
                 cx.counters.duplicate_publishes += 1;
                 (original.first_offset, None)
@@ -227,6 +230,7 @@ impl Publishes {
             start,
             published,
         };
+        // A duplicate ends where its original does, which can be before the publishes that are already waiting.
         let index = self.pending.partition_point(|publish| publish.end <= end);
         self.pending.insert(index, pending);
         Ok(())
@@ -253,6 +257,7 @@ impl Publishes {
         };
         let mut index = 0;
         while let Some(pending) = self.pending.get(index).filter(|publish| publish.end <= end) {
+            // A later publish with `acks=1` must not wait behind one that needs a lagging follower.
             if pending.needs_min_insync() && Some(pending.end) > replicated {
                 index += 1;
             } else {
@@ -336,6 +341,7 @@ fn check_sequence(
             Err(Rejection::OffsetNotAvailable)
         }
         SequenceCheck::OldDuplicate { .. } => Err(Rejection::DuplicateSequence),
+        // A truncation has made the producer's next sequence unknown, so accepting the batch could store it twice.
         SequenceCheck::SequenceLost => Err(Rejection::UnknownProducer),
         SequenceCheck::Gap | SequenceCheck::Fenced => {
             Err(store.producers().sequence_error(&only.header))

@@ -69,6 +69,8 @@ impl Store {
         if requested.offset < self.log_start() {
             return Err(self.out_of_range(requested.offset));
         }
+        // After a truncation, the client's offset can be beyond the log end. Divergence is checked first, so that the
+        // client learns where to resume instead of resetting its offset.
         if let Some(last) = requested.last_fetched_epoch
             && let Some(diverging) = divergence(self.epoch_end(last), last, requested.offset)?
         {
@@ -170,6 +172,7 @@ impl Replica {
         env: &Environment,
     ) -> Result<(), Rejection> {
         self.check_leader()?;
+        // A leader that is cut off from its quorum may have been replaced without knowing it.
         self.role.check_lease(env)?;
         self.store.check_epoch(client_epoch)?;
         self.store.check_readable()
@@ -236,6 +239,8 @@ impl Replica {
                 self.store.tiering.is_some() && requested.offset < self.store.log.start();
             let is_deleted =
                 (self.store.log_start()..self.readable_start()).contains(&requested.offset);
+            // `NotLeader` sends the consumer back to the leader. On an isolated follower, it would otherwise keep
+            // waiting for records that never arrive.
             if !is_local || !has_contact || is_remote || is_deleted || self.election_epoch.is_some()
             {
                 return Err(Rejection::NotLeader);
@@ -250,6 +255,8 @@ impl Replica {
         } else if let Some(broker) = self.preferred_replica(requested.offset, client_zone, env) {
             response.preferred_replica = Some(broker);
         } else {
+            // The leader delays new high watermarks for a follower without consumers, until an
+            // acknowledgment tells it that there is one.
             if !self.has_consumers(cx.now)
                 && let Some(follower) = self.role.follower_mut()
             {
@@ -313,6 +320,7 @@ impl Replica {
         let recorded = store.tiering().remote.unwrap_or_default().start;
         let since = store.start_confirmable_at();
         let mut followers = self.role.followers().iter();
+        // A follower that has not stored the new start could be elected, and serve the deleted records again.
         if followers.all(|follower| {
             follower.match_offset() >= Some(start) && follower.has_stored_start(start, since)
         }) {

@@ -46,6 +46,8 @@ impl Replica {
             return;
         }
         let partition = self.store.metadata(cx.env);
+        // A disk may have lost a promise across a restart while a deposed leader is still sending, so the epoch in the
+        // metadata counts as promised too.
         let promised = if holds(Rule::RecordedPromise) {
             self.store.log.promised().max(partition.leader_epoch)
         } else {
@@ -69,6 +71,7 @@ impl Replica {
             .role
             .follower()
             .is_none_or(|follower| follower.epoch() < epoch);
+        // A new leader's first message can arrive before the metadata record that announces it.
         if is_new || self.election_epoch.is_some() || !self.store.log.is_initialized() {
             self.step_down(cx);
             self.follow_epoch(epoch, cx.disk(self.store.partition));
@@ -86,6 +89,7 @@ impl Replica {
         let high_watermark = self.store.high_watermark();
         follower.apply(&mut self.store, &mut self.reporter, cx);
         let needed = follower.queued_bytes().saturating_sub(self.reserved_bytes);
+        // An acknowledgment during an election could let the old leader commit records that the next one lacks.
         if self.election_epoch.is_none() {
             follower.acknowledge(&self.store, has_consumers, cx);
         }
@@ -137,6 +141,7 @@ impl Replica {
                 self.store.notify(PartitionEvent::LeaderReady, cx);
             }
         }
+        // An acknowledgment from beyond the quorum can satisfy `min.insync.replicas` without moving the high watermark.
         if awaits_min_insync {
             self.complete_committed(cx);
             self.publishes
@@ -177,6 +182,7 @@ impl Replica {
     /// retries if necessary.
     pub(crate) fn on_peer(&mut self, message: PeerMessage, cx: &mut Context) {
         let PeerMessage { from, to, body, .. } = message;
+        // The message may be for an earlier log of this broker that was lost or discarded, which is another replica.
         let is_recipient = to == self.store.log.log_id() || !holds(Rule::AcknowledgementOfLogId);
         if !is_recipient || self.is_unreplicated() {
             return;
@@ -216,6 +222,7 @@ impl Replica {
                     leader.on_diverge(&self.store, from, &response, cx.now);
                 }
             }
+            // A follower has learned of an election that this broker's metadata may not show yet.
             PeerBody::StaleEpoch { promised } => {
                 if self.store.epoch < promised && holds(Rule::FencedLeader) {
                     self.step_down(cx);
@@ -291,6 +298,8 @@ impl Replica {
         let mut reports = match self.role.leader() {
             Some(leader) => leader.current_reports(&self.store, !self.publishes.is_empty(), cx.env),
             None if !self.store.is_assigned_leader(cx.env) => Vec::new(),
+            // The broker's session is still alive, so without a report the controller would keep this replica as the
+            // leader.
             None if self.store.has_failed() => Vec::from([ReplicaReport::Stuck { epoch }]),
             None if has_led => Vec::from([ReplicaReport::Resigned { epoch }]),
             None => Vec::new(),

@@ -20,6 +20,7 @@ impl Replica {
         cx: &mut Context,
     ) -> Result<(), Rejection> {
         self.check_leader_read(None, cx.env)?;
+        // A new leader's high watermark can be stale, which would put committed offsets out of range.
         self.check_high_watermark()?;
         if self.store.log.phase() != LogPhase::Ready {
             return Err(Rejection::NotLeader);
@@ -96,6 +97,7 @@ impl Replica {
         self.check_leader()?;
         self.publishes.check_durability(&self.role)?;
         let leader = self.role.leader();
+        // The successor must acknowledge the whole log, which it might never do while the log keeps growing.
         if leader.is_some_and(|state| state.is_handing_over(cx.now)) {
             return Err(Rejection::NotLeader);
         }
@@ -120,11 +122,13 @@ impl Replica {
         cx: &mut Context,
     ) {
         let leader = self.role.leader_mut();
+        // Without other voters, no successor can have accepted the batch unnoticed.
         let Some(leader) = leader.filter(|leader| leader.has_other_voters()) else {
             return cx.acknowledge(id, Err(rejection));
         };
         self.final_rejections
             .push(id, rejection, deadline, leader, cx);
+        // A deferred leader sends nothing, so no quorum would ever confirm it.
         self.start_if_deferred(cx);
         cx.scheduler.mark_dirty(self.store.partition);
         cx.scheduler.set_waiting(self.store.partition, true);

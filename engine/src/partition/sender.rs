@@ -61,6 +61,7 @@ impl<'a> Sender<'a> {
             self.follower.set_paused(false);
         }
         self.follower.reset_if_below(log.start);
+        // All records are deleted, so there is no batch from which to read the base offset.
         if self.follower.needs_reset_base(log.start) && log.start == log.end {
             self.follower.set_reset_base(log.start, log.start);
         }
@@ -119,6 +120,7 @@ impl<'a> Sender<'a> {
     /// The size of the next read, or `None` while a learner waits for its rate limit.
     fn admit_read(&mut self, cx: &Context) -> Option<usize> {
         let bytes_max = cx.env.settings.replication.append_bytes;
+        // Commits can depend on a voter, so throttling it would delay producers.
         if self.follower.is_voter {
             return Some(bytes_max);
         }
@@ -206,6 +208,7 @@ impl<'a> Sender<'a> {
             self.store.send(to, reset, cx);
             return true;
         }
+        // A rejection or a reset may have moved the follower's position while the read was in flight.
         if !(first..end).contains(&self.follower.next_offset()) {
             return false;
         }

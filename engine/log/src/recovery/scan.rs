@@ -75,6 +75,8 @@ impl TailScan {
             match chunk.check(self.cursor, state.epoch_at(self.cursor.offset), u64::MAX) {
                 BatchCheck::Valid(header, bytes) if next_offset(&header) <= limit => {
                     on_scanned(&header, &chunk.at(self.cursor)[..bytes]);
+                    // The append time of a scanned batch is unknown. An upper bound keeps retention from deleting it
+                    // early.
                     segments.advance_append_time(now.wall.0);
                     segments[self.cursor.base].index_batch(self.cursor, &header);
                     let batch = &chunk.at(self.cursor)[..bytes];
@@ -91,12 +93,14 @@ impl TailScan {
         }
         let end = self.cursor;
         let durable_end = state.durable_end;
+        // Segments past the target of an interrupted truncation await removal, and are no evidence of lost data.
         let next_segment = if end.offset < limit {
             segments.after(end.base)
         } else {
             None
         };
         let evidence = match next_segment {
+            // The log rolled after the checkpoint, and the crash may have come before this segment was sealed.
             Some(next) if next == end.offset => {
                 let last_append_ms = segments.last_append_ms();
                 segments[end.base].set_end(end.position, last_append_ms);

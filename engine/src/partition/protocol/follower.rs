@@ -57,6 +57,7 @@ pub fn next_step(
     let is_matched = message.preceding.epoch.is_none() && message.preceding.offset <= *match_offset;
     let has_preceding = is_matched || contains_preceding(log, &message.preceding);
     if message.reset.is_some() {
+        // A delayed or duplicated reset must not discard the batches that were appended after the first one.
         if !has_preceding || must_reset {
             return Step::Reset;
         }
@@ -66,12 +67,14 @@ pub fn next_step(
     if !has_preceding {
         return Step::Diverge;
     }
+    // Appends can be delayed or resent. Truncating at one could remove batches that are already acknowledged.
     let duplicates = message
         .batches
         .iter()
         .take_while(|batch| contains_batch(log, batch))
         .count();
     drop(message.take_batches(duplicates));
+    // Compaction on the leader may have merged batches that this log has with ones that it lacks.
     if let Some(batch) = message.batches.front() {
         message.cut_placeholder(shared_end(log, batch));
     }
@@ -108,6 +111,7 @@ pub fn next_step(
     let Some(first) = message.batches.front() else {
         return Step::Done;
     };
+    // The local batch at this offset differs from the leader's, so the rest of the log is from a deposed leader.
     if log.end() > offset {
         return Step::Truncate(offset);
     }
@@ -257,6 +261,8 @@ fn add_next_epoch<'a>(
 /// Adds `entry` once the log ends at its offset and is durable.
 fn add_entry(entry: &EpochStart, log: &Log) -> Step {
     let first = entry.first_offset;
+    // Elections compare the newest entry first. An entry above a stale or incomplete log could therefore get a replica
+    // elected that lacks committed records.
     if log.end() > first && holds(Rule::EntryTruncates) {
         Step::Truncate(first)
     } else if log.durable_end() < first && holds(Rule::EntryOnceDurable) {

@@ -301,6 +301,7 @@ impl FollowerProgress {
     /// Handles the follower's agreement in the leader's epoch.
     pub fn on_quiesced(&mut self, response: &Quiesce, now: Monotonic) {
         let generation = response.generation;
+        // A delayed agreement to an earlier request is void, because a later message has woken the follower.
         if let Some(quiescence) = &mut self.quiescence
             && *response
                 == (Quiesce {
@@ -427,6 +428,7 @@ impl FollowerProgress {
         self.record_confirmation(ack.sent_at, ack.end);
         self.has_consumers = ack.has_consumers;
         self.lacks_space = ack.lacks_space;
+        // Responses can be reordered. Only one to a message sent after the acknowledgment can prove a loss.
         let is_after = ack.sent_at > self.acknowledged_after;
         let expected_epoch = if holds(Rule::AcknowledgementOfEpoch) {
             epoch
@@ -447,6 +449,7 @@ impl FollowerProgress {
             self.path.on_acknowledged(append.bytes, now);
         }
         let is_searching = matches!(self.mode, Mode::Probing | Mode::Resetting);
+        // A late acknowledgment of a message from before the search says nothing about the offset being probed.
         if is_searching && self.last_sent_at.is_some() && ack.sent_at >= self.stale_before {
             self.mode = Mode::Streaming;
         }
@@ -465,6 +468,8 @@ impl FollowerProgress {
     ) {
         self.record_response(divergence.sent_at, now);
         self.lacks_space = divergence.lacks_space;
+        // After one lost append, the follower rejects all later ones in flight. Only the first rejection may rewind the
+        // position, or the same batches would be resent for each.
         if divergence.sent_at < self.stale_before
             || !matches!(self.mode, Mode::Probing | Mode::Streaming)
         {
@@ -479,6 +484,8 @@ impl FollowerProgress {
             && self
                 .match_offset
                 .is_some_and(|matched| divergence.end < matched);
+        // The follower has less than it acknowledged, so its disk has lost data, unless this rejection is merely older
+        // than the acknowledgment.
         if has_lost && divergence.sent_at > self.acknowledged_after {
             self.mode = Mode::Lost;
             return;
@@ -494,6 +501,7 @@ impl FollowerProgress {
         } else {
             log_start_offset
         };
+        // The leader has deleted the records that the follower needs next, or the logs match only below them.
         if next < log_start_offset || divergence.rejected_offset <= log_start_offset {
             return self.start_reset(log_start_offset);
         }
@@ -515,6 +523,7 @@ impl FollowerProgress {
             Mode::Probing | Mode::Streaming => {
                 self.next_offset < lowest.unwrap_or(log_start_offset)
             }
+            // Retention or DeleteRecords can advance the log start while a reset is under way.
             Mode::Resetting => lowest.is_none() && self.next_offset != log_start_offset,
             Mode::Lost => false,
         };

@@ -153,6 +153,7 @@ impl Buffers {
         if self.awaits_memory() {
             return;
         }
+        // A leased message can still fail after the last fetch, and the source may have removed it by then.
         let is_idle = !needs.has_demand && state.window.counts().leased == 0;
         let capacity = capacity_bytes(state, cx);
         let kept_bytes = if is_idle { 0 } else { capacity };

@@ -191,6 +191,7 @@ impl Draining {
         if !self.is_due(state, cx.now.monotonic) {
             return;
         }
+        // The leader of a source has not stored its cutover offset in the metadata yet.
         if self.sources.is_none() {
             self.last_round = cx.now.monotonic;
             return;
@@ -227,6 +228,7 @@ impl Draining {
     }
 
     pub fn on_response(&mut self, result: CallResult, state: &mut State, cx: &mut ShareContext) {
+        // A round from before a reset may report keys as finished whose messages are now delivered again.
         let Some(mut round) = self.round.take().filter(|round| !round.is_outdated) else {
             return;
         };
@@ -276,6 +278,7 @@ impl Draining {
     }
 
     fn end_round(&mut self, round: Round, state: &mut State, cx: &mut ShareContext) {
+        // The updates write to the retry log. Deferring them is safe, because the keys only wait for a later round.
         if !cx.is_congested {
             for key in &round.page {
                 update_held_key(*key, &round.findings, state);
@@ -421,6 +424,8 @@ fn find_sources(partition: PartitionIndex, cx: &ShareContext) -> Option<Vec<Sour
     let mut unvisited = BTreeSet::from([partition.get()]);
     // A source has a lower index than its new partitions, so each partition is visited once.
     while let Some(added) = unvisited.pop_last() {
+        // Retention lowers a cutover offset to 0, but the retry log of the source may still have copies of the deleted
+        // messages. The wait therefore uses the original offsets.
         let sources = if holds(Rule::DeletedSourceDrained) {
             Vec::from_iter(map.original_sources(added))
         } else {

@@ -47,6 +47,7 @@ pub(super) fn park_failed(
     while has_progress && !budget.is_spent() {
         has_progress = false;
         for origin in [Origin::RetryLog, Origin::Source] {
+            // Whether the expiry of `undecided` counts against it depends on the responses of the other logs.
             let next = state
                 .window
                 .failed(origin)
@@ -117,6 +118,7 @@ fn park(
         &failure.error,
     );
     let history = &mut message.history;
+    // A worker that reports a failure has survived the message, so the message is no longer a suspect.
     history.response_limit = if failure.class == ErrorClass::LeaseExpired {
         lease.response_limit
     } else {
@@ -145,6 +147,7 @@ fn park(
         }));
     }
     if let Some(due_ms) = retry_at_ms {
+        // The retry log cannot store such a message, so the next attempt reads its content from the source.
         if message.bytes() > COPY_BYTES_MAX {
             omit_content(&mut message);
         }
@@ -153,6 +156,7 @@ fn park(
         }
         return;
     }
+    // Later messages of an ordered key must not overtake the dead letter, so they wait for a redrive or a skip.
     state.write(if key.is_ordered() {
         Entry::Paused(key, offset, message.timestamp_ms.max(0) as u64)
     } else {
@@ -282,6 +286,7 @@ pub(super) fn report(
     }
     // After a reset to an earlier offset, the highest report is the last that the group reaches again.
     let is_rewound = evicted > Some(offset);
+    // The group may read an uncommitted offset again, so evicting its report would allow a second dead letter.
     let is_uncommitted = !is_rewound && evicted >= Some(failure.committed.0);
     if state.is_full(cx) || cx.is_congested || is_uncommitted {
         return Err(Rejection::Overloaded);

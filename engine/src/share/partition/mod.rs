@@ -206,6 +206,7 @@ impl SharePartition {
     pub fn activate(&mut self, log: Range<Offset>, cx: &mut ShareContext) -> Result<(), String> {
         self.state.journal.next_offset = log.end.0;
         if holds(Rule::LeaseSurvivesFailover) {
+            // Workers still hold the leases of the previous leader, whose deadlines were on its own clock.
             self.state.window.restart_leases(cx.now.monotonic);
         }
         self.watch.inherit(&self.state);
@@ -240,6 +241,7 @@ impl SharePartition {
         if has_more_work || !cx.effects.is_empty() {
             self.next_wake = Some(cx.now.monotonic);
         }
+        // `Empty` would let a fetch with a short timeout wrongly report that the group has caught up.
         if has_more_work || self.buffers.is_loading() || offer == Err(Standing::Asking) {
             Availability::Reading
         } else {
@@ -282,6 +284,7 @@ impl SharePartition {
         };
         let selection = Selection::new(limits, offer, &self.state, &self.buffers, cx)?;
         let progress = &mut self.state.progress;
+        // After a data loss in the retry log, workers may still hold receipts with the lost lease ids.
         progress.last_lease = progress.last_lease.max(cx.sequence_floor(self.log));
         let leased = selection.grant(request, &recipient, self.source, &mut self.state, cx);
         if offer == Offer::OnlyIsolated {
@@ -325,7 +328,9 @@ impl SharePartition {
                 Ok(Offer::NotIsolated)
             }
             Standing::Ready if is_next(Offer::OnlyIsolated) => Ok(Offer::OnlyIsolated),
+            // The suspect's copy may have been evicted from the buffers. The claim is kept while it is read again.
             Standing::Ready if copies_are_missing(state, buffers, cx) => Err(Standing::Asking),
+            // No isolated suspect is due any longer, and the claim would keep the worker idle in all other logs.
             Standing::Ready => {
                 self.isolation.cancel();
                 self.next_wake = Some(now);
@@ -345,6 +350,7 @@ impl SharePartition {
         cx: &mut ShareContext,
     ) -> Result<ShareResponse, Rejection> {
         let state = &mut self.state;
+        // A request can arrive after a lease's deadline, but before the poll that expires the lease.
         settlement::expire_leases(state, &mut Budget::new(cx), cx);
         let response = match action {
             ShareAction::Settle(settlements) => ShareResponse::Settled(settlement::settle_all(
@@ -354,6 +360,7 @@ impl SharePartition {
                 cx,
             )),
             ShareAction::EndSession(session, end) => {
+                // The worker may have crashed. Its fetches that still wait on other brokers must not get a suspect.
                 self.isolation
                     .on_session_ended(session, state, cx.now.monotonic);
                 settlement::end_session(session, end, state, cx);
@@ -415,6 +422,7 @@ impl SharePartition {
             }
             ShareAction::IsDrained(offset) => {
                 let is_finished = admin::status(state).start_offset >= offset;
+                // After several cutovers, this partition may itself still wait for earlier sources of the same keys.
                 self.draining.poll(state, &self.buffers.source, cx);
                 ShareResponse::Drained(self.draining.is_drained() && is_finished)
             }

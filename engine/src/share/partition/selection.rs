@@ -147,6 +147,7 @@ impl<'a> Selection<'a> {
         };
         let leased = state.window.counts().parked as usize;
         let mut capacity = cx.settings.window_messages_max.saturating_sub(leased);
+        // Only finishing parked messages releases their memory, so the limit must allow one lease of them.
         if leased > 0 && state.window.memory_bytes() > cx.memory_bytes_max {
             capacity = 0;
         }
@@ -222,6 +223,7 @@ impl<'a> Selection<'a> {
     }
 
     fn add(&mut self, part: Part<'a>, bytes: usize) {
+        // The first part is always taken, or a message above the client's size limit could never be delivered.
         if bytes > self.bytes_left && !self.parts.is_empty() {
             self.messages_left = 0;
             return;
@@ -458,6 +460,7 @@ impl<'a> Selection<'a> {
             return None;
         }
         let count: u64 = parts.iter().map(|part| u64::from(part.run.count)).sum();
+        // The stored batch may include records that are not leased. Clients process only the leased ranges.
         if 2 * count > batch.header.record_count as u64 && batch.end() <= free.end {
             let bytes: usize = parts
                 .iter()

@@ -114,6 +114,7 @@ impl SourceWatch {
             && holds(Rule::LeasedMessageCopied)
             && let Some((first, _)) = state.window.first_unparked()
         {
+            // Compaction removes records without moving the log start, so it may remove any leased message.
             self.endangered = if cx.is_source_compacted() {
                 first..state.window.end()
             } else {
@@ -157,6 +158,7 @@ impl SourceWatch {
                 && let Some(message) = batch.messages(offset).next()
             {
                 self.endangered.start = offset + 1;
+                // If compaction removed the record before the batch was read, this is a later one.
                 if message.offset.0 == offset {
                     copy(message, run, state, budget, cx);
                 }
@@ -186,6 +188,7 @@ impl SourceWatch {
                 matches!(run.phase, Phase::Leased(lease) if lease.id.0 <= self.last_inherited);
             self.inherited.start = match source.lookup(offset) {
                 _ if run.is_parked || !is_inherited => end,
+                // Unlike `endangered`, this range is never computed again, so the copy resumes here once there is room.
                 _ if !has_room(state, cx) => return,
                 Lookup::Uncached => {
                     self.uncached = Some(offset);

@@ -265,6 +265,7 @@ impl State {
             Entry::Reported(offset, false) => _ = self.reported.remove(&offset),
             Entry::Reset => {
                 self.window = Window::default();
+                // Compaction may remove a tombstone once the group has copied it, so the source may not have it again.
                 let kept = self.parked.tombstones(self.progress.frontier..u64::MAX);
                 self.parked = Parked::default();
                 for (offset, tombstone) in kept {
@@ -294,6 +295,7 @@ impl State {
         }
         change(self);
         self.window.set_ready(offset, true);
+        // A parked message stays parked while it is leased, and must not be delivered to a second worker.
         self.parked
             .set_ready(offset, self.window.find(offset).is_none());
     }
@@ -332,6 +334,7 @@ impl State {
             .chain(self.parked.first_of(key))
             .min()
             .filter(|head| !self.held_keys.blocks(key, *head) && !self.awaits_frontier(*head))?;
+        // The backlog may have older messages of the key, which have yet to be read again.
         self.backlogs
             .get(key)
             .is_none_or(|backlog| head < backlog.cursor)

@@ -93,6 +93,8 @@ pub(super) async fn produce(
         };
         let outcome = outcome.await;
         let rejection = outcome.as_ref().err().map(|error| error.rejection);
+        // The leader never sees a batch that is rejected here, so the producer's later batches must tell it that one is
+        // missing.
         order.borrow_mut().finish(order_key, submission, rejection);
         submitted.push(PendingPartition {
             topic,
@@ -122,6 +124,7 @@ fn admit(call: &Call, plan: &mut ProducePlan, now: Now) -> Result<Produce, Rejec
     if !(-1..=1).contains(&plan.acks) {
         return Err(Rejection::InvalidRequiredAcks);
     }
+    // The records were discarded as they arrived, because the request exceeds the memory budget.
     if call.is_oversized {
         return Err(Rejection::RecordListTooLarge);
     }
@@ -166,6 +169,8 @@ async fn build_response(
             .as_ref()
             .is_err_and(|error| error.rejection == Rejection::WrongPartition);
         let outcome = outcome.map_err(|error| match error.rejection {
+            // Clients retry a paused batch, and without a sequence number a later batch could be stored first. They do
+            // not retry this error.
             Rejection::SlotPaused if may_reorder => Rejection::WrongPartition.into(),
             _ => error,
         });

@@ -133,6 +133,7 @@ impl Fetcher<'_> {
         };
         let now = self.service.shard.now().monotonic;
         let read = async |bytes_max: usize, may_wait| {
+            // The quota can lower the size limit below the minimum, which the fetch would then never reach.
             let parameters = FetchParameters {
                 bytes_min: parameters.bytes_min.min(bytes_max.div_ceil(2)),
                 bytes_max: parameters.bytes_max.min(bytes_max),
@@ -207,6 +208,7 @@ impl Fetcher<'_> {
         let partitions = loop {
             let results = self.fetch_once(requested, parameters).await;
             let may_retry = retry_until.is_some_and(|until| shard.now().monotonic < until);
+            // A partition without a leader must not delay the results of the others, so all of them have to fail.
             if !may_retry || results.is_empty() || !results.iter().all(has_no_leader) {
                 break results;
             }
@@ -254,6 +256,7 @@ impl Fetcher<'_> {
                 }),
                 Err(rejection) => {
                     results[index] = Err(FetchRejection::from(rejection));
+                    // The client must act on the error, for example by finding the new leader, so it does not wait.
                     wait_until = self.service.shard.now().monotonic;
                 }
             }
@@ -295,6 +298,7 @@ impl Fetcher<'_> {
         };
         let mut read_checker = ReadChecker::default();
         for (RoutedPartition { index, entry, .. }, mut result) in routed.into_iter().zip(parts) {
+            // The principal may have lost its access while the fetch was waiting (invariant 3).
             if self.service.is_revocable()
                 && let Err(rejection) = read_checker.check(self.service, entry.partition).await
             {
@@ -409,6 +413,7 @@ fn count_records(
             let end = u64::try_from(header.next_offset()).unwrap_or(0).max(next);
             if visibility.is_visible(&header, &batch) {
                 let count = u64::try_from(header.record_count).unwrap_or(0);
+                // The first batch can start before the requested offset, and a compacted batch has unused offsets.
                 records = records.saturating_add(count.min(end - next) as usize);
             }
             next = end;

@@ -304,6 +304,7 @@ impl Produce {
         let transaction = match &self.transaction {
             _ if !batches.batches().iter().any(is_transactional) => None,
             Some(transaction) => Some(Box::new(transaction.clone())),
+            // The batch is transactional, but the request names no transactional id that could be authorized.
             None => return Err(Rejection::TransactionalIdAuthorizationFailed.into()),
         };
         let meter = &self.service.meter;
@@ -379,6 +380,7 @@ impl Produce {
     async fn send(&mut self, group: UnsentGroup) {
         let owner = group.owner;
         let shard = &self.service.shard;
+        // The client will retry the group that could not be sent, and this one must not overtake it (invariant 5).
         if let Some((_, rejection)) = self.unreachable.iter().find(|(known, _)| *known == owner) {
             return group
                 .response
@@ -449,6 +451,7 @@ impl Produce {
                     Err(rejection) => progress = Err(rejection.into()),
                 }
             }
+            // An invalid batch pays too, or a client could have the broker decompress data at no cost to its quota.
             let paid = self.pay(&mut cost, 0).await;
             let progress = progress?;
             paid?;

@@ -303,6 +303,7 @@ impl Retry {
         let shard = &self.service.shard;
         let is_safe = match (&self.request, rejection) {
             (Request::Share(..), Rejection::CoordinatorLoading | Rejection::Overloaded) => true,
+            // After a timeout or a leader change, the action may have been applied despite the error.
             (Request::Share(_, action), _) => {
                 action.is_idempotent()
                     && (is_retriable(rejection) || rejection == Rejection::RequestTimedOut)
@@ -315,6 +316,7 @@ impl Retry {
             (Request::Transaction(..), _) => rejection.is_retriable(),
             _ => is_retriable(rejection),
         };
+        // A leader whose metadata is behind soon learns of a new partition, but a deleted one never comes back.
         is_safe
             && shard.now().monotonic < self.deadline
             && shard.image(|image| image.partition(self.partition).is_some())
@@ -324,6 +326,7 @@ impl Retry {
     /// that it lost leadership.
     async fn response_while_leader(&self, pending: PendingResponse) -> RequestResult {
         let owner = pending.owner();
+        // A replica on this broker applies the same metadata, and reports a leader change itself.
         if owner.broker == self.service.shard.settings().broker {
             return pending.await;
         }

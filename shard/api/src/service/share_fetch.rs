@@ -231,6 +231,7 @@ impl Drop for PendingFetch {
         };
         pending.complete_early();
         let service = self.result.service.clone();
+        // The core may already have leased messages. Unless they are returned, each loses an attempt when it expires.
         spawn_local(async move {
             if let Ok(Response::ShareFetched(logs)) = pending.await {
                 drop(Leases::new(&service, logs));
@@ -291,6 +292,7 @@ impl ShareFetcher<'_> {
                     Some(Reservation::charged(&shard.pools, Pool::Responses, bytes))
                 }
                 Delivery::Decoded => {
+                    // The leases are already running, so this wait may use at most half of their duration.
                     let limit =
                         RESERVE_TIMEOUT.min(Duration::from_millis(u64::from(lease.lease_ms) / 2));
                     timeout(limit, shard.pools.reserve(Pool::Responses, 2 * bytes)).await
@@ -354,6 +356,8 @@ impl ShareFetcher<'_> {
                     .filter_map(|fetched| Some((fetched.log, fetched.result.err()?))),
             );
             let waited_ms = now().min(wait_until).ms_since(started);
+            // After a long wait, the client may be closing, which would count as a failure of the suspect. Dropping
+            // `leases` returns the suspect for the next fetch.
             if lease.is_some()
                 && worker.is_some()
                 && waited_ms > ISOLATED_WAIT_MS_MAX
@@ -365,6 +369,7 @@ impl ShareFetcher<'_> {
                 // Another worker leased the messages first.
                 0 if was_available => wait_until,
                 0 => started,
+                // All logs are unavailable, as during a failover. They are retried even if the client does not wait.
                 count if count == logs.len() => wait_until.max(started.plus_ms(RETRY_TIMEOUT_MS)),
                 _ => wait_until.max(started.plus_ms(UNAVAILABLE_WAIT_MS_MIN)),
             };
@@ -467,6 +472,8 @@ impl ShareFetcher<'_> {
             .await
         {
             errors.extend(leases.take_errors());
+            // A core may lease an isolated suspect that its probe did not report, or exceed its part of the size limit.
+            // The leases that are dropped here return their messages.
             if !merged.has_messages() || is_isolated(&leases) {
                 merged = leases;
             } else if !is_isolated(&merged) && merged.bytes() + leases.bytes() <= lease.bytes_max {
@@ -561,6 +568,7 @@ impl ShareFetcher<'_> {
         let is_interrupted = or(first, interrupt).await;
         for fetch in &mut fetches {
             fetch.is_skipped = fetch.watch.take().is_some();
+            // A core without messages would otherwise hold its request until `wait_until`.
             if let Some(response) = &fetch.response {
                 response.complete_early();
             }
