@@ -159,7 +159,12 @@ impl Replica {
     /// Handles a log failure, which lasts until the log is reopened. Pending requests fail, and
     /// reads continue where possible.
     pub(super) fn on_log_failed(&mut self, error: &LogError, cx: &mut Context) {
-        self.reject_pending(rejection_of(error), cx);
+        let rejection = match rejection_of(error) {
+            // The followers may still commit the pending batches, and `StorageFull` would say that nothing was stored.
+            Rejection::StorageFull if !self.is_unreplicated() => Rejection::StorageError,
+            rejection => rejection,
+        };
+        self.reject_pending(rejection, cx);
         self.store.notify(PartitionEvent::LogFailed, cx);
         if !self.is_unreplicated() {
             self.step_down(cx);

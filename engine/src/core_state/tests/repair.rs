@@ -136,6 +136,15 @@ fn unreplicated_log_is_reopened_after_write_failure() {
     assert_eq!(broker.core.counters().logs_reopened, 1);
 }
 
+#[test]
+fn publish_whose_write_finds_the_disk_full_has_an_unknown_outcome() {
+    let mut cluster = Cluster::new();
+    cluster.publish(1, 0).unwrap();
+    cluster.disk(1, orders()).fail_next = Some((is_batch_write, DiskError::Full));
+    assert_eq!(cluster.publish(1, 1).unwrap_err(), Rejection::StorageError);
+    assert_eq!(cluster.log(2).0, 2);
+}
+
 /// The controller may have missed the earlier reports, for example because it had the same full disk.
 #[test]
 fn failed_leaders_keep_reporting_while_their_logs_cannot_recover() {
