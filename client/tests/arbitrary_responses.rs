@@ -280,8 +280,8 @@ proptest! {
         metadata.apply(&metadata_response());
         let mut producer = ProducerCore::new(ProducerSettings::default(), 7);
         producer.set_topic(TOPIC, 4.try_into().unwrap());
-let mut accepted = 0;
-let mut reported = 0;
+        let mut accepted = 0;
+        let mut reported = 0;
         for (round, (corruption, error_code)) in responses.iter().enumerate() {
             let now_ms = round as u64 * 10_000;
             if let Some(request) = producer.producer_id_request() {

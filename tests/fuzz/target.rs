@@ -41,8 +41,10 @@ fn execute(bytes: &[u8]) {
 /// Repairs the lengths and checksums of three in four mutations, which would otherwise not get past them.
 fn mutate(buffer: &mut [u8], size: usize, size_max: usize, seed: u32) -> usize {
     let size = fuzzer_mutate(buffer, size, size_max);
-    if seed.is_multiple_of(4) { return size; }
-let Some(repair) = TARGET.repair else {
+    if seed.is_multiple_of(4) {
+        return size;
+    }
+    let Some(repair) = TARGET.repair else {
         return size;
     };
     let mut input = buffer[..size].to_vec();

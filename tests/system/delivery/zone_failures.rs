@@ -128,8 +128,8 @@ impl Workload {
                     due_us = now_us() + 3_000_000;
                     message["delay_ms"] = json!(3_000);
                 }
-let id = Some(id);
-let content = content(&message);
+                let id = Some(id);
+                let content = content(&message);
                 history.messages.insert(offset as u64, Message { id, content, timestamp_ms, due_us });
                 message
             });

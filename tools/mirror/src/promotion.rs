@@ -704,8 +704,8 @@ async fn drain(
             let Some(target) = mirror.target.find(name).await?.filter(|topic| topic.role == role) else {
                 return Ok(Err(changed(name)));
             };
-let source = source.clone();
-let has_ends = target.settled_ends().as_ref() == Some(&ends);
+            let source = source.clone();
+            let has_ends = target.settled_ends().as_ref() == Some(&ends);
             if has_ends && topics::has_same_partitions(&Pair { source, target }) { Ok(Ok(())) } else { Err(MirrorError::new(format!(
                     "the mirror of topic {name} has not caught up; check that `corelog mirror run` is running, or raise --timeout"
                 ))) }

@@ -637,8 +637,8 @@ pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), Mirr
     let calls = leaders.into_iter().map(async |(leader, mut queue)| {
         let mut failures = Vec::new();
         while !queue.is_empty() {
-let mut sent = Vec::new();
-let mut bytes = 0;
+            let mut sent = Vec::new();
+            let mut bytes = 0;
             let mut request = AppendMirrorRequest {
                 timeout_ms: APPEND_TIMEOUT_MS,
                 partitions: Vec::new(),

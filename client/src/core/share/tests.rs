@@ -271,8 +271,8 @@ proptest! {
         base_offset in offset(),
         length in 0..400_usize,
     ) {
-let mut consumer = Consumer::new();
-let mut bytes = batch().repeat(2);
+        let mut consumer = Consumer::new();
+        let mut bytes = batch().repeat(2);
         bytes[..8].copy_from_slice(&base_offset.to_be_bytes());
         bytes.truncate(length);
         let mut seen = std::collections::BTreeSet::new();

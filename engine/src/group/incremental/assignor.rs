@@ -225,10 +225,12 @@ mod tests {
                 assert!((0..members - 1).all(|member| targets[member].is_subset(&previous[member])));
                 let spread = if is_range { 2 } else { 1 };
                 assert!(targets.iter().all(|a| targets.iter().all(|b| a.len() <= b.len() + spread)));
-                if is_range { for target in targets.iter()  {
-                    let indexes: Vec<_> = target.iter().map(|id| id.partition).collect();
-                    assert_eq!(indexes[..indexes.len() / 2], indexes[indexes.len() / 2..]);
-                } }
+                if is_range {
+                    for target in &targets {
+                        let indexes: Vec<_> = target.iter().map(|id| id.partition).collect();
+                        assert_eq!(indexes[..indexes.len() / 2], indexes[indexes.len() / 2..]);
+                    }
+                }
                 previous = targets;
             }
         }

@@ -319,17 +319,19 @@ proptest! {
         }
         harness.commit_all();
 
-let mut committed = BTreeMap::<u32, u64>::new();
-let mut pending = BTreeMap::new();
+        let mut committed = BTreeMap::<u32, u64>::new();
+        let mut pending = BTreeMap::new();
         for (id, step, offset) in requests {
             match *step {
                 _ if id.is_some_and(|id| harness.take_response(id).is_err()) => {}
                 Step::Pending(id, index) => _ = pending.insert((id, index), offset),
                 Step::End(id, commits) => {
-                    if commits { for ((_, index), offset) in pending.extract_if(.., |key, _| key.0 == id)  {
-                        let latest = committed.entry(index).or_default();
-                        *latest = offset.max(*latest);
-                    } }
+                    for ((_, index), offset) in pending.extract_if(.., |key, _| key.0 == id) {
+                        if commits {
+                            let latest = committed.entry(index).or_default();
+                            *latest = offset.max(*latest);
+                        }
+                    }
                 }
                 Step::Commit(index) => _ = committed.insert(index, offset),
                 Step::DeleteOffset(index) => {

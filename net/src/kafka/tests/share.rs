@@ -87,8 +87,8 @@ proptest! {
     fn acknowledgments_settle_the_lease_that_the_client_received(
         steps in vec((any::<bool>(), 0..30_u64, 1..8_u32), 0..60),
     ) {
-let mut session = ShareSession::default();
-let mut model = BTreeMap::new();
+        let mut session = ShareSession::default();
+        let mut model = BTreeMap::new();
         for (lease, (is_delivery, first, count)) in (0..).zip(steps) {
             let offsets = first..first + u64::from(count);
             if is_delivery {

@@ -74,8 +74,8 @@ fn read_past_eof_returns_only_file_contents() {
         let content = pattern(5000);
         let name = path.join("small");
         {
-let name = name.clone();
-let content = content.clone();
+            let name = name.clone();
+            let content = content.clone();
             blocking(move || std::fs::write(name, content))
                 .await
                 .unwrap();
@@ -292,8 +292,8 @@ fn concurrent_directory_creation_succeeds() {
     on_a_core(move || async move {
         let directories = Rc::new(Directories::new(&path));
         let tasks = (0..100).map(|number| {
-let directories = Rc::clone(&directories);
-let path = path.clone();
+            let directories = Rc::clone(&directories);
+            let path = path.clone();
             spawn_local(async move {
                 let partition_dir = path.join(format!("topics/{}/{number}", number % 3));
                 directories.create(&partition_dir).await?;

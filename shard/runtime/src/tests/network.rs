@@ -54,8 +54,8 @@ fn connection_accepted_on_one_core_is_served_by_another() {
         assert_eq!(stream.peer_address(), address);
         let sent = pattern(3_000_000);
         let writer = spawn_local({
-let stream = stream.clone();
-let sent = sent.clone();
+            let stream = stream.clone();
+            let sent = sent.clone();
             async move { stream.write_all(&sent).await }
         });
         let mut echoed = vec![0; sent.len()];

@@ -154,8 +154,8 @@ fn abort_sends_a_reset_while_the_stream_is_still_referenced() {
 fn abort_fails_a_blocked_reader_and_writer() {
     on_a_core(|| async {
         let (stream, _peer) = stream_pair(2 * DEADLINE);
-let reading = stream.clone();
-let writing = stream.clone();
+        let reading = stream.clone();
+        let writing = stream.clone();
         let reader = spawn_local(async move { reading.read_exact(&mut [0]).await });
         let writer = spawn_local(async move { writing.write_all(&vec![7; LARGE_BYTES]).await });
         sleep(Duration::from_millis(50)).await;

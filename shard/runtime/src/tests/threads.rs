@@ -159,8 +159,8 @@ fn busy_receiver_does_not_starve_other_tasks() {
         let (sender, receiver) = bounded::<()>(64);
         let flooding = Rc::new(Cell::new(true));
         let flood = {
-let sender = sender.clone();
-let flooding = Rc::clone(&flooding);
+            let sender = sender.clone();
+            let flooding = Rc::clone(&flooding);
             spawn_local(async move {
                 while flooding.get() {
                     sender.send(()).await.unwrap();

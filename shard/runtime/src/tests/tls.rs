@@ -86,8 +86,8 @@ fn duplex_transfer_survives_canceled_reads_and_a_half_close() {
             }
             server.write_all(b"end").await.unwrap();
         });
-let mut received = Vec::new();
-let mut buffer = vec![0; 300_000];
+        let mut received = Vec::new();
+        let mut buffer = vec![0; 300_000];
         for length in [1, 4_096, 16_384, 5, 300_000].into_iter().cycle() {
             let read = match poll_once(client.read(&mut buffer[..length])).await {
                 Some(read) => read,
@@ -131,8 +131,8 @@ fn oversized_handshake_is_rejected() {
 #[test]
 fn worker_bounds_its_queue_and_skips_canceled_jobs() {
     on_a_core(|| async {
-let barrier = Arc::new(Barrier::new(2));
-let runs = Arc::new(AtomicUsize::new(0));
+        let barrier = Arc::new(Barrier::new(2));
+        let runs = Arc::new(AtomicUsize::new(0));
         let blocked = Arc::clone(&barrier);
         let mut first = Box::pin(Worker::Passwords.run(move || blocked.wait()));
         assert!(poll_once(&mut first).await.is_none());

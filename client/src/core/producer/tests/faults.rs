@@ -237,8 +237,8 @@ proptest! {
                 harness.publish(partition, timeout_ms);
                 deadlines_ms.push(harness.now_ms + timeout_ms.unwrap_or(1_000));
             }
-let now_ms = harness.now_ms;
-let seen_count = harness.outcomes.len();
+            let now_ms = harness.now_ms;
+            let seen_count = harness.outcomes.len();
             harness.step();
             for outcome in &harness.outcomes[seen_count..] {
                 prop_assert!(deadlines_ms[outcome.id.0 as usize] + 5 > now_ms, "{outcome:?} at {now_ms}");
