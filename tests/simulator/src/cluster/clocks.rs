@@ -119,7 +119,9 @@ impl World {
             if log.end().get() > known_end.unwrap_or(0) {
                 ages.appended_us.insert(log.end().get(), self.now_us);
             }
-            if is_requested || !self.ledger.is_intact(partition) {
+            // The requests for a deleted topic are forgotten before every core has removed its logs.
+            let is_deleted = self.consensus.image.topic(partition.topic).is_none();
+            if is_requested || is_deleted || !self.ledger.is_intact(partition) {
                 continue;
             }
             let last_deleted = ages.appended_us.range(start..).next();
