@@ -8,22 +8,37 @@ use corelog_harness::wait;
 
 use super::{cli, start, wait_for_health, wait_until_healthy};
 
+/// Before each refill of the disk, the broker gets the time to create `ballast_files_min` files again.
 fn full_broker_starts_votes_and_deletes(
     fill: fn(&LoopDisk) -> io::Result<()>,
     release: fn(&LoopDisk) -> io::Result<()>,
     problem: &str,
+    ballast_files_min: usize,
 ) {
-    let disk = LoopDisk::mount().unwrap();
+    // The filler belongs to root, so freed blocks would first replenish a reserve for root.
+    let disk = LoopDisk::mount_with_root_reserve(0).unwrap();
     let data = disk.path().join("data");
-    let (mut zones, _) =
-        start(|index, spec| spec.data_directory = (index == 2).then(|| data.clone()));
+    let (mut zones, _) = start(|index, spec| {
+        spec.data_directory = (index == 2).then(|| data.clone());
+        // As with the defaults, releasing the ballast does not end the shortage.
+        spec.arguments = [
+            "--disk-low-free-bytes=128MiB",
+            "--disk-full-free-bytes=64MiB",
+        ]
+        .map(String::from)
+        .into();
+    });
+    let ballast = || std::fs::read_dir(data.join("ballast")).map_or(0, Iterator::count);
+    let wait_for_ballast = || wait::until("the ballast exists", || ballast() >= ballast_files_min);
     let topics = || std::fs::read_dir(data.join("topics")).unwrap().count();
     let topics_before = topics();
+    wait_for_ballast();
     for _ in 0..2 {
         zones.brokers[2].kill9().unwrap();
         fill(&disk).unwrap();
         zones.brokers[2].spawn().unwrap();
         wait_for_health(&zones.brokers[2], 3, problem);
+        wait_for_ballast();
     }
     assert_ne!(cli(&[&zones.brokers[0]], "cluster drain 2").0, 0);
 
@@ -44,7 +59,7 @@ fn full_broker_starts_votes_and_deletes(
 #[test]
 #[ignore = "requires root, loop devices"]
 fn broker_works_without_free_bytes() {
-    full_broker_starts_votes_and_deletes(LoopDisk::fill, LoopDisk::release, "out of bytes");
+    full_broker_starts_votes_and_deletes(LoopDisk::fill, LoopDisk::release, "out of bytes", 12);
 }
 
 #[test]
@@ -54,5 +69,6 @@ fn broker_works_without_free_inodes() {
         LoopDisk::fill_inodes,
         LoopDisk::release_inodes,
         "out of inodes",
+        0,
     );
 }

@@ -111,7 +111,11 @@ impl TestCluster {
                 ["--disk-full-free-bytes", "1000000"],
             ];
             let mut arguments = member.arguments();
-            arguments.extend(settings.into_iter().flatten().map(str::to_owned));
+            for [flag, value] in settings {
+                if !spec.arguments.iter().any(|given| given.starts_with(flag)) {
+                    arguments.extend([flag, value].map(str::to_owned));
+                }
+            }
             arguments.extend(spec.arguments);
             let mut broker = Broker::new(Options {
                 cores: spec.cores.max(1),
