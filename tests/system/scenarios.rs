@@ -124,7 +124,7 @@ fn steady_hot_key_and_many_producers_deliver_acknowledged_records() {
         .args(["bench", "run", "--list", "--json"])
         .output()
         .unwrap();
-    assert_eq!(String::from_utf8_lossy(&listed.stdout).lines().count(), 9);
+    assert_eq!(String::from_utf8_lossy(&listed.stdout).lines().count(), 10);
     run("steady", 0.01, 300);
     run("hot-key", 0.02, 300);
     // In a debug build, 400 producers can keep a slow machine busy for the whole warm-up.

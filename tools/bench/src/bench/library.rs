@@ -24,6 +24,7 @@ const BUILT_IN: &[(&str, &str)] = built_in![
     "many-partitions",
     "many-producers",
     "slow-consumer",
+    "tiered-catch-up",
     "slow-disk",
     "dead-broker",
     "past-retention",
