@@ -4,8 +4,8 @@
     cargo build --release && cargo build --release -p corelog-client --features tokio --example share_workers
     benches/delivery.py --directory /var/tmp/corelog-delivery [--zones 3] [--only PART]...
 
-Prints Markdown tables and exits with status 1 if a target is missed. Takes about five minutes, and needs Go, Java and Maven.
-The parts `fetches` and `strict` take less than a minute each, and need only Go and 1 GB in /dev/shm per zone.
+Prints Markdown tables and exits with status 1 if a target is missed. Takes about five minutes, and needs Go.
+Only the part `unordered` needs Java and Maven.
 """
 
 import argparse
@@ -14,13 +14,12 @@ import pathlib
 import shutil
 import statistics
 import sys
-import tempfile
 import time
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
 import kafka
-from fixtures import Corelog, DiskControl
+from fixtures import Corelog
 from processes import ROOT, progress, run, wait_for
 from targets import header, missed, row
 from workloads import build_load, load
@@ -33,10 +32,10 @@ def start_corelog(*flags, zones=None):
     return Corelog(ARGUMENTS.release / "corelog", ARGUMENTS.directory, *flags, zones=zones)
 
 
-def consumption_rates(bootstrap, warm_up_rounds, sizes=(0, 500, 5_000), partitions=4):
+def consumption_rates(bootstrap, warm_up_rounds):
     """Returns the median records per second of plain fetches (key 0) and of share fetches by their size."""
-    records, rates = 500_000, {size: [] for size in sizes}
-    load(bootstrap, "publish", partitions=partitions, records=records, keys=10_000)
+    records, rates = 500_000, {size: [] for size in (0, 500, 5_000)}
+    load(bootstrap, "publish", partitions=4, records=records, keys=10_000)
     for _ in range(warm_up_rounds + 3):
         for size, samples in rates.items():
             options = dict(mode="accept", group=next(GROUPS), fetch_records=size) if size else dict(mode="fetch")
@@ -67,39 +66,18 @@ def unordered():
             target="0.5 and 1" if size else "", is_met=not size or rate >= max(ours[0] / 2, theirs[size]))
 
 
-def on_disk_and_in_memory():
-    """Yields labels and brokers: one on the disk under test, and as a control one whose durable writes take no time."""
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
-        for label, directory in (("on the disk", ARGUMENTS.directory), ("control: in memory", pathlib.Path(memory))):
-            with Corelog(ARGUMENTS.release / "corelog", directory, zones=ARGUMENTS.zones) as corelog:
-                yield label, corelog
-
-
-def fetches():
-    """Shows how much of the time of a share fetch of 500 records is the disk's."""
-    with DiskControl(ARGUMENTS.directory, file_mb=1) as disk:
-        write_us = disk.measure(2, rate=None)["p50_us"]
-    header("1 KB records", "plain fetch, records/s", "share fetches of 500, records/s", "time per share fetch, us", "of plain fetch")
-    for partitions in (4, 1):
-        for label, corelog in on_disk_and_in_memory():
-            rates = consumption_rates(corelog.bootstrap, 1, sizes=(0, 500), partitions=partitions)
-            row(f"{label}, partitions: {partitions}", f"{rates[0]:,.0f}", f"{rates[500]:,.0f}", f"{500e6 / rates[500]:,.0f}",
-                f"{rates[500] / rates[0]:.2f}", target="0.5", is_met=rates[500] >= rates[0] / 2)
-    print(f"\nWithout a broker, a durable write takes {write_us:,.0f} us.")
-
-
 def strict():
     """Each key has one message in flight, so 100 keys allow 100 messages per round of acknowledgments and leases."""
     records = 50_000
-    header("`consume --share`, strict order, 100 keys", "messages per second", "messages per disk write")
-    for label, corelog in on_disk_and_in_memory():
+    header("`consume --share`", "messages per second", "messages per disk write")
+    with start_corelog(zones=ARGUMENTS.zones) as corelog:
         corelog.call("topics", name="load", partitions=1, settings={"corelog.key_order": "strict"})
         load(corelog.bootstrap, "publish", records=records, keys=100, record_bytes=100)
         [before], started = corelog.totals("corelog_disk_writes_total"), time.monotonic()
         run(ARGUMENTS.release / "corelog", "consume", "load", "--share", f"--group={next(GROUPS)}", "--from=earliest",
             f"--max-records={records}", "--format=json", f"--bootstrap={corelog.bootstrap}")
         seconds, [after] = time.monotonic() - started, corelog.totals("corelog_disk_writes_total")
-        row(label, f"{records / seconds:,.0f}", f"{records * ARGUMENTS.zones / (after - before):.1f}", target="", is_met=True)
+        row("strict order, 100 keys", f"{records / seconds:,.0f}", f"{records * ARGUMENTS.zones / (after - before):.1f}", target="", is_met=True)
 
 
 def ordered():
@@ -144,7 +122,7 @@ def parked():
 
 
 if __name__ == "__main__":
-    PARTS = {part.__name__: part for part in (unordered, fetches, strict, ordered, parked)}
+    PARTS = {part.__name__: part for part in (unordered, strict, ordered, parked)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--directory", type=lambda it: pathlib.Path(it).resolve(), required=True, help="a directory on the disk under test")
     parser.add_argument("--release", type=pathlib.Path, default=ROOT / "target/release", help="the directory of the release build")

@@ -24,7 +24,7 @@ import unittest.mock
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
-from fixtures import Corelog, DiskControl
+from fixtures import Corelog, durable_write_p99_us
 from processes import ROOT, emit, progress
 from targets import header, missed, row
 from workloads import RECORD_BYTES, STEADY_RATE, WORKLOADS, build_load, cpu_seconds, load, measure, options_of
@@ -77,10 +77,10 @@ def run_row(name, program):
         counters_before = corelog.totals(*COUNTERS)
         writes_before, _ = disk_counters()
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
-            control = DISK and pool.submit(DISK.measure, ARGUMENTS.seconds, rate=100)
+            control = ARGUMENTS.control and pool.submit(durable_write_p99_us, ARGUMENTS.directory, ARGUMENTS.seconds)
             result = measure(corelog.bootstrap, corelog.pids(), BROKERS, ARGUMENTS.seconds, **options)
         if control:
-            progress(f"{name}: ack p99 {result['ack_us']['p99'] / 1e3:.1f} ms, control p99 {control.result()['p99_us'] / 1e3:.1f} ms")
+            progress(f"{name}: ack p99 {result['ack_us']['p99'] / 1e3:.1f} ms, control p99 {control.result() / 1e3:.1f} ms")
         writes = disk_counters()[0] - writes_before
         counts = [(after - before) / (max(1, result["acknowledged"]) * BROKERS) for before, after in zip(counters_before, corelog.totals(*COUNTERS))]
         corelog.stop()
@@ -171,7 +171,6 @@ if __name__ == "__main__":
     BROKERS = 1 if ARGUMENTS.standalone else 3
     ARGUMENTS.directory.mkdir(parents=True, exist_ok=True)
     build_load()
-    DISK = DiskControl(ARGUMENTS.directory, file_mb=1) if ARGUMENTS.control else None
     builds = [(build, program) for build, program in ((THIS, ARGUMENTS.corelog), (PREVIOUS, ARGUMENTS.previous)) if program]
     RESULTS = {}
     emit("| workload | build | records/s | ack p50, ms | ack p99, ms | end-to-end p99, ms | CPU per record, µs (user + system) "

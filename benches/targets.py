@@ -3,10 +3,6 @@
 missed = []
 
 
-def flags(options):
-    return [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
-
-
 def header(*columns):
     print("| " + " | ".join(columns) + " | target |\n|" + " --- |" * (len(columns) + 1), flush=True)
 

@@ -1,5 +1,4 @@
-//! A steady-state producer workload: 1,000-byte records in 64 kB batches. Shared by the allocation
-//! tests and `benches/producer_cost.rs`.
+//! A steady-state producer workload: 1,000-byte records in 64 kB batches.
 
 mod sink;
 

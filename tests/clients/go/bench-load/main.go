@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -22,7 +21,7 @@ import (
 const deliverAt = "corelog.deliver-at"
 
 var (
-	mode       = flag.String("mode", "", "publish, fetch, accept, reject, commit, first, create, wait or keyed")
+	mode       = flag.String("mode", "", "publish, fetch, accept, reject, create, wait or keyed")
 	bootstrap  = flag.String("bootstrap", "", "comma-separated broker addresses")
 	topic      = flag.String("topic", "", "topic")
 	group      = flag.String("group", "", "share group, or consumer group in the mode keyed")
@@ -70,52 +69,6 @@ func publish() {
 		client.Produce(ctx, record, func(_ *kgo.Record, err error) { check(err) })
 	}
 	check(client.Flush(ctx))
-}
-
-// commit runs transactions of two records, which go to different partitions. It excludes each producer's first one.
-func commit() map[string]any {
-	value := make([]byte, *size)
-	rand.Read(value)
-	var ready, finished sync.WaitGroup
-	ready.Add(*producers)
-	rates := make([]float64, *producers)
-	for index := range *producers {
-		finished.Go(func() {
-			// Kafka rejects a transaction until the previous one's markers are written, so retry sooner than by default.
-			// A rejected batch also waits for a metadata refresh, which by default takes up to 5 s.
-			client := connect(kgo.TransactionalID("load-"+strconv.Itoa(index)), kgo.ConcurrentTransactionsBackoff(time.Millisecond),
-				kgo.MetadataMinAge(10*time.Millisecond), kgo.RetryBackoffFn(func(int) time.Duration { return time.Millisecond }),
-				kgo.DefaultProduceTopic(*topic), kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
-				kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
-			defer client.Close()
-			transact := func() {
-				check(client.BeginTransaction())
-				check(client.ProduceSync(ctx, &kgo.Record{Value: value}, &kgo.Record{Value: value}).FirstErr())
-				check(client.EndTransaction(ctx, kgo.TryCommit))
-			}
-			transact()
-			ready.Done()
-			ready.Wait()
-			start, count := time.Now(), 0
-			for ; time.Since(start) < *duration; count++ {
-				transact()
-			}
-			rates[index] = float64(count) / time.Since(start).Seconds()
-		})
-	}
-	finished.Wait()
-	total := 0.0
-	for _, rate := range rates {
-		total += rate
-	}
-	return map[string]any{"commits_per_s": total}
-}
-
-// first returns the offset of the oldest record in a topic with one partition.
-func first() map[string]any {
-	fetches := connect(kgo.ConsumeTopics(*topic), kgo.FetchMaxPartitionBytes(1<<16)).PollRecords(ctx, 1)
-	check(fetches.Err())
-	return map[string]any{"offset": fetches.Records()[0].Offset}
 }
 
 func joinShareGroup() *kgo.Client {
@@ -179,10 +132,6 @@ func main() {
 		result = consume(joinShareGroup(), kgo.AckAccept)
 	case "reject":
 		result = consume(joinShareGroup(), kgo.AckReject)
-	case "commit":
-		result = commit()
-	case "first":
-		result = first()
 	case "create", "wait":
 		result = create()
 	case "keyed":

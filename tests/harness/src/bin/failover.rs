@@ -1,5 +1,5 @@
 //! Measures how long partitions are unavailable to producers when one of three brokers is killed or
-//! paused. The result does not depend on the disk, so it is not part of `benches/performance.py`.
+//! paused.
 
 use std::collections::BTreeMap;
 use std::io;
