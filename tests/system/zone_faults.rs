@@ -440,7 +440,7 @@ fn isolated_follower_causes_no_leader_change() {
 #[test]
 #[ignore = "requires root"]
 fn publishes_stop_at_lease_expiry_until_quorum_returns() {
-    let fixture = Fixture::start(&["--control-lease-ms", "5000"]);
+    let fixture = Fixture::start(&["--control-lease-ms", "10000"]);
     let load = Load::start(&fixture.zones.addresses(), TOPIC, PARTITIONS);
     let mut outages = Vec::new();
     for _ in 0..rounds().div_ceil(2) {
@@ -450,7 +450,7 @@ fn publishes_stop_at_lease_expiry_until_quorum_returns() {
             .block_ports(&fixture.zones.control_ports)
             .unwrap();
         let started_at = Instant::now();
-        sleep_secs(12.0);
+        sleep_secs(17.0);
         outages.push((started_at, Instant::now()));
         fixture.network.heal().unwrap();
         fixture.zones.wait_converged(TOPIC).unwrap();
@@ -465,7 +465,7 @@ fn publishes_stop_at_lease_expiry_until_quorum_returns() {
                 "no publish was acknowledged during the lease"
             );
             assert_eq!(
-                history.count_between(started_at + seconds(10), healed_at),
+                history.count_between(started_at + seconds(15), healed_at),
                 0,
                 "a publish was acknowledged after the lease expired"
             );

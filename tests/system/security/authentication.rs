@@ -9,7 +9,7 @@ use super::Setup;
 
 #[test]
 fn end_of_the_control_lease_closes_idle_connections_and_rejects_logins() {
-    let mut secured = Setup::zones().flag("--control-lease-ms", 5_000).start();
+    let mut secured = Setup::zones().flag("--control-lease-ms", 10_000).start();
     let alice = secured.create_user("default", "alice", "admin");
     let connect = || kafka::Connection::open_as(&secured.broker(0).kafka_address(), &alice).ok();
     let idle = wait::for_value("the lease is valid", connect)

@@ -138,7 +138,7 @@ fn names_and_ids_are_scoped_by_tenant() {
 
 #[test]
 fn control_lease_ends_sessions() {
-    let mut secured = two_tenants(Setup::zones().flag("--control-lease-ms", 5_000));
+    let mut secured = two_tenants(Setup::zones().flag("--control-lease-ms", 10_000));
     let shop = secured.user("shop");
     let mut connection = wait::for_value("the lease is valid", || {
         kafka::Connection::open_as(&secured.broker(0).kafka_address(), &shop).ok()

@@ -150,7 +150,7 @@ cluster_settings! {
     /// Milliseconds for which a demoted broker must be healthy before it leads again. Each relapse doubles it, up to 32 times this value.
     DemotionRecoveryMs(demotion_recovery_ms: u64) = int(1_000, DAY_MS, 30_000), Cluster;
     /// Milliseconds for which a leader accepts publishes without contact with the controller. Has no effect on a standalone broker.
-    ControlLeaseMs(control_lease_ms: u64) = int(5_000, YEAR_MS, 10 * MINUTE_MS), Cluster;
+    ControlLeaseMs(control_lease_ms: u64) = int(10_000, YEAR_MS, 10 * MINUTE_MS), Cluster;
     /// Milliseconds after its last append for which the retries of an idempotent producer are always deduplicated.
     ProducerHorizonMs(producer_horizon_ms: u64) = int(1_000, 7 * DAY_MS, 15 * MINUTE_MS), Cluster;
     // S3 rejects presigned URLs with a lifetime above seven days.
