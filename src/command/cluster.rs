@@ -11,6 +11,8 @@ mod rebalance;
 mod recovery;
 mod wait;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use corelog_api::cluster::{BrokerState, Cluster, ClusterChange};
 use corelog_api::operations;
@@ -21,7 +23,7 @@ use super::http_client::ConnectionArguments;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Severity, Table, cell, optional_cell};
-use crate::units::counted;
+use crate::units::{counted, parse_duration};
 
 const NO_CONTROLLER: &str = "no controller: quorum lost";
 
@@ -169,6 +171,9 @@ pub struct WaitArguments {
     /// Wait only until this broker can be stopped.
     #[arg(long, value_name = "BROKER")]
     broker: Option<u32>,
+    /// Fail after this time, such as 5m. By default there is no limit.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    timeout: Option<Duration>,
     #[command(flatten)]
     connection: ConnectionArguments,
 }

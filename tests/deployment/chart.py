@@ -130,6 +130,7 @@ def check_rolling_restart(kubelet, outside):
     publisher.stdin.close()
     assert (restart.returncode, publisher.wait()) == (0, 0)
     assert kubelet.deletions == [(name, [it for it in BROKERS if it != name]) for name in BROKERS], kubelet.deletions
+    assert kubelet.hook_exit_codes == [0] * len(BROKERS), kubelet.hook_exit_codes
     consumed = run(*outside, "consume", "load", "--from", "earliest", "--exit-at-end")
     assert sorted(map(int, consumed.split())) == list(range(count))
 
@@ -192,7 +193,7 @@ def test():
 
     # All brokers restart at once with new addresses, and the first one has lost its volume.
     kubelet.stopped_nodes = ZONES
-    run("kubectl", "delete", "pods", "--wait=false", *BROKERS)
+    run("kubectl", "delete", "pods", "--wait=false", "--grace-period=10", *BROKERS)
     wait_for("the brokers stop", lambda: not any(name in kubelet.containers for name in BROKERS))
     Path(f"data-{BROKERS[0]}").rename("lost")
     kubelet.stopped_nodes = []

@@ -141,7 +141,9 @@ class Kubelet:
     def __init__(self, stopped_nodes):
         self.stopped_nodes = stopped_nodes
         self.containers = {}
-        self.stopping = set()
+        # The preStop hook of each pod that is being deleted, and the end of its grace period.
+        self.stopping = {}
+        self.hook_exit_codes = []
         # For each deleted pod, its name and the names of the brokers that were ready when it was told to stop.
         self.deletions = []
         threading.Thread(target=self.run, daemon=True).start()
@@ -159,7 +161,7 @@ class Kubelet:
         for pod in api(f"{CORE}/pods")["items"]:
             name, node = pod["metadata"]["name"], pod["spec"].get("nodeName")
             if "deletionTimestamp" in pod["metadata"]:
-                self.stop(name)
+                self.stop(pod)
             elif node and node not in self.stopped_nodes:
                 if name not in self.containers:
                     container = create_container(pod)
@@ -183,15 +185,26 @@ class Kubelet:
             status = {"phase": "Running", "podIP": container.address, "podIPs": [{"ip": container.address}], "conditions": conditions}
             api(f"{CORE}/pods/{container.name}/status", {"status": status}, "PATCH")
 
-    def stop(self, name):
+    def stop(self, pod):
+        name = pod["metadata"]["name"]
         if container := self.containers.get(name):
             if name not in self.stopping:
-                self.stopping.add(name)
                 self.deletions.append((name, ready_brokers()))
+                hook = pod["spec"]["containers"][0].get("lifecycle", {}).get("preStop")
+                is_hooked = hook and container.process.poll() is None
+                process = subprocess.Popen(container.command(*hook["exec"]["command"]) if is_hooked else ["true"])
+                self.stopping[name] = (process, time.monotonic() + pod["metadata"]["deletionGracePeriodSeconds"])
+            hook, deadline = self.stopping[name]
+            if hook:
+                if hook.poll() is None and time.monotonic() < deadline:
+                    return
+                hook.kill()
+                self.hook_exit_codes.append(hook.wait())
+                self.stopping[name] = (None, deadline)
                 container.process.terminate()
             if container.process.poll() is None:
                 return
-            self.stopping.remove(name)
+            del self.stopping[name]
             del self.containers[name]
             run("ip", "-n", container.network, "link", "delete", "eth0")
         api(f"{CORE}/pods/{name}?gracePeriodSeconds=0", method="DELETE")

@@ -733,6 +733,9 @@ fn stderr_lines(child: &mut Child) -> impl Iterator<Item = String> + use<> {
 fn cluster_wait_starts_before_the_broker() {
     let mut shell = Shell::start();
     shell.broker.kill9().unwrap();
+    let output = shell.try_run("cluster wait --timeout 1ms", "");
+    assert!(!output.status.success());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("gave up after 1ms"));
     let waiting = ["CORELOG_HTTP", "CORELOG_BOOTSTRAP"].map(|unused| {
         let mut child = shell
             .command("cluster wait")

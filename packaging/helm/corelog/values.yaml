@@ -99,8 +99,8 @@ serviceAccount:
 
 clusterDomain: cluster.local
 # The following values apply to the brokers.
-# The grace period must exceed shutdown_handover_ms (30 s) by at least 30 s.
-terminationGracePeriodSeconds: 120
+# An evicted broker waits until it can be stopped, for all but the last 60 s of this period.
+terminationGracePeriodSeconds: 300
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []

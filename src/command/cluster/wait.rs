@@ -1,7 +1,7 @@
 //! `cluster wait`: waits until a broker can be stopped.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corelog_api::cluster::{Broker, BrokerState, Cluster};
 
@@ -18,16 +18,25 @@ const HEALTHY_POLLS_REQUIRED: u32 = 3;
 
 /// Waits until the given broker can be stopped, or else until all brokers are up and any one of them can.
 pub(super) fn wait(arguments: &WaitArguments, output: &Output) -> Result<(), Failure> {
+    let started_at = Instant::now();
     let mut last_problem = String::new();
     let mut report = |problem: String| {
+        if let Some(timeout) = arguments.timeout
+            && started_at.elapsed() >= timeout
+        {
+            return Err(Failure::new(format!(
+                "gave up after {timeout:?}: {problem}"
+            )));
+        }
         if problem != last_problem {
             output.note(&format!("waiting: {problem}"));
             last_problem = problem;
         }
+        Ok(())
     };
     let status = loop {
         match poll_until_stoppable(arguments, &mut report) {
-            Err(failure) if failure.is_unreachable => report(failure.message),
+            Err(failure) if failure.is_unreachable => report(failure.message)?,
             result => break result?,
         }
         thread::sleep(POLL_INTERVAL);
@@ -40,7 +49,7 @@ pub(super) fn wait(arguments: &WaitArguments, output: &Output) -> Result<(), Fai
 
 fn poll_until_stoppable(
     arguments: &WaitArguments,
-    mut report: impl FnMut(String),
+    mut report: impl FnMut(String) -> Result<(), Failure>,
 ) -> Result<Cluster, Failure> {
     let brokers = arguments.connection.discover()?;
     let mut healthy_polls = 0;
@@ -54,7 +63,7 @@ fn poll_until_stoppable(
             None => healthy_polls += 1,
             Some(problem) => {
                 healthy_polls = 0;
-                report(problem);
+                report(problem)?;
             }
         }
         if healthy_polls == HEALTHY_POLLS_REQUIRED {
