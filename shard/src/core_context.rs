@@ -15,14 +15,14 @@ use corelog_runtime::channel::Sender;
 
 use crate::counters::ShardCounters;
 use crate::mesh::ToSupport;
-use crate::settings::ApiSettings;
+use crate::resolved_settings::ResolvedSettings;
 use crate::stop_signal::StopSignal;
 use crate::tls::CoreTls;
 
 /// The state that the subsystems of one core share through an `Rc`.
 pub(crate) struct CoreContext {
     pub core: CoreIndex,
-    pub settings: ApiSettings,
+    pub settings: ResolvedSettings,
     /// Only the shard steps it. It is never borrowed across an `.await`.
     pub state: RefCell<CoreState>,
     pub counters: Rc<ShardCounters>,
@@ -43,7 +43,7 @@ impl CoreContext {
         core: CoreIndex,
         state: CoreState,
         support: Sender<ToSupport>,
-        settings: ApiSettings,
+        settings: ResolvedSettings,
     ) -> Rc<Self> {
         let counters = Rc::new(ShardCounters::default());
         let tls = CoreTls::new(

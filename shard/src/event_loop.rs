@@ -21,7 +21,7 @@ use crate::counters::AdmissionRejection;
 use crate::handlers::{Handlers, StartHandlers};
 use crate::mesh::{CoreSenders, Inbox, ToCore, ToSupport};
 use crate::peer_server;
-use crate::settings::ApiSettings;
+use crate::resolved_settings::ResolvedSettings;
 use crate::shard::{Shard, TenantInboxes};
 
 /// The time between two reports of a core's floors, and the minimum time between two writes of them.
@@ -51,7 +51,7 @@ pub struct CoreSetup {
     /// The inbox of the support thread.
     pub to_support: Sender<ToSupport>,
     /// The settings for client connections.
-    pub api_settings: ApiSettings,
+    pub resolved_settings: ResolvedSettings,
     /// Creates the service layer.
     pub handlers: StartHandlers,
     /// The Kafka and HTTP sockets.
@@ -88,7 +88,7 @@ async fn run(setup: CoreSetup) {
         setup.audit,
         setup.senders,
         setup.to_support,
-        setup.api_settings,
+        setup.resolved_settings,
     );
     let server = Rc::new(Server {
         shard: Rc::clone(&shard),

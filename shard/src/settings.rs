@@ -1,115 +1,116 @@
-//! Settings of the Kafka and HTTP APIs.
+//! The settings of a broker, their validation, and the addresses and limits that follow from them.
+//!
+//! The command line fills in [`Settings`] from flags, environment variables and files, through [`Setting`].
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+mod authentication;
+mod auto;
+mod cpus;
+mod list;
+mod listeners;
+mod object_store;
+mod resources;
+mod schema_registry;
+mod setting;
+mod table;
+mod tls;
 
-use corelog_engine::controller::StartupConfig;
-use corelog_engine::ids::BrokerId;
-use corelog_net::http::payloads::UrlSigner;
-use corelog_store::Store;
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
 
-use crate::resources::Resources;
-use crate::support_handles::{KeyReloader, SchemaRelay};
-use crate::tls::TlsState;
-use crate::tls::peer::PeerIdentity;
+pub use self::authentication::AuthenticationMode;
+pub use self::auto::AutoOr;
+pub use self::list::List;
+pub use self::listeners::{ClusterOptions, VirtualNodeOptions};
+pub use self::setting::Setting;
+pub use self::table::Settings;
+pub use self::tls::{ClientAuth, PeerTlsMode, TlsMode};
 
-/// Settings shared by all client connections of a broker.
-#[derive(Clone, Debug)]
-pub struct ApiSettings {
-    /// The cluster ID, in hexadecimal.
-    pub cluster: String,
-    /// The broker ID.
-    pub broker: BrokerId,
-    /// The broker's zone.
-    pub zone: String,
-    /// The local port of the external Kafka listener, if there is one.
-    pub external_port: Option<u16>,
-    /// The HTTP address for the clients of that listener, as `host:port`.
-    pub external_http: Option<String>,
-    /// The data directory.
-    pub data_dir: PathBuf,
-    /// The drives, by index. There is at least one.
-    pub drives: Arc<[DriveSettings]>,
-    /// Whether clients must authenticate. Otherwise an anonymous client is an operator.
-    pub requires_authentication: bool,
-    /// How credentials are accepted.
-    pub authentication: AuthenticationSettings,
-
-    /// The values of cluster settings with which the broker was started.
-    pub startup_config: StartupConfig,
-    /// The partitions of the offsets topic, if this broker creates it.
-    pub coordinator_partitions: u32,
-    /// The number of cores of this broker.
-    pub cores: u16,
-    /// The number of nodes on the virtual node listener, or zero if it is disabled.
-    pub virtual_nodes: u16,
-    /// Maximum bytes of in-flight requests per Kafka connection.
-    pub request_bytes_per_connection: usize,
-    /// Bytes that a core keeps in flight on the disk while several tenants use it.
-    pub shared_disk_window_bytes: usize,
-    /// The length of a core's inbox from which publishes wait.
-    pub inbox_bulk_messages: usize,
-    /// The width of the commit window, in microseconds.
-    pub commit_window_us: u64,
-    /// Memory, connection and disk limits.
-    pub resources: Resources,
-    /// The TLS configuration until the first reload.
-    pub initial_tls: Arc<TlsState>,
-    /// The identity presented to other brokers, or `None` for a standalone broker.
-    pub peers: Option<PeerIdentity>,
-    /// Signs the URLs of large payloads.
-    pub url_signer: UrlSigner,
-    /// The last known controller's broker ID plus one, or zero if there is none. Cores only read
-    /// it.
-    pub controller_id: Arc<AtomicU32>,
-    /// Faults that the control plane has detected.
-    pub control_faults: Arc<corelog_control::FaultCounters>,
-    /// The object store, or `None` in a cluster without `object_store_url`.
-    pub store: Option<Store>,
-    /// Set if the broker has a schema registry.
-    pub schema_relay: Option<SchemaRelay>,
+/// Why a broker cannot start with its settings. The message names the keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SettingsError {
+    /// A value is invalid, or conflicts with another.
+    Invalid(String),
+    /// A host name has no address, which may be temporary.
+    Unresolved(String),
 }
 
-impl ApiSettings {
-    /// The current controller, if known.
-    pub fn known_controller_id(&self) -> Option<BrokerId> {
-        let leader = self.controller_id.load(Ordering::Relaxed);
-        leader.checked_sub(1).map(BrokerId)
-    }
-
-    /// The controller to advertise to clients. Defaults to this broker if none is known, because
-    /// every broker accepts controller requests.
-    pub fn controller_id(&self) -> BrokerId {
-        self.known_controller_id().unwrap_or(self.broker)
+impl SettingsError {
+    fn invalid(message: impl Into<String>) -> Self {
+        Self::Invalid(message.into())
     }
 }
 
-/// One data directory, as the broker found it at startup.
-#[derive(Clone, Debug)]
-pub struct DriveSettings {
-    /// The absolute path. For a failed drive it is the last known one.
-    pub path: PathBuf,
-    /// Whether it was unusable.
-    pub is_failed: bool,
-}
-
-/// How the cores accept credentials.
-#[derive(Clone, Debug, Default)]
-pub struct AuthenticationSettings {
-    /// Whether other machines may authenticate without TLS.
-    pub allow_plaintext_credentials: bool,
-    /// Requests a reload of the key set. `None` if tokens are disabled.
-    pub reload_keys: Option<KeyReloader>,
-    /// Host names that anonymous HTTP clients may use.
-    pub allowed_hosts: Vec<String>,
-    /// Whether `allowed_hosts` also applies to clients on other machines.
-    pub restricts_remote_hosts: bool,
-}
-
-impl AuthenticationSettings {
-    /// Whether bearer tokens are enabled.
-    pub fn accepts_tokens(&self) -> bool {
-        self.reload_keys.is_some()
+impl fmt::Display for SettingsError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Invalid(message) | Self::Unresolved(message)) = self;
+        f.write_str(message)
     }
+}
+
+impl Settings {
+    /// Checks the ranges, and the rules that involve several settings.
+    ///
+    /// # Errors
+    /// The first violation, with its remedy.
+    pub fn check(&self) -> Result<(), SettingsError> {
+        if self.data_dir.as_os_str().is_empty() {
+            return Err(SettingsError::invalid(
+                "data_dir is empty; set it to a directory",
+            ));
+        }
+        self.kafka_listener()?;
+        self.external_listener()?;
+        self.http_listener()?;
+        self.nodes()?;
+        self.seeds()?;
+        self.cpu_list()?;
+        self.check_tls()?;
+        self.check_authentication()?;
+        self.check_resources().map_err(SettingsError::Invalid)?;
+        self.check_store()?;
+        self.check_schema_registry()?;
+        self.check_ranges()
+    }
+
+    fn check_range<T: PartialOrd + fmt::Display>(
+        &self,
+        key: &str,
+        value: T,
+        range: RangeInclusive<T>,
+    ) -> Result<(), SettingsError> {
+        if range.contains(&value) {
+            return Ok(());
+        }
+        let source = if self.is_calibrated(key) {
+            " (from calibration_file)"
+        } else {
+            ""
+        };
+        Err(SettingsError::Invalid(format!(
+            "{key} = {value}{source} is out of range; expected {} to {}",
+            range.start(),
+            range.end()
+        )))
+    }
+
+    fn is_calibrated(&self, key: &str) -> bool {
+        self.calibrated
+            .iter()
+            .any(|entry| entry.split(' ').next() == Some(key))
+    }
+
+    /// The directory of each drive. There is at least one.
+    pub fn drive_paths(&self) -> &[PathBuf] {
+        if self.data_dirs.is_empty() {
+            std::slice::from_ref(&self.data_dir)
+        } else {
+            &self.data_dirs
+        }
+    }
+}
+
+/// The value of a setting for which an empty path means none.
+pub fn optional_path(path: &Path) -> Option<&Path> {
+    (!path.as_os_str().is_empty()).then_some(path)
 }

@@ -45,8 +45,8 @@ use crate::links::Links;
 use crate::mesh::{CoreReport, CoreSenders, Owner, ReplicaActivity, ToCore, ToSupport};
 use crate::quotas::CoreQuotas;
 use crate::reservation::Pools;
+use crate::resolved_settings::ResolvedSettings;
 use crate::semaphore::Semaphore;
-use crate::settings::ApiSettings;
 use crate::stop_signal::StopWait;
 use crate::tls::CoreTls;
 
@@ -167,7 +167,7 @@ impl Shard {
         audit: AuditLog,
         cores: CoreSenders,
         support: Sender<ToSupport>,
-        settings: ApiSettings,
+        settings: ResolvedSettings,
     ) -> Rc<Self> {
         let index = core.core;
         let resources = settings.resources;
@@ -182,7 +182,7 @@ impl Shard {
                 1, 2, 3, 4,
             ))),
             next_id: Cell::new(0),
-            intake: RefCell::new(Intake::new(settings.commit_window_us)),
+            intake: RefCell::new(Intake::new(settings.startup.commit_window_us)),
             settlements: RefCell::default(),
             watchers: Default::default(),
             sessions: Default::default(),
@@ -222,7 +222,7 @@ impl Shard {
     }
 
     /// The settings for client connections.
-    pub fn settings(&self) -> &ApiSettings {
+    pub fn settings(&self) -> &ResolvedSettings {
         &self.context.settings
     }
 
@@ -249,7 +249,7 @@ impl Shard {
 
     /// Whether authentication is required although the first operator does not exist yet.
     pub fn lacks_operator(&self) -> bool {
-        self.context.settings.requires_authentication
+        self.context.settings.startup.requires_authentication()
             && !self.image(|image| image.registry().has_operator())
     }
 

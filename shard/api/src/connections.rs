@@ -56,7 +56,7 @@ impl Handlers for Connections {
             Err(error) => return tracing::debug!(%error, "connection closed before it was served"),
         };
         let limit = &self.connection_limit;
-        let slot = Rc::new(if shard.settings().requires_authentication {
+        let slot = Rc::new(if shard.settings().startup.requires_authentication() {
             limit.accept_pending(protocol, stream.peer_address().ip())
         } else {
             limit.accept(protocol)

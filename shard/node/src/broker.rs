@@ -18,12 +18,11 @@ use corelog_runtime::{
     BoundAddress, CoreHandle, CoreOptions, IoBackend, SocketOptions, check_io_uring,
     check_locked_memory, clock,
 };
-use corelog_shard::settings::{ApiSettings, AuthenticationSettings, DriveSettings};
+use corelog_shard::resolved_settings::{DriveSettings, ResolvedSettings};
 use corelog_store::StoreOptions;
 use corelog_tuning::probe::MachineShare;
 
 use crate::audit::{AuditLog, AuditWriters};
-use crate::authentication;
 use crate::connection_limit::Protocol;
 use crate::cpus::Cpus;
 use crate::data_directory::drives::{any_exists, directory_to_adopt, reject_unformatted};
@@ -51,7 +50,7 @@ use crate::support::preflight::{Preflight, SettingsLoader, StartSettings};
 use crate::support::schema_relay;
 use crate::support::startup::StartupServer;
 use crate::support::{
-    self, InitialOperator, LogFilter, PeerSettings, SupportOptions, SupportThread,
+    self, InitialOperator, LogFilter, PeerSettings, SupportOptions, SupportThread, token_keys,
 };
 use crate::tls::peer::PeerIdentity;
 
@@ -253,7 +252,7 @@ impl Broker {
             .cluster
             .as_ref()
             .map(|cluster| cluster.advertised_host.clone());
-        let certificates = CertificateReloader::start(&options.settings.tls_options(), peer_host)
+        let certificates = CertificateReloader::start(&options.settings, peer_host)
             .map_err(|error| BrokerError::new("failed to configure TLS", error))?;
         let password_file = optional_path(&options.settings.initial_operator_password_file);
         let operator_credentials = password_file
@@ -324,9 +323,16 @@ impl Broker {
         let mut support_options =
             support_options(&options, &certificates, &directory, defaults, resources);
         support_options.has_object_store = store_options.is_some();
-        let (authentication, last_key_load) =
-            authentication::start(&options.settings, &options.http.advertised.host, &senders)
-                .map_err(BrokerError::from_message)?;
+        let key_loader = options
+            .settings
+            .accepts_tokens()
+            .then(|| token_keys::start(&options.settings, senders.clone()))
+            .transpose()
+            .map_err(|error| {
+                let source = &options.settings.oauth_jwks;
+                BrokerError::from_message(format!("failed to load oauth_jwks = {source}: {error}"))
+            })?;
+        let (reload_keys, last_key_load) = key_loader.unzip();
         support_options.preflight.token_keys = last_key_load;
         let has_registry = !options.settings.schema_registry_url.is_empty();
         let schema_relay = has_registry
@@ -361,11 +367,12 @@ impl Broker {
                 }
             })?;
         drop(startup_server);
-        let mut api_settings = build_api_settings(&options, &certificates, &directory, resources);
-        api_settings.peers = peers.map(|peers| peers.identity);
-        api_settings.authentication = authentication;
-        api_settings.schema_relay = schema_relay;
-        if api_settings.requires_authentication && !image.registry().has_operator() {
+        let mut resolved_settings =
+            resolve_settings(&options, &certificates, &directory, resources);
+        resolved_settings.peers = peers.map(|peers| peers.identity);
+        resolved_settings.reload_keys = reload_keys;
+        resolved_settings.schema_relay = schema_relay;
+        if options.settings.requires_authentication() && !image.registry().has_operator() {
             notices.push(String::from("authentication is required, but the cluster has no operator; set initial_operator_password_file"));
         }
         if has_default_store
@@ -382,10 +389,10 @@ impl Broker {
         }
         let prefix = object_store::prefix(&image, directory.cluster());
         let default_store = store_paths.default_store.as_deref();
-        api_settings.store =
+        resolved_settings.store =
             object_store::open(store_options, prefix, &image, default_store, &mut notices)
                 .map_err(|error| BrokerError::new("failed to open the object store", error))?;
-        if let Some(store) = api_settings
+        if let Some(store) = resolved_settings
             .store
             .as_ref()
             .and_then(|store| store.directory())
@@ -399,8 +406,8 @@ impl Broker {
                 ));
             }
         }
-        api_settings.controller_id = controller_id;
-        api_settings.control_faults = control_faults;
+        resolved_settings.controller_id = controller_id;
+        resolved_settings.control_faults = control_faults;
         notices.extend(crate::socket_buffers::check(options.round_trip_ms()));
         // Until here, recovery could use every CPU.
         notices.extend(cpus.reserve_for_cores());
@@ -425,7 +432,7 @@ impl Broker {
                 inbox,
                 senders: senders.clone(),
                 to_support: to_support.clone(),
-                api_settings: api_settings.clone(),
+                resolved_settings: resolved_settings.clone(),
                 handlers: Arc::clone(handlers),
                 // The first core accepts client connections for all cores.
                 client_sockets: std::mem::take(&mut client_sockets),
@@ -875,12 +882,12 @@ fn support_options(
     }
 }
 
-fn build_api_settings(
+fn resolve_settings(
     options: &BrokerOptions,
     certificates: &CertificateReloader,
     directory: &DataDirectory,
     resources: Resources,
-) -> ApiSettings {
+) -> ResolvedSettings {
     let mut startup_config = StartupConfig::new(&options.config());
     startup_config.set(ClusterSetting::LogLevel, &options.log_filter.startup);
     let external_http = match (
@@ -901,29 +908,32 @@ fn build_api_settings(
             path: drive.path.clone(),
             is_failed: drive.is_failed,
         });
-    ApiSettings {
+    let mut startup = options.settings.clone();
+    if let Ok(path) = std::path::absolute(&startup.data_dir) {
+        startup.data_dir = path;
+    }
+    let configured_hosts = options.settings.http_allowed_hosts.split_terminator(',');
+    let allowed_hosts =
+        configured_hosts
+            .map(str::trim)
+            .chain([options.http.advertised.host.as_str()]);
+    ResolvedSettings {
+        startup: Arc::new(startup),
         cluster: directory.cluster().to_string(),
         drives: drives.collect(),
         broker: BrokerId(options.settings.broker_id),
-        zone: options.settings.zone.clone(),
         external_http,
         external_port: options
             .external_kafka
             .as_ref()
             .map(|listener| listener.bind.port()),
-        data_dir: std::path::absolute(&options.settings.data_dir)
-            .unwrap_or(options.settings.data_dir.clone()),
         startup_config,
-        requires_authentication: options.settings.requires_authentication(),
-        authentication: AuthenticationSettings::default(),
-        coordinator_partitions: options.settings.coordinator_partitions,
+        reload_keys: None,
+        allowed_hosts: allowed_hosts.map(String::from).collect(),
         cores: u16::try_from(options.cores).unwrap_or(u16::MAX),
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),
         resources,
         inbox_bulk_messages: options.inbox_bulk_messages,
-        commit_window_us: options.settings.commit_window_us,
-        shared_disk_window_bytes: options.settings.shared_disk_window_bytes,
-        request_bytes_per_connection: options.settings.request_bytes_per_connection,
         initial_tls: certificates.current(),
         // Every broker of a cluster serves the URLs of the others.
         url_signer: match &options.cluster {

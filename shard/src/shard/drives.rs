@@ -28,7 +28,7 @@ use super::Shard;
 use crate::disk::Disk;
 use crate::disk_queue::{DiskOperation, DiskQueue, IN_FLIGHT_MAX, IoClass, QueueDepths};
 use crate::mesh::{DriveReport, DriveUse, ToCore, ToSupport};
-use crate::settings::{ApiSettings, DriveSettings};
+use crate::resolved_settings::{DriveSettings, ResolvedSettings};
 
 /// How often a core checks whether it still needs the copy that it waits for.
 const COPY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,14 +44,14 @@ pub(super) struct CoreDrive {
 }
 
 impl CoreDrive {
-    pub fn open_all(core: CoreIndex, settings: &ApiSettings) -> Vec<Self> {
+    pub fn open_all(core: CoreIndex, settings: &ResolvedSettings) -> Vec<Self> {
         let count = settings.drives.len();
         if count > 1 {
             isolate_drives(count * IN_FLIGHT_MAX);
         }
         let open = |(index, drive): (usize, &DriveSettings)| Self {
             disk: Disk::new(&drive.path, settings.resources.open_files.div_ceil(count)),
-            queue: RefCell::new(DiskQueue::new(settings.shared_disk_window_bytes)),
+            queue: RefCell::new(DiskQueue::new(settings.startup.shared_disk_window_bytes)),
             pools: if count > 1 {
                 DrivePools::create(&format!("core-{core}.{index}"))
             } else {
@@ -169,7 +169,8 @@ impl Shard {
         if status.state == DriveState::Failed {
             let drive = &self.drives[index.get()];
             drive.has_failed.set(true);
-            *drive.queue.borrow_mut() = DiskQueue::new(self.settings().shared_disk_window_bytes);
+            *drive.queue.borrow_mut() =
+                DiskQueue::new(self.settings().startup.shared_disk_window_bytes);
         }
         self.step(Event::Drive(index, status));
     }

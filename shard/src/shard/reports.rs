@@ -14,7 +14,7 @@ impl Shard {
         let Report::DataLost(partition, cause) = report else {
             return log_report(report);
         };
-        let remedy = remedy(&self.context.settings.data_dir);
+        let remedy = remedy(&self.context.settings.startup.data_dir);
         let message = format!("acknowledged data is lost: {cause}. {remedy}");
         tracing::error!(%partition, "{message}");
         if self.context.settings.peers.is_none() {

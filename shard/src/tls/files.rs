@@ -25,7 +25,7 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::time::Validity;
 
-use super::options::{ClientAuth, PeerTlsMode, TlsMode, TlsOptions};
+use crate::settings::{ClientAuth, PeerTlsMode, Settings, TlsMode, optional_path};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -87,44 +87,44 @@ pub struct TlsFiles {
 
 impl TlsFiles {
     /// Loads the files. `peer_host` is the host advertised to other brokers, or `None` for a standalone broker.
-    pub fn load(options: &TlsOptions, peer_host: Option<String>) -> Result<Self, String> {
-        let has_certificate = options.certificate_file.is_some();
-        if has_certificate && options.mode == TlsMode::Off {
+    pub fn load(settings: &Settings, peer_host: Option<String>) -> Result<Self, String> {
+        let has_certificate = optional_path(&settings.tls_certificate_file).is_some();
+        if has_certificate && settings.tls == TlsMode::Off {
             tracing::warn!(
                 "client connections are not encrypted: tls_certificate_file is set, but tls = off"
             );
         }
-        let has_peer_certificate = has_certificate || options.peer_certificate_file.is_some();
-        if peer_host.is_some() && has_peer_certificate && options.peer_mode == PeerTlsMode::Off {
+        let has_peer_certificate =
+            has_certificate || optional_path(&settings.peer_tls_certificate_file).is_some();
+        if peer_host.is_some() && has_peer_certificate && settings.peer_tls == PeerTlsMode::Off {
             tracing::warn!("connections between brokers are not encrypted: peer_tls = off");
         }
-        Self::read(options, peer_host)
+        Self::read(settings, peer_host)
     }
 
     /// Checks that [`Self::load`] would succeed now.
-    pub fn check(options: &TlsOptions, peer_host: Option<String>) -> Result<(), String> {
-        Self::read(options, peer_host).map(drop)
+    pub fn check(settings: &Settings, peer_host: Option<String>) -> Result<(), String> {
+        Self::read(settings, peer_host).map(drop)
     }
 
-    fn read(options: &TlsOptions, peer_host: Option<String>) -> Result<Self, String> {
-        options.check()?;
-        let TlsOptions {
-            mode,
-            client_auth,
-            peer_mode,
-            ..
-        } = *options;
-        let file = |setting, path: &Option<PathBuf>| {
-            path.as_deref().map(|path| PemFile::read(setting, path))
-        };
-        let pair = file("tls_certificate_file", &options.certificate_file)
-            .zip(file("tls_key_file", &options.key_file));
-        let peer_pair = file("peer_tls_certificate_file", &options.peer_certificate_file)
-            .zip(file("peer_tls_key_file", &options.peer_key_file))
-            .or_else(|| pair.clone());
+    fn read(settings: &Settings, peer_host: Option<String>) -> Result<Self, String> {
+        settings.check_tls().map_err(|error| error.to_string())?;
+        let mode = settings.tls;
+        let client_auth = settings.tls_client_auth;
+        let peer_mode = settings.peer_tls;
+        let file =
+            |setting, path: &Path| optional_path(path).map(|path| PemFile::read(setting, path));
+        let pair = file("tls_certificate_file", &settings.tls_certificate_file)
+            .zip(file("tls_key_file", &settings.tls_key_file));
+        let peer_pair = file(
+            "peer_tls_certificate_file",
+            &settings.peer_tls_certificate_file,
+        )
+        .zip(file("peer_tls_key_file", &settings.peer_tls_key_file))
+        .or_else(|| pair.clone());
         let client_pair = if mode == TlsMode::Off { None } else { pair };
         let client = client_pair.map(|(certificate, key)| {
-            let ca = file("tls_client_ca_file", &options.client_ca_file);
+            let ca = file("tls_client_ca_file", &settings.tls_client_ca_file);
             let build = move |files: &FileSet| files.listener_config(mode, client_auth);
             Watched::load(certificate, key, ca, Box::new(build))
         });
@@ -134,7 +134,7 @@ impl TlsFiles {
             None
         };
         let peer = peer_pair.zip(peer_host).map(|((certificate, key), host)| {
-            let ca = file("peer_tls_ca_file", &options.peer_ca_file);
+            let ca = file("peer_tls_ca_file", &settings.peer_tls_ca_file);
             let build = move |files: &FileSet| files.peer_config(peer_mode, &host);
             Watched::load(certificate, key, ca, Box::new(build))
         });

@@ -7,7 +7,6 @@
 
 pub mod files;
 pub mod listener;
-mod options;
 pub mod peer;
 mod pending;
 
@@ -16,7 +15,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub use self::files::TlsState;
-pub use self::options::{ClientAuth, PeerTlsMode, TlsMode, TlsOptions};
 use self::pending::PendingHandshakes;
 use crate::counters::ShardCounters;
 

@@ -87,7 +87,7 @@ impl Session {
     /// Records the outcome of the TLS handshake, if there was one, and limits the input until the login.
     pub(crate) fn set_transport(&self, stream: &Stream) {
         self.is_tls.set(stream.is_tls());
-        if self.shard.settings().requires_authentication {
+        if self.shard.settings().startup.requires_authentication() {
             stream.limit_reads(Some(SOCKET_BYTES_MAX));
             self.limited.set(Some(stream.clone()));
         }
@@ -99,7 +99,7 @@ impl Session {
 
     /// Completes when the connection must close.
     pub(crate) async fn ended(&self) {
-        if self.shard.settings().requires_authentication {
+        if self.shard.settings().startup.requires_authentication() {
             timeout(LOGIN_TIMEOUT, self.closed.wait()).await;
             if self.user().is_none() && !self.has_grant.get() {
                 self.close("login_timeout");
@@ -123,11 +123,7 @@ impl Session {
     pub(crate) fn check_transport(&self) -> Result<(), AuthError> {
         let is_allowed = self.is_tls.get()
             || self.client.is_loopback()
-            || self
-                .shard
-                .settings()
-                .authentication
-                .allow_plaintext_credentials;
+            || self.shard.settings().startup.allow_plaintext_credentials;
         is_allowed.then_some(()).ok_or(AuthError::TlsRequired)
     }
 
@@ -218,7 +214,7 @@ impl Session {
         routing: Routing,
     ) -> Result<Service, AuthError> {
         let Some(certificate) = self.certificate.get() else {
-            if !self.shard.settings().requires_authentication {
+            if !self.shard.settings().startup.requires_authentication() {
                 return Ok(self.anonymous(routing));
             }
             let error = self.check_transport().err().unwrap_or(AuthError::Missing);

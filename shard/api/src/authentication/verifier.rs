@@ -171,7 +171,7 @@ impl Verifier {
         permit: WorkerPermit,
         token: &str,
     ) -> Result<Login, AuthError> {
-        let reload = shard.settings().authentication.reload_keys.as_ref();
+        let reload = shard.settings().reload_keys.as_ref();
         let reload = reload.ok_or(AuthError::UnsupportedMechanism)?;
         let token = match self.validate(permit, token).await {
             // The issuer may have rotated its keys, and Kafka clients do not retry a rejected login.

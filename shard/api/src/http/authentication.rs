@@ -58,12 +58,12 @@ pub(super) async fn authenticated(
         if !is_script {
             headers.append(WWW_AUTHENTICATE, BASIC_CHALLENGE);
         }
-        if is_script || settings.authentication.accepts_tokens() {
+        if is_script || settings.startup.accepts_tokens() {
             headers.append(WWW_AUTHENTICATE, BEARER_CHALLENGE);
         }
     }
     // An unauthenticated connection gets one request, which bounds the bytes that it can have parsed.
-    if settings.requires_authentication && session.user().is_none() {
+    if settings.startup.requires_authentication() && session.user().is_none() {
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response
@@ -99,8 +99,9 @@ async fn identify(
     }
     let service = session.log_in_implicitly(Routing::Cluster)?;
     if !session.has_certificate() {
-        let settings = &shard.settings().authentication;
-        if settings.restricts_remote_hosts || session.client().is_loopback() {
+        let settings = shard.settings();
+        let restricts_remote_hosts = !settings.startup.http_allowed_hosts.is_empty();
+        if restricts_remote_hosts || session.client().is_loopback() {
             check_host(host, &settings.allowed_hosts).inspect_err(count)?;
         }
         shard.counters.increment(Counter::AnonymousRequest);

@@ -76,7 +76,7 @@ pub async fn serve(
         timer: None,
         pace: WritePace::new(RATE_BYTES_MIN),
     };
-    let head_bytes_max = if shard.settings().requires_authentication {
+    let head_bytes_max = if shard.settings().startup.requires_authentication() {
         LOGIN_BYTES_MAX
     } else {
         HEAD_BYTES_MAX

@@ -122,7 +122,7 @@ pub(super) async fn metrics(context: &RequestContext) -> Result<HttpResponse, Pr
         ],
         control_faults: settings.control_faults.clone(),
         broker: settings.broker.to_string(),
-        zone: settings.zone.clone(),
+        zone: settings.startup.zone.clone(),
         cluster: settings.cluster.clone(),
         recoveries,
         store: settings.store.clone(),

@@ -181,7 +181,7 @@ fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescript
     // The cluster may have been created with another value.
     let coordinators = placement
         .group_coordinators()
-        .unwrap_or(settings.coordinator_partitions);
+        .unwrap_or(settings.startup.coordinator_partitions);
     let advertised = |listener| {
         let address = placement.broker(settings.broker)?.address(listener)?;
         Some(Endpoint::from(address).to_string())
@@ -204,7 +204,7 @@ fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescript
         ),
         broker_setting(
             "broker.rack",
-            settings.zone.clone(),
+            settings.startup.zone.clone(),
             string_kind,
             "The broker's zone.",
         ),

@@ -107,7 +107,7 @@ pub(super) async fn serve(
         session: Rc::clone(session),
         stream: stream.clone(),
     };
-    let queue = ResponseQueue::new(shard.settings().request_bytes_per_connection);
+    let queue = ResponseQueue::new(shard.settings().startup.request_bytes_per_connection);
     let writer_close_reason: Rc<Cell<Option<Disconnect>>> = Rc::default();
     let writer = spawn_local(write_loop(
         ResponseWriter::new(stream),

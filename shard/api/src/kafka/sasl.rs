@@ -202,7 +202,7 @@ impl<'a> Exchange<'a> {
             .as_ref()
             .is_some_and(|header| header.version == 0);
         let transport = self.session.check_transport();
-        let accepts_tokens = self.shard.settings().authentication.accepts_tokens();
+        let accepts_tokens = self.shard.settings().startup.accepts_tokens();
         let mut enabled = Mechanism::ALL.to_vec();
         enabled.retain(|mechanism| {
             transport.is_ok() && (accepts_tokens || *mechanism != Mechanism::OauthBearer)

@@ -142,7 +142,7 @@ impl Service {
 
     pub(super) fn with_authorizer<T>(&self, read: impl FnOnce(Authorizer<'_>, &Image) -> T) -> T {
         let policy = AccessPolicy {
-            trusts_anonymous: !self.shard.settings().requires_authentication
+            trusts_anonymous: !self.shard.settings().startup.requires_authentication()
                 && self.grant.is_none(),
             is_stale: self.shard.has_stale_credentials(),
         };

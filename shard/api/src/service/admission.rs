@@ -25,7 +25,7 @@ impl Service {
             .image(|image| image.registry().tenant(tenant).map(Tenant::share));
         let is_unauthenticated = self.principal.version.is_none()
             && self.grant.is_none()
-            && self.shard.settings().requires_authentication;
+            && self.shard.settings().startup.requires_authentication();
         let share = if !is_unauthenticated { share } else { None };
         corelog_runtime::tenants::assign(share.unwrap_or(Share::UNAUTHENTICATED));
     }

@@ -14,8 +14,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::mesh::ToCore;
+use crate::settings::Settings;
+use crate::tls::TlsState;
 use crate::tls::files::TlsFiles;
-use crate::tls::{TlsOptions, TlsState};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,8 +30,8 @@ pub(crate) struct CertificateReloader {
 
 impl CertificateReloader {
     /// Loads the files. `peer_host` is the host advertised to other brokers, or `None` for a standalone broker.
-    pub(crate) fn start(options: &TlsOptions, peer_host: Option<String>) -> io::Result<Self> {
-        let files = TlsFiles::load(options, peer_host).map_err(io::Error::other)?;
+    pub(crate) fn start(settings: &Settings, peer_host: Option<String>) -> io::Result<Self> {
+        let files = TlsFiles::load(settings, peer_host).map_err(io::Error::other)?;
         let (state_tx, state) = watch::channel(files.state());
         let (stop, stopped) = oneshot::channel();
         let mut control = None;

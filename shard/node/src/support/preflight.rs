@@ -189,7 +189,7 @@ impl Preflight {
             .cluster
             .as_ref()
             .map(|cluster| cluster.advertised_host.clone());
-        TlsFiles::check(&settings.tls_options(), peer_host)?;
+        TlsFiles::check(settings, peer_host)?;
         if let Some(path) = optional_path(&settings.initial_operator_password_file)
             && !is_read_once(path)
         {

@@ -15,8 +15,7 @@ use corelog_runtime::IoBackend;
 use corelog_store::StoreOptions;
 
 use super::setting::Row;
-use super::{AuthenticationMode, AutoOr, List, SettingsError};
-use crate::tls::{ClientAuth, PeerTlsMode, TlsMode};
+use super::{AuthenticationMode, AutoOr, ClientAuth, List, PeerTlsMode, SettingsError, TlsMode};
 
 macro_rules! settings {
     ($(

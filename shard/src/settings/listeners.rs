@@ -7,8 +7,7 @@ use std::time::Duration;
 use corelog_control::handshake::Secret;
 use corelog_net::endpoint::{Endpoint, ListenerAddress};
 
-use super::{AuthenticationMode, Settings, SettingsError};
-use crate::tls::TlsMode;
+use super::{AuthenticationMode, Settings, SettingsError, TlsMode};
 
 /// Minimum length of the cluster secret.
 const SECRET_BYTES_MIN: usize = 16;
@@ -102,7 +101,7 @@ impl Settings {
     ///
     /// # Errors
     /// Fails if an address is missing or invalid, or if the secret is unreadable or too short.
-    pub(crate) fn cluster(&self) -> Result<Option<ClusterOptions>, SettingsError> {
+    pub fn cluster(&self) -> Result<Option<ClusterOptions>, SettingsError> {
         if self.peer_listen.is_empty() {
             return if self.seed_brokers.is_empty() {
                 Ok(None)

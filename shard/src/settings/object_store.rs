@@ -9,7 +9,7 @@ use super::{Settings, SettingsError, optional_path};
 
 impl Settings {
     /// How the broker connects to its object store. The broker validates the URL and the options.
-    pub(crate) fn store_options(&self) -> StoreOptions {
+    pub fn store_options(&self) -> StoreOptions {
         StoreOptions {
             url: self.object_store_url.clone(),
             options: self.object_store_options.clone(),

@@ -1,6 +1,6 @@
 //! The number of cores and their CPUs.
 
-use corelog_shard::cpus::read_topology;
+use crate::cpus::read_topology;
 use corelog_tuning::probe::Placement;
 use corelog_tuning::probe::readings::parse_cpu_list;
 

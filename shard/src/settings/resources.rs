@@ -2,10 +2,10 @@
 
 use std::io;
 
+use crate::disk_queue::IN_FLIGHT_MAX;
 use corelog_engine::disk_space::SpaceSettings;
 use corelog_engine::log::JournalSettings;
 use corelog_runtime::{directory, nearest_existing_directory};
-use corelog_shard::disk_queue::IN_FLIGHT_MAX;
 use corelog_tuning::probe::MachineShare;
 
 use super::Settings;

@@ -1,7 +1,7 @@
 //! Validates the settings of the schema registry.
 
 use corelog_net::operations::schemas::TENANT_PLACEHOLDER;
-use ureq::http::Uri;
+use hyper::Uri;
 
 use super::{Settings, SettingsError};
 

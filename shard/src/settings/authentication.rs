@@ -35,7 +35,8 @@ impl Settings {
         self.authentication == AuthenticationMode::Required
     }
 
-    pub(crate) fn accepts_tokens(&self) -> bool {
+    /// Whether bearer tokens are enabled.
+    pub fn accepts_tokens(&self) -> bool {
         !self.oauth_jwks.is_empty()
     }
 

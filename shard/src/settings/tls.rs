@@ -1,10 +1,12 @@
 //! The TLS settings of a broker.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::str::FromStr;
 
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
+
+use super::{Settings, SettingsError, optional_path};
 
 /// Whether the client listeners use TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,46 +61,21 @@ macro_rules! parse_variant_names {
 
 parse_variant_names!(TlsMode, ClientAuth, PeerTlsMode);
 
-/// The TLS configuration of a broker. All files are in PEM format and are reloaded when they change.
-#[derive(Clone, Debug, Default)]
-pub struct TlsOptions {
-    /// Whether the client listeners use TLS.
-    pub mode: TlsMode,
-    /// The certificate of the client listeners, followed by any intermediate certificates.
-    pub certificate_file: Option<PathBuf>,
-    /// The private key of that certificate.
-    pub key_file: Option<PathBuf>,
-    /// The CAs that issue client certificates, or `None` to request no certificate.
-    pub client_ca_file: Option<PathBuf>,
-    /// Whether clients must present a certificate.
-    pub client_auth: ClientAuth,
-    /// Whether connections between brokers use TLS.
-    pub peer_mode: PeerTlsMode,
-    /// The certificate presented to other brokers, or `None` for `certificate_file`.
-    pub peer_certificate_file: Option<PathBuf>,
-    /// The private key of `peer_certificate_file`.
-    pub peer_key_file: Option<PathBuf>,
-    /// The CAs that issue the certificates of brokers.
-    pub peer_ca_file: Option<PathBuf>,
-}
-
-impl TlsOptions {
-    /// Checks that the settings are consistent, without reading the files.
-    ///
-    /// # Errors
-    /// A message that names the settings.
-    pub fn check(&self) -> Result<(), &'static str> {
-        let has_tls = self.mode != TlsMode::Off;
-        let has_peer_tls = self.peer_mode != PeerTlsMode::Off;
-        let has_certificate = self.certificate_file.is_some();
-        let has_peer_certificate = self.peer_certificate_file.is_some();
+impl Settings {
+    /// Checks that the TLS settings are consistent, without reading the files.
+    pub(crate) fn check_tls(&self) -> Result<(), SettingsError> {
+        let is_set = |path: &Path| optional_path(path).is_some();
+        let has_tls = self.tls != TlsMode::Off;
+        let has_peer_tls = self.peer_tls != PeerTlsMode::Off;
+        let has_certificate = is_set(&self.tls_certificate_file);
+        let has_peer_certificate = is_set(&self.peer_tls_certificate_file);
         let violations = [
             (
-                has_certificate != self.key_file.is_some(),
+                has_certificate != is_set(&self.tls_key_file),
                 "tls_certificate_file and tls_key_file must be set together",
             ),
             (
-                has_peer_certificate != self.peer_key_file.is_some(),
+                has_peer_certificate != is_set(&self.peer_tls_key_file),
                 "peer_tls_certificate_file and peer_tls_key_file must be set together",
             ),
             (
@@ -106,12 +83,12 @@ impl TlsOptions {
                 "tls requires tls_certificate_file and tls_key_file",
             ),
             (
-                self.client_auth == ClientAuth::Required
-                    && (self.mode != TlsMode::Required || self.client_ca_file.is_none()),
+                self.tls_client_auth == ClientAuth::Required
+                    && (self.tls != TlsMode::Required || !is_set(&self.tls_client_ca_file)),
                 "tls_client_auth = required needs tls = required and tls_client_ca_file",
             ),
             (
-                has_peer_tls && self.peer_ca_file.is_none(),
+                has_peer_tls && !is_set(&self.peer_tls_ca_file),
                 "peer_tls requires peer_tls_ca_file",
             ),
             (
@@ -120,6 +97,6 @@ impl TlsOptions {
             ),
         ];
         let violation = violations.into_iter().find(|(is_violated, _)| *is_violated);
-        violation.map_or(Ok(()), |(_, message)| Err(message))
+        violation.map_or(Ok(()), |(_, message)| Err(SettingsError::invalid(message)))
     }
 }
