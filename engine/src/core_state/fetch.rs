@@ -72,8 +72,8 @@ struct PendingFetch {
     spare_bytes: usize,
     /// The time at which the fetch started or last woke.
     started_at: Monotonic,
-    /// Estimate of the bytes available to the fetch while it is parked.
-    available_bytes: usize,
+    /// Estimate of the bytes available in each partition, while the fetch is parked with a minimum size.
+    available_bytes: Vec<usize>,
     /// The time until which the fetch is parked.
     deadline: Monotonic,
     /// The end of its wait for the remote tier.
@@ -92,6 +92,13 @@ enum Purpose {
 
 /// The result for one partition, or `None` while its disk read is in flight.
 type Slot = Option<Result<Fetched, FetchRejection>>;
+
+fn slot_bytes(slot: &Slot) -> usize {
+    match slot {
+        Some(Ok(fetched)) => total_bytes(&fetched.batches),
+        Some(Err(_)) | None => 0,
+    }
+}
 
 /// A disk read that fills the slot at `index` of a fetch.
 #[derive(Debug)]
@@ -175,7 +182,7 @@ impl Fetches {
             pending_reads: 0,
             spare_bytes: 0,
             started_at: cx.now,
-            available_bytes: 0,
+            available_bytes: Vec::new(),
         };
         self.serve(state, sources, cx);
         Ok(())
@@ -446,7 +453,9 @@ impl Fetches {
             {
                 self.parked.entry(id).or_default().insert(state.id);
             }
-            state.available_bytes = state.response_bytes();
+            if state.fetch.bytes_min > 1 {
+                state.available_bytes = state.slots.iter().map(slot_bytes).collect();
+            }
             state.slots.clear();
         }
         self.pending.insert(state.id, state);
@@ -654,8 +663,7 @@ impl PendingFetch {
     }
 
     fn response_bytes(&self) -> usize {
-        let fetched = self.slots.iter().flatten().flatten();
-        fetched.map(|fetched| total_bytes(&fetched.batches)).sum()
+        self.slots.iter().map(slot_bytes).sum()
     }
 
     /// Whether the slots before `index` are known to contain no batches.
@@ -692,13 +700,14 @@ impl PendingFetch {
             return true;
         }
         let index = self.partitions().position(|id| id == replica.partition());
-        let offset = self.fetch.partitions[index.expect("parked on the wrong partition")].offset;
+        let index = index.expect("parked on the wrong partition");
+        let offset = self.fetch.partitions[index].offset;
         let readable = offset..replica.store.readable_end(self.fetch.isolation);
         let Some(bytes) = replica.tail_bytes(readable, bytes_min) else {
             return true;
         };
-        self.available_bytes = self.available_bytes.saturating_add(bytes);
-        self.available_bytes >= bytes_min
+        self.available_bytes[index] = bytes;
+        self.available_bytes.iter().sum::<usize>() >= bytes_min
     }
 
     fn respond(self, watches: &mut Watches, partitions: &Partitions, cx: &mut CoreContext) {

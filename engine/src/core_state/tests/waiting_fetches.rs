@@ -124,6 +124,20 @@ fn parked_fetch_returns_all_partitions_that_one_step_commits() {
 }
 
 #[test]
+fn parked_fetch_is_read_again_only_at_its_minimum_size() {
+    let mut broker = busy_broker();
+    let bytes = producer_batch(None, 0).len();
+    let id = broker.send(fetch_all(3, 10 * bytes, None));
+    let reads_before = broker.core.counters().cache_hits;
+    for sequence in 3..13 {
+        assert_eq!(broker.core.counters().cache_hits, reads_before);
+        broker.publish(PARTITIONS[0], sequence).unwrap();
+    }
+    let first = parts(&mut broker, id).remove(0).result.unwrap();
+    assert_eq!(first.next_offset(), Some(Offset(13)));
+}
+
+#[test]
 fn watch_reports_records_until_they_reach_the_minimum_size() {
     let mut broker = busy_broker();
     let bytes = producer_batch(None, 0).len();
