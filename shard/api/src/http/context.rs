@@ -49,6 +49,9 @@ const CONCURRENT_LISTINGS: usize = 8;
 /// and 16 MiB for the metadata of its offsets.
 pub(super) const UNPAGED_BYTES_MAX: usize = 20 << 20;
 
+/// How long a request may queue with the tenant's delayed Kafka requests, in milliseconds.
+pub(super) const QUOTA_DELAY_MS_MAX: u64 = 1_000;
+
 /// The body of a rejected request is drained up to this size. A larger body closes the connection.
 const DRAIN_BYTES_MAX: u64 = 256 << 10;
 

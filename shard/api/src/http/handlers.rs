@@ -11,6 +11,7 @@ use super::context::RequestContext;
 pub(super) use super::dead_letters::*;
 pub(super) use super::drives::*;
 pub(super) use super::fetch::*;
+pub(super) use super::group_fetch::*;
 pub(super) use super::groups::*;
 pub(super) use super::health::*;
 pub(super) use super::messages::*;

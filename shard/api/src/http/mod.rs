@@ -28,6 +28,7 @@ mod decoder;
 mod dispatch;
 mod drives;
 mod fetch;
+mod group_fetch;
 mod groups;
 mod handlers;
 mod health;

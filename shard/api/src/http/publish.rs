@@ -18,14 +18,15 @@ use corelog_net::http::{
     HttpResponse, JsonBody, MessageParameters, PlannedBatch, Problem, PublishContext,
     is_raw_payload, plan_publish, publish_response,
 };
-use corelog_runtime::sleep;
 use corelog_runtime::tenants::consume_budget;
+use corelog_runtime::{clock, sleep};
 use hyper::header::CONTENT_TYPE;
 
 use super::context::{
-    RequestContext, body_work, entry_work, next_request_number, offload_if_large,
+    QUOTA_DELAY_MS_MAX, RequestContext, body_work, entry_work, next_request_number,
+    offload_if_large,
 };
-use super::{payloads, throttle};
+use super::payloads;
 use crate::randomness::random_id;
 use crate::service::{Produce, Service, WritableTopic};
 
@@ -90,7 +91,7 @@ pub(super) async fn publish(
         Content::Uploaded(uploaded)
     } else {
         if size.is_none() {
-            throttle::admit_chunked(&context.service, body.len()).await?;
+            admit_chunked(&context.service, body.len()).await?;
             context.restart_clock();
         }
         if is_payload {
@@ -397,4 +398,12 @@ fn plan_context(topic: WritableTopic, now: Wall) -> Result<PublishContext, Rejec
         unkeyed_partition_seed: next_request_number(),
         message_id_seed: u128::from_be_bytes(random_id()),
     })
+}
+
+/// Admits a publish without `Content-Length` once its size is known.
+pub(super) async fn admit_chunked(service: &Service, bytes: usize) -> Result<(), Rejection> {
+    let meter = service.meter();
+    let deadline = clock::monotonic().plus_ms(QUOTA_DELAY_MS_MAX);
+    let paid = meter.prepay_publish(bytes as u64, deadline).await;
+    paid.map_err(|rejection| meter.count(rejection))
 }

@@ -8,13 +8,10 @@ use corelog_engine::rejection::Rejection;
 use corelog_net::http::Route;
 use corelog_runtime::clock;
 
-use super::context::RequestContext;
+use super::context::{QUOTA_DELAY_MS_MAX, RequestContext};
 use super::publish;
 use crate::quotas::{ConnectionPermit, Prepayment, RequestKind, RequestPermit};
 use crate::service::Service;
-
-/// How long a request may queue with the tenant's delayed Kafka requests, in milliseconds.
-const DELAY_MS_MAX: u64 = 1_000;
 
 /// Admits a request before its body is read. The caller holds the result while it handles the request.
 pub(super) async fn admit<'a>(
@@ -59,17 +56,9 @@ pub(super) async fn admit<'a>(
         route => matches!(route, Route::PutObject { .. }),
     };
     let bytes = if is_streamed { 0 } else { bytes };
-    let deadline = clock::monotonic().plus_ms(DELAY_MS_MAX);
+    let deadline = clock::monotonic().plus_ms(QUOTA_DELAY_MS_MAX);
     let admitted = meter
         .admit_request(kind, bytes, Overflow::Reject, deadline)
         .await;
     admitted.map_err(|rejection| meter.count(rejection))
-}
-
-/// Admits a publish without `Content-Length` once its size is known.
-pub(super) async fn admit_chunked(service: &Service, bytes: usize) -> Result<(), Rejection> {
-    let meter = service.meter();
-    let deadline = clock::monotonic().plus_ms(DELAY_MS_MAX);
-    let paid = meter.prepay_publish(bytes as u64, deadline).await;
-    paid.map_err(|rejection| meter.count(rejection))
 }

@@ -32,9 +32,9 @@ use corelog_runtime::{clock, sleep, spawn_local};
 
 use super::context::{RequestContext, body_work, entry_work, offload_if_large};
 use super::publish::{
-    CUTOVER_BACKOFF_MAX, CUTOVER_BACKOFF_MIN, CUTOVER_WAIT_MS, PUBLISH_TIMEOUT_MS, publish_context,
+    CUTOVER_BACKOFF_MAX, CUTOVER_BACKOFF_MIN, CUTOVER_WAIT_MS, PUBLISH_TIMEOUT_MS, admit_chunked,
+    publish_context,
 };
-use super::throttle;
 use crate::service::{Produce, Service, TransactionFilter};
 
 /// A transaction that is ready to start.
@@ -116,7 +116,7 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     let bytes = body.text_bytes();
     let work = body_work(&body);
     if is_chunked && bytes > 0 {
-        throttle::admit_chunked(service, bytes).await?;
+        admit_chunked(service, bytes).await?;
     }
     // The body is parsed twice, because the settings of its topics are available only on this thread.
     let text = body.clone();

@@ -47,7 +47,7 @@ pub(super) struct Connection {
     /// The connection's share sessions.
     pub share_sessions: Rc<ShareSessions>,
     /// Incremented on each fetch to rotate the partition that is read first.
-    pub fetch_rotation: Cell<usize>,
+    fetch_rotation: Cell<usize>,
     /// Batches rejected before they reached the core that owns their partition.
     pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
     pub library: Rc<ClientLibrary>,
@@ -59,6 +59,15 @@ pub(super) struct Connection {
     routing: Routing,
     session: Rc<Session>,
     stream: Stream,
+}
+
+impl Connection {
+    /// The rotation of the next fetch.
+    pub fn next_rotation(&self) -> usize {
+        let rotation = self.fetch_rotation.get();
+        self.fetch_rotation.set(rotation.wrapping_add(1));
+        rotation
+    }
 }
 
 /// Serves a connection and returns the reason it closed.

@@ -4,6 +4,8 @@
 //! [`deferred`]. Handlers whose requests may be pipelined enqueue their work at once and return a
 //! [`Pending`] response themselves.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use corelog_runtime::tenants::ENTRIES_PER_POLL;
 use corelog_wire::{
@@ -72,11 +74,21 @@ pub(super) async fn handle_request(
             connection.library.observe_client_id(client_id.as_deref());
             // Only the records may keep a reference to the frame's buffer.
             drop(client_id);
-            return produce::produce(connection, call, body).await;
+            let library = Rc::clone(&connection.library);
+            return produce::produce(&connection.producer_order, library, call, body).await;
         }
         ApiKey::Fetch => {
             let reader = call.reader(client_id);
-            fetch::fetch(connection, call, reader, decode(body, version)?)
+            let request = decode(body, version)?;
+            let rotation = connection.next_rotation();
+            fetch::fetch(
+                &connection.sessions,
+                &connection.watcher,
+                rotation,
+                call,
+                reader,
+                request,
+            )
         }
         ApiKey::ListOffsets => {
             let reader = call.reader(client_id);
@@ -156,9 +168,14 @@ pub(super) async fn handle_request(
             group_heartbeats::share(call, &client_id.unwrap_or_default(), decode(body, version)?)
         }
         ApiKey::ShareGroupDescribe => deferred(call, body, group_heartbeats::describe_share)?,
-        ApiKey::ShareFetch => share_fetch::fetch(connection, call, decode(body, version)?),
+        ApiKey::ShareFetch => {
+            let sessions = Rc::clone(&connection.share_sessions);
+            let request = decode(body, version)?;
+            share_fetch::fetch(sessions, connection.next_rotation(), call, request)
+        }
         ApiKey::ShareAcknowledge => {
-            share_acknowledge::acknowledge(connection, call, decode(body, version)?)
+            let sessions = Rc::clone(&connection.share_sessions);
+            share_acknowledge::acknowledge(sessions, call, decode(body, version)?)
         }
         ApiKey::DescribeShareGroupOffsets => deferred(call, body, share_offsets::describe)?,
         ApiKey::AlterShareGroupOffsets => deferred(call, body, share_offsets::alter)?,

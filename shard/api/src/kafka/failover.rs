@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 
 use corelog_engine::failover::WINDOW_MS;
+use corelog_engine::metadata::Leadership;
 use corelog_engine::time::Monotonic;
-use corelog_net::kafka::TopicKey;
 use corelog_net::kafka::cluster::CoordinatorKind;
+use corelog_net::kafka::{Node, TopicKey};
 use corelog_runtime::tenants::consume_budget;
 use corelog_wire::WireString;
 
@@ -65,4 +66,24 @@ pub(super) async fn wait_for_leader(call: &Call, topic: &TopicKey, index: i32, s
         // Boxing keeps the state of this rare case out of every request's future.
         Box::pin(cluster.wait_for_leader_change(id, since.plus_ms(WINDOW_MS))).await;
     }
+}
+
+/// Returns the partition's leader node and leader epoch.
+pub(super) fn current_leader(call: &Call, topic: &TopicKey, index: i32) -> Option<(Node, i32)> {
+    let partition = call.service.partitions().find(topic, index).ok()?;
+    call.service.catalog(|catalog| {
+        let placement = catalog.placement();
+        let metadata = placement.partition(partition)?;
+        let replica = placement.replica(partition, metadata.leader)?;
+        let node = call
+            .addressing
+            .node(placement, replica.broker, replica.core)?;
+        // During an election, the latest epoch belongs to the next leader. If it were reported with
+        // the old leader, clients would ignore the new leader's update.
+        let epoch = match metadata.leadership {
+            Leadership::Vacant => metadata.established_epoch,
+            Leadership::Held { .. } => metadata.leader_epoch,
+        };
+        Some((node, epoch.to_wire()))
+    })
 }

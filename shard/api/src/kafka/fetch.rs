@@ -1,5 +1,6 @@
 //! Fetch: applies the fetch session (KIP-227) and converts the partitions and their results.
 
+use std::cell::OnceCell;
 use std::rc::Rc;
 
 use corelog_engine::partition::readers::ReaderId;
@@ -16,10 +17,8 @@ use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::{ErrorCode, FetchPartitionData, FetchRequest};
 
 use super::call::{Call, Pending, ResponseAction};
-use super::connection::Connection;
-use super::failover::wait_for_leader;
+use super::failover::{current_leader, wait_for_leader};
 use super::fetch_sessions::FetchSessions;
-use super::produce::current_leader;
 use crate::service::{Consumer, Delivery, FetchParameters};
 use crate::shard::FetchWatcher;
 
@@ -37,25 +36,21 @@ struct SessionContext {
 
 /// Reads from the requested partitions, waiting for data if there is none.
 pub(super) fn fetch(
-    connection: &Connection,
+    sessions: &Rc<FetchSessions>,
+    watcher: &OnceCell<Rc<FetchWatcher>>,
+    rotation: usize,
     call: Call,
     reader: ReaderId,
     request: FetchRequest,
 ) -> Pending {
     let options = FetchOptions::from_request(&request);
     let wait_until = call.shard.now().monotonic.plus_ms(options.wait_ms);
-    let (requested, session) = match resolve_session(&connection.sessions, &request, call.version) {
+    let (requested, session) = match resolve_session(sessions, &request, call.version) {
         Ok(planned) => planned,
         Err(code) => return call.ready(&session_error(code)),
     };
-    let rotation = connection.fetch_rotation.get();
-    connection.fetch_rotation.set(rotation.wrapping_add(1));
-    let sessions = Rc::clone(&connection.sessions);
-    let watcher = Rc::clone(
-        connection
-            .watcher
-            .get_or_init(|| Rc::new(FetchWatcher::new(&call.shard))),
-    );
+    let sessions = Rc::clone(sessions);
+    let watcher = Rc::clone(watcher.get_or_init(|| Rc::new(FetchWatcher::new(&call.shard))));
     Pending::deferred(async move {
         if call.throttle.rejection.is_some() {
             return throttled(&call, &sessions, session);

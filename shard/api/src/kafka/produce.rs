@@ -1,24 +1,24 @@
 //! Produce.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use corelog_engine::batch_validation::{InvalidRecords, PublishRejection};
-use corelog_engine::metadata::Leadership;
+use corelog_engine::producer::ConnectionOrder;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::time::{Monotonic, Now};
+use corelog_net::kafka::TopicKey;
 use corelog_net::kafka::produce::{
     PartitionResult, ProducePlan, check_records, partition_error, partition_success, record_errors,
     response,
 };
-use corelog_net::kafka::{Node, TopicKey};
 use corelog_runtime::tenants::consume_budget;
 use corelog_wire::ErrorCode;
 
 use super::call::{Call, Disconnect, Pending, ResponseAction};
 use super::client_library::ClientLibrary;
-use super::connection::Connection;
-use super::failover::wait_for_leader;
+use super::failover::{current_leader, wait_for_leader};
 use crate::counters::Counter;
 use crate::service::{PendingPublish, Produce, ProduceTarget};
 
@@ -43,7 +43,8 @@ struct PendingPartition {
 /// # Errors
 /// If the request body is malformed.
 pub(super) async fn produce(
-    connection: &Connection,
+    order: &RefCell<ConnectionOrder<(TopicKey, i32)>>,
+    library: Rc<ClientLibrary>,
     call: Call,
     body: Bytes,
 ) -> Result<Pending, Disconnect> {
@@ -68,7 +69,6 @@ pub(super) async fn produce(
         let Some(key) = topics.get(topic) else {
             continue;
         };
-        let order = &connection.producer_order;
         let order_key = || (key.clone(), index);
         let submission = order
             .borrow()
@@ -84,7 +84,7 @@ pub(super) async fn produce(
                     .1
                     .clone(),
             };
-            let target = target.with_client_default(connection.library.default_hash());
+            let target = target.with_client_default(library.default_hash());
             may_reorder = target.is_ordered() && !submission.is_idempotent();
             check_records(&planned.records, call.version)?;
             produce
@@ -110,7 +110,6 @@ pub(super) async fn produce(
     if let Ok(produce) = &mut admitted {
         produce.dispatch().await;
     }
-    let library = Rc::clone(&connection.library);
     Ok(Pending::deferred(async move {
         let action = build_response(&call, acks, topics, submitted, &library, now.monotonic).await;
         // Releases the memory of recompressed batches.
@@ -247,24 +246,4 @@ fn log_moved_key(call: &Call, key: &TopicKey) {
         "rejected a publish with a key of another partition, as happens after partitions are added; the producer must refresh its \
          metadata and send the records again (docs/partitions.md)"
     );
-}
-
-/// Returns the partition's leader node and leader epoch.
-pub(super) fn current_leader(call: &Call, topic: &TopicKey, index: i32) -> Option<(Node, i32)> {
-    let partition = call.service.partitions().find(topic, index).ok()?;
-    call.service.catalog(|catalog| {
-        let placement = catalog.placement();
-        let metadata = placement.partition(partition)?;
-        let replica = placement.replica(partition, metadata.leader)?;
-        let node = call
-            .addressing
-            .node(placement, replica.broker, replica.core)?;
-        // During an election, the latest epoch belongs to the next leader. If it were reported with
-        // the old leader, clients would ignore the new leader's update.
-        let epoch = match metadata.leadership {
-            Leadership::Vacant => metadata.established_epoch,
-            Leadership::Held { .. } => metadata.leader_epoch,
-        };
-        Some((node, epoch.to_wire()))
-    })
 }

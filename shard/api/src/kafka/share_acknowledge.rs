@@ -22,7 +22,6 @@ use corelog_wire::{
 };
 
 use super::call::{Call, Pending};
-use super::connection::Connection;
 use super::share_sessions::{ShareSessions, session_error};
 use crate::counters::AdmissionRejection;
 
@@ -46,11 +45,10 @@ const TRUNCATED_ERROR_BYTES_MIN: usize = 64;
 
 /// ShareAcknowledge.
 pub(super) fn acknowledge(
-    connection: &Connection,
+    sessions: Rc<ShareSessions>,
     call: Call,
     request: ShareAcknowledgeRequest,
 ) -> Pending {
-    let sessions = Rc::clone(&connection.share_sessions);
     let is_pipelined = request.use_receipts
         && requested_partitions(&request.topics).count() <= PIPELINED_PARTITIONS_MAX;
     let response = async move {

@@ -25,9 +25,7 @@ use corelog_wire::{
 use futures_lite::future::zip;
 
 use super::call::{Call, Pending, ResponseAction};
-use super::connection::Connection;
-use super::failover::wait_for_leader;
-use super::produce::current_leader;
+use super::failover::{current_leader, wait_for_leader};
 use super::share_acknowledge::{SettlementPlan, WHOLE_LEASE};
 use super::share_sessions::{ShareSessions, session_error};
 use crate::reservation::Reservation;
@@ -41,10 +39,12 @@ const BACKOFF_MS: u64 = 50;
 const ACQUIRE_BATCH_OPTIMIZED: i8 = 0;
 
 /// ShareFetch. It starts after all earlier responses are sent, so a connection holds the records of one fetch.
-pub(super) fn fetch(connection: &Connection, call: Call, request: ShareFetchRequest) -> Pending {
-    let sessions = Rc::clone(&connection.share_sessions);
-    let rotation = connection.fetch_rotation.get();
-    connection.fetch_rotation.set(rotation.wrapping_add(1));
+pub(super) fn fetch(
+    sessions: Rc<ShareSessions>,
+    rotation: usize,
+    call: Call,
+    request: ShareFetchRequest,
+) -> Pending {
     Pending::deferred(async move {
         respond(&call, &sessions, &request, rotation)
             .await

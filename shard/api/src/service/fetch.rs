@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_batch::batches;
 use corelog_engine::fetch_interest::{FetchInterest, PartitionResult};
-use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::ids::{BrokerId, CoreIndex, Offset, PartitionId};
 use corelog_engine::metadata::Isolation;
 use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
@@ -109,6 +109,17 @@ struct RoutedPartition {
     index: usize,
     owner: Owner,
     entry: FetchPartition,
+}
+
+/// The position from which a group reads a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadPosition {
+    /// The partition.
+    pub partition: PartitionId,
+    /// An offset below the high watermark.
+    pub offset: Offset,
+    /// The records that the group receives.
+    pub isolation: Isolation,
 }
 
 /// Reads of records by offset.

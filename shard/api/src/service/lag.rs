@@ -15,8 +15,8 @@ use corelog_runtime::channel::reply;
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
 
-use super::Service;
 use super::subscriptions::RetryLog;
+use super::{ReadPosition, Service};
 use crate::forwarding::Origin;
 use crate::mesh::{Owner, ToCore};
 
@@ -40,17 +40,6 @@ const REQUESTS_MAX: usize = 128;
 
 /// The searches of one call end after this time. The leaders keep the results, so the next call continues there.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The position from which a group reads a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadPosition {
-    /// The partition.
-    pub partition: PartitionId,
-    /// An offset below the high watermark.
-    pub offset: Offset,
-    /// The records that the group receives.
-    pub isolation: Isolation,
-}
 
 /// What follows the markers and the aborted, compacted or deleted records at each [`ReadPosition`].
 pub type NextRecords = BTreeMap<PartitionId, NextRecord>;
