@@ -9,6 +9,7 @@ mod manifests;
 mod modules;
 mod monitoring;
 pub mod rules;
+mod service_layer;
 pub mod source;
 
 use std::fmt;
@@ -25,6 +26,7 @@ pub use modules::check_module_cycles;
 pub use monitoring::{
     check_alerts_documented, check_alerts_tested, check_features_monitored, check_monitored_metrics,
 };
+pub use service_layer::check_service_internals;
 
 /// A rule violation.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! Per-file source checks: restricted APIs, naming and `SAFETY` comments.
 
 use super::Violation;
-use super::source::{SourceFile, code_only, has_word, is_identifier, without_tests};
+use super::service_layer::{SERVICE_SOURCES, TRUSTED_SOURCES};
+use super::source::{SourceFile, code_only, has_word, is_identifier, is_under, without_tests};
 
 /// Words that are too vague for file and type names.
 pub const VAGUE_WORDS: [&str; 9] = [
@@ -17,7 +18,7 @@ pub struct ApiRestriction {
     pub patterns: &'static [&'static str],
     /// Path prefixes to which the restriction applies. Empty means the whole repository.
     pub scope: &'static [&'static str],
-    /// Path prefixes that are exempt.
+    /// Path prefixes that are exempt. In both lists, `*` stands for one directory.
     pub allowed: &'static [&'static str],
 }
 
@@ -53,7 +54,12 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "net/src/kafka/",
             "net/src/http/",
         ],
-        allowed: &["shard/api/src/service/", "shard/api/src/authentication/"],
+        allowed: &[
+            "shard/api/src/service/",
+            "shard/api/src/*/service.rs",
+            "shard/api/src/*/service/",
+            "shard/api/src/authentication/",
+        ],
     },
     ApiRestriction {
         subject: "access to cores or metadata that bypasses the service layer",
@@ -75,12 +81,8 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "topic_named",
             "topics_of",
         ],
-        scope: &[
-            "shard/api/src/kafka/",
-            "shard/api/src/http/",
-            "net/src/kafka/",
-        ],
-        allowed: &[],
+        scope: &["shard/api/src/", "net/src/kafka/"],
+        allowed: &TRUSTED_SOURCES,
     },
     ApiRestriction {
         subject: "types of a client protocol, which the adapters convert",
@@ -91,8 +93,10 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "corelog_wire",
             "corelog_api",
             "hyper",
+            "http::",
+            "kafka::",
         ],
-        scope: &["shard/api/src/service/"],
+        scope: &SERVICE_SOURCES,
         allowed: &[],
     },
     ApiRestriction {
@@ -221,9 +225,8 @@ pub fn check_restricted_apis(files: &[SourceFile], rules: &[ApiRestriction]) -> 
 }
 
 fn applies(rule: &ApiRestriction, path: &str) -> bool {
-    let in_scope =
-        rule.scope.is_empty() || rule.scope.iter().any(|prefix| path.starts_with(prefix));
-    in_scope && !rule.allowed.iter().any(|prefix| path.starts_with(prefix))
+    let in_scope = rule.scope.is_empty() || is_under(path, rule.scope);
+    in_scope && !is_under(path, rule.allowed)
 }
 
 /// Checks that each crate of the engine declares `no_std`.

@@ -30,6 +30,17 @@ impl SourceFile {
     }
 }
 
+/// Whether `path` starts with one of `prefixes`, in which `*` stands for one directory.
+pub fn is_under(path: &str, prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|prefix| match prefix.split_once("*/") {
+        None => path.starts_with(prefix),
+        Some((parent, child)) => path
+            .strip_prefix(parent)
+            .and_then(|rest| rest.split_once('/'))
+            .is_some_and(|(_, rest)| rest.starts_with(child)),
+    })
+}
+
 /// Replaces comments and string and character literals with spaces.
 pub fn code_only(text: &str) -> String {
     let bytes = text.as_bytes();

@@ -12,7 +12,7 @@ use corelog_architecture::{
     Violation, check_alerts_documented, check_alerts_tested, check_crate_layering,
     check_dependencies_documented, check_documented_paths, check_fault_coverage,
     check_features_monitored, check_lints_inherited, check_module_cycles, check_monitored_metrics,
-    check_versions_pinned, read_repository,
+    check_service_internals, check_versions_pinned, read_repository,
 };
 
 /// A rule's name and the function that finds its violations.
@@ -28,6 +28,10 @@ const RULES: &[Rule] = &[
     (
         "restricted identifiers appear only where allowed",
         |files| check_restricted_apis(files, API_RESTRICTIONS),
+    ),
+    (
+        "adapters cannot skip authorization",
+        check_service_internals,
     ),
     ("names are descriptive", check_names),
     ("unsafe code has a safety comment", check_safety_comments),

@@ -1,4 +1,4 @@
-//! Fetch requests, as in `shard/api/src/service/fetch.rs`. Each has one topic.
+//! Fetch requests, as in `shard/api/src/fetch/service.rs`. Each has one topic.
 
 use bytes::Bytes;
 use corelog_engine::catalog::resolve_partition;

@@ -1,4 +1,4 @@
-//! Produce requests, as in `shard/api/src/kafka/produce.rs`. Each has one topic.
+//! Produce requests, as in `shard/api/src/produce/kafka.rs`. Each has one topic.
 
 use bytes::Bytes;
 use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};

@@ -23,10 +23,10 @@ use crate::shard::Shard;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Minimum transfer rate of a body in bytes per second, after a grace period of [`READ_TIMEOUT`].
-pub(super) const RATE_BYTES_MIN: u64 = 64 << 10;
+pub(crate) const RATE_BYTES_MIN: u64 = 64 << 10;
 
 /// How long a request waits for memory before it is rejected.
-pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The data is in memory twice: as the body, and as the strings or batches built from it.
 const MEMORY_FACTOR: usize = 2;
@@ -35,35 +35,35 @@ const MEMORY_FACTOR: usize = 2;
 const FIRST_STEP_BYTES: usize = 64 << 10;
 
 /// Limits for reading a request body.
-pub(super) struct BodyLimits {
+pub(crate) struct BodyLimits {
     /// The `Content-Length` header, if present.
-    pub(super) content_length: Option<u64>,
+    pub(crate) content_length: Option<u64>,
     /// Maximum body size.
-    pub(super) bytes_max: usize,
+    pub(crate) bytes_max: usize,
     /// Reading stops once more than this many bytes have arrived.
-    pub(super) prefix_bytes_max: usize,
+    pub(crate) prefix_bytes_max: usize,
     /// Whether the first [`ADMIN_REQUEST_BYTES`] are read without reserving memory.
-    pub(super) is_admin: bool,
+    pub(crate) is_admin: bool,
 }
 
 /// A request body with its memory reservation.
-pub(super) struct ReservedBody {
+pub(crate) struct ReservedBody {
     /// The complete body, unless it is longer than [`BodyLimits::prefix_bytes_max`].
-    pub(super) bytes: Bytes,
+    pub(crate) bytes: Bytes,
     /// Released when the request completes.
-    pub(super) reservation: Reservation,
+    pub(crate) reservation: Reservation,
 }
 
 /// Enforces the minimum transfer rate of a body. Only the time spent waiting for the client counts.
 #[derive(Default)]
-pub(super) struct ClientPace {
+pub(crate) struct ClientPace {
     bytes: u64,
     waited_us: u64,
 }
 
 impl ClientPace {
     /// Returns the next chunk of a request body. Trailers are ignored.
-    pub(super) async fn read(&mut self, body: &mut Incoming) -> Result<Option<Bytes>, Problem> {
+    pub(crate) async fn read(&mut self, body: &mut Incoming) -> Result<Option<Bytes>, Problem> {
         while let Some(frame) = self
             .wait(READ_TIMEOUT, body.frame())
             .await
@@ -81,7 +81,7 @@ impl ClientPace {
     }
 
     /// Waits for `send`, which queues `bytes` of a response body. `None` if the client is too slow.
-    pub(super) async fn write<T>(
+    pub(crate) async fn write<T>(
         &mut self,
         bytes: usize,
         send: impl Future<Output = T>,
@@ -129,7 +129,7 @@ async fn grow(
 
 /// Reads the body. Fails if it is too large, too slow or incomplete, or if no memory
 /// becomes available.
-pub(super) async fn read_body(
+pub(crate) async fn read_body(
     shard: &Rc<Shard>,
     body: &mut Incoming,
     limits: &BodyLimits,
@@ -198,7 +198,7 @@ pub(super) async fn read_body(
 }
 
 /// A response body of known length.
-pub(super) enum ResponseBody {
+pub(crate) enum ResponseBody {
     /// A single frame, until it is sent.
     Buffered(Option<ResponseBytes>),
     /// Chunks, and the number of bytes that are still due.
@@ -206,13 +206,13 @@ pub(super) enum ResponseBody {
 }
 
 /// Response data with its memory reservation.
-pub(super) struct ResponseBytes {
+pub(crate) struct ResponseBytes {
     bytes: Bytes,
     _reservation: Option<Reservation>,
 }
 
 impl ResponseBytes {
-    pub(super) fn new(bytes: Bytes, reservation: Option<Reservation>) -> Self {
+    pub(crate) fn new(bytes: Bytes, reservation: Option<Reservation>) -> Self {
         Self {
             bytes,
             _reservation: reservation,
@@ -221,12 +221,12 @@ impl ResponseBytes {
 }
 
 impl ResponseBody {
-    pub(super) fn new(bytes: Bytes, reservation: Option<Reservation>) -> Self {
+    pub(crate) fn new(bytes: Bytes, reservation: Option<Reservation>) -> Self {
         Self::Buffered((!bytes.is_empty()).then(|| ResponseBytes::new(bytes, reservation)))
     }
 
     /// A body of `size` bytes that arrive in a channel.
-    pub(super) fn streamed(chunks: Receiver<ResponseBytes>, size: u64) -> Self {
+    pub(crate) fn streamed(chunks: Receiver<ResponseBytes>, size: u64) -> Self {
         let next = |chunks: Receiver<_>| async move { Some((chunks.recv().await.ok()?, chunks)) };
         Self::Streamed(stream::unfold(chunks, next).boxed_local(), size)
     }

@@ -24,7 +24,7 @@ use crate::service::Service;
 use crate::shard::Shard;
 
 /// Maximum bytes processed without yielding. More would delay the core's other connections.
-pub(super) const INLINE_WORK_BYTES_MAX: usize = 512 << 10;
+pub(crate) const INLINE_WORK_BYTES_MAX: usize = 512 << 10;
 
 /// Processing an entry takes about as long as processing this many bytes of a payload.
 const ENTRY_WORK_BYTES: usize = 256;
@@ -47,10 +47,10 @@ const CONCURRENT_LISTINGS: usize = 8;
 
 /// The memory for reading state that has no pages. The largest is a group, with 4 MiB for its members
 /// and 16 MiB for the metadata of its offsets.
-pub(super) const UNPAGED_BYTES_MAX: usize = 20 << 20;
+pub(crate) const UNPAGED_BYTES_MAX: usize = 20 << 20;
 
 /// How long a request may queue with the tenant's delayed Kafka requests, in milliseconds.
-pub(super) const QUOTA_DELAY_MS_MAX: u64 = 1_000;
+pub(crate) const QUOTA_DELAY_MS_MAX: u64 = 1_000;
 
 /// The body of a rejected request is drained up to this size. A larger body closes the connection.
 const DRAIN_BYTES_MAX: u64 = 256 << 10;
@@ -63,7 +63,7 @@ thread_local! {
 }
 
 /// Increments and returns a wrapping per-core counter, used for round-robin choices.
-pub(super) fn next_request_number() -> u32 {
+pub(crate) fn next_request_number() -> u32 {
     REQUEST_COUNTER.with(|counter| {
         counter.set(counter.get().wrapping_add(1));
         counter.get()
@@ -71,52 +71,52 @@ pub(super) fn next_request_number() -> u32 {
 }
 
 /// The state of one in-flight request.
-pub(super) struct RequestContext {
+pub(crate) struct RequestContext {
     /// The core that serves the connection.
-    pub(super) shard: Rc<Shard>,
+    pub(crate) shard: Rc<Shard>,
     /// Performs operations on behalf of the client.
-    pub(super) service: Service,
+    pub(crate) service: Service,
     /// The time from which the latency of a publish is measured.
-    pub(super) arrived_at: Monotonic,
+    pub(crate) arrived_at: Monotonic,
     /// The client's IP address.
-    pub(super) client: IpAddr,
+    pub(crate) client: IpAddr,
     /// The connection, which only hyper reads and writes.
-    pub(super) stream: Stream,
+    pub(crate) stream: Stream,
     /// The request headers.
-    pub(super) headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
     /// The body, until it is read.
-    pub(super) body: Option<(Incoming, BodyLimits)>,
+    pub(crate) body: Option<(Incoming, BodyLimits)>,
     /// Whether part of the body may be unread. If so, the response carries `Connection: close`.
-    pub(super) has_unread_body: bool,
+    pub(crate) has_unread_body: bool,
     /// Whether the connection closes after the response because it exceeds the tenant's quota.
-    pub(super) closes_connection: bool,
+    pub(crate) closes_connection: bool,
     /// Memory reserved for the request body.
-    pub(super) body_reservation: Option<Reservation>,
+    pub(crate) body_reservation: Option<Reservation>,
     /// The pool of `expansion_reservation`.
-    pub(super) expansion_pool: Pool,
+    pub(crate) expansion_pool: Pool,
     /// Memory reserved for the stored state that the request expands into.
-    pub(super) expansion_reservation: Cell<Option<Reservation>>,
+    pub(crate) expansion_reservation: Cell<Option<Reservation>>,
     /// Memory reserved for the response until it is sent.
-    pub(super) response_reservation: Option<Reservation>,
+    pub(crate) response_reservation: Option<Reservation>,
     /// Replaces the body of the handler's response.
-    pub(super) response_stream: Option<ResponseBody>,
+    pub(crate) response_stream: Option<ResponseBody>,
     /// Counts the request against the tenant's `in_flight_requests`.
-    pub(super) permit: Option<RequestPermit>,
+    pub(crate) permit: Option<RequestPermit>,
 }
 
 impl RequestContext {
     /// Excludes the time so far from the latency, because a quota or an upload has determined it.
-    pub(super) fn restart_clock(&mut self) {
+    pub(crate) fn restart_clock(&mut self) {
         self.arrived_at = corelog_runtime::clock::monotonic();
     }
 
     /// Returns the value of a request header.
-    pub(super) fn header(&self, name: HeaderName) -> Option<&[u8]> {
+    pub(crate) fn header(&self, name: HeaderName) -> Option<&[u8]> {
         self.headers.get(name).map(HeaderValue::as_bytes)
     }
 
     /// The announced size of the body, until the body is read.
-    pub(super) fn content_length(&self) -> Option<u64> {
+    pub(crate) fn content_length(&self) -> Option<u64> {
         let (_, limits) = self.body.as_ref()?;
         limits.content_length
     }
@@ -124,7 +124,7 @@ impl RequestContext {
     /// Reads a JSON body, checks its limits, and reserves the memory for its entries.
     ///
     /// The future is boxed so that its code is not repeated in each handler.
-    pub(super) fn read_json(&mut self) -> LocalBoxFuture<'_, Result<JsonBody, Problem>> {
+    pub(crate) fn read_json(&mut self) -> LocalBoxFuture<'_, Result<JsonBody, Problem>> {
         Box::pin(async move {
             let bytes = self.read_prefix(usize::MAX).await?;
             self.admit_json(bytes).await
@@ -132,7 +132,7 @@ impl RequestContext {
     }
 
     /// Like [`Self::read_json`], for a body that has been read.
-    pub(super) async fn admit_json(&mut self, bytes: Bytes) -> Result<JsonBody, Problem> {
+    pub(crate) async fn admit_json(&mut self, bytes: Bytes) -> Result<JsonBody, Problem> {
         let body = offload_if_large(&self.service, bytes.len(), || JsonBody::check(bytes)).await?;
         if let Some(reservation) = &mut self.body_reservation
             && body.memory_bytes() > UNRESERVED_BYTES
@@ -153,7 +153,7 @@ impl RequestContext {
     }
 
     /// Reads a JSON body and converts it with `validate`.
-    pub(super) async fn parse<B: DeserializeOwned, T: Send + 'static>(
+    pub(crate) async fn parse<B: DeserializeOwned, T: Send + 'static>(
         &mut self,
         validate: impl FnOnce(B) -> Result<T, Problem> + Send + 'static,
     ) -> Result<T, Problem> {
@@ -166,7 +166,7 @@ impl RequestContext {
 
     /// Waits until memory for `count` entries of stored state, such as partitions, and for their
     /// requests to the cores is reserved in total.
-    pub(super) async fn reserve_entries(&self, count: usize) -> Result<(), Rejection> {
+    pub(crate) async fn reserve_entries(&self, count: usize) -> Result<(), Rejection> {
         let bytes = count.saturating_mul(ENTRY_BYTES);
         if bytes <= UNRESERVED_BYTES {
             return Ok(());
@@ -176,13 +176,13 @@ impl RequestContext {
     }
 
     /// Like [`Self::reserve_entries`], for committing offsets. Each is stored with the group's id.
-    pub(super) async fn reserve_offsets(&self, group: &str, count: usize) -> Result<(), Rejection> {
+    pub(crate) async fn reserve_offsets(&self, group: &str, count: usize) -> Result<(), Rejection> {
         self.reserve_entries(count + 2 * count * group.len() / ENTRY_BYTES)
             .await
     }
 
     /// Releases all but the memory of `count` entries.
-    pub(super) fn retain_entries(&self, count: usize) {
+    pub(crate) fn retain_entries(&self, count: usize) {
         if let Some(mut reservation) = self.expansion_reservation.take() {
             reservation.shrink_to(count * ENTRY_BYTES);
             self.expansion_reservation.set(Some(reservation));
@@ -204,7 +204,7 @@ impl RequestContext {
     ///
     /// The request waits only for a part that its tenant is guaranteed. The rest is charged before
     /// the read starts, so the tenant's next listings wait for it.
-    pub(super) async fn reserve_listing(&self, bytes_max: usize) -> Result<(), Rejection> {
+    pub(crate) async fn reserve_listing(&self, bytes_max: usize) -> Result<(), Rejection> {
         let pool_bytes = self.shard.pools.limit(self.expansion_pool);
         self.reserve(pool_bytes / CONCURRENT_LISTINGS).await?;
         if let Some(mut reservation) = self.expansion_reservation.take() {
@@ -219,13 +219,13 @@ impl RequestContext {
     }
 
     /// Releases what a listing does not need, once it is known to have `count` entries.
-    pub(super) fn shrink_listing(&self, count: usize) {
+    pub(crate) fn shrink_listing(&self, count: usize) {
         let bytes_min = self.shard.pools.limit(self.expansion_pool) / CONCURRENT_LISTINGS;
         self.retain_entries(count.max(bytes_min.div_ceil(ENTRY_BYTES)));
     }
 
     /// Rejects a listing of `bytes` that exceeds the tenant's guarantee while other tenants hold the pool.
-    pub(super) fn admit_listing(&mut self, bytes: usize) -> Result<(), Problem> {
+    pub(crate) fn admit_listing(&mut self, bytes: usize) -> Result<(), Problem> {
         match self.expansion_reservation.get_mut() {
             Some(reservation) if !reservation.may_keep(bytes) => {
                 Err(Problem::rejected(Rejection::Overloaded).with_detail(format!(
@@ -238,7 +238,7 @@ impl RequestContext {
 
     /// Returns the reservation to hold until a response of `bytes` is sent. It is in the pool that
     /// admitted the request, so a client that does not read its responses cannot repeat it forever.
-    pub(super) fn take_reservation(&mut self, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn take_reservation(&mut self, bytes: usize) -> Option<Reservation> {
         let records = self.response_reservation.take();
         let records_bytes = records.as_ref().map_or(0, Reservation::bytes);
         if bytes <= records_bytes.max(UNRESERVED_RESPONSE_BYTES) {
@@ -253,7 +253,7 @@ impl RequestContext {
     }
 
     /// Reads the body, but stops once it has more than `bytes_max` bytes. The rest stays unread.
-    pub(super) async fn read_prefix(&mut self, bytes_max: usize) -> Result<Bytes, Problem> {
+    pub(crate) async fn read_prefix(&mut self, bytes_max: usize) -> Result<Bytes, Problem> {
         let Some((mut body, mut limits)) = self.body.take() else {
             return Ok(Bytes::new());
         };
@@ -266,7 +266,7 @@ impl RequestContext {
     }
 
     /// Discards a small unread body, so that the connection can be reused after an error response.
-    pub(super) async fn drain_body(&mut self) {
+    pub(crate) async fn drain_body(&mut self) {
         let Some((mut body, limits)) = self.body.take() else {
             return;
         };
@@ -292,17 +292,17 @@ async fn grow(reservation: &mut Reservation, bytes: usize) -> Result<(), Rejecti
 }
 
 /// The work of processing `count` entries, in the unit of [`offload_if_large`].
-pub(super) const fn entry_work(count: usize) -> usize {
+pub(crate) const fn entry_work(count: usize) -> usize {
     count.saturating_mul(ENTRY_WORK_BYTES)
 }
 
 /// The work of parsing a body, in the unit of [`offload_if_large`].
-pub(super) fn body_work(body: &JsonBody) -> usize {
+pub(crate) fn body_work(body: &JsonBody) -> usize {
     body.text_bytes() + entry_work(body.memory_bytes() / ENTRY_BYTES)
 }
 
 /// Runs `work` inline, or on the blocking pool if it processes enough bytes to stall the reactor.
-pub(super) async fn offload_if_large<T: Send + 'static>(
+pub(crate) async fn offload_if_large<T: Send + 'static>(
     service: &Service,
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,

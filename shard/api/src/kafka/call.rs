@@ -31,7 +31,7 @@ const CONCURRENT_READS_MAX: usize = 4;
 
 /// The context of one Kafka request.
 #[derive(Clone)]
-pub(super) struct Call {
+pub(crate) struct Call {
     /// The core that serves the connection.
     pub shard: Rc<Shard>,
     /// Performs operations on behalf of the client.
@@ -59,7 +59,7 @@ pub(super) struct Call {
 }
 
 /// The action that the writer task takes for a completed request.
-pub(super) enum ResponseAction {
+pub(crate) enum ResponseAction {
     /// Send this frame. The reservation, if any, covers the buffers that the frame references.
     Send(EncodedBytes, Option<Reservation>),
     /// Send no response (`acks=0`).
@@ -69,7 +69,7 @@ pub(super) enum ResponseAction {
 }
 
 /// A handler's immediate or deferred result. Responses are sent in request order.
-pub(super) enum Pending {
+pub(crate) enum Pending {
     /// The result is available.
     Ready(ResponseAction),
     /// The result is produced by a future, which is first polled after all earlier responses are
@@ -85,7 +85,7 @@ impl Pending {
 }
 
 /// The response of any API, for code that is compiled once for all of them.
-pub(super) trait ErasedResponse {
+pub(crate) trait ErasedResponse {
     /// See [`Value::heap_bytes`].
     fn memory_bytes(&self) -> usize;
 
@@ -105,7 +105,7 @@ impl<R: corelog_wire::Response> ErasedResponse for R {
 
 /// The reason a connection was closed.
 #[derive(Debug)]
-pub(super) enum Disconnect {
+pub(crate) enum Disconnect {
     /// The client closed the connection.
     ClientClosed,
     /// The idle timeout expired.

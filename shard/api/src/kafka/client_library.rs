@@ -12,7 +12,7 @@ const REFRESH_INTERVAL_MS: u64 = 5_000;
 const MANY_PARTITIONS: usize = 256;
 
 #[derive(Debug, Default)]
-pub(super) struct ClientLibrary {
+pub(crate) struct ClientLibrary {
     default_hash: Cell<Option<KeyHash>>,
     /// The earliest time for the next refresh. `None` unless the library is known to repeat a batch unchanged.
     next_refresh: Cell<Option<Monotonic>>,

@@ -17,7 +17,7 @@ const UNRESERVED_BYTES_MAX: usize = 128 << 10;
 
 /// The memory of the response that a connection is building.
 #[derive(Default)]
-pub(super) struct ResponseMemory {
+pub(crate) struct ResponseMemory {
     /// The estimated size of the response so far.
     bytes: Cell<usize>,
     reservation: Cell<Option<Reservation>>,

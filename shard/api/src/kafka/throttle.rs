@@ -28,14 +28,14 @@ const SHARE_FETCH_DELAY_MS_MAX: u64 = 500;
 
 /// The throttling state of a connection.
 #[derive(Default)]
-pub(super) struct ConnectionThrottle {
+pub(crate) struct ConnectionThrottle {
     permit: Cell<Option<ConnectionPermit>>,
     session: Cell<GroupSession>,
 }
 
 /// The outcome of the admission of one request.
 #[derive(Clone, Copy)]
-pub(super) struct Throttle {
+pub(crate) struct Throttle {
     kind: RequestKind,
     deadline: Monotonic,
     /// Set if the request was not admitted. Produce and Fetch then transfer no records.
@@ -121,7 +121,7 @@ impl Throttle {
 /// Whether the CPU quota can admit the next request only once this one is complete. The handlers of metadata and
 /// administrative requests run when the earlier responses are sent, so a whole pipeline would be admitted before any of
 /// its time is charged. A commit does its work when it starts.
-pub(super) fn is_charged_late(service: &Service, api: ApiKey) -> bool {
+pub(crate) fn is_charged_late(service: &Service, api: ApiKey) -> bool {
     kind(Some(api)) == RequestKind::Other
         && api != ApiKey::OffsetCommit
         && service.meter().is_limited(Rate::Cpu)

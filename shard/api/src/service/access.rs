@@ -14,7 +14,10 @@ use crate::counters::AdmissionRejection;
 /// The work units that one authorization counts as. With many ACLs, it takes several searches.
 const CHECK_WORK: usize = 16;
 
-pub(super) fn check(authorizer: Authorizer<'_>, action: Action<'_>) -> Result<(), Rejection> {
+pub(super) fn check_action(
+    authorizer: Authorizer<'_>,
+    action: Action<'_>,
+) -> Result<(), Rejection> {
     corelog_runtime::cost::count_work(CHECK_WORK);
     authorizer.check(action)
 }
@@ -33,7 +36,7 @@ impl Service {
     /// The principal's current role. An anonymous client that is admitted is an operator.
     pub fn role(&self) -> Result<Role, Rejection> {
         self.authorize(Action::DescribeBrokers)?;
-        let role = self.registry(|registry| registry.role(&self.principal));
+        let role = self.with_registry(|registry| registry.role(&self.principal));
         let anonymous = self.is_operator().then_some(Role::Operator);
         role.or(anonymous)
             .ok_or(Rejection::ClusterAuthorizationFailed(None))
@@ -41,7 +44,7 @@ impl Service {
 
     /// Whether the principal may perform `action`. For filtering, so a denial is not recorded.
     pub fn permits(&self, action: Action<'_>) -> bool {
-        self.with_authorizer(|authorizer, _| check(authorizer, action).is_ok())
+        self.with_authorizer(|authorizer, _| check_action(authorizer, action).is_ok())
     }
 
     /// Like [`Self::permits`], for a topic id.
@@ -51,7 +54,7 @@ impl Service {
 
     /// Checks that the principal may perform `action`. A denial is counted and audited.
     pub fn authorize(&self, action: Action<'_>) -> Result<(), Rejection> {
-        self.with_authorizer(|authorizer, _| check(authorizer, action))
+        self.with_authorizer(|authorizer, _| check_action(authorizer, action))
             .inspect_err(|rejection| self.record_denial(action, *rejection))
     }
 
@@ -74,7 +77,7 @@ impl Service {
         self.authorize(Action::Transaction(access, id))
     }
 
-    /// Checks the right to call [`super::Transactions::abort`], so that a denial takes precedence over other errors.
+    /// Checks the right to call `Transactions::abort`, so that a denial takes precedence over other errors.
     pub fn require_abort_permission(&self) -> Result<(), Rejection> {
         self.authorize(Action::AbortTransaction)
     }
@@ -112,7 +115,7 @@ impl Service {
         self.with_authorizer(|authorizer, _| authorizer.cluster_operations())
     }
 
-    pub(super) fn authorize_topic(
+    pub(crate) fn authorize_topic(
         &self,
         access: TopicAccess,
         topic: TopicId,
@@ -125,7 +128,7 @@ impl Service {
     }
 
     /// Authorizes access to a tenant and returns its name.
-    pub(super) fn authorize_tenant(
+    pub(crate) fn authorize_tenant(
         &self,
         access: TenantAccess,
         tenant: Option<&str>,
@@ -136,7 +139,7 @@ impl Service {
     }
 
     /// Whether the principal's rights can change while a request waits.
-    pub(super) fn is_revocable(&self) -> bool {
+    pub(crate) fn is_revocable(&self) -> bool {
         self.principal.version.is_some()
     }
 

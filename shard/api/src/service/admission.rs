@@ -40,14 +40,14 @@ impl Service {
         }
     }
 
-    pub(super) fn admit(&self, class: RequestClass) -> Result<(), Rejection> {
+    pub(crate) fn admit_class(&self, class: RequestClass) -> Result<(), Rejection> {
         let counters = &self.shard.counters;
         admit(self.shard.disk_level(), class)
             .inspect_err(|_| counters.record_rejection(AdmissionRejection::DiskLevel))
     }
 
     /// Counts a request for new partitions that was rejected for lack of disk space or at `topics_max`.
-    pub(super) fn count_placement_rejection(&self, rejection: Rejection) {
+    pub(crate) fn count_placement_rejection(&self, rejection: Rejection) {
         if rejection == Rejection::PolicyViolation {
             let counters = &self.shard.counters;
             counters.record_rejection(AdmissionRejection::DiskLevel);
@@ -55,7 +55,7 @@ impl Service {
     }
 
     /// Limits the rate at which a tenant appends to the metadata log, which all tenants share.
-    pub(super) async fn pace_metadata_change(&self) -> Result<(), DetailedRejection> {
+    pub(crate) async fn pace_metadata_change(&self) -> Result<(), DetailedRejection> {
         let role = self.role()?;
         if role == Role::Operator {
             return Ok(());

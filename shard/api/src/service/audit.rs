@@ -21,7 +21,7 @@ impl Service {
         result
     }
 
-    pub(super) fn begin_audit(
+    pub(crate) fn begin_audit(
         &self,
         operation: &'static str,
         resource: impl Display,
@@ -36,7 +36,7 @@ impl Service {
     }
 
     /// The topic as `tenant/name`, for the audit log.
-    pub(super) fn audit_name(&self, id: TopicId) -> String {
+    pub(crate) fn audit_name(&self, id: TopicId) -> String {
         self.shard.image(|image| match image.topic(id) {
             Some(topic) => format!("{}/{}", topic.tenant, topic.name),
             None => id.to_string(),
@@ -46,7 +46,7 @@ impl Service {
 
 /// A change in progress. It is recorded when dropped, so a client cannot avoid the audit log by
 /// disconnecting before the response.
-pub(super) struct AuditEntry {
+pub(crate) struct AuditEntry {
     service: Service,
     is_operator: bool,
     operation: &'static str,

@@ -8,7 +8,7 @@ use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_runtime::tenants::{ENTRIES_PER_POLL, consume_budget};
 
 use super::Service;
-use super::access::check;
+use super::access::check_action;
 
 /// A catalog whose decisions on a long list of topics were made in advance ([`Service::catalog_of`]).
 pub struct CheckedCatalog<'a> {
@@ -59,7 +59,7 @@ impl Service {
                 if let Some(name) = name.filter(|name| !decisions.contains_key(*name)) {
                     decisions.insert(
                         name.to_owned(),
-                        check(authorizer, Action::Topic(access, name)),
+                        check_action(authorizer, Action::Topic(access, name)),
                     );
                 }
             });
@@ -89,7 +89,7 @@ impl Service {
         self.with_authorizer(|authorizer, image| {
             let check = |access, name: &str| {
                 decided(access, name)
-                    .unwrap_or_else(|| check(authorizer, Action::Topic(access, name)))
+                    .unwrap_or_else(|| check_action(authorizer, Action::Topic(access, name)))
             };
             let record = |action: Action<'_>, rejection| self.record_denial(action, rejection);
             let catalog = Catalog::new(image, &self.principal.tenant, &check);
@@ -103,7 +103,7 @@ impl Service {
 }
 
 /// Adds the topic's name to the error of a lookup.
-pub(super) fn topic_error(name: &str, rejection: Rejection) -> DetailedRejection {
+pub(crate) fn named_topic_error(name: &str, rejection: Rejection) -> DetailedRejection {
     // The precision bounds an invalid name, which could exceed the length limit of a Kafka string.
     let detail = match rejection {
         Rejection::UnknownTopicOrPartition => format!("topic {name:.249} does not exist"),

@@ -14,11 +14,11 @@ use crate::mesh::{PlanResult, Proposal, RegistryRequest, RegistryResult, ToSuppo
 
 impl Service {
     /// Waits until this broker's cores have every metadata change that any broker has acknowledged.
-    pub(super) async fn refresh_metadata(&self) -> Result<(), DetailedRejection> {
+    pub(crate) async fn refresh_metadata(&self) -> Result<(), DetailedRejection> {
         self.propose(|_, _| Ok(Vec::new())).await
     }
 
-    pub(super) fn propose(
+    pub(crate) fn propose(
         &self,
         plan: impl Fn(&Image, &TopicDefaults) -> PlanResult + Send + Sync + 'static,
     ) -> LocalBoxFuture<'_, Result<(), DetailedRejection>> {
@@ -45,7 +45,7 @@ impl Service {
     }
 
     /// A dry run of [`Self::propose`]. The caller paces it.
-    pub(super) async fn validate(
+    pub(crate) async fn validate_change(
         &self,
         plan: impl Fn(&Image, &TopicDefaults) -> PlanResult + Send + Sync + 'static,
     ) -> Result<(), DetailedRejection> {
@@ -53,12 +53,12 @@ impl Service {
         self.shard.call_support(message).await
     }
 
-    pub(super) fn registry<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {
+    pub(crate) fn with_registry<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {
         self.shard.image(|image| read(image.registry()))
     }
 
     /// Commits an authorized change. See [`RegistryRequest`].
-    pub(super) async fn change_registry(
+    pub(crate) async fn change_registry(
         &self,
         validate_only: bool,
         resolve: impl Fn(&Registry) -> RegistryResult + Send + Sync + 'static,

@@ -17,7 +17,7 @@ use corelog_engine::tenant::TopicAccess;
 use corelog_runtime::tenants::consume_budget;
 
 use super::Service;
-use super::catalog::topic_error;
+use super::catalog::named_topic_error;
 
 impl Service {
     /// The service whose requests fail unless each named topic has this `corelog.mirror.source`. An empty value is no condition.
@@ -34,7 +34,7 @@ impl Service {
             consume_budget().await;
             let (id, actual) = self.catalog(|catalog| {
                 let topic = catalog.topic_for(TopicAccess::Read, name);
-                let topic = topic.map_err(|rejection| topic_error(name, rejection))?;
+                let topic = topic.map_err(|rejection| named_topic_error(name, rejection))?;
                 Ok::<_, DetailedRejection>((topic.id, topic.settings.mirror_source()))
             })?;
             let source = parse_hex(source)

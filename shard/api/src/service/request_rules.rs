@@ -77,7 +77,7 @@ pub(super) fn topic_checks(request: &Request) -> impl Iterator<Item = TopicCheck
 /// Checks read access to a list of partitions, with one decision for consecutive partitions of a topic.
 /// It yields only before a decision, and its user must not wait between calls, so none is outdated.
 #[derive(Default)]
-pub(super) struct ReadChecker(Option<(TopicId, Result<(), Rejection>)>);
+pub(crate) struct ReadChecker(Option<(TopicId, Result<(), Rejection>)>);
 
 impl ReadChecker {
     pub async fn check(
@@ -100,7 +100,7 @@ impl ReadChecker {
 impl Service {
     /// Authorizes a request to a core. The broker that forwards a request and the broker that
     /// receives it both apply these rules.
-    pub(super) fn authorize_request(&self, request: &Request) -> Result<(), Rejection> {
+    pub(crate) fn authorize_request(&self, request: &Request) -> Result<(), Rejection> {
         self.authorize_operation(request)?;
         topic_checks(request).try_for_each(|check| self.check_topic(check))
     }
@@ -231,7 +231,7 @@ impl Service {
         }
     }
 
-    pub(super) fn authorize_share_action(
+    pub(crate) fn authorize_share_action(
         &self,
         retry_topic: TopicId,
         action: &ShareAction,
@@ -264,7 +264,7 @@ impl Service {
 
     /// Returns a check of the right to lease that decides once for consecutive logs of a topic. It must
     /// not be used across an `.await`.
-    pub(super) fn lease_checker(&self) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
+    pub(crate) fn lease_checker(&self) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
         once_per_topic(|topic| {
             self.authorize_subscription(topic, GroupAccess::Read, TopicAccess::Read)
         })
@@ -326,7 +326,7 @@ impl Service {
     }
 
     /// Permits only an administrator's abort. Coordinators send their markers without a principal.
-    pub(super) fn authorize_marker(
+    pub(crate) fn authorize_marker(
         &self,
         partition: PartitionId,
         marker: &Marker,
@@ -348,7 +348,7 @@ impl Service {
     }
 
     /// Checks [`TopicCheck::Read`] for the topics of `partitions`.
-    pub(super) fn authorize_reads(
+    pub(crate) fn authorize_reads(
         &self,
         mut partitions: impl Iterator<Item = PartitionId>,
     ) -> Result<(), Rejection> {

@@ -26,10 +26,10 @@ use crate::shard::PendingResponse;
 pub const IN_FLIGHT_REQUESTS_MAX: usize = 1_000;
 
 /// How long a request is retried, in milliseconds. A failover usually takes less than a second.
-pub(super) const RETRY_TIMEOUT_MS: u64 = 5_000;
+pub(crate) const RETRY_TIMEOUT_MS: u64 = 5_000;
 
 /// Delay before each retry.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// How often a pending request checks for a leader change.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -61,7 +61,7 @@ enum Requester {
 impl Service {
     /// Whether this service's routing reaches a replica of `partition`.
     pub fn serves(&self, partition: PartitionId) -> bool {
-        self.route(partition).is_ok()
+        self.find_owner(partition).is_ok()
     }
 
     /// Whether the broker runs without a cluster, and therefore without a controller.
@@ -77,7 +77,7 @@ impl Service {
     }
 
     /// The partitions of an internal topic whose leaders the routing policy reaches.
-    pub(super) fn reachable_coordinators(
+    pub(crate) fn reachable_coordinators(
         &self,
         topic: fn(&Image) -> Option<&Topic>,
     ) -> Vec<PartitionId> {
@@ -93,7 +93,7 @@ impl Service {
     }
 
     /// The broker and core that serve a partition, according to the local metadata image.
-    pub(super) fn route(&self, id: PartitionId) -> Result<Owner, Rejection> {
+    pub(crate) fn find_owner(&self, id: PartitionId) -> Result<Owner, Rejection> {
         let settings = self.shard.settings();
         self.shard.image(|image| {
             let partition = image
@@ -119,12 +119,12 @@ impl Service {
     }
 
     /// Whether requests are retried. The leader never changes on a standalone broker.
-    pub(super) fn retries(&self) -> bool {
+    pub(crate) fn retries(&self) -> bool {
         self.routing == Routing::Cluster && !self.is_standalone()
     }
 
     /// The service for the same principal that reaches every broker (invariant 2).
-    pub(super) fn across_cluster(&self) -> Self {
+    pub(crate) fn across_cluster(&self) -> Self {
         match self.routing {
             Routing::ClusterWithoutRetries => self.clone(),
             _ => self.with_routing(Routing::Cluster),
@@ -139,17 +139,17 @@ impl Service {
         request: Request,
     ) -> PendingResponse {
         let origin = match requester {
-            Requester::Client => self.origin(),
+            Requester::Client => self.request_origin(),
             Requester::Broker => Origin::Broker(self.principal.tenant_id),
         };
-        match self.route(partition) {
+        match self.find_owner(partition) {
             Ok(owner) => self.shard.send_from(origin, owner, request),
             Err(rejection) => PendingResponse::rejected(rejection),
         }
     }
 
     /// On whose behalf this service forwards requests.
-    pub(super) fn origin(&self) -> Origin<'_> {
+    pub(crate) fn request_origin(&self) -> Origin<'_> {
         match &self.fence {
             Some(fence) => Origin::Mirror(&self.principal, fence),
             None => Origin::Client(&self.principal),
@@ -158,7 +158,7 @@ impl Service {
 
     /// Authorizes a request and passes it to [`Self::send_with_retries`]. If it lists more topics than
     /// one poll may check, both happen only when the future is polled.
-    pub(super) fn authorize_and_send(
+    pub(crate) fn authorize_and_send(
         &self,
         partition: PartitionId,
         request: Request,
@@ -184,7 +184,7 @@ impl Service {
     }
 
     /// Enqueues an authorized, idempotent request, and retries it if the routing policy allows.
-    pub(super) fn send_with_retries(
+    pub(crate) fn send_with_retries(
         &self,
         partition: PartitionId,
         request: Request,
@@ -195,7 +195,7 @@ impl Service {
 
     /// Like [`Self::send_with_retries`], for a request that must succeed even if the principal has lost its rights.
     /// It must not contain input from the client.
-    pub(super) fn send_as_broker(
+    pub(crate) fn send_as_broker(
         &self,
         partition: PartitionId,
         request: Request,
@@ -331,7 +331,7 @@ impl Retry {
             return pending.await;
         }
         let leader_changed = async {
-            while self.service.route(self.partition).unwrap_or(owner) == owner {
+            while self.service.find_owner(self.partition).unwrap_or(owner) == owner {
                 sleep(LEADER_POLL_INTERVAL).await;
             }
             Err(Rejection::NotLeader)
@@ -342,7 +342,7 @@ impl Retry {
 
 /// Whether the error resolves once the partition has a leader with current metadata. A publish may
 /// have been stored despite the error.
-pub(crate) fn is_retriable(rejection: Rejection) -> bool {
+pub fn is_retriable(rejection: Rejection) -> bool {
     matches!(
         rejection,
         Rejection::NotLeader
@@ -402,7 +402,7 @@ fn is_read_only(request: &Request) -> bool {
 
 /// Calls `send` for each item, with at most `limit` responses outstanding, and returns the responses
 /// in order. `send` must enqueue its request before it returns, or the requests run sequentially.
-pub(super) async fn fan_out<T, F: Future>(
+pub(crate) async fn fan_out<T, F: Future>(
     limit: usize,
     items: impl IntoIterator<Item = T>,
     send: impl FnMut(T) -> F,

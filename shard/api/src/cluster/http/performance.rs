@@ -1,0 +1,20 @@
+//! `/v1/broker`: the latencies and the resource usage of this broker.
+
+use corelog_net::http::{HttpResponse, Problem};
+use corelog_net::operations::performance::LatencyQuery;
+
+use crate::http::context::RequestContext;
+
+pub(crate) async fn describe_latency(
+    context: &RequestContext,
+    query: &LatencyQuery,
+) -> Result<HttpResponse, Problem> {
+    let performance = context.service.performance();
+    let latency = performance.latency(query.tenant.as_deref()).await?;
+    Ok(HttpResponse::json(200, &latency))
+}
+
+pub(crate) async fn describe_resources(context: &RequestContext) -> Result<HttpResponse, Problem> {
+    let resources = context.service.performance().resources().await?;
+    Ok(HttpResponse::json(200, &resources))
+}

@@ -1,0 +1,4 @@
+//! Dead letters and their redrives.
+
+pub mod service;
+pub mod http;

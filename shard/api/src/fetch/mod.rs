@@ -1,0 +1,5 @@
+//! Reads and searches of records by offset.
+
+pub mod service;
+pub mod http;
+pub mod kafka;

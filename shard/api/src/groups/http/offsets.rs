@@ -1,0 +1,221 @@
+//! `POST /v1/groups/{group}/offsets:commit` and `offsets:reset`.
+
+use std::collections::BTreeMap;
+
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
+use corelog_engine::metadata::{GroupType, Isolation};
+use corelog_engine::operation::DescribeGroup;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::request::{
+    Commit, FindOffset, FoundOffset, OffsetFetch, OffsetToCommit, PartitionDescription,
+};
+use corelog_engine::tenant::{GroupAccess, TopicAccess};
+use corelog_net::http::offsets::{commit_response, validate_commit};
+use corelog_net::http::reset::{
+    ResetOffset, ResetRequest, check_consumers, lease_warning, offset_query, reset_out_of_range,
+    reset_response, resolve_target, validate_reset,
+};
+use corelog_net::http::{HttpResponse, Problem, RetainedRange};
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
+
+use crate::http::context::{RequestContext, entry_work, offload_if_large};
+use crate::share;
+
+/// Commits the group's offsets.
+pub(crate) async fn commit_offsets(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    context.service.require_group(GroupAccess::Read, group)?;
+    let request = context.parse(validate_commit).await?;
+    context
+        .reserve_offsets(group, request.offsets.len())
+        .await?;
+    let service = &context.service;
+    let mut commit = Commit {
+        fence: request.fence.clone(),
+        offsets: Vec::new(),
+        is_reset: false,
+    };
+    let mut partitions = Vec::with_capacity(request.offsets.len());
+    for entry in &request.offsets {
+        consume_budget().await;
+        let partition =
+            service
+                .partitions()
+                .find_for(TopicAccess::Read, &entry.topic, entry.partition.get());
+        partitions.push(partition);
+        commit
+            .offsets
+            .extend(partition.map(|partition| OffsetToCommit {
+                partition,
+                offset: entry.offset.into(),
+                leader_epoch: None,
+                metadata: entry.metadata.clone(),
+            }));
+    }
+    // A broker to which the commit is forwarded then checks each topic once.
+    commit.offsets.sort_by_key(|entry| entry.partition);
+    let results = BTreeMap::from_iter(service.offsets().commit_within_log(group, commit).await?);
+    let result = |id| *results.get(&id).ok_or(Rejection::CoordinatorUnavailable)?;
+    let outcomes: Vec<_> = partitions.iter().map(|id| id.and_then(result)).collect();
+    let work = entry_work(outcomes.len());
+    Ok(offload_if_large(service, work, move || commit_response(&request, &outcomes)).await)
+}
+
+/// Resets the group's offsets to an offset or a timestamp. For a consumer group, this is atomic
+/// across the requested partitions.
+pub(crate) async fn reset_offsets(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    let request = context.parse(validate_reset).await?;
+    let partitions = partitions_to_reset(context, &request).await?;
+    context.reserve_offsets(group, partitions.len()).await?;
+    let described = context.service.groups().call(group, DescribeGroup).await?;
+    let mut warnings = Vec::from_iter(check_consumers(&described)?);
+    let log_state = context.service.partitions().describe(&partitions).await;
+    let mut log_state: Vec<PartitionDescription> =
+        log_state.into_iter().collect::<Result<_, Rejection>>()?;
+    if request.isolation == Isolation::ReadCommitted {
+        for log in &mut log_state {
+            log.high_watermark = log.stable_end();
+        }
+    }
+    let found = find_offsets(context, &request, &partitions).await?;
+    let mut targets = Vec::with_capacity(partitions.len());
+    let mut retained = Vec::new();
+    for ((partition, log_state), found) in partitions.iter().zip(&log_state).zip(&found) {
+        match resolve_target(request.target, log_state, found.as_ref()) {
+            Ok(offset) => targets.push((*partition, offset)),
+            Err(_) => retained.push(RetainedRange {
+                topic: request.topic.clone(),
+                partition: partition.partition.get(),
+                log_start_offset: log_state.log_start_offset.get(),
+                high_watermark: log_state.high_watermark.get(),
+            }),
+        }
+    }
+    if !retained.is_empty() {
+        let work = entry_work(retained.len());
+        let encode = move || reset_out_of_range(&request, &retained);
+        return Ok(offload_if_large(&context.service, work, encode).await);
+    }
+    let previous = if described.group_type == GroupType::Share {
+        let (previous, leased) =
+            share::http::reset(&context.service, group, &targets, request.dry_run).await?;
+        warnings.extend(lease_warning(leased));
+        previous
+    } else {
+        let previous = previous_offsets(context, group, &partitions).await?;
+        if !request.dry_run {
+            commit_targets(context, group, &targets).await?;
+        }
+        previous
+    };
+    let to_reset_offset = |(partition, offset): &(PartitionId, Offset)| ResetOffset {
+        partition: partition.partition.get(),
+        previous_offset: previous.get(partition).map(|offset| offset.get()),
+        offset: offset.get(),
+    };
+    let offsets: Vec<ResetOffset> = targets.iter().map(to_reset_offset).collect();
+    Ok(reset_response(&request, &offsets, warnings))
+}
+
+async fn partitions_to_reset(
+    context: &RequestContext,
+    request: &ResetRequest,
+) -> Result<Vec<PartitionId>, DetailedRejection> {
+    let service = &context.service;
+    let topic = &request.topic;
+    let find = |index: &PartitionIndex| service.partitions().require(topic, index.get());
+    match &request.partitions {
+        Some(selected) => {
+            // Any further index would follow one that does not exist.
+            let count = service
+                .topics()
+                .read(topic, |topic| topic.partition_count())?;
+            let up_to_first_unknown = selected.iter().take(count as usize + 1);
+            collect_yielding(up_to_first_unknown.map(find))
+                .await
+                .into_iter()
+                .collect()
+        }
+        None => service
+            .topics()
+            .read(topic, |topic| topic.iter().map(|(id, _)| id).collect()),
+    }
+}
+
+/// Looks up each partition's offset for the target timestamp. All entries are `None` if the target
+/// is not a timestamp.
+async fn find_offsets(
+    context: &RequestContext,
+    request: &ResetRequest,
+    partitions: &[PartitionId],
+) -> Result<Vec<Option<FoundOffset>>, Problem> {
+    let Some(query) = offset_query(request.target) else {
+        return Ok(vec![None; partitions.len()]);
+    };
+    let lookups = partitions.iter().map(|&partition| FindOffset {
+        partition,
+        query,
+        leader_epoch: None,
+        isolation: request.isolation,
+        reader: None,
+    });
+    let results = context
+        .service
+        .partitions()
+        .call_each(lookups.map(Ok))
+        .await;
+    results.into_iter().map(|found| Ok(Some(found?))).collect()
+}
+
+async fn previous_offsets(
+    context: &RequestContext,
+    group: &str,
+    partitions: &[PartitionId],
+) -> Result<BTreeMap<PartitionId, Offset>, Problem> {
+    let action = OffsetFetch {
+        fence: None,
+        partitions: Some(partitions.to_vec()),
+        requires_stable: false,
+    };
+    let offsets = context.service.groups().call(group, action).await?;
+    let offsets = offsets.into_iter();
+    Ok(offsets
+        .filter_map(|stored| Some((stored.partition, stored.offset.position()?)))
+        .collect())
+}
+
+/// Commits the offsets atomically: one commit is one append.
+async fn commit_targets(
+    context: &RequestContext,
+    group: &str,
+    targets: &[(PartitionId, Offset)],
+) -> Result<(), Problem> {
+    let to_store = |(partition, offset): &(PartitionId, Offset)| OffsetToCommit {
+        partition: *partition,
+        offset: (*offset).into(),
+        leader_epoch: None,
+        metadata: String::new(),
+    };
+    let commit = Commit {
+        fence: None,
+        offsets: targets.iter().map(to_store).collect(),
+        is_reset: true,
+    };
+    let stored = context.service.offsets().reset(group, commit).await;
+    match stored {
+        Ok(stored) => {
+            for (_, result) in stored {
+                result?;
+            }
+            Ok(())
+        }
+        // A member joined after the check that the group is empty.
+        Err(Rejection::UnknownMember) => Err(Rejection::NonEmptyGroup.into()),
+        Err(rejection) => Err(rejection.into()),
+    }
+}

@@ -1,0 +1,434 @@
+//! Collects the lag and the share state of the groups that this broker coordinates.
+//!
+//! Invariants:
+//! 1. A topic's lag covers all of its partitions or is omitted. A topic is included if the group
+//!    leases from it or has committed to any of its partitions.
+//!    In partitions without a commit, all records count as
+//!    lag, as in [`crate::groups::http::lag`].
+//! 2. The number of groups queried, the number of series and the collection time are bounded.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use corelog_engine::fairness::SharedLimit;
+use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TenantId, TopicId};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::PartitionDescription;
+use corelog_runtime::{clock, timeout};
+
+use super::exposition::Labels;
+use super::groups::ShareMetrics;
+use super::selection::{magnitude, select_fairly};
+use crate::fetch::service::ReadPosition;
+use crate::groups::http::lag::combine;
+use crate::groups::service::lag::ShareStatuses;
+use crate::groups::service::offsets::Positions;
+use crate::mesh::CoreReport;
+use crate::service::{Routing, Service};
+
+/// Maximum number of groups queried.
+const GROUPS_MAX: usize = 1_000;
+
+/// The [`SharedLimit`] on (group, topic) series.
+const LAGS_MAX: usize = 1_000;
+
+/// Maximum number of committed offsets exported.
+const OFFSETS_MAX: usize = 1_000;
+
+/// Smaller lags rank equally in the selection of offsets, so that a group that keeps up does not change it.
+const RANKED_LAG_MIN: u64 = 1_000;
+
+/// Lags that are not collected within this time are omitted.
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The age of unread records costs a read, so it covers this many partitions per series: those with the
+/// largest backlog. Partitions without a message do not count.
+const AGE_LOOKUPS_MAX: usize = 16;
+
+/// Maximum number of further partitions, over all series, that are searched in case the first ones have no message.
+const SPARE_CURSORS_MAX: usize = 100_000;
+
+/// The state of the source partitions.
+type Logs = BTreeMap<PartitionId, Result<PartitionDescription, Rejection>>;
+
+/// The metrics of the groups that this broker coordinates.
+#[derive(Debug, Default)]
+pub(super) struct GroupLags {
+    pub series: Vec<GroupMetrics>,
+    pub offsets: Vec<CommittedOffset>,
+    /// Groups that were not queried, or that lack the series of a topic.
+    pub omitted_groups: usize,
+    /// Offsets of `series` that are not in `offsets`.
+    pub omitted_offsets: usize,
+}
+
+impl GroupLags {
+    fn add_offsets(&mut self, new: impl Iterator<Item = CommittedOffset>) {
+        self.offsets.extend(new);
+        // Trimming sorts, so it is not done for every series.
+        if self.offsets.len() > 2 * OFFSETS_MAX {
+            self.trim_offsets();
+        }
+    }
+
+    /// Keeps the offsets with the largest lag.
+    fn trim_offsets(&mut self) {
+        let offsets = std::mem::take(&mut self.offsets);
+        let count = offsets.len();
+        self.offsets = select_fairly(offsets, OFFSETS_MAX, |offset| {
+            let lag = Reverse(magnitude(offset.lag / RANKED_LAG_MIN));
+            (offset.tenant, (lag, offset.series, offset.partition))
+        });
+        self.omitted_offsets += count - self.offsets.len();
+    }
+}
+
+/// The position of a group in one partition.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CommittedOffset {
+    pub tenant: TenantId,
+    /// An index into [`GroupLags::series`].
+    pub series: usize,
+    pub partition: u32,
+    pub offset: Offset,
+    pub lag: u64,
+}
+
+/// The metrics of one group and topic.
+#[derive(Debug, Default)]
+pub(super) struct GroupMetrics {
+    pub labels: Labels,
+    pub records: u64,
+    /// Those of the records that wait for a redrive or a skip.
+    pub paused_records: u64,
+    pub bytes: u64,
+    pub age_ms: Option<u64>,
+    /// Records per second by which the lag shrinks.
+    pub net_rate: Option<f64>,
+    pub retention_percent: u64,
+    pub share: Option<ShareMetrics>,
+}
+
+/// A series whose age is not yet known.
+#[derive(Default)]
+struct Series {
+    metrics: GroupMetrics,
+    retention_ms: Option<u64>,
+    oldest_parked_ms: Option<u64>,
+    group: String,
+    /// The partitions with records that must still be read, the largest backlog first.
+    cursors: Vec<Cursor>,
+    /// The partition, committed offset and lag of each partition with a commit.
+    offsets: Vec<(u32, Offset, u64)>,
+}
+
+/// The oldest record that a group must still read from a partition.
+struct Cursor {
+    partition: PartitionId,
+    offset: Offset,
+    /// The size of the records from there.
+    bytes: u64,
+    /// The offsets that count toward the lag without having been read.
+    unread: Range<u64>,
+}
+
+impl Series {
+    /// Also removes the offsets without a message from the lag, as far as it passes them.
+    async fn look_up_age(&mut self, service: &Service) -> Option<()> {
+        let age = |timestamp_ms| clock::now().wall.0.saturating_sub(timestamp_ms);
+        let positions = Vec::from_iter(self.cursors.iter().map(|cursor| ReadPosition {
+            partition: cursor.partition,
+            offset: cursor.offset,
+            isolation: service.lag().isolation(&self.group, cursor.partition),
+        }));
+        let found = service
+            .lag()
+            .next_messages(&positions, AGE_LOOKUPS_MAX)
+            .await;
+        for Cursor {
+            partition, unread, ..
+        } in &self.cursors
+        {
+            let end = found.get(partition).map_or(0, |next| next.offset.get());
+            let empty = end.min(unread.end).saturating_sub(unread.start);
+            self.metrics.records = self.metrics.records.saturating_sub(empty);
+        }
+        if self.metrics.records == 0 {
+            self.metrics.bytes = 0;
+            self.metrics.retention_percent = 0;
+        }
+        let mut largest = self.cursors.iter().take(AGE_LOOKUPS_MAX);
+        let is_known = |cursor: &Cursor| {
+            let next = found.get(&cursor.partition);
+            next.is_some_and(|next| next.is_final)
+        };
+        if !largest.all(is_known) {
+            return None;
+        }
+        let mut age_ms = 0;
+        for timestamp_ms in found.values().filter_map(|next| next.timestamp_ms) {
+            age_ms = age(timestamp_ms.try_into().ok()?).max(age_ms);
+        }
+        let metrics = &mut self.metrics;
+        metrics.retention_percent = metrics
+            .retention_percent
+            .max(percent(age_ms, self.retention_ms));
+        metrics.age_ms = Some(self.oldest_parked_ms.map_or(0, age).max(age_ms));
+        Some(())
+    }
+}
+
+fn percent(used: u64, limit: Option<u64>) -> u64 {
+    limit.map_or(0, |limit| used.saturating_mul(100) / limit.max(1))
+}
+
+/// Returns the metrics of each group and topic.
+pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreReport)]) -> GroupLags {
+    let local = cores.iter().flat_map(|(_, core)| &core.partitions);
+    let mut logs: Logs = local.map(|(id, log)| (*id, Ok(*log))).collect();
+    service.lag().retain_current(&mut logs);
+    // Retries for one offline partition would use up the time of all other groups.
+    let service = &service.with_routing(Routing::ClusterWithoutRetries);
+    let mut collected = Vec::<Series>::new();
+    let mut observed = Vec::new();
+    let mut result = GroupLags::default();
+    let collect_all = async {
+        let mut limit = SharedLimit::new(LAGS_MAX);
+        let mut spare_cursors = SPARE_CURSORS_MAX;
+        let groups = service.groups().coordinated().await;
+        result.omitted_groups = groups.len();
+        for (tenant, group) in select_groups(groups) {
+            if !limit.fits(tenant, 1) {
+                continue;
+            }
+            let Ok(mut positions) = service.offsets().positions_in(tenant, &group).await else {
+                continue;
+            };
+            let shares = service.lag().share_statuses(tenant, &group).await;
+            for partition in shares.keys() {
+                positions.entry(*partition).or_default();
+            }
+            describe_remote_logs(service, &positions, &mut logs).await;
+            let mut missing = BTreeSet::from_iter(positions.keys().map(|id| id.topic));
+            missing.retain(|id| service.catalog(|catalog| catalog.topic(*id).is_ok()));
+            for (id, mut series) in topic_series(&positions, &shares, &logs) {
+                service.catalog(|catalog| {
+                    if !limit.fits(tenant, 1) {
+                        return;
+                    }
+                    let Some(topic) = catalog.topic(id).ok() else {
+                        return;
+                    };
+                    limit.add(tenant, 1);
+                    missing.remove(&id);
+                    series.metrics.labels = vec![
+                        ("tenant", topic.tenant.clone()),
+                        ("group", group.clone()),
+                        ("topic", topic.name.clone()),
+                    ];
+                    let unread_bytes = series.cursors.first().map_or(0, |cursor| cursor.bytes);
+                    series.metrics.retention_percent =
+                        percent(unread_bytes, topic.settings.retention_bytes);
+                    series.retention_ms = topic.settings.retention_ms;
+                    series.group.clone_from(&group);
+                    series.cursors.truncate(AGE_LOOKUPS_MAX + spare_cursors);
+                    series.cursors.shrink_to_fit();
+                    spare_cursors -= series.cursors.len().saturating_sub(AGE_LOOKUPS_MAX);
+                    observed.push((tenant, group.clone(), id));
+                    let offsets = std::mem::take(&mut series.offsets).into_iter();
+                    result.add_offsets(offsets.map(|(partition, offset, lag)| CommittedOffset {
+                        tenant,
+                        series: collected.len(),
+                        partition,
+                        offset,
+                        lag,
+                    }));
+                    collected.push(series);
+                });
+            }
+            result.omitted_groups -= usize::from(missing.is_empty());
+        }
+    };
+    // On timeout, return the values collected so far.
+    timeout(COLLECT_TIMEOUT, collect_all).await;
+    let look_up_ages = async {
+        for series in &mut collected {
+            series.look_up_age(service).await;
+        }
+    };
+    timeout(COLLECT_TIMEOUT, look_up_ages).await;
+    let records = collected.iter().map(|series| series.metrics.records);
+    let observed = observed.into_iter().zip(records).collect();
+    let rates = service.lag().rates(observed).await.unwrap_or_default();
+    for (series, rate) in collected.iter_mut().zip(rates) {
+        series.metrics.net_rate = rate;
+    }
+    result.trim_offsets();
+    result.series = collected.into_iter().map(|series| series.metrics).collect();
+    result
+}
+
+/// Selects the groups to query: round robin over the tenants, and by name within a tenant.
+fn select_groups(mut groups: Vec<(TenantId, String)>) -> Vec<(TenantId, String)> {
+    groups.sort_unstable();
+    let by_tenant = groups.chunk_by(|(left, _), (right, _)| left == right);
+    let mut ranked = Vec::from_iter(by_tenant.flat_map(|groups| (0..GROUPS_MAX).zip(groups)));
+    ranked.sort_unstable();
+    ranked
+        .into_iter()
+        .take(GROUPS_MAX)
+        .map(|(_, group)| group.clone())
+        .collect()
+}
+
+/// Queries the leaders of partitions without a current local replica, once per partition and scrape.
+async fn describe_remote_logs(service: &Service, positions: &Positions, logs: &mut Logs) {
+    let missing = Vec::from_iter(
+        positions
+            .keys()
+            .filter(|id| !logs.contains_key(id))
+            .copied(),
+    );
+    let described = service.partitions().describe(&missing).await;
+    logs.extend(missing.into_iter().zip(described));
+}
+
+/// Returns the series of each topic whose partitions are all available.
+fn topic_series(
+    positions: &Positions,
+    shares: &ShareStatuses,
+    logs: &Logs,
+) -> Vec<(TopicId, Series)> {
+    let lags = Vec::from_iter(combine(
+        positions,
+        shares,
+        positions.keys().map(|id| logs[id]),
+    ));
+    let topics = lags
+        .chunk_by(|(left, _), (right, _)| left.topic == right.topic)
+        .filter_map(|lags| {
+            let mut series = Series::default();
+            let mut statuses = Vec::new();
+            let metrics = &mut series.metrics;
+            for (id, lag) in lags {
+                let stats = lag.stats.ok()?;
+                metrics.records = metrics.records.saturating_add(lag.records(&stats));
+                metrics.paused_records =
+                    metrics.paused_records.saturating_add(lag.paused_records());
+                metrics.bytes = metrics.bytes.saturating_add(lag.bytes(&stats));
+                let unread_from = lag.first_unread().unwrap_or(stats.high_watermark);
+                series.cursors.extend(lag.cursor().map(|offset| Cursor {
+                    partition: *id,
+                    offset,
+                    bytes: stats.bytes_from(Some(offset)),
+                    unread: unread_from.get()..stats.high_watermark.get(),
+                }));
+                let offset = |offset| (lag.partition, offset, lag.records(&stats));
+                series.offsets.extend(lag.committed.map(offset));
+                statuses.extend(shares.get(id).and_then(|share| share.status.as_ref().ok()));
+            }
+            metrics.share = (statuses.len() == lags.len()).then(|| ShareMetrics::sum(&statuses));
+            series.oldest_parked_ms = statuses
+                .iter()
+                .filter_map(|status| status.oldest_timestamp_ms)
+                .min();
+            series.cursors.sort_by_key(|cursor| Reverse(cursor.bytes));
+            let (first, _) = lags.first()?;
+            Some((first.topic, series))
+        });
+    topics.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_engine::ids::{LeaderEpoch, PartitionIndex};
+
+    use super::*;
+
+    fn partition(topic: u8, index: u32) -> PartitionId {
+        PartitionId {
+            topic: TopicId([topic; 16]),
+            partition: PartitionIndex(index),
+        }
+    }
+
+    #[test]
+    fn lag_counts_retained_records_and_omits_incomplete_topics() {
+        let range = |start, end| {
+            Ok(PartitionDescription {
+                leader_epoch: LeaderEpoch(1),
+                log_start_offset: Offset(start),
+                high_watermark: Offset(end),
+                log_end_offset: Offset(end),
+                log_bytes: 0,
+                remote: None,
+                compaction: None,
+                last_stable_offset: None,
+            })
+        };
+        let ranges = Logs::from([
+            (partition(1, 0), range(0, 10)),
+            (partition(1, 1), range(50, 60)),
+            (partition(2, 0), range(0, 10)),
+            (partition(2, 1), Err(Rejection::NotLeader)),
+            (partition(3, 0), range(0, 10)),
+            (partition(3, 1), range(3, 7)),
+        ]);
+        let positions = Positions::from([
+            (partition(1, 0), Some(Offset(7))),
+            // Below the log start offset.
+            (partition(1, 1), Some(Offset(20))),
+            (partition(2, 0), None),
+            (partition(2, 1), None),
+            // The local replica may briefly lag the leader that the consumer reads from.
+            (partition(3, 0), Some(Offset(12))),
+            (partition(3, 1), None),
+        ]);
+        let lags = BTreeMap::from_iter(
+            topic_series(&positions, &ShareStatuses::new(), &ranges)
+                .iter()
+                .map(|(id, series)| (*id, series.metrics.records)),
+        );
+        assert_eq!(
+            lags,
+            BTreeMap::from([(TopicId([1; 16]), 13), (TopicId([3; 16]), 4)])
+        );
+    }
+
+    #[test]
+    fn offsets_with_the_largest_lag_are_kept() {
+        let mut lags = GroupLags::default();
+        for series in 0..5 {
+            lags.add_offsets((0..600).map(|partition| CommittedOffset {
+                tenant: TenantId(1),
+                series,
+                partition,
+                offset: Offset(1),
+                lag: match partition {
+                    599 => RANKED_LAG_MIN,
+                    _ => u64::from(partition),
+                },
+            }));
+        }
+        lags.trim_offsets();
+        let behind = lags
+            .offsets
+            .iter()
+            .filter(|offset| offset.partition == 599)
+            .count();
+        let counts = (lags.offsets.len(), lags.omitted_offsets, behind);
+        assert_eq!(counts, (OFFSETS_MAX, 2_000, 5));
+        // The small lags do not displace the first series.
+        let first = lags.offsets.iter().filter(|offset| offset.series == 0);
+        assert_eq!(first.count(), 600);
+    }
+
+    #[test]
+    fn groups_of_one_tenant_do_not_displace_those_of_another() {
+        let flood = (0..2 * GROUPS_MAX).map(|index| (TenantId(1), index.to_string()));
+        let selected = select_groups(flood.chain([(TenantId(2), "g".into())]).collect());
+        assert_eq!((selected.len(), selected[1].0), (GROUPS_MAX, TenantId(2)));
+    }
+}

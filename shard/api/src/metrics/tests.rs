@@ -1,0 +1,324 @@
+use std::collections::{BTreeSet, HashMap};
+
+use corelog_engine::disk::DiskLevel;
+use corelog_engine::disk_space::SpaceReport;
+use corelog_engine::health::{ClusterView, DriveHealth};
+use corelog_engine::ids::{
+    BrokerId, LeaderEpoch, Offset, PartitionId, PartitionIndex, TenantId, TopicId,
+};
+use corelog_engine::load::Traffic;
+use corelog_engine::quota::QuotaView;
+use corelog_engine::request::PartitionDescription;
+use corelog_engine::tenant::Quota;
+use corelog_net::operations::payloads::Direction;
+
+use super::group_lags::{CommittedOffset, GroupMetrics};
+use super::logs::{PartitionMetrics, TopicTotals};
+use super::tenants::TenantLimits;
+use super::*;
+use crate::counters::{AdmissionRejection, CloseReason, Counter, CounterValues, PastEndOutcome};
+use crate::latency::{Latencies, Sample, Selection};
+use crate::mesh::ReplicaActivity;
+
+const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
+
+fn latency() -> LatencyMetrics {
+    let sample = Sample {
+        total_us: 700,
+        stages: Default::default(),
+    };
+    let mut latencies = Latencies::default();
+    latencies.record_publish(sample);
+    latencies.record_for_tenant(TenantId(1), sample, |_| true);
+    let report = latencies.report(&Selection::Broker([TenantId(1)].into()));
+    LatencyMetrics {
+        cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
+        tenant_names: [(TenantId(1), "shop".into())].into(),
+    }
+}
+
+fn snapshot() -> Snapshot {
+    let partition = PartitionId {
+        topic: TopicId([1; 16]),
+        partition: PartitionIndex(0),
+    };
+    let activity = ReplicaActivity {
+        ingress: Traffic {
+            records: 20,
+            bytes: 3_000,
+        },
+        load: 0,
+        follower_lag: 8,
+    };
+    let mut report = CoreReport {
+        is_ready: true,
+        open_logs: 3,
+        logs: 4,
+        counters: Default::default(),
+        shard_counters: CounterValues::from([
+            (Counter::KafkaConnectionError(CloseReason::Body), 4),
+            (Counter::HttpConnectionError(CloseReason::Header), 1),
+            (Counter::HttpResponse("publish", 2), 6),
+            (Counter::KafkaUnsupported(Some(24)), 1),
+            (Counter::KafkaRequest("Fetch"), 5),
+            (Counter::HttpError("stale_receipt"), 1),
+            (Counter::KafkaError("JoinGroup", "INVALID_REQUEST"), 1),
+            (Counter::ProduceError("NOT_LEADER_OR_FOLLOWER"), 1),
+            (Counter::Rejected(AdmissionRejection::ExceedsBudget), 1),
+            (Counter::Authentication("PLAIN"), 1),
+            (Counter::AuthenticationFailure("PLAIN", "invalid"), 1),
+            (Counter::SessionClosed("revoked"), 1),
+            (Counter::AnonymousRequest, 1),
+            (Counter::Reauthentication, 1),
+            (Counter::CredentialVerification, 1),
+            (Counter::KeySetLoadFailure, 1),
+            (Counter::BudgetWait, 3),
+            (Counter::FailoverWait, 1),
+            (Counter::SearchedBytes, 1),
+            (Counter::SearchSkip, 1),
+            (Counter::TraceState("known"), 1),
+            (Counter::CommitWindow, 1),
+            (Counter::InboxWait, 1),
+            (Counter::ForwardingConnection, 1),
+            (Counter::LeaseReturned, 1),
+            (Counter::ShareCoreRequest, 1),
+            (Counter::PayloadUrl(Direction::Upload, "broker"), 1),
+            (Counter::PayloadTransfer(Direction::Download, "success"), 1),
+            (Counter::CommitPastEnd(PastEndOutcome::Stored), 2),
+        ]),
+        io_backend: corelog_runtime::IoBackend::Epoll,
+        budget_used_bytes: 10,
+        budget_bytes: 20,
+        tail_cache_bytes: 5,
+        hot_keys: Vec::new(),
+        load: 0,
+        leader_load: 0,
+        producer_state_bytes: 0,
+        producer_state_bytes_max: 0,
+        preallocated_bytes: 0,
+        connections_max: 9,
+        kafka_connections: 1,
+        http_connections: 2,
+        partitions: HashMap::new(),
+        activity: HashMap::from([(partition, activity)]),
+        share_stalls: Vec::new(),
+        share_memory_bytes: 0,
+        open_transactions: 2,
+        oldest_transaction_ms: 7_500,
+        io_totals: Default::default(),
+        busy_us: 0,
+        tenant_cpu: Vec::new(),
+        tenant_disk: Vec::new(),
+        drives: Vec::new(),
+        disk_operations: corelog_shard::disk_queue::QueueDepths {
+            in_flight: 128,
+            waiting: 6,
+        },
+        disk_level: DiskLevel::Low,
+    };
+    let counters = &mut report.counters;
+    counters.publishes = 7;
+    report.counters.record_rejection(Rejection::Overloaded);
+    report.counters.record_rejection(Rejection::Overloaded);
+    let log = PartitionDescription {
+        leader_epoch: LeaderEpoch(1),
+        log_start_offset: Offset(10),
+        high_watermark: Offset(30),
+        log_end_offset: Offset(30),
+        log_bytes: 4_000,
+        remote: None,
+        compaction: None,
+        last_stable_offset: None,
+    };
+    let topic = || ("topic", String::from("a\"b"));
+    let mut view = ClusterView::default();
+    view.controller = Some(BrokerId(2));
+    let vitals = view.vitals.insert(Default::default());
+    vitals.read_ms = Some(Default::default());
+    let losses = &mut vitals.loss_permille;
+    losses.entry(BrokerId(2)).or_default().typical = 25;
+    let mut usage = QuotaView::default();
+    for quota in Quota::ALL {
+        usage.totals.add_used(TenantId(1), quota, 7);
+    }
+    usage.broker.add_used(TenantId(1), Quota::Groups, 2);
+    Snapshot {
+        tenants: TenantMetrics {
+            view: usage.into(),
+            tenants: [(
+                TenantId(1),
+                TenantLimits {
+                    name: "shop".into(),
+                    quotas: [(Quota::Groups, 5)].into(),
+                },
+            )]
+            .into(),
+        },
+        tls_files: ["client", "peer"].map(|listener| {
+            (
+                listener,
+                FileStatus {
+                    expiries: vec![("tls_certificate_file", 1)],
+                    ..FileStatus::default()
+                },
+            )
+        }),
+        control_faults: Default::default(),
+        cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
+        cores_expected: 2,
+        latency: latency(),
+        scheduling: SchedulingMetrics(vec![Default::default()]),
+        logs: LogMetrics {
+            partitions: vec![(
+                vec![topic(), ("partition", String::from("0"))],
+                PartitionMetrics { log, activity },
+            )],
+            topics: vec![(vec![topic()], TopicTotals::default())],
+            omitted_partitions: 11,
+            omitted_topics: 0,
+        },
+        group_lags: GroupLags {
+            series: vec![GroupMetrics {
+                labels: vec![("group", String::from("g")), topic()],
+                records: 9,
+                age_ms: Some(1),
+                net_rate: Some(3.0),
+                share: Some(Default::default()),
+                ..GroupMetrics::default()
+            }],
+            offsets: vec![CommittedOffset {
+                tenant: TenantId(1),
+                series: 0,
+                partition: 2,
+                offset: Offset(21),
+                lag: 9,
+            }],
+            ..GroupLags::default()
+        },
+        partition_sums: PartitionCounts {
+            partitions: 5,
+            leaderless: 1,
+            changing_leader: 0,
+            under_replicated: 2,
+            raising_replication: 0,
+            misplaced_replicas: 0,
+            misplaced_leaders: 0,
+        },
+        health: HealthMetrics {
+            view: view.into(),
+            drives: vec![DriveHealth {
+                incoming_bytes: 0,
+                id: Default::default(),
+                path: String::from("/mnt/a"),
+                state: Default::default(),
+                is_draining: false,
+                space: Some(SpaceReport {
+                    capacity_bytes: 9,
+                    free_bytes: 4,
+                    full_in_ms: Some(90_000),
+                    ..SpaceReport::default()
+                }),
+            }],
+            dropped_audit_entries: vec![("denied", 1)],
+            ..HealthMetrics::default()
+        },
+        resident_bytes: Some(1),
+        uptime_seconds: 60,
+        broker: String::from("1"),
+        recoveries: 0,
+        store: None,
+        now_ms: 0,
+        zone: String::from("a"),
+        cluster: String::from("c"),
+    }
+}
+
+fn exposed() -> String {
+    encode_snapshot(snapshot()).unwrap()
+}
+
+#[test]
+fn counters_gauges_and_labels_are_exposed() {
+    let text = exposed();
+    for line in [
+        "# TYPE corelog_publishes counter",
+        "corelog_publishes_total{core=\"1\"} 7",
+        "corelog_request_errors_total{core=\"0\",reason=\"throttling_quota_exceeded\"} 2",
+        "corelog_connection_errors_total{core=\"0\",protocol=\"kafka\",reason=\"malformed_body\"} 4",
+        "corelog_http_requests_total{core=\"1\",route=\"publish\",status=\"2xx\"} 6",
+        "corelog_kafka_requests_total{core=\"1\",api=\"Fetch\"} 5",
+        "corelog_memory_budget_waits_total{core=\"0\"} 3",
+        "corelog_disk_operations{core=\"1\",state=\"waiting\"} 6",
+        "corelog_disk_level{level=\"low\"} 1",
+        "corelog_disk_level{level=\"full\"} 0",
+        "corelog_connections{core=\"0\",protocol=\"http\"} 2",
+        "corelog_partition_high_watermark{topic=\"a\\\"b\",partition=\"0\"} 30",
+        "corelog_partition_published_records_total{topic=\"a\\\"b\",partition=\"0\"} 20",
+        "corelog_partition_published_bytes_total{topic=\"a\\\"b\",partition=\"0\"} 3000",
+        "corelog_partition_follower_lag_records{topic=\"a\\\"b\",partition=\"0\"} 8",
+        "corelog_group_committed_offset{group=\"g\",topic=\"a\\\"b\",partition=\"2\"} 21",
+        "corelog_metrics_omitted{kind=\"partition\"} 11",
+        "corelog_group_lag_records{group=\"g\",topic=\"a\\\"b\"} 9",
+        "# TYPE corelog_publish_duration_seconds histogram",
+        "corelog_publish_duration_seconds_sum{core=\"0\"} 0.0007",
+        "corelog_publish_duration_seconds_count{core=\"0\"} 1",
+        "corelog_publish_duration_seconds_bucket{le=\"0.0005\",core=\"0\"} 0",
+        "corelog_publish_duration_seconds_bucket{le=\"0.001\",core=\"0\"} 1",
+        "corelog_publish_duration_seconds_bucket{le=\"+Inf\",core=\"0\"} 1",
+        "corelog_publish_stage_duration_seconds_sum{stage=\"queue\"} 0.0014",
+        "corelog_tenant_publish_duration_seconds_count{tenant=\"shop\"} 2",
+        "corelog_tenant_publish_stage_microseconds_total{tenant=\"shop\",stage=\"queue\"} 1400",
+        "corelog_cluster_under_replicated_partitions 2",
+        "corelog_follower_lag_records{core=\"1\"} 8",
+        "corelog_process_resident_bytes 1",
+        "corelog_controller_id 2",
+        "corelog_oldest_open_transaction_seconds{core=\"0\"} 7",
+        "corelog_disk_free_bytes 4",
+        "corelog_drive_full_in_seconds{drive=\"/mnt/a\"} 90",
+        "corelog_link_loss_ratio{peer=\"2\"} 0.025",
+        "# EOF",
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+    }
+}
+
+#[test]
+fn partitions_that_need_attention_precede_busy_and_idle_ones() {
+    let idle = snapshot().logs.partitions[0].1;
+    let [mut busy, mut lagging, mut blocked] = [idle; 3];
+    busy.activity.load = u64::MAX;
+    lagging.activity.follower_lag = 5_000;
+    blocked.log.last_stable_offset = Some(Offset(29));
+    assert!(idle.priority() < busy.priority());
+    assert!(busy.priority() < lagging.priority().min(blocked.priority()));
+}
+
+#[test]
+fn exposed_metrics_match_documentation() {
+    let text = exposed();
+    let metric_name = |line: &str| {
+        let name = line.split(['{', ' ']).next().unwrap_or("");
+        // Strip the `_sum`, `_count` and `_bucket` suffixes of histograms.
+        let end = name.find("_seconds_").map(|at| at + "_seconds".len());
+        name[..end.unwrap_or(name.len())].to_owned()
+    };
+    let exposed: BTreeSet<String> = text
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(metric_name)
+        .collect();
+    let rows = REFERENCE
+        .lines()
+        .filter(|line| line.starts_with("| `corelog_"));
+    let cells = rows.filter_map(|line| line.split('|').nth(1));
+    let documented: BTreeSet<String> = cells
+        .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+        .map(str::to_owned)
+        .collect();
+    assert_eq!(exposed, documented);
+}
+
+#[test]
+fn resident_bytes_reports_process_memory() {
+    assert!(resident_bytes().unwrap() > 1 << 20);
+}

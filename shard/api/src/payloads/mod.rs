@@ -1,0 +1,5 @@
+//! Large payloads, which are kept in the object store.
+
+pub mod service;
+pub mod http;
+pub mod kafka;

@@ -1,0 +1,375 @@
+//! One Kafka connection: a reader task starts requests, and a writer task sends their responses.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_engine::producer::ConnectionOrder;
+use corelog_engine::time::Monotonic;
+use corelog_net::kafka::{Addressing, TopicKey};
+use corelog_runtime::{Stream, clock, spawn_local, tenants, timeout};
+use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported_api_versions};
+use corelog_wire::{ApiKey, DecodeLimits};
+
+use super::frame_reader::FrameReader;
+use super::oversized::read_without_records;
+use super::response_queue::{InFlightRequest, ResponseQueue};
+use super::response_writer::ResponseWriter;
+use super::sasl::Exchange;
+use super::{dispatch, request_limits};
+use crate::authentication::Session;
+use crate::connection_limit::ConnectionSlot;
+use crate::counters::Counter;
+use crate::fetch::kafka::sessions::FetchSessions;
+use crate::kafka::call::{Call, Disconnect, Pending, ResponseAction};
+use crate::kafka::client_library::ClientLibrary;
+use crate::kafka::response_memory::ResponseMemory;
+use crate::kafka::throttle;
+use crate::kafka::throttle::{ConnectionThrottle, Throttle};
+use crate::quotas::RequestKind;
+use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
+use crate::service::{Routing, Service};
+use crate::shard::{FetchWatcher, InFlightGuard, Shard};
+use crate::share::kafka::sessions::ShareSessions;
+
+/// How long pending responses are still sent after a half-close or the start of shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// State shared by the handlers of one connection.
+pub(super) struct Connection {
+    /// The core that serves the connection.
+    pub shard: Rc<Shard>,
+    /// The connection's fetch sessions. A client that reconnects must open a new session.
+    pub sessions: Rc<FetchSessions>,
+    /// The partitions that the connection reads, with or without a session.
+    pub watcher: OnceCell<Rc<FetchWatcher>>,
+    /// The connection's share sessions.
+    pub share_sessions: Rc<ShareSessions>,
+    /// Incremented on each fetch to rotate the partition that is read first.
+    fetch_rotation: Cell<usize>,
+    /// Batches rejected before they reached the core that owns their partition.
+    pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
+    pub library: Rc<ClientLibrary>,
+    /// Delays the requests that exceed the tenant's quotas.
+    pub throttle: ConnectionThrottle,
+    response_memory: Rc<ResponseMemory>,
+    service: Service,
+    addressing: Addressing,
+    routing: Routing,
+    session: Rc<Session>,
+    stream: Stream,
+}
+
+impl Connection {
+    /// The rotation of the next fetch.
+    pub fn next_rotation(&self) -> usize {
+        let rotation = self.fetch_rotation.get();
+        self.fetch_rotation.set(rotation.wrapping_add(1));
+        rotation
+    }
+}
+
+/// Serves a connection and returns the reason it closed.
+pub(super) async fn serve(
+    shard: &Rc<Shard>,
+    stream: Stream,
+    node: Option<u16>,
+    slot: &ConnectionSlot,
+    session: &Rc<Session>,
+) -> Disconnect {
+    let is_local_port = |port| {
+        stream
+            .local_address()
+            .is_ok_and(|address| address.port() == port)
+    };
+    let is_external = shard.settings().external_port.is_some_and(is_local_port);
+    let (routing, addressing) = match node {
+        Some(node) => (Routing::VirtualNode(node), Addressing::Cores),
+        None if is_external => (Routing::Broker, Addressing::External),
+        None => (Routing::Broker, Addressing::Brokers),
+    };
+    let mut reader = FrameReader::new(stream.clone());
+    let throttle = ConnectionThrottle::default();
+    let exchange = Exchange::new(shard, session, &throttle, &stream, &mut reader, routing);
+    let library = Rc::new(ClientLibrary::default());
+    let service = match exchange.identify(&library).await {
+        Ok(service) => service,
+        Err(reason) => return reason,
+    };
+    if let Err(reason) = throttle.count(&service, RequestKind::Other).await {
+        return reason;
+    }
+    let connection = Connection {
+        shard: Rc::clone(shard),
+        service,
+        sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
+        watcher: OnceCell::new(),
+        share_sessions: Rc::default(),
+        fetch_rotation: Cell::new(0),
+        producer_order: RefCell::default(),
+        library,
+        response_memory: Rc::default(),
+        throttle,
+        addressing,
+        routing,
+        session: Rc::clone(session),
+        stream: stream.clone(),
+    };
+    let queue = ResponseQueue::new(shard.settings().startup.request_bytes_per_connection);
+    let writer_close_reason: Rc<Cell<Option<Disconnect>>> = Rc::default();
+    let writer = spawn_local(write_loop(
+        ResponseWriter::new(stream),
+        queue.clone(),
+        Rc::clone(&writer_close_reason),
+    ));
+    let reader_close_reason = read_loop(&connection, &queue, reader, slot).await;
+    connection.share_sessions.is_disconnected.set(true);
+    if matches!(
+        reader_close_reason,
+        Disconnect::ClientClosed | Disconnect::Stopping
+    ) {
+        // After a half-close or during shutdown, the client may still be waiting for responses.
+        timeout(DRAIN_TIMEOUT, queue.drained()).await;
+    }
+    // The remaining responses cannot be delivered. Dropping them cancels waiting fetches and joins.
+    writer.cancel().await;
+    writer_close_reason.take().unwrap_or(reader_close_reason)
+}
+
+async fn read_loop(
+    connection: &Connection,
+    queue: &ResponseQueue,
+    mut reader: FrameReader,
+    slot: &ConnectionSlot,
+) -> Disconnect {
+    loop {
+        if let Err(reason) = read_request(connection, queue, &mut reader, slot).await {
+            return reason;
+        }
+    }
+}
+
+async fn read_request(
+    connection: &Connection,
+    queue: &ResponseQueue,
+    reader: &mut FrameReader,
+    slot: &ConnectionSlot,
+) -> Result<(), Disconnect> {
+    let bytes = reader.next_length(|| queue.is_idle()).await?;
+    let mut arrived_at = clock::monotonic();
+    connection.service.assign_task();
+    tenants::yield_if_due().await;
+    if connection.shard.is_stopping() {
+        return Err(Disconnect::Stopping);
+    }
+    // Responses would name former leaders. Clients ask another broker after a disconnect.
+    if connection.shard.has_hung_disk() {
+        return Err(Disconnect::Io(std::io::Error::other(
+            "the broker's disk is hung",
+        )));
+    }
+    if !queue.wait_for_capacity(bytes).await {
+        return Err(Disconnect::ClientClosed);
+    }
+    let shard = &connection.shard;
+    let api = reader.peek_api(bytes).await?;
+    let session = &connection.session;
+    if api == Some(ApiKey::SaslHandshake) {
+        connection
+            .throttle
+            .admit(&connection.service, api, bytes)
+            .await?;
+        queue.drained().await;
+        let exchange = Exchange::new(
+            shard,
+            session,
+            &connection.throttle,
+            &connection.stream,
+            reader,
+            connection.routing,
+        );
+        // Boxing keeps the state of this rare case out of every request's future.
+        Box::pin(exchange.authenticate(bytes)).await?;
+        shard.counters.increment(Counter::Reauthentication);
+        return Ok(());
+    }
+    if session.user().is_none() {
+        shard.counters.increment(Counter::AnonymousRequest);
+    }
+    let is_admin = !matches!(
+        api,
+        Some(
+            ApiKey::Produce
+                | ApiKey::AppendMirror
+                | ApiKey::Fetch
+                | ApiKey::ShareFetch
+                | ApiKey::JoinGroup
+                | ApiKey::SyncGroup
+        )
+    );
+    if !slot.admit(is_admin) {
+        shard.reject_connection();
+        return Err(Disconnect::ConnectionLimit);
+    }
+    let throttled_from = clock::monotonic();
+    let (throttle, admitted) = connection
+        .throttle
+        .admit(&connection.service, api, bytes)
+        .await?;
+    // A tenant above its quota must not raise the broker's latency.
+    arrived_at.0 += clock::monotonic().0.saturating_sub(throttled_from.0);
+    let mut reservation = if is_admin && bytes <= ADMIN_REQUEST_BYTES {
+        let unqueued = async {
+            queue.drained().await;
+            Reservation::new(&shard.pools, Pool::Unqueued)
+        };
+        futures_lite::future::or(unqueued, shard.pools.reserve(Pool::Requests, bytes)).await
+    } else {
+        Reservation::new(&shard.pools, Pool::for_request(bytes))
+    };
+    let is_oversized = shard.exceeds_budget(bytes);
+    let frame = if !is_oversized {
+        reader.read_frame(bytes, &mut reservation).await?
+    } else if api == Some(ApiKey::Produce) {
+        read_without_records(reader, bytes).await?
+    } else {
+        return Err(Disconnect::TooLarge(bytes));
+    };
+    let started =
+        start_request(connection, queue, frame, is_oversized, throttle, arrived_at).await?;
+    queue.push(InFlightRequest {
+        share: tenants::current(),
+        pending: started.pending,
+        reservation,
+        entry_reservation: started.entry_reservation,
+        bytes,
+        is_barrier: started.is_barrier,
+        in_flight_guard: InFlightGuard::new(shard),
+        quota_permit: admitted.map(|(permit, _)| permit),
+    });
+    Ok(())
+}
+
+/// A request that its handler has started, or that was rejected.
+struct Started {
+    pending: Pending,
+    entry_reservation: Option<Reservation>,
+    is_barrier: bool,
+}
+
+/// Decodes and starts a request. On return, its batches are queued in order on the owning cores.
+async fn start_request(
+    connection: &Connection,
+    queue: &ResponseQueue,
+    frame: Bytes,
+    is_oversized: bool,
+    throttle: Throttle,
+    arrived_at: Monotonic,
+) -> Result<Started, Disconnect> {
+    let (header, body) = match decode_request_header(frame, DecodeLimits::REQUEST) {
+        Ok(decoded) => decoded,
+        Err(HeaderError::UnsupportedVersion {
+            api: ApiKey::ApiVersions,
+            correlation_id,
+            ..
+        }) => {
+            let response =
+                encode_unsupported_api_versions(correlation_id).map_err(Disconnect::Encode)?;
+            return Ok(Started {
+                pending: Pending::Ready(ResponseAction::Send(response, None)),
+                entry_reservation: None,
+                is_barrier: false,
+            });
+        }
+        Err(error) => return Err(Disconnect::Header(error)),
+    };
+    let mut call = Call {
+        shard: Rc::clone(&connection.shard),
+        service: connection.service.clone(),
+        arrived_at,
+        peer: connection.stream.peer_address(),
+        is_tls: connection.stream.is_tls(),
+        addressing: connection.addressing,
+        version: header.version,
+        correlation_id: header.correlation_id,
+        is_oversized,
+        throttle,
+        // A response repeats the names of its request, and is encoded into a buffer of its own.
+        covered_bytes: 2 * body.len(),
+        response_memory: Rc::clone(&connection.response_memory),
+    };
+    let name = header.api.name();
+    connection
+        .shard
+        .counters
+        .increment(Counter::KafkaRequest(name));
+    let api = header.api;
+    let size = request_limits::check(&call, api, &body)?;
+    let entry_reservation = request_limits::reserve_entries(&mut call, api, size, queue).await;
+    let pending = match size.exceeded {
+        Some(limit) => Pending::Ready(request_limits::respond(&call, api, body, limit)),
+        None => dispatch::handle_request(connection, call, api, header.client_id, body).await?,
+    };
+    Ok(Started {
+        pending,
+        entry_reservation,
+        is_barrier: dispatch::is_barrier(api, size.entries)
+            || throttle::is_charged_late(&connection.service, api),
+    })
+}
+
+/// Sends the responses in request order. On failure, aborts the stream, which also stops the reader
+/// task.
+async fn write_loop(
+    mut writer: ResponseWriter,
+    queue: ResponseQueue,
+    close_reason: Rc<Cell<Option<Disconnect>>>,
+) {
+    loop {
+        let InFlightRequest {
+            share,
+            pending,
+            reservation,
+            mut entry_reservation,
+            bytes,
+            in_flight_guard,
+            quota_permit,
+            ..
+        } = queue.next().await;
+        tenants::assign(share);
+        tenants::yield_if_due().await;
+        let action = match pending {
+            Pending::Ready(action) => action,
+            Pending::Deferred(response) => response.await,
+        };
+        let sent = match action {
+            ResponseAction::Send(encoded, response_reservation) => {
+                // Only their results remain of the entries, however slowly the client reads.
+                if let Some(entries) = &mut entry_reservation {
+                    entries.resize(entries.bytes().min(encoded.bytes_len()));
+                }
+                let sent = writer.send(encoded).await;
+                drop(response_reservation);
+                sent
+            }
+            ResponseAction::NoResponse => Ok(()),
+            ResponseAction::Close(reason) => Err(reason),
+        };
+        drop((
+            reservation,
+            entry_reservation,
+            in_flight_guard,
+            quota_permit,
+        ));
+        queue.complete(bytes);
+        if let Err(reason) = sent {
+            close_reason.set(Some(reason));
+            queue.close();
+            return writer.abort();
+        }
+        if queue.is_idle() {
+            writer.reset_delay();
+        }
+    }
+}

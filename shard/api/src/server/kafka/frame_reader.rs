@@ -1,0 +1,189 @@
+//! Reads request frames from a stream, each into its own exactly sized buffer.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use corelog_engine::limits::FRAME_BYTES_MAX;
+use corelog_runtime::{Stream, timeout};
+use corelog_wire::ApiKey;
+use corelog_wire::frame::frame_length;
+
+use crate::kafka::call::Disconnect;
+use crate::reservation::Reservation;
+
+/// A connection with no new or in-flight requests is closed after this time (Kafka:
+/// `connections.max.idle.ms`).
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A partially received frame must complete, or advance by [`PROGRESS_BYTES_MIN`], within this
+/// time.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Minimum progress per [`FRAME_TIMEOUT`], equal to 256 KiB/s. A slower sender would hold memory
+/// for too long.
+const PROGRESS_BYTES_MIN: usize = 30 * (256 << 10);
+
+/// Read size while the frame length is unknown. A small request needs only one read, and little of
+/// a large request is copied.
+const RECEIVE_BYTES: usize = 4 << 10;
+
+const PREFIX_BYTES: usize = 4;
+
+/// Memory is reserved for at most this multiple of the bytes received, because announcing a length costs
+/// the sender nothing.
+const RESERVE_FACTOR: usize = 8;
+
+/// The rest of a larger frame's buffer is allocated only after this many bytes have arrived.
+const INITIAL_ALLOCATION_BYTES: usize = 1 << 20;
+
+/// Reads length-prefixed frames.
+pub(super) struct FrameReader {
+    stream: Stream,
+    buffer: Box<[u8; RECEIVE_BYTES]>,
+    start: usize,
+    end: usize,
+    unread_length: Option<usize>,
+}
+
+impl FrameReader {
+    /// Creates a reader, which must be the only reader of `stream`.
+    pub fn new(stream: Stream) -> Self {
+        Self {
+            stream,
+            buffer: Box::new([0; RECEIVE_BYTES]),
+            start: 0,
+            end: 0,
+            unread_length: None,
+        }
+    }
+
+    /// Waits for the next frame and returns its length in bytes.
+    ///
+    /// # Errors
+    /// If the connection is closed, idle or broken, or the length is invalid.
+    pub async fn next_length(&mut self, is_idle: impl Fn() -> bool) -> Result<usize, Disconnect> {
+        if let Some(length) = self.unread_length.take() {
+            return Ok(length);
+        }
+        while self.end == self.start {
+            let Some(read) = timeout(IDLE_TIMEOUT, self.receive()).await else {
+                if is_idle() {
+                    return Err(Disconnect::Idle);
+                }
+                continue;
+            };
+            read?;
+        }
+        self.fill(PREFIX_BYTES).await?;
+        let mut prefix = [0; PREFIX_BYTES];
+        prefix.copy_from_slice(&self.buffer[self.start..self.start + PREFIX_BYTES]);
+        self.start += PREFIX_BYTES;
+        frame_length(prefix, FRAME_BYTES_MAX).map_err(Disconnect::Frame)
+    }
+
+    /// Makes [`Self::next_length`] return the `length` that was just read again.
+    pub fn unread_length(&mut self, length: usize) {
+        self.unread_length = Some(length);
+    }
+
+    /// The API of the frame whose `length` was just read, if it is a known one.
+    ///
+    /// # Errors
+    /// If the connection is closed, broken or too slow.
+    pub async fn peek_api(&mut self, length: usize) -> Result<Option<ApiKey>, Disconnect> {
+        let key = self.fill(length.min(2)).await?.first_chunk();
+        Ok(key.and_then(|key| ApiKey::from_code(i16::from_be_bytes(*key))))
+    }
+
+    /// Consumes between one and `count` bytes.
+    ///
+    /// # Errors
+    /// If the connection is closed, broken or too slow.
+    pub async fn chunk(&mut self, count: usize) -> Result<&[u8], Disconnect> {
+        self.fill(1).await?;
+        let start = self.start;
+        self.start = self.end.min(start + count);
+        Ok(&self.buffer[start..self.start])
+    }
+
+    /// Waits for the next `count` bytes without consuming them.
+    async fn fill(&mut self, count: usize) -> Result<&[u8], Disconnect> {
+        while self.end - self.start < count {
+            timeout(FRAME_TIMEOUT, self.receive())
+                .await
+                .ok_or(Disconnect::SlowSender)??;
+        }
+        Ok(&self.buffer[self.start..self.start + count])
+    }
+
+    async fn receive(&mut self) -> Result<(), Disconnect> {
+        if self.start == self.end {
+            self.start = 0;
+            self.end = 0;
+        } else if self.end == RECEIVE_BYTES {
+            self.buffer.copy_within(self.start..self.end, 0);
+            self.end -= self.start;
+            self.start = 0;
+        }
+        match self.stream.read(&mut self.buffer[self.end..]).await? {
+            0 => Err(Disconnect::ClientClosed),
+            count => {
+                self.end += count;
+                Ok(())
+            }
+        }
+    }
+
+    /// Reads the frame whose `length` was just read into its own buffer, growing `reservation` as
+    /// data arrives.
+    ///
+    /// # Errors
+    /// If the connection is closed, broken or too slow.
+    pub async fn read_frame(
+        &mut self,
+        length: usize,
+        reservation: &mut Reservation,
+    ) -> Result<Bytes, Disconnect> {
+        let buffered = (self.end - self.start).min(length);
+        reservation.grow_to(read_target(buffered, length)).await;
+        let mut frame = BytesMut::with_capacity(length.min(INITIAL_ALLOCATION_BYTES));
+        frame.extend_from_slice(&self.buffer[self.start..self.start + buffered]);
+        self.start += buffered;
+        while frame.len() < length {
+            let min_length = length.min(frame.len() + PROGRESS_BYTES_MIN);
+            let read = self.read_at_least(&mut frame, min_length, length, reservation);
+            timeout(FRAME_TIMEOUT, read)
+                .await
+                .ok_or(Disconnect::SlowSender)??;
+        }
+        reservation.finish();
+        Ok(frame.freeze())
+    }
+
+    /// Reads until `frame` holds at least `min_length` of its `length` bytes.
+    async fn read_at_least(
+        &mut self,
+        frame: &mut BytesMut,
+        min_length: usize,
+        length: usize,
+        reservation: &mut Reservation,
+    ) -> Result<(), Disconnect> {
+        while frame.len() < min_length {
+            if frame.len() == frame.capacity() {
+                frame.reserve(length - frame.len());
+            }
+            let target = read_target(frame.len(), length);
+            reservation.grow_to(target).await;
+            if self.stream.read_up_to(frame, target - frame.len()).await? == 0 {
+                return Err(Disconnect::ClientClosed);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// How much of a frame of `length` to reserve and read once `received` bytes have arrived.
+fn read_target(received: usize, length: usize) -> usize {
+    let ahead = (received * RESERVE_FACTOR).clamp(RECEIVE_BYTES, INITIAL_ALLOCATION_BYTES);
+    length.min(received + ahead)
+}

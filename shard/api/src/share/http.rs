@@ -1,0 +1,456 @@
+//! Share groups: fetches with a lease, settlements, paused keys and resets.
+
+use std::collections::BTreeMap;
+
+use corelog_api::share::SkipRequest;
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::OffsetQuery;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::share::{
+    Contract, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage, LeaseRequest, Leased,
+    LeasedRange, ListPaused, Outcome, PausedKey, Receipt, Skip, SourcePosition, Stage,
+    SubscriptionKind,
+};
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
+use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
+use corelog_net::http::paused::{
+    PausedQuery, SkipTarget, paused_page, paused_response, skip_response, skip_target,
+};
+use corelog_net::http::share::{
+    SettleRequest, settle_response, validate_ack, validate_extend, validate_nack,
+};
+use corelog_net::http::{HttpResponse, Problem};
+use corelog_net::operations::{PagePosition, PositionPage};
+use corelog_runtime::tenants::consume_budget;
+use futures_lite::future::or;
+use serde::de::DeserializeOwned;
+
+use super::service::fetch::ShareFetchParameters;
+use super::service::subscriptions::Start;
+use crate::fetch::http::all_partitions;
+use crate::fetch::http::decoder::{BatchDecoder, Decoded};
+use crate::fetch::service::Delivery;
+use crate::http::context::{RequestContext, entry_work, offload_if_large};
+use crate::payloads;
+use crate::randomness::random_id;
+use crate::service::Service;
+
+/// Maximum number of failures in flight per request, because each has a copy of the error text.
+const NACKS_MAX: usize = 1_000;
+
+/// A topic from which a fetch leases.
+struct Source<'a> {
+    name: &'a str,
+    id: TopicId,
+    contract: Contract,
+}
+
+/// Leases messages, and subscribes the group to the topics if necessary.
+pub(crate) async fn fetch_leased(
+    context: &mut RequestContext,
+    group: &str,
+    request: &FetchRequest,
+    lease_ms: u32,
+) -> Result<HttpResponse, Problem> {
+    let service = &context.service;
+    service.require_group(GroupAccess::Read, group)?;
+    let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
+    // All topics are checked before the first subscription is created.
+    let (partitions, _) = all_partitions(context, &request.topics).await?;
+    for name in &request.topics {
+        consume_budget().await;
+        // The response has no field for the granted duration, so a worker would outlast a shortened lease.
+        let lease_ms_max = service.group_settings().limit_lease_ms(
+            group,
+            service.topics().read(name, |topic| topic.id)?,
+            lease_ms,
+        );
+        if lease_ms_max < lease_ms {
+            return Err(Problem::rejected(Rejection::InvalidLease).with_detail(format!(
+                "lease_ms is {lease_ms}, but corelog.lease.max.ms is {lease_ms_max} for topic {name}; request a shorter lease"
+            )));
+        }
+    }
+    let from = match request.from {
+        Some(FetchFrom::Earliest) => Start::At(OffsetQuery::Earliest),
+        Some(FetchFrom::Latest) => Start::At(OffsetQuery::Latest),
+        None => Start::ConfiguredOr(OffsetQuery::Earliest),
+    };
+    let mut sources = BTreeMap::new();
+    let mut retry_topics = BTreeMap::new();
+    for name in &request.topics {
+        consume_budget().await;
+        let (id, contract) = service
+            .topics()
+            .read(name, |topic| (topic.id, topic.settings.contract()))?;
+        let retry_topic = service
+            .subscriptions()
+            .subscribe(group, id, SubscriptionKind::Share, from)
+            .await?;
+        sources.insert(retry_topic, Source { name, id, contract });
+        retry_topics.insert(name.as_str(), retry_topic);
+    }
+    let logs = Vec::from_iter(partitions.iter().map(|(name, partition)| PartitionId {
+        topic: retry_topics[&**name],
+        partition: *partition,
+    }));
+    context.retain_entries(logs.len());
+    let parameters = ShareFetchParameters {
+        lease: LeaseRequest {
+            messages_max: request.messages_max as u32,
+            bytes_max: request.bytes_max,
+            lease_ms,
+            session: None,
+            is_combined: false,
+            messages_extra: 0,
+        },
+        worker: request.worker,
+        wait_until,
+        // A counter could advance in step with other requests and always select the same partition.
+        rotation: u128::from_be_bytes(random_id()) as usize,
+        delivery: Delivery::Decoded,
+    };
+    let disconnected = async {
+        context.stream.until_peer_closes().await;
+        None
+    };
+    let Some(fetched) = or(disconnected, async {
+        Some(service.share_fetcher().fetch(&logs, &parameters).await)
+    })
+    .await
+    else {
+        return Err(Problem::invalid(
+            "the client closed its side of the connection, so no messages were leased",
+        ));
+    };
+    let (leases, reservation) = fetched?;
+    let mut decoder = BatchDecoder::new(service, request.reader(), reservation);
+    let mut ends = Vec::new();
+    let mut errors = BTreeMap::new();
+    for fetched in leases.logs() {
+        consume_budget().await;
+        let mut end = Offset::ZERO;
+        let decoded = match (&fetched.result, sources.get(&fetched.log.topic)) {
+            (Ok(leased), Some(source)) => {
+                decode(service, &mut decoder, source, fetched.log, leased, &mut end).await
+            }
+            (Ok(_), None) => Ok(()),
+            (Err(rejection), _) => Err((*rejection, None)),
+        };
+        errors.extend(decoded.err().map(|error| (fetched.log, error)));
+        ends.push(end);
+    }
+    let partitions = Vec::from_iter(partitions.into_iter().zip(&logs).map(
+        |((topic, partition), log)| FetchedPartition {
+            topic,
+            partition,
+            next_offset: None,
+            log_start_offset: None,
+            high_watermark: None,
+            last_stable_offset: None,
+            rejection: errors.remove(log),
+        },
+    ));
+    let Decoded {
+        mut messages,
+        json_bytes,
+        reservation,
+    } = decoder.finish();
+    payloads::http::link(context, &mut messages).await;
+    context.response_reservation = Some(reservation);
+    let work = json_bytes + entry_work(messages.len() + partitions.len());
+    let response = offload_if_large(service, work, move || {
+        fetch_response(&messages, &partitions)
+    })
+    .await;
+    leases.deliver_below(&ends);
+    Ok(response)
+}
+
+/// Decodes the leased messages of one log, and sets `end` to the first offset that does not fit.
+async fn decode(
+    service: &Service,
+    decoder: &mut BatchDecoder<'_>,
+    source: &Source<'_>,
+    log: PartitionId,
+    leased: &Leased,
+    end: &mut Offset,
+) -> Result<(), (Rejection, Option<String>)> {
+    let sign = service
+        .share_groups()
+        .receipt_signer(log.topic)
+        .ok_or((Rejection::UnknownTopicOrPartition, None))?;
+    let first = decoder.reader().messages_mut().len();
+    decoder.reader().select(leased.ranges.clone());
+    let partition = PartitionId {
+        topic: source.id,
+        ..log
+    };
+    let decoded = decoder
+        .read(source.name, partition, end, leased.batches.clone())
+        .await;
+    for message in &mut decoder.reader().messages_mut()[first..] {
+        let offset = message.offset;
+        let lease = leased.lease;
+        if let Some(range) = LeasedRange::find(&leased.ranges, offset) {
+            message.set_delivery(
+                source.contract,
+                range,
+                &sign(Receipt { log, offset, lease }),
+            );
+        }
+    }
+    decoded
+}
+
+pub(crate) async fn ack(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    settle(context, group, validate_ack).await
+}
+
+pub(crate) async fn nack(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    settle(context, group, validate_nack).await
+}
+
+pub(crate) async fn extend(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    settle(context, group, validate_extend).await
+}
+
+/// Acknowledges, fails or extends deliveries.
+async fn settle<B: DeserializeOwned + 'static>(
+    context: &mut RequestContext,
+    group: &str,
+    validate: fn(B) -> Result<SettleRequest, Problem>,
+) -> Result<HttpResponse, Problem> {
+    context.service.require_group(GroupAccess::Read, group)?;
+    let SettleRequest { receipts, outcome } = context.parse(validate).await?;
+    let service = &context.service;
+    let chunk = if matches!(outcome, Outcome::Nack(_)) {
+        NACKS_MAX
+    } else {
+        receipts.len()
+    };
+    let mut results = Vec::with_capacity(receipts.len());
+    for receipts in receipts.chunks(chunk) {
+        results.extend(
+            service
+                .share_groups()
+                .settle_receipts(group, receipts, &outcome)
+                .await,
+        );
+    }
+    if results
+        .iter()
+        .all(|result| *result == Err(Rejection::InvalidReceipt))
+        && service.groups().is_consumer_group(group).await
+    {
+        return Err(Rejection::WrongGroupType.into());
+    }
+    let work = entry_work(results.len());
+    Ok(offload_if_large(service, work, move || settle_response(&results)).await)
+}
+
+/// Lists one page of blocked keys, ordered by partition and by the offset of the failed message.
+pub(crate) async fn list_paused_keys(
+    context: &RequestContext,
+    group: &str,
+    query: &PausedQuery,
+) -> Result<HttpResponse, Problem> {
+    let PositionPage { start, size } = paused_page(query)?;
+    let PagePosition {
+        mut partition,
+        mut offset,
+    } = start.unwrap_or_default();
+    let service = &context.service;
+    service.require_group(GroupAccess::Describe, group)?;
+    let (topic, partitions) = find_subscription(service, group, &query.topic).await?;
+    let mut entries = Vec::new();
+    while partition.get() < partitions && entries.len() <= size {
+        let list = ListPaused(offset, (size + 1 - entries.len()) as u32);
+        let keys = service
+            .share_groups()
+            .call(PartitionId { topic, partition }, list)
+            .await?;
+        let next = keys
+            .last()
+            .map(|key| Offset(key.offset.get().saturating_add(1)));
+        entries.extend(keys.into_iter().map(|key| (partition, key)));
+        partition.0 += u32::from(next.is_none());
+        offset = next.unwrap_or(Offset::ZERO);
+    }
+    add_delivery_times(context, topic, &mut entries).await?;
+    Ok(paused_response(&entries, size))
+}
+
+/// Sets `retry_at_ms` of the keys that are held for a delayed message, which its own partition need not list. It stays
+/// unset while that partition is unavailable.
+async fn add_delivery_times(
+    context: &RequestContext,
+    topic: TopicId,
+    entries: &mut [(PartitionIndex, PausedKey)],
+) -> Result<(), Rejection> {
+    let mut by_source: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (_, held) in entries {
+        if let Some(SourcePosition { partition, offset }) = held.waits_for {
+            let log = PartitionId { topic, partition };
+            by_source.entry(log).or_default().push((offset, held));
+        }
+    }
+    let mut chunks = Vec::new();
+    let mut requests = Vec::new();
+    for (log, keys) in &mut by_source {
+        for keys in keys.chunks_mut(INSPECTED_MAX) {
+            let awaited = keys
+                .iter()
+                .map(|&(offset, _)| InspectedMessage { offset, key: None });
+            requests.push((*log, Inspect(awaited.collect())));
+            chunks.push(keys);
+        }
+    }
+    // Concurrent requests to unavailable sources time out together.
+    let results = context.service.share_groups().call_each(requests).await;
+    let now_ms = context.shard.now().wall.0;
+    for (keys, result) in chunks.into_iter().zip(results) {
+        let inspections = match result {
+            Err(rejection) if rejection.is_retriable() => continue,
+            result => result?,
+        };
+        for ((_, held), inspection) in keys.iter_mut().zip(inspections) {
+            if let Stage::Delayed(due_ms) = inspection.stage
+                && due_ms > now_ms
+            {
+                held.retry_at_ms = Some(due_ms);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Gives up the failed message that blocks a key or a partition.
+pub(crate) async fn skip_key(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    let body = context.read_json().await?;
+    let body: SkipRequest<'_> = body.parse()?;
+    let service = &context.service;
+    service.require_group(GroupAccess::Read, group)?;
+    let (topic, partitions) = find_subscription(service, group, &body.topic).await?;
+    let SkipTarget {
+        partition: index,
+        key,
+        offset,
+    } = skip_target(&body, partitions)?;
+    let by_key = if body.partition.is_none() {
+        key.as_deref()
+    } else {
+        None
+    };
+    let candidates = service.topics().read(&body.topic, |topic| {
+        let owner = topic.key_routing()?.table.partition_of(by_key?);
+        let map = topic.slot_map.as_ref();
+        Some(map.map_or_else(|| vec![owner], |map| map.lineage(owner)))
+    })?;
+    for index in candidates.unwrap_or_else(|| vec![index]) {
+        let log = PartitionId {
+            topic,
+            ..service.partitions().require(&body.topic, index)?
+        };
+        let key = key.clone().map(Into::into);
+        let skipped = service.share_groups().call(log, Skip { key, offset });
+        match skipped.await {
+            Err(Rejection::NotPaused) => {}
+            skipped => return Ok(skip_response(index, skipped?)),
+        }
+    }
+    let problem = Problem::rejected(Rejection::NotPaused);
+    Err(match offset {
+        Some(offset) => problem.with_detail(format!(
+            "the message at offset {offset} does not block this key or partition, so nothing was skipped; list the paused keys"
+        )),
+        None => problem,
+    })
+}
+
+/// Restarts delivery at `targets`, which are partitions of one topic. Returns their previous start offsets and number of leases.
+pub(crate) async fn reset(
+    service: &Service,
+    group: &str,
+    targets: &[(PartitionId, Offset)],
+    is_dry_run: bool,
+) -> Result<(BTreeMap<PartitionId, Offset>, u64), Problem> {
+    let logs = targets
+        .iter()
+        .filter_map(|(source, _)| service.subscriptions().retry_log(group, *source));
+    let statuses = service
+        .share_groups()
+        .call_each(Vec::from_iter(logs.map(|log| (log, DescribeShare))))
+        .await;
+    let mut previous = BTreeMap::new();
+    let mut leased = 0_u64;
+    // The reset starts only if all partitions are available, because it is atomic only within each.
+    for ((source, _), status) in targets.iter().zip(statuses) {
+        let status = status?;
+        previous.insert(*source, status.start_offset);
+        leased = leased.saturating_add(status.leased);
+    }
+    if !is_dry_run && let Some((source, _)) = targets.first() {
+        let offsets =
+            BTreeMap::from_iter(targets.iter().map(|(id, offset)| (id.partition, *offset)));
+        let topic = service
+            .subscriptions()
+            .subscribe_at(group, source.topic, &offsets)
+            .await?;
+        let errors = service.share_groups().reset(topic, &offsets).await;
+        if let Some(error) = errors.into_values().next() {
+            return Err(error.into());
+        }
+    }
+    Ok((previous, leased))
+}
+
+/// Whether the principal can see that the group has a share subscription. Sends no request.
+pub(crate) fn is_share_group(service: &Service, group: &str) -> bool {
+    service.permits(Action::Group(GroupAccess::Describe, group))
+        && service
+            .subscriptions()
+            .list(group)
+            .iter()
+            .flatten()
+            .any(|subscribed| subscribed.kind != SubscriptionKind::Consumer)
+}
+
+/// The retry topic and the partition count of a share group's subscription.
+async fn find_subscription(
+    service: &Service,
+    group: &str,
+    topic: &str,
+) -> Result<(TopicId, u32), Problem> {
+    let (source, partitions) = service
+        .topics()
+        .read_for(TopicAccess::Read, topic, |topic| {
+            (topic.id, topic.partition_count())
+        })?;
+    let mut subscriptions = service.subscriptions().list(group)?.into_iter();
+    match subscriptions.find(|subscribed| {
+        subscribed.source == source && subscribed.kind != SubscriptionKind::Consumer
+    }) {
+        Some(subscribed) => Ok((subscribed.retry_topic, partitions)),
+        None if service.groups().is_consumer_group(group).await => {
+            Err(Rejection::WrongGroupType.into())
+        }
+        None => Err(
+            Problem::rejected(Rejection::GroupIdNotFound).with_detail(format!(
+                "group {group} has not leased messages from topic {topic}"
+            )),
+        ),
+    }
+}

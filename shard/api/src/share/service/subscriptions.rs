@@ -1,0 +1,332 @@
+//! The lifecycle of subscriptions.
+//!
+//! The coordinator stores a group's type, and the metadata stores its subscriptions.
+//!
+//! Invariants:
+//! 1. A share group is claimed before its first subscription is created, and deleted after its last
+//!    one is removed. After a crash between the steps, the group exists and the request can be repeated.
+//! 2. Of concurrent requests for one subscription, the first that commits determines the start offsets.
+
+use std::collections::BTreeMap;
+
+use corelog_engine::controller::{self, SubscriptionRequest, TopicDefaults};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::{Image, OffsetQuery, Topic};
+use corelog_engine::operation::ClaimShareGroup;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::request::FindOffset;
+use corelog_engine::share::SubscriptionKind;
+use corelog_engine::tenant::{GroupAccess, TopicAccess};
+
+use crate::randomness::random_id;
+use crate::service::{Routing, Service};
+
+/// A group's subscription to a topic.
+#[derive(Clone, Copy, Debug)]
+pub struct Subscribed {
+    /// The topic whose messages the group receives.
+    pub source: TopicId,
+    /// The hidden topic of its retry logs.
+    pub retry_topic: TopicId,
+    /// How the group receives them.
+    pub kind: SubscriptionKind,
+}
+
+/// One partition of a subscription.
+#[derive(Clone, Copy, Debug)]
+pub struct RetryLog {
+    /// The partition whose messages the group receives.
+    pub source: PartitionId,
+    /// Its retry log.
+    pub log: PartitionId,
+    /// The kind of the subscription.
+    pub kind: SubscriptionKind,
+}
+
+/// Where a new subscription starts.
+#[derive(Clone, Copy, Debug)]
+pub enum Start {
+    /// At the position that the client has chosen.
+    At(OffsetQuery),
+    /// At the group's `share.auto.offset.reset`, or at this position if the group does not set it.
+    ConfiguredOr(OffsetQuery),
+}
+
+impl From<Option<OffsetQuery>> for Start {
+    /// Without a position or a setting, a group starts at the end, as in Kafka.
+    fn from(chosen: Option<OffsetQuery>) -> Self {
+        chosen.map_or(Self::ConfiguredOr(OffsetQuery::Latest), Self::At)
+    }
+}
+
+/// The subscriptions of groups to topics, and the ids of their retry logs.
+#[derive(Clone, Copy)]
+pub struct Subscriptions<'a> {
+    service: &'a Service,
+}
+
+impl Service {
+    /// The subscriptions of groups to topics, and the ids of their retry logs.
+    pub fn subscriptions(&self) -> Subscriptions<'_> {
+        Subscriptions { service: self }
+    }
+}
+
+impl Subscriptions<'_> {
+    /// Returns the retry topic of a group's subscription to `source`, which is created if it is missing.
+    pub async fn subscribe(
+        self,
+        group: &str,
+        source: TopicId,
+        kind: SubscriptionKind,
+        from: impl Into<Start>,
+    ) -> Result<TopicId, DetailedRejection> {
+        match self.find(group, source, kind)? {
+            Some(retry_topic) => Ok(retry_topic),
+            // Boxed to keep the future of each fetch small.
+            None => Box::pin(self.create(group, source, kind, from.into(), &BTreeMap::new())).await,
+        }
+    }
+
+    /// Like [`Self::subscribe`] for a share group, with explicit start offsets for some partitions.
+    pub async fn subscribe_at(
+        self,
+        group: &str,
+        source: TopicId,
+        offsets: &BTreeMap<PartitionIndex, Offset>,
+    ) -> Result<TopicId, DetailedRejection> {
+        let kind = SubscriptionKind::Share;
+        match self.find(group, source, kind)? {
+            Some(retry_topic) => Ok(retry_topic),
+            None => {
+                self.create(group, source, kind, Start::from(None), offsets)
+                    .await
+            }
+        }
+    }
+
+    fn find(
+        self,
+        group: &str,
+        source: TopicId,
+        kind: SubscriptionKind,
+    ) -> Result<Option<TopicId>, DetailedRejection> {
+        self.service.require_group(GroupAccess::Read, group)?;
+        self.service.authorize_topic(TopicAccess::Read, source)?;
+        self.service
+            .shard
+            .image(|image| controller::find_subscription(image, group, source, kind))
+    }
+
+    async fn create(
+        self,
+        group: &str,
+        source: TopicId,
+        kind: SubscriptionKind,
+        from: Start,
+        explicit: &BTreeMap<PartitionIndex, Offset>,
+    ) -> Result<TopicId, DetailedRejection> {
+        let cluster = self.service.with_routing(Routing::Cluster);
+        // Another broker may have just created the subscription or changed the start position.
+        self.service.refresh_metadata().await?;
+        if let Some(retry_topic) = self.find(group, source, kind)? {
+            return Ok(retry_topic);
+        }
+        if kind != SubscriptionKind::Consumer {
+            // The claim would also reject it, but only after the lookups and the other checks.
+            cluster.groups().reject_consumer_group(group).await?;
+        }
+        let now_ms = self.service.shard.now().wall.0;
+        let from = match from {
+            Start::At(chosen) => chosen,
+            Start::ConfiguredOr(default) => self
+                .service
+                .group_settings()
+                .with_config(group, |config| config.start(now_ms))
+                .unwrap_or(default),
+        };
+        let mut start_offsets = match kind {
+            SubscriptionKind::Share => cluster.subscriptions().start_offsets(source, from).await?,
+            SubscriptionKind::Shadow | SubscriptionKind::Consumer => Vec::new(),
+        };
+        for (offset, index) in start_offsets.iter_mut().zip((0..).map(PartitionIndex)) {
+            *offset = explicit.get(&index).copied().unwrap_or(*offset);
+        }
+        let request = SubscriptionRequest {
+            group: group.to_owned(),
+            source,
+            kind,
+            start_offsets,
+        };
+        let plan = move |image: &Image, defaults: &TopicDefaults| {
+            controller::subscribe(image, &request, defaults, &mut random_id)
+        };
+        let claim = || cluster.groups().call(group, ClaimShareGroup);
+        if kind == SubscriptionKind::Consumer {
+            self.service.propose(plan).await?;
+        } else {
+            // A claim for a subscription that is then rejected would leave an empty share group.
+            self.service.validate_change(plan.clone()).await?;
+            claim().await?;
+            self.service.propose(plan).await?;
+            // The group may have been deleted since the first claim.
+            claim().await?;
+        }
+        Ok(self
+            .find(group, source, kind)?
+            .ok_or(Rejection::CoordinatorUnavailable)?)
+    }
+
+    async fn start_offsets(
+        self,
+        topic: TopicId,
+        from: OffsetQuery,
+    ) -> Result<Vec<Offset>, Rejection> {
+        let count = self
+            .service
+            .shard
+            .image(|image| image.topic(topic).map_or(0, Topic::partition_count));
+        let mut offsets = vec![Offset::ZERO; count as usize];
+        // A partition without a record at or after the timestamp starts at its end. The end is read
+        // first, so that a record published between the two lookups is not skipped.
+        let fallback = matches!(from, OffsetQuery::AtOrAfterMs(_)).then_some(OffsetQuery::Latest);
+        for query in fallback.into_iter().chain([from]) {
+            let partitions = (0..count).map(|index| PartitionId {
+                topic,
+                partition: PartitionIndex(index),
+            });
+            let lookups = partitions.map(|partition| {
+                Ok(FindOffset {
+                    partition,
+                    query,
+                    leader_epoch: None,
+                    isolation: Default::default(),
+                    reader: None,
+                })
+            });
+            for (offset, found) in offsets
+                .iter_mut()
+                .zip(self.service.partitions().call_each(lookups).await)
+            {
+                *offset = found?.offset.unwrap_or(*offset);
+            }
+        }
+        Ok(offsets)
+    }
+
+    /// The retry topic of an existing subscription in the principal's tenant. The id grants no access.
+    pub fn retry_topic(self, group: &str, source: TopicId) -> Option<TopicId> {
+        let is_own = |topic: &&Topic| topic.tenant == self.service.principal().tenant;
+        self.service.shard.image(|image| {
+            image
+                .retry_topic(group, source)
+                .filter(is_own)
+                .map(|topic| topic.id)
+        })
+    }
+
+    /// A group's subscriptions to topics that the principal may describe.
+    pub fn list(self, group: &str) -> Result<Vec<Subscribed>, Rejection> {
+        self.service.require_group(GroupAccess::Describe, group)?;
+        let mut found = self.of_group(group);
+        found.retain(|subscribed| {
+            self.service
+                .permits_topic(TopicAccess::Describe, subscribed.source)
+        });
+        Ok(found)
+    }
+
+    /// Like [`Self::list`], without authorization.
+    pub(crate) fn of_group(self, group: &str) -> Vec<Subscribed> {
+        let entry = |topic: &Topic| {
+            topic.subscription.as_ref().map(|subscription| Subscribed {
+                source: subscription.source,
+                retry_topic: topic.id,
+                kind: subscription.kind,
+            })
+        };
+        self.service.shard.image(|image| {
+            image
+                .retry_topics_of(&self.service.principal().tenant, group)
+                .filter_map(entry)
+                .collect()
+        })
+    }
+
+    /// The retry log of a source partition, if the group subscribes to its topic.
+    pub fn retry_log(self, group: &str, source: PartitionId) -> Option<PartitionId> {
+        let topic = self.retry_topic(group, source.topic)?;
+        Some(PartitionId { topic, ..source })
+    }
+
+    /// Each source partition of a share group that the principal may describe, with its retry log.
+    pub fn retry_logs(self, group: &str) -> Result<Vec<RetryLog>, Rejection> {
+        self.service.require_group(GroupAccess::Describe, group)?;
+        let mut logs = self.retry_logs_in(&self.service.principal().tenant, group);
+        logs.retain(|log| log.kind != SubscriptionKind::Consumer);
+        Ok(logs)
+    }
+
+    /// Like [`Self::retry_logs`], for all kinds of subscriptions. The caller authorizes the group.
+    pub(crate) fn retry_logs_in(self, tenant: &str, group: &str) -> Vec<RetryLog> {
+        self.service.shard.image(|image| {
+            let topics = image.retry_topics_of(tenant, group);
+            topics
+                .filter_map(|topic| Some((topic, image.subscription(topic.id)?)))
+                .filter(|(_, subscription)| {
+                    self.service
+                        .permits_topic(TopicAccess::Describe, subscription.source)
+                })
+                .flat_map(|(topic, subscription)| {
+                    topic.iter().map(move |(log, _)| RetryLog {
+                        source: PartitionId {
+                            topic: subscription.source,
+                            ..log
+                        },
+                        log,
+                        kind: subscription.kind,
+                    })
+                })
+                .collect()
+        })
+    }
+
+    /// Removes a subscription, if it exists, with its parked messages.
+    pub async fn unsubscribe(self, group: &str, source: TopicId) -> Result<(), DetailedRejection> {
+        self.service.require_group(GroupAccess::Delete, group)?;
+        self.service.authorize_topic(TopicAccess::Read, source)?;
+        if let Some(retry_topic) = self.retry_topic(group, source) {
+            self.require_no_leases(retry_topic).await?;
+        }
+        let resource = format!("topic {}, group {group}", self.service.audit_name(source));
+        let group = group.to_owned();
+        let removal = self
+            .service
+            .propose(move |image, _| Ok(controller::unsubscribe(image, &group, source)));
+        self.service
+            .audited("delete_subscription", resource, removal)
+            .await
+    }
+
+    /// Whether keys of a topic have moved to added partitions.
+    pub fn has_cutovers(self, source: TopicId) -> bool {
+        self.service
+            .shard
+            .image(|image| image.slot_map(source).is_some_and(|map| map.epoch() > 0))
+    }
+
+    /// HTTP workers are not members, so only their leases show that they are running. An unavailable
+    /// retry log is ignored, so that a damaged subscription can be removed.
+    pub(crate) async fn require_no_leases(self, retry_topic: TopicId) -> Result<(), Rejection> {
+        let statuses = self
+            .service
+            .share_groups()
+            .statuses_as_broker(retry_topic)
+            .await;
+        if statuses.iter().flatten().any(|status| status.leased > 0) {
+            Err(Rejection::NonEmptyGroup)
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Administration of users. Except for operators, a user of another tenant acts as unknown.
+
+use corelog_engine::ids::TenantId;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::tenant::{
+    Action, RegistryChange, Role, ScramCredential, TenantAccess, User, UserDescription, UserPatch,
+};
+
+use crate::password_hashing::hash_password;
+use crate::service::Service;
+
+/// The variants of a change to a user that depend on the user's current state.
+#[derive(Clone, Copy, PartialEq)]
+enum PatchMode {
+    Plain,
+    CreateIfMissing,
+    DeleteAllCredentials,
+}
+
+/// Users and their credentials.
+#[derive(Clone, Copy)]
+pub struct Users<'a> {
+    service: &'a Service,
+}
+
+impl Service {
+    /// Users and their credentials.
+    pub fn users(&self) -> Users<'_> {
+        Users { service: self }
+    }
+}
+
+impl Users<'_> {
+    /// The users that the principal can see, ordered by name.
+    pub fn list(self) -> Result<Vec<UserDescription>, DetailedRejection> {
+        self.list_after("", usize::MAX)
+    }
+
+    /// Like [`Self::list`], for the first `count` users whose names follow `after`.
+    pub fn list_after(
+        self,
+        after: &str,
+        count: usize,
+    ) -> Result<Vec<UserDescription>, DetailedRejection> {
+        self.service
+            .authorize_tenant(TenantAccess::DescribeUsers, None)?;
+        Ok(self.service.with_registry(|registry| {
+            let users: &mut dyn Iterator<Item = (&str, &User)> = match self.user_scope() {
+                Some(tenant) => &mut registry.users_of(tenant),
+                None => &mut registry.users(),
+            };
+            let page = users.skip_while(|(name, _)| *name <= after).take(count);
+            page.map(|(name, user)| registry.describe_user(name, user))
+                .collect()
+        }))
+    }
+
+    /// Describes a user. Every user may describe itself.
+    pub fn describe(self, name: &str) -> Result<UserDescription, DetailedRejection> {
+        self.service
+            .authorize(if name == self.service.principal().name {
+                Action::DescribeBrokers
+            } else {
+                Action::Tenant(
+                    TenantAccess::DescribeUsers,
+                    &self.service.principal().tenant,
+                )
+            })?;
+        self.service.with_registry(|registry| {
+            let user = registry.require_user(name, self.user_scope())?;
+            Ok(registry.describe_user(name, user))
+        })
+    }
+
+    /// Hashes a new password for the named user, if the principal may set it.
+    pub async fn hash_password(
+        self,
+        name: &str,
+        password: &str,
+    ) -> Result<Vec<ScramCredential>, DetailedRejection> {
+        self.authorize_patch(name, None)?;
+        hash_password(password.into()).await
+    }
+
+    /// Creates a user in `tenant`, or in the principal's tenant.
+    pub async fn create(
+        self,
+        name: &str,
+        tenant: Option<&str>,
+        role: Role,
+        credentials: Vec<ScramCredential>,
+    ) -> Result<(), DetailedRejection> {
+        let tenant = self
+            .service
+            .authorize_tenant(TenantAccess::AlterUsers, tenant)?;
+        self.authorize_user_change(name, Some(role))?;
+        let resource = format!("user {name:.128} tenant={tenant:.128}")
+            + &format!(" role={role:?}").to_lowercase();
+        let name = name.to_owned();
+        let committed = self.service.change_registry(false, move |registry| {
+            Ok(RegistryChange::CreateUser {
+                name: name.clone(),
+                tenant: registry.require_tenant(&tenant)?.id,
+                role,
+                credentials: credentials.clone(),
+            })
+        });
+        self.service
+            .audited("create_user", resource, committed)
+            .await
+            .map(drop)
+    }
+
+    /// Changes a user's role or credentials. Replacing or deleting a credential ends the user's sessions.
+    pub async fn alter(self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
+        self.patch_user(name, patch, PatchMode::Plain).await
+    }
+
+    /// Like [`Self::alter`], but creates an unknown user in the principal's tenant (KIP-554).
+    pub async fn upsert(self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
+        self.patch_user(name, patch, PatchMode::CreateIfMissing)
+            .await
+    }
+
+    /// Deletes all of a user's credentials, and sets its role in the same change if one is given.
+    pub async fn delete_password(
+        self,
+        name: &str,
+        role: Option<Role>,
+    ) -> Result<(), DetailedRejection> {
+        let patch = UserPatch {
+            role,
+            ..UserPatch::default()
+        };
+        self.patch_user(name, patch, PatchMode::DeleteAllCredentials)
+            .await
+    }
+
+    /// Deletes a user and its ACLs.
+    pub async fn delete(self, name: &str) -> Result<(), DetailedRejection> {
+        self.authorize_user_change(name, None)?;
+        let resource = format!("user {name:.128}");
+        let name = name.to_owned();
+        let scope = self.user_scope();
+        let committed = self.service.change_registry(false, move |registry| {
+            Ok(RegistryChange::DeleteUser {
+                tenant: registry.require_user(&name, scope)?.tenant,
+                name: name.clone(),
+            })
+        });
+        self.service
+            .audited("delete_user", resource, committed)
+            .await
+            .map(drop)
+    }
+
+    async fn patch_user(
+        self,
+        name: &str,
+        patch: UserPatch,
+        mode: PatchMode,
+    ) -> Result<(), DetailedRejection> {
+        self.authorize_patch(name, patch.role)?;
+        let resource = describe_patch(name, &patch, mode);
+        let name = name.to_owned();
+        let scope = self.user_scope();
+        let own_tenant = self.service.principal().tenant_id;
+        let creates = mode == PatchMode::CreateIfMissing && patch.delete_credentials.is_empty();
+        let committed = self.service.change_registry(false, move |registry| {
+            let name = name.clone();
+            let mut patch = patch.clone();
+            match registry.require_user(&name, scope) {
+                Ok(user) => {
+                    if mode == PatchMode::DeleteAllCredentials {
+                        patch.delete_credentials = user
+                            .credentials
+                            .iter()
+                            .map(|credential| credential.mechanism)
+                            .collect();
+                    }
+                    Ok(RegistryChange::AlterUser {
+                        name,
+                        tenant: user.tenant,
+                        patch,
+                    })
+                }
+                Err(_) if creates => Ok(RegistryChange::CreateUser {
+                    name,
+                    tenant: own_tenant,
+                    role: patch.role.unwrap_or(Role::User),
+                    credentials: patch.set_credentials,
+                }),
+                Err(error) => Err(error),
+            }
+        });
+        self.service
+            .audited("alter_user", resource, committed)
+            .await
+            .map(drop)
+    }
+
+    /// Like [`Self::authorize_user_change`], but a user who has a password may change it.
+    fn authorize_patch(self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
+        let has_password = |user: &User| !user.credentials.is_empty();
+        if name == self.service.principal().name
+            && role.is_none()
+            && self
+                .service
+                .with_registry(|registry| registry.user(name).is_some_and(has_password))
+        {
+            return self.service.authorize(Action::DescribeBrokers);
+        }
+        self.authorize_user_change(name, role)
+    }
+
+    /// Only an operator may change a user who is or becomes an operator or a monitor.
+    fn authorize_user_change(self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
+        self.service
+            .authorize_tenant(TenantAccess::AlterUsers, None)?;
+        let current = self.service.with_registry(|registry| {
+            Some(registry.require_user(name, self.user_scope()).ok()?.role)
+        });
+        if [current, role]
+            .into_iter()
+            .flatten()
+            .any(Role::is_cluster_wide)
+        {
+            self.service.authorize(Action::AlterTenants)?;
+        }
+        Ok(())
+    }
+
+    /// The tenant whose users the principal can see, or `None` for all tenants.
+    fn user_scope(self) -> Option<TenantId> {
+        (!self.service.is_operator()).then_some(self.service.principal().tenant_id)
+    }
+}
+
+/// The user and its changes without secrets, for the audit log.
+fn describe_patch(name: &str, patch: &UserPatch, mode: PatchMode) -> String {
+    let mut text = format!("user {name:.128}");
+    text.extend(
+        patch
+            .role
+            .map(|role| format!(" role={role:?}").to_lowercase()),
+    );
+    text.extend(
+        patch
+            .set_credentials
+            .iter()
+            .map(|credential| format!(" set={}", credential.mechanism.name())),
+    );
+    text.extend(
+        patch
+            .delete_credentials
+            .iter()
+            .map(|mechanism| format!(" delete={}", mechanism.name())),
+    );
+    text.extend((mode == PatchMode::DeleteAllCredentials).then_some(" delete=all"));
+    text
+}

@@ -1,0 +1,270 @@
+//! Topic administration. Each operation returns after every core of this broker has applied it.
+
+pub mod partitions;
+mod schemas;
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use corelog_engine::controller::{TopicChange, TopicRequest};
+use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::{Image, Topic, TopicTag};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::tenant::{Action, TopicAccess};
+use corelog_runtime::tenants::consume_budget;
+use corelog_runtime::timeout;
+
+use crate::mesh::{ToSupport, TopicResult};
+use crate::service::catalog::named_topic_error;
+use crate::service::{Routing, Service};
+
+/// How long an operation waits for the leaders of new partitions. There may be thousands, and the brokers may be busy.
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The same while a broker is down, because a partition may then have no leader until it returns.
+const DEGRADED_LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Lookups and administration of topics.
+#[derive(Clone, Copy)]
+pub struct Topics<'a> {
+    service: &'a Service,
+}
+
+impl Service {
+    /// Lookups and administration of topics.
+    pub fn topics(&self) -> Topics<'_> {
+        Topics { service: self }
+    }
+}
+
+impl Topics<'_> {
+    /// Reads a topic's metadata. The error names the topic.
+    pub fn read<T>(
+        self,
+        name: &str,
+        read: impl FnOnce(&Topic) -> T,
+    ) -> Result<T, DetailedRejection> {
+        self.read_for(TopicAccess::Describe, name, read)
+    }
+
+    /// Whether a topic is named like a default dead-letter topic, or a group of the tenant has chosen it as one.
+    pub fn receives_dead_letters(self, name: &str) -> bool {
+        let tenant = self.service.principal().tenant_id;
+        name.contains(".dlq")
+            || self.service.shard.image(|image| {
+                let mut groups = image.configured_groups(tenant);
+                groups.any(|group| {
+                    image.group_config(tenant, group).dead_letter_topic() == Some(name)
+                })
+            })
+    }
+
+    /// Like [`Self::read`], for an operation that needs `access`.
+    pub fn read_for<T>(
+        self,
+        access: TopicAccess,
+        name: &str,
+        read: impl FnOnce(&Topic) -> T,
+    ) -> Result<T, DetailedRejection> {
+        let found = self
+            .service
+            .catalog(|catalog| catalog.topic_for(access, name).map(read));
+        found.map_err(|rejection| named_topic_error(name, rejection))
+    }
+
+    /// Like [`Self::read`], but an operator also finds retry topics.
+    pub fn read_administered<T>(
+        self,
+        name: &str,
+        read: impl FnOnce(&Topic) -> T,
+    ) -> Result<T, DetailedRejection> {
+        let found = self
+            .service
+            .catalog(|catalog| catalog.administered_topic(name).map(read));
+        found.map_err(|rejection| named_topic_error(name, rejection))
+    }
+
+    /// The ids of the tenant's topics in name order, for a listing that looks them up while yielding.
+    /// An id grants no access.
+    pub fn ids(self) -> Vec<TopicId> {
+        self.service.shard.image(|image| {
+            image
+                .topics_of(&self.service.principal().tenant)
+                .map(|topic| topic.id)
+                .collect()
+        })
+    }
+
+    pub(crate) fn partition_ids(self, topic: TopicId) -> Vec<PartitionId> {
+        self.service.shard.image(|image| {
+            image
+                .topic(topic)
+                .into_iter()
+                .flat_map(Topic::iter)
+                .map(|(id, _)| id)
+                .collect()
+        })
+    }
+
+    /// Whether the principal may see the topic's keys.
+    pub fn permits_hot_keys(self, topic: TopicId) -> bool {
+        self.service.permits_topic(TopicAccess::Read, topic)
+    }
+
+    /// Passes `visit` the topics after the name `after` that the principal may describe, in name
+    /// order. Yields between topics, so concurrent changes may or may not be seen.
+    pub async fn visit(
+        self,
+        after: &str,
+        mut visit: impl FnMut(&Topic) -> ControlFlow<()>,
+    ) -> Result<(), Rejection> {
+        let mut after = after.to_owned();
+        let mut step = |image: &Image| {
+            let Some(topic) = image.topic_after(&self.service.principal().tenant, &after) else {
+                return ControlFlow::Break(());
+            };
+            after.clone_from(&topic.name);
+            if topic.is_hidden()
+                || !self
+                    .service
+                    .permits(Action::Topic(TopicAccess::Describe, &topic.name))
+            {
+                return ControlFlow::Continue(());
+            }
+            visit(topic)
+        };
+        while self.service.shard.image(&mut step).is_continue() {
+            consume_budget().await;
+        }
+        // Without the lease, topics would have been omitted without an error.
+        self.service.check_control_lease(false)
+    }
+
+    /// Creates a topic in the principal's tenant. `request.tenant` is ignored.
+    pub async fn create(self, mut request: TopicRequest) -> TopicResult {
+        self.service
+            .authorize(Action::Topic(TopicAccess::Create, &request.name))?;
+        request.tenant.clone_from(&self.service.principal().tenant);
+        request.tenant_id = Some(self.service.principal().tenant_id);
+        let resource = format!("topic {}/{}", request.tenant, request.name);
+        let validate_only = request.validate_only;
+        let creation = async {
+            self.service.pace_metadata_change().await?;
+            let message = |reply| ToSupport::CreateTopic(request, reply);
+            self.service
+                .shard
+                .call_support(message)
+                .await
+                .inspect_err(|error| {
+                    self.service.meter.count(error.rejection);
+                    self.service.count_placement_rejection(error.rejection);
+                })
+        };
+        let plan = if validate_only {
+            creation.await?
+        } else {
+            self.service
+                .audited("create_topic", resource, creation)
+                .await?
+        };
+        if !validate_only {
+            self.wait_until_writable(plan.topic, plan.partitions).await;
+        }
+        Ok(plan)
+    }
+
+    /// Alters the settings or the partition count of a topic.
+    pub async fn alter(self, change: TopicChange) -> TopicResult {
+        let adds_partitions = change.partitions.is_some() || !change.moved_slots.is_empty();
+        let validate_only = change.validate_only;
+        let mut resource = format!("topic {}", self.service.audit_name(change.topic));
+        if adds_partitions {
+            self.service
+                .authorize_topic(TopicAccess::Alter, change.topic)?;
+            resource += &match change.partitions {
+                Some(count) => format!(", partitions={count}"),
+                None => format!(", {} slot(s) moved", change.moved_slots.len()),
+            };
+        }
+        let changes_settings = change.replaces_settings
+            || !change.settings.is_empty()
+            || !change.list_edits.is_empty();
+        if changes_settings || !adds_partitions {
+            self.service
+                .authorize_topic(TopicAccess::AlterConfigs, change.topic)?;
+        }
+        if change.replaces_settings {
+            resource += ", all settings replaced";
+        }
+        // The entry is truncated, so one long value could otherwise hide the later settings.
+        for (name, value) in &change.settings {
+            resource += &format!(
+                ", {name}={:.256}",
+                value.as_deref().unwrap_or("default").trim()
+            );
+        }
+        for edit in &change.list_edits {
+            let sign = if edit.appends { '+' } else { '-' };
+            resource += &format!(", {}{sign}={:.256}", edit.name, edit.items.trim());
+        }
+        let alteration = async {
+            self.service.pace_metadata_change().await?;
+            let message = |reply| ToSupport::AlterTopic(change, reply);
+            self.service
+                .shard
+                .call_support(message)
+                .await
+                .inspect_err(|error| {
+                    self.service.meter.count(error.rejection);
+                    self.service.count_placement_rejection(error.rejection);
+                })
+        };
+        if validate_only {
+            return alteration.await;
+        }
+        let plan = self
+            .service
+            .audited("alter_topic", resource, alteration)
+            .await?;
+        if adds_partitions {
+            self.wait_until_writable(plan.topic, plan.partitions).await;
+        }
+        Ok(plan)
+    }
+
+    /// Deletes a topic, unless `expected` is set and differs from the topic's tag.
+    pub async fn delete(
+        self,
+        topic: TopicId,
+        expected: Option<TopicTag>,
+    ) -> Result<(), DetailedRejection> {
+        self.service.authorize_topic(TopicAccess::Delete, topic)?;
+        self.service.pace_metadata_change().await?;
+        let message = |reply| ToSupport::DeleteTopic(topic, expected, reply);
+        let resource = format!("topic {}", self.service.audit_name(topic));
+        self.service
+            .audited(
+                "delete_topic",
+                resource,
+                self.service.shard.call_support(message),
+            )
+            .await
+    }
+
+    /// Waits for partition leaders, so that a publish right after the change succeeds.
+    async fn wait_until_writable(self, topic: TopicId, partitions: u32) {
+        let service = self.service.with_routing(Routing::Cluster);
+        let partitions = (0..partitions).map(PartitionIndex);
+        let elected = service.partitions().wait_for_leaders(topic, partitions);
+        let is_degraded = self.service.shard.image(|image| {
+            let mut brokers = image.brokers();
+            brokers.any(|(_, broker)| broker.fenced && !broker.is_decommissioned())
+        });
+        let limit = if is_degraded {
+            DEGRADED_LEADER_WAIT_TIMEOUT
+        } else {
+            LEADER_WAIT_TIMEOUT
+        };
+        timeout(limit, elected).await;
+    }
+}

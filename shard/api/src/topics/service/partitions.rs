@@ -1,0 +1,131 @@
+//! Lookups of partitions, and operations on their leaders.
+
+use corelog_engine::catalog::{TopicRef, resolve_partition};
+use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
+use corelog_engine::operation::{DescribePartition, PartitionOperation};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::request::{PartitionDescription, Request};
+use corelog_engine::tenant::TopicAccess;
+
+use crate::service::Service;
+use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
+
+/// Maximum concurrent requests of a wait for leaders. They share the forwarding queues with publishes.
+const LEADER_PROBES_MAX: usize = 128;
+
+/// Lookups of partitions, and operations on their leaders.
+#[derive(Clone, Copy)]
+pub struct Partitions<'a> {
+    service: &'a Service,
+}
+
+impl Service {
+    /// Lookups of partitions, and operations on their leaders.
+    pub fn partitions(&self) -> Partitions<'_> {
+        Partitions { service: self }
+    }
+}
+
+impl Partitions<'_> {
+    /// Looks up a partition by topic and number.
+    pub fn find<'t>(
+        self,
+        topic: impl Into<TopicRef<'t>>,
+        index: impl TryInto<u32>,
+    ) -> Result<PartitionId, Rejection> {
+        self.find_for(TopicAccess::Describe, topic, index)
+    }
+
+    /// Like [`Self::find`], for an operation that needs `access`.
+    pub fn find_for<'t>(
+        self,
+        access: TopicAccess,
+        topic: impl Into<TopicRef<'t>>,
+        index: impl TryInto<u32>,
+    ) -> Result<PartitionId, Rejection> {
+        self.service
+            .catalog(|catalog| resolve_partition(catalog.topic_for(access, topic)?, index))
+    }
+
+    /// Like [`Self::find`], with an error that names the topic and the partition.
+    pub fn require(self, name: &str, index: u32) -> Result<PartitionId, DetailedRejection> {
+        self.service.topics().read(name, |topic| {
+            resolve_partition(topic, index).map_err(|rejection| {
+                let count = topic.partition_count();
+                let detail = format!(
+                    "topic {name} has no partition {index}; its partition count is {count}"
+                );
+                DetailedRejection::new(rejection, detail)
+            })
+        })?
+    }
+
+    /// Performs an operation on the leader of its partition.
+    pub fn call<O: PartitionOperation>(
+        self,
+        operation: O,
+    ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
+        let (partition, request) = operation.into_request();
+        let deletion = match request {
+            Request::DeleteRecords(id, before) => Some((id, before)),
+            _ => None,
+        };
+        let sent = self.service.authorize_and_send(partition, request);
+        let deletion = if sent.is_ok() { deletion } else { None };
+        let entry = deletion.map(|(id, before)| {
+            let topic = self.service.audit_name(id.topic);
+            let index = id.partition;
+            let before = before.map_or("the high watermark".into(), |offset| {
+                format!("offset {offset}")
+            });
+            self.service.begin_audit(
+                "delete_records",
+                format_args!("partition {topic}-{index} before {before}"),
+            )
+        });
+        async move {
+            let response = sent?.await;
+            if let Some(entry) = entry {
+                entry.finish(response.as_ref().err().copied());
+            }
+            O::response(response?).ok_or(Rejection::NotLeader)
+        }
+    }
+
+    /// Performs operations concurrently and returns their results in order. An item that is already an
+    /// error keeps its position.
+    pub async fn call_each<O: PartitionOperation>(
+        self,
+        operations: impl IntoIterator<Item = Result<O, Rejection>>,
+    ) -> Vec<Result<O::Response, Rejection>> {
+        fan_out(IN_FLIGHT_REQUESTS_MAX, operations, |operation| {
+            let sent = operation.map(|operation| self.call(operation));
+            async move { sent?.await }
+        })
+        .await
+    }
+
+    /// Returns the offsets and size of each partition, in order.
+    pub async fn describe(
+        self,
+        partitions: impl IntoIterator<Item = &PartitionId>,
+    ) -> Vec<Result<PartitionDescription, Rejection>> {
+        let operations = partitions.into_iter().map(|id| Ok(DescribePartition(*id)));
+        self.call_each(operations).await
+    }
+
+    /// Waits a limited time for the partitions to have leaders. A batch cannot be retried after a
+    /// leader change, because its outcome is unknown, so this precedes [`Produce::submit`].
+    pub async fn wait_for_leaders(
+        self,
+        topic: TopicId,
+        partitions: impl Iterator<Item = PartitionIndex>,
+    ) {
+        if self.service.retries() && self.service.permits_topic(TopicAccess::Describe, topic) {
+            let describe =
+                |partition| self.call(DescribePartition(PartitionId { topic, partition }));
+            // A non-retriable error also comes from a leader.
+            fan_out(LEADER_PROBES_MAX, partitions, describe).await;
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! `POST /v1/topics/{topic}/messages:trace`.
+
+use corelog_engine::tenant::TopicAccess;
+use corelog_net::http::trace::{subject, trace_response, validate_trace};
+use corelog_net::http::{HttpResponse, Problem};
+
+use crate::fetch::http::search::{Found, read_page};
+use crate::http::context::{RequestContext, offload_if_large};
+
+pub(crate) async fn trace_messages(
+    context: &mut RequestContext,
+    topic: &str,
+) -> Result<HttpResponse, Problem> {
+    let service = context.service.clone();
+    service
+        .topics()
+        .read_for(TopicAccess::Read, topic, |_| ())?;
+    let request = context.parse(validate_trace).await?;
+    let has_dead_letters = service.topics().receives_dead_letters(topic);
+    let query = service
+        .topics()
+        .read_for(TopicAccess::Read, topic, |topic| {
+            request.query(topic, has_dead_letters)
+        })??;
+    if query.includes_removed {
+        context.reserve_entries(query.partitions.len()).await?;
+    }
+    context.body_reservation = None;
+
+    let Found {
+        mut page,
+        reservation,
+        ..
+    } = read_page(context, topic, &request.search).await?;
+    let stored = page.messages.drain(..).map(subject).collect();
+    // The reads of the trace wait for the same pool.
+    drop(reservation);
+    let (trace, reservation) = service.traces().trace(&query, stored).await?;
+    let bytes = reservation.bytes();
+    context.response_reservation = Some(reservation);
+    let encode = move || trace_response(&query.topic, trace, page);
+    Ok(offload_if_large(&service, bytes, encode).await)
+}

@@ -1,0 +1,4 @@
+//! Traces of messages.
+
+pub mod service;
+pub mod http;

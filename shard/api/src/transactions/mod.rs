@@ -1,0 +1,5 @@
+//! Transactions.
+
+pub mod service;
+pub mod http;
+pub mod kafka;
