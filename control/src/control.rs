@@ -302,14 +302,12 @@ impl Control {
     }
 
     async fn rebalance_voters_inner(&self, exited: &HashMap<BrokerId, IncarnationId>) {
-        let leader = *self.leader.borrow();
-        let is_leader = self.peers.as_ref().map(|(own, _)| own.broker) == leader;
-        if !is_leader {
-            return;
-        }
-        let Some(own) = leader else {
+        let Some(own) = self.peers.as_ref().map(|(own, _)| own.broker) else {
             return;
         };
+        if *self.leader.borrow() != Some(own) {
+            return;
+        }
         self.members.rebalance_voters(own, exited).await;
         if self.members.is_transfer_due(own).await {
             self.transfer_leadership().await;

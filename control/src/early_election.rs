@@ -46,13 +46,13 @@ pub(crate) async fn replace_exited_leader(
     let before = raft.metrics().borrow().clone();
     let membership = before.membership_config.membership();
     let is_voter = membership.voter_ids().any(|id| id == before.id);
-    if !is_voter {
+    if !is_voter || before.current_leader != Some(leader) {
         return;
     }
     let Some(node) = membership.get_node(&leader) else {
         return;
     };
-    if before.current_leader != Some(leader) || !has_exited(&node.addr, identity, timeouts).await {
+    if !has_exited(&node.addr, identity, timeouts).await {
         return;
     }
     tracing::info!(

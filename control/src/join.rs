@@ -293,13 +293,9 @@ impl JoiningMember<'_> {
         let nodes = self.members.nodes();
         let known = leader.and_then(|leader| nodes.get_key_value(&leader));
         // The stored vote of a member that receives no appends may name a leader that is long gone.
-        let known = if attempt.is_multiple_of(2) {
-            known
-        } else {
-            None
-        };
+        let tries_known = attempt.is_multiple_of(2);
         let client = match (redirect, known) {
-            (None, Some((id, node))) => {
+            (None, Some((id, node))) if tries_known => {
                 self.network
                     .member_client(*id, node, ConnectionKind::Consensus)
             }

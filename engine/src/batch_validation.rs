@@ -354,13 +354,10 @@ impl PublishRules {
         let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
         // A delayed message is only in the topic until a worker of its group fetches, and the messages behind it are never
         // copied. The last tenth of the retention is left for workers to process them.
-        let retention_ms = settings.retention().ms;
-        let retention_ms = if holds(Rule::DelayWithinRetention) {
-            retention_ms
-        } else {
-            None
+        let delay_ms_max = match settings.retention().ms {
+            Some(ms) if holds(Rule::DelayWithinRetention) => DELAY_MS_MAX.min(ms - ms / 10),
+            _ => DELAY_MS_MAX,
         };
-        let delay_ms_max = retention_ms.map_or(DELAY_MS_MAX, |ms| DELAY_MS_MAX.min(ms - ms / 10));
         Self {
             batch_bytes_max: settings.max_message_bytes as usize,
             decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
@@ -679,8 +676,7 @@ impl BatchValidator {
             return Ok(());
         };
         // A client splits a batch that is too large, unless the response blames its records.
-        let is_about_records = error.rejection != Rejection::MessageTooLarge;
-        if !is_about_records {
+        if error.rejection == Rejection::MessageTooLarge {
             return Err(error);
         }
         let Some(batch) = self.batches.last() else {

@@ -189,12 +189,13 @@ impl BrokerHealth {
     pub fn assign_version(&mut self, previous: &Self, fresh: u64) {
         self.degraded
             .sort_unstable_by_key(|report| report.partition);
-        let kept = if previous.degraded == self.degraded {
-            previous.degraded_version
-        } else {
+        self.degraded_version = if self.degraded.is_empty() {
             None
+        } else if self.degraded == previous.degraded {
+            previous.degraded_version.or(Some(fresh))
+        } else {
+            Some(fresh)
         };
-        self.degraded_version = (!self.degraded.is_empty()).then(|| kept.unwrap_or(fresh));
     }
 
     /// The response to a broker that has version `known` of the degraded partitions (invariant 4).

@@ -462,9 +462,8 @@ impl<R: Runtime> Client<R> {
         // The committed offset and assigned member of each partition.
         let mut positions: BTreeMap<(String, i32), (Option<i64>, Option<String>)> = BTreeMap::new();
         // Assignments of other protocol types are opaque.
-        let members = described.members.iter();
         if described.protocol_type == CONSUMER_PROTOCOL_TYPE {
-            for member in members {
+            for member in &described.members {
                 let assignment = decode_assignment(&member.member_assignment).unwrap_or_default();
                 for (topic, partition) in assigned_partitions(&assignment) {
                     let (_, owner) = positions.entry((topic.to_owned(), partition)).or_default();

@@ -37,12 +37,9 @@ impl Topic {
     /// How the broker places and checks keys. `None` if it places them with murmur2 and checks nothing.
     pub fn key_routing(&self) -> Option<KeyRouting> {
         let map = self.slot_map.as_deref();
-        let placement = self.settings.placement;
-        if self.partitioner == Partitioner::Routed {
-            return map.map(SlotMap::routing);
-        }
-        let Some(placement) = placement else {
-            return map.map(SlotMap::routing);
+        let placement = match self.settings.placement {
+            Some(placement) if self.partitioner != Partitioner::Routed => placement,
+            _ => return map.map(SlotMap::routing),
         };
         let hash = placement.candidates().unwrap_or_default().preferred();
         let table = SlotTable::murmur2(NonZeroU32::new(self.partition_count())?).with_hash(hash);
@@ -91,8 +88,7 @@ impl Image {
         if !holds(Rule::DeadLetterPlaced) {
             return None;
         }
-        let topic = self.topic(topic)?;
-        topic.key_routing()
+        self.topic(topic)?.key_routing()
     }
 }
 

@@ -209,13 +209,13 @@ impl Image {
     }
 
     fn check_retry_logs(&self, tenant: &str, added: usize) -> Result<(), DetailedRejection> {
+        if added == 0 {
+            return Ok(());
+        }
         let quotas = self
             .registry
             .tenant_named(tenant)
             .map(|tenant| &tenant.quotas);
-        if added == 0 {
-            return Ok(());
-        }
         let Some(quota) = quotas.and_then(|quotas| quotas.get(&Quota::Partitions)) else {
             return Ok(());
         };

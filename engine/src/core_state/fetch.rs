@@ -717,10 +717,10 @@ impl PendingFetch {
         if self.fetch.watcher.is_none() {
             cx.counters.bytes_out += self.response_bytes() as u64;
         }
-        let watcher = if !cx.env.is_stopping {
-            self.fetch.watcher
-        } else {
+        let watcher = if cx.env.is_stopping {
             None
+        } else {
+            self.fetch.watcher
         };
         let slots = self.fetch.partitions.iter().zip(self.slots);
         let parts = slots.map(|(requested, slot)| {

@@ -192,11 +192,10 @@ impl ProducerAdmission {
 
     /// Whether the partition's tenant is below its share of the budget.
     fn admits_tenant(&self, image: &Image, id: PartitionId) -> bool {
-        let topic = if image.has_several_tenants() {
-            image.topic(id.topic)
-        } else {
-            None
-        };
+        if !image.has_several_tenants() {
+            return true;
+        }
+        let topic = image.topic(id.topic);
         let tenant = topic.and_then(|topic| image.registry().tenant_named(&topic.tenant));
         tenant.is_none_or(|tenant| {
             (self.budget).admits_tenant(image.topics_of(&tenant.name).map(|topic| topic.id))

@@ -66,11 +66,9 @@ impl Scrubber {
     pub fn advance(&mut self, partitions: &mut Partitions, cx: &mut Context) {
         let config = &cx.env.settings.config;
         if config.scrub_bytes_per_s_per_core == 0 || cx.env.is_stopping {
-            self.cursor = if self.reading.is_some() {
-                self.cursor
-            } else {
-                None
-            };
+            if self.reading.is_none() {
+                self.cursor = None;
+            }
             return;
         }
         let first_pass = cx.now.plus_ms(config.scrub_interval_ms.min(FIRST_PASS_MS));

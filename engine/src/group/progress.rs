@@ -232,12 +232,9 @@ impl Probe {
 impl Positions<'_> {
     /// The partitions of `topic` that the group must not read yet.
     pub fn undrained(self, topic: &Topic) -> BTreeSet<u32> {
-        let map = topic.slot_map.as_deref();
-        if !holds(Rule::SourcesCommitted) {
-            return BTreeSet::new();
-        }
-        let Some(map) = map else {
-            return BTreeSet::new();
+        let map = match &topic.slot_map {
+            Some(map) if holds(Rule::SourcesCommitted) => map,
+            _ => return BTreeSet::new(),
         };
         let mut undrained = map.undrained(|index| self.finished(partition_of(topic.id, index)));
         let added = self.progress.added.range(topic_range(topic.id));
@@ -716,9 +713,8 @@ impl Group {
 
     pub(super) fn describe_progress(&self, image: &Image) -> GroupProgress {
         let mut withheld = Vec::new();
-        let topics = self.grown_topics(image).into_iter();
         if !self.is_streams() {
-            for topic in topics {
+            for topic in self.grown_topics(image) {
                 let waits = self.positions().waits(topic);
                 for waits in waits.chunk_by(|a, b| a.withheld.partition == b.withheld.partition) {
                     let open = waits.iter().find(|wait| !wait.is_over());

@@ -212,12 +212,11 @@ impl Group {
         if self.deleting {
             return Err(Rejection::CoordinatorUnavailable);
         }
-        let fence = if holds(Rule::OffsetsFenced) {
-            fence
-        } else {
-            None
+        let fence = match fence {
+            Some(fence) if holds(Rule::OffsetsFenced) => fence,
+            _ => return Ok(()),
         };
-        match fence.map_or(Ok(()), |fence| self.check_fence(fence)) {
+        match self.check_fence(fence) {
             Err(Rejection::StaleMemberEpoch) => Err(Rejection::IllegalGeneration(None)),
             result => result,
         }

@@ -205,7 +205,7 @@ impl<R> Intake<R> {
         if !is_due {
             collector.window.record(count, at);
         }
-        let window_end = if !is_due { collector.window_end } else { None };
+        let window_end = if is_due { None } else { collector.window_end };
         let group = Group {
             tenant,
             recipient,

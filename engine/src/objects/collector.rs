@@ -275,22 +275,24 @@ impl Collector {
             return self.sweep.on_store(token, result, table, cx);
         };
         // After a failure, the next pass repeats the deletion.
-        if result.is_ok() {
-            for id in ids {
-                let Some(object) = table.get(id) else {
-                    continue;
-                };
-                cx.counters.store.payloads_deleted += u64::from(!object.pins.is_empty());
-                let last_upload_ms = object
-                    .expires_at_ms
-                    .saturating_add(cx.config.object_grace_ms);
-                if cx.now.for_expiry().wall.0 < last_upload_ms {
-                    table.update(id, |object| {
-                        (object.state, object.pins) = (ObjectState::Expired, Vec::new())
-                    });
-                } else {
-                    table.write(id, None);
-                }
+        if result.is_err() {
+            return;
+        }
+        for id in ids {
+            let Some(object) = table.get(id) else {
+                continue;
+            };
+            cx.counters.store.payloads_deleted += u64::from(!object.pins.is_empty());
+            let last_upload_ms = object
+                .expires_at_ms
+                .saturating_add(cx.config.object_grace_ms);
+            if cx.now.for_expiry().wall.0 < last_upload_ms {
+                table.update(id, |object| {
+                    object.state = ObjectState::Expired;
+                    object.pins = Vec::new();
+                });
+            } else {
+                table.write(id, None);
             }
         }
     }
@@ -318,7 +320,7 @@ pub(super) fn may_have_lost_pins(id: ObjectId, cx: &StateContext) -> bool {
 impl Check {
     fn add(&mut self, id: ObjectId, object: &Object, cx: &StateContext) {
         if holds(Rule::RetryLogAsked) {
-            for pin in object.pins.iter() {
+            for pin in &object.pins {
                 let offsets = pin.offsets.unwrap_or_default();
                 for retry in cx.image.retry_topics_on(pin.partition.topic) {
                     let log = PartitionId {

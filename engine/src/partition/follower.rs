@@ -335,8 +335,7 @@ impl FollowerState {
         let history_epoch = store.log.durable_epoch();
         let is_ready = store.is_initialized() && store.log.phase() == LogPhase::Ready;
         // Acknowledging a message implies that its log start offset is durable locally.
-        let is_ready = is_ready && !store.has_pending_start();
-        if !is_ready {
+        if !is_ready || store.has_pending_start() {
             return;
         }
         let Some(AppliedMessage { leader, sent_at }) = self.last_message else {

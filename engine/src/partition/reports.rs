@@ -85,10 +85,10 @@ impl Reporter {
 
     /// The oldest send time among the reports and the proposal that still need retries.
     pub fn oldest_sent_at(&self, store: &Store) -> Option<Monotonic> {
-        let proposed_at = if !store.is_initialized() {
-            self.init_proposed_at
-        } else {
+        let proposed_at = if store.is_initialized() {
             None
+        } else {
+            self.init_proposed_at
         };
         let sent = self.sent_reports.iter().map(|sent| sent.last_sent_at);
         sent.chain(proposed_at).min()

@@ -86,13 +86,10 @@ impl Store {
 
     /// The offset up to which retention may delete local segments.
     pub(super) fn deletable_end(&self) -> Offset {
-        let remote = self.tiering().governing();
-        let remote = if holds(Rule::VerifiedBeforeDeletion) {
-            remote
-        } else {
-            None
-        };
-        remote.map_or(Offset(u64::MAX), |remote| remote.end)
+        match self.tiering().governing() {
+            Some(remote) if holds(Rule::VerifiedBeforeDeletion) => remote.end,
+            _ => Offset(u64::MAX),
+        }
     }
 
     /// The leader epoch of the record before `offset`.

@@ -195,11 +195,9 @@ impl TransactionTable {
             self.markers
                 .extend(marker.previous.map(|previous| (producer, previous)));
             self.open.remove(&producer);
-            if !holds(Rule::TransactionReopened) {
-                continue;
-            }
-            let Some(open) = marker.open else {
-                continue;
+            let open = match marker.open {
+                Some(open) if holds(Rule::TransactionReopened) => open,
+                _ => continue,
             };
             self.open.insert(producer, open);
             let later = (producer, marker.offset)..=(producer, Offset(u64::MAX));

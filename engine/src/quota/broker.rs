@@ -328,15 +328,14 @@ impl BrokerQuotas {
             {
                 let reported = cluster.get(id, Quota::Partitions).used;
                 let has_duplicates = reported > image.tenant_partition_count(&tenant.name);
-                let ceiling = if has_duplicates {
-                    previous.get(&id)
-                } else {
-                    None
-                };
+
                 let growth = cluster.get(id, Quota::IngressBytesPerS).used / 2;
-                let stored = ceiling.map_or(usage.used, |ceiling| {
-                    usage.used.min(ceiling.saturating_add(growth))
-                });
+                let stored = match previous.get(&id) {
+                    Some(ceiling) if has_duplicates => {
+                        usage.used.min(ceiling.saturating_add(growth))
+                    }
+                    _ => usage.used,
+                };
                 self.stored.insert(id, stored);
             }
         }

@@ -55,12 +55,10 @@ struct Purge {
 impl Purge {
     /// The next partition of the catalog that may still need the deletion.
     fn pending_catalog(&self, image: &Image) -> Option<PartitionId> {
-        let is_pending = self.released_catalogs < image.objects_topic()?.partition_count();
-        if is_pending {
-            catalog_for(image, self.released_catalogs.into())
-        } else {
-            None
+        if self.released_catalogs >= image.objects_topic()?.partition_count() {
+            return None;
         }
+        catalog_for(image, self.released_catalogs.into())
     }
 }
 

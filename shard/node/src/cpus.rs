@@ -116,11 +116,10 @@ impl Cpus {
 
     /// The drives on the NUMA node of `core`. Empty on a machine with one node.
     pub fn near_drives(&self, core: usize) -> Vec<DriveIndex> {
-        let own = if self.topology.nodes().len() > 1 {
-            self.node_of(core)
-        } else {
-            None
-        };
+        if self.topology.nodes().len() <= 1 {
+            return Vec::new();
+        }
+        let own = self.node_of(core);
         let near = self
             .drive_nodes
             .iter()

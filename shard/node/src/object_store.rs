@@ -76,8 +76,10 @@ pub(crate) fn open(
         ..options
     })?;
     // A broker must start even if its disk is full or the store is down.
-    let directory = if !is_in_use { store.directory() } else { None };
-    if let Some(Err(error)) = directory.map(|directory| create_all(&directory.join(prefix))) {
+    if !is_in_use
+        && let Some(directory) = store.directory()
+        && let Err(error) = create_all(&directory.join(prefix))
+    {
         notices.push(format!("failed to create {}: {error}", store.url()));
     }
     let in_use = || store.directory()?.canonicalize().ok();

@@ -31,11 +31,10 @@ impl Shard {
 
     /// The inbox of another core. During shutdown, a core does not read messages that arrive after the one that ends its loop.
     pub(super) fn open_inbox(&self, core: CoreIndex) -> Option<&Sender<ToCore>> {
-        if !self.is_stopping() {
-            self.cores.get(usize::from(core.get()))
-        } else {
-            None
+        if self.is_stopping() {
+            return None;
         }
+        self.cores.get(usize::from(core.get()))
     }
 
     fn pending(

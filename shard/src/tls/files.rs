@@ -128,10 +128,10 @@ impl TlsFiles {
             let build = move |files: &FileSet| files.listener_config(mode, client_auth);
             Watched::load(certificate, key, ca, Box::new(build))
         });
-        let peer_host = if peer_mode != PeerTlsMode::Off {
-            peer_host
-        } else {
+        let peer_host = if peer_mode == PeerTlsMode::Off {
             None
+        } else {
+            peer_host
         };
         let peer = peer_pair.zip(peer_host).map(|((certificate, key), host)| {
             let ca = file("peer_tls_ca_file", &settings.peer_tls_ca_file);

@@ -148,10 +148,10 @@ impl Client {
     /// A client for the paths relative to the URL. It issues no presigned URLs.
     pub fn without_prefix(&self) -> Self {
         let prefix = format!("{}/", self.prefix.trim_matches('/'));
-        let root = if prefix != "/" {
-            self.root.strip_suffix(&prefix)
-        } else {
+        let root = if prefix == "/" {
             None
+        } else {
+            self.root.strip_suffix(&prefix)
         };
         Self {
             objects: Arc::clone(&self.objects),

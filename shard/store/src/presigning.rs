@@ -73,19 +73,18 @@ impl Presigner {
         http: &ClientOptions,
         option: impl Fn(&str) -> Option<String>,
     ) -> object_store::Result<Self> {
-        let is_encrypted = option("server_side_encryption").is_some();
-        let headers = if is_encrypted {
-            &ENCRYPTION_HEADERS[..]
-        } else {
-            &[]
-        };
-        let headers = headers
-            .iter()
-            .filter_map(|(key, name)| Some((String::from(*name), option(key)?)));
+        let mut encryption = Vec::new();
+        if option("server_side_encryption").is_some() {
+            for (key, name) in ENCRYPTION_HEADERS {
+                if let Some(value) = option(key) {
+                    encryption.push((String::from(name), value));
+                }
+            }
+        }
         Ok(Self {
             s3,
             http: ReqwestConnector::default().connect(http)?,
-            encryption: headers.collect(),
+            encryption,
             bucket: String::from(bucket),
             needs_copy_condition: AtomicBool::new(false),
         })

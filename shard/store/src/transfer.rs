@@ -89,11 +89,9 @@ impl Store {
         self.request(Operation::Get, |client| async move {
             let expected_size: usize = parts.iter().map(Bytes::len).sum();
             let (size, response) = client.get(&path, None).await?;
-            if size != expected_size as u64 {
-                return Ok(false);
-            }
-            let Some(response) = response else {
-                return Ok(false);
+            let response = match response {
+                Some(response) if size == expected_size as u64 => response,
+                _ => return Ok(false),
             };
             let mut body = body_of(response, client);
             let mut chunk = Bytes::new();

@@ -315,12 +315,12 @@ fn settings_request<'a>(groups: impl Iterator<Item = &'a WireString>) -> Describ
 
 fn explicit_settings(config: &DescribeConfigsResult) -> Settings {
     Vec::from_iter(config.configs.iter().map(|setting| {
-        let value = if setting.config_source != SOURCE_DEFAULT {
-            setting.value.as_ref()
-        } else {
+        let value = if setting.config_source == SOURCE_DEFAULT {
             None
+        } else {
+            setting.value.as_ref().map(ToString::to_string)
         };
-        (setting.name.to_string(), value.map(ToString::to_string))
+        (setting.name.to_string(), value)
     }))
 }
 

@@ -212,11 +212,10 @@ impl Copier {
                 };
                 is_needed = true;
                 let key = PartitionKey::new(name, index);
-                let target = pair.target.partition(index);
                 if self.failed.contains_key(&key) {
                     continue;
                 }
-                let Some(target) = target else {
+                let Some(target) = pair.target.partition(index) else {
                     continue;
                 };
                 let end = target.log.log_end_offset;

@@ -76,15 +76,16 @@ pub(super) struct PartitionState {
 
 impl PartitionState {
     fn new(start: StartAt) -> Self {
-        let offset = match start {
-            StartAt::Offset(offset) => Some(offset),
-            StartAt::Earliest | StartAt::Latest | StartAt::Time(_) => None,
-        };
-        Self {
-            start: if offset.is_none() { Some(start) } else { None },
-            next_offset: offset.unwrap_or(0),
-            fetch_offset: offset.unwrap_or(0),
-            ..Self::default()
+        match start {
+            StartAt::Offset(offset) => Self {
+                next_offset: offset,
+                fetch_offset: offset,
+                ..Self::default()
+            },
+            StartAt::Earliest | StartAt::Latest | StartAt::Time(_) => Self {
+                start: Some(start),
+                ..Self::default()
+            },
         }
     }
 
@@ -126,6 +127,7 @@ impl PartitionState {
     /// Offsets of a deleted topic are invalid in a recreated topic of the same name.
     pub fn is_topic_id_fresh(&self, refreshed_at_ms: u64, now_ms: u64, max_wait_ms: i32) -> bool {
         if self.topic_id == Uuid::ZERO {
+            // The broker has no topic ids, or no request has named the topic yet.
             return true;
         }
         let Some(requested_at_ms) = self.requested_at_ms else {

@@ -293,14 +293,10 @@ impl Journal {
                 request,
                 background,
             } = issued;
-            let small_append = if is_enabled {
-                operations.small_append(*operation)
-            } else {
-                None
-            };
-            if small_append.is_some_and(|append| {
-                self.append(*operation, request, append, (is_shared, now), &mut blocked)
-            }) {
+            if is_enabled
+                && let Some(append) = operations.small_append(*operation)
+                && self.append(*operation, request, append, (is_shared, now), &mut blocked)
+            {
                 return true;
             }
             let id = request.partition();

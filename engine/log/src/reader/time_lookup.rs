@@ -208,12 +208,8 @@ impl TimeLookups {
             return; // A truncation or reset canceled the lookup.
         };
         let lookup = &mut self.pending[index];
-        let scan = if lookup.is_suspended {
-            lookup.scan.as_mut()
-        } else {
-            None
-        };
-        let scan = scan.expect("lookup has no request in flight");
+        assert!(lookup.is_suspended, "lookup has no request in flight");
+        let scan = lookup.scan.as_mut().expect("a suspended lookup has a scan");
         lookup.is_suspended = false;
         match read {
             None => {}

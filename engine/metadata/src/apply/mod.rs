@@ -490,10 +490,10 @@ impl Image {
             subscription: None,
             slot_map: crate::slot_map::SlotMap::initial(created),
             revision: 0,
-            key_history: if !created.internal {
-                crate::KeyHistory::new(&created.settings, created.partitions.len() as u32)
-            } else {
+            key_history: if created.internal {
                 None
+            } else {
+                crate::KeyHistory::new(&created.settings, created.partitions.len() as u32)
             },
         };
         Ok(self.insert_topic(topic, &created.partitions))

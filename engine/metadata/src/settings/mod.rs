@@ -356,6 +356,9 @@ impl TopicSettings {
 
     /// Applies Kafka's rules for the local retention of a tiered topic.
     fn check_local_retention(&self) -> Result<(), DetailedRejection> {
+        if !self.is_tiered() {
+            return Ok(());
+        }
         let limits = [
             (
                 Setting::LocalRetentionMs,
@@ -368,24 +371,22 @@ impl TopicSettings {
                 self.retention_bytes,
             ),
         ];
-        if self.is_tiered() {
-            for (setting, total_setting, total) in limits {
-                let local = self.local_limit(setting, total);
-                let name = total_setting.name();
-                let problem = if local.unwrap_or(u64::MAX) > total.unwrap_or(u64::MAX) {
-                    "must not exceed"
-                } else if local != total && self.flag(Setting::RemoteCopyDisable) {
-                    "must be -2 while remote.log.copy.disable is true, or equal"
-                } else {
-                    continue;
-                };
-                let reason = format!(
-                    "({}) {problem} {name} ({})",
-                    format_limit(local),
-                    format_limit(total)
-                );
-                return Err(invalid(setting.name(), &reason));
-            }
+        for (setting, total_setting, total) in limits {
+            let local = self.local_limit(setting, total);
+            let name = total_setting.name();
+            let problem = if local.unwrap_or(u64::MAX) > total.unwrap_or(u64::MAX) {
+                "must not exceed"
+            } else if local != total && self.flag(Setting::RemoteCopyDisable) {
+                "must be -2 while remote.log.copy.disable is true, or equal"
+            } else {
+                continue;
+            };
+            let reason = format!(
+                "({}) {problem} {name} ({})",
+                format_limit(local),
+                format_limit(total)
+            );
+            return Err(invalid(setting.name(), &reason));
         }
         Ok(())
     }
@@ -426,17 +427,12 @@ impl TopicSettings {
 
     /// The retention limits of both tiers together.
     pub fn retention(&self) -> RetentionLimits {
+        if !self.applies_retention() {
+            return RetentionLimits::default();
+        }
         RetentionLimits {
-            ms: if self.applies_retention() {
-                self.retention_ms
-            } else {
-                None
-            },
-            bytes: if self.applies_retention() {
-                self.retention_bytes
-            } else {
-                None
-            },
+            ms: self.retention_ms,
+            bytes: self.retention_bytes,
         }
     }
 

@@ -259,8 +259,7 @@ impl Replica {
                 target,
                 horizon: state.horizon,
             };
-            let must_send = state.must_send(progress, is_quiesced);
-            if must_send {
+            if state.must_send(progress, is_quiesced) {
                 for replica in others {
                     self.store
                         .send(replica.log_id, PeerBody::Compaction(progress), cx);

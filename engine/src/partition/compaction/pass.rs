@@ -409,11 +409,9 @@ impl Pass {
 
     /// Returns the bytes that the map moved to grow.
     fn map_record(&mut self, record: &RecordRef<'_>, offset: Offset) -> usize {
-        if !self.dirty.contains(&offset) {
-            return 0;
-        }
-        let Some(key) = record.key else {
-            return 0;
+        let key = match record.key {
+            Some(key) if self.dirty.contains(&offset) => key,
+            _ => return 0,
         };
         self.has_tombstones |= record.value.is_none();
         self.map.insert(key, offset).unwrap_or_else(|| {

@@ -198,10 +198,10 @@ impl FollowerProgress {
 
     /// The follower's durable match offset. `None` until it has the epoch entry, or if it is lost.
     pub fn match_offset(&self) -> Option<Offset> {
-        if !self.is_lost() {
-            self.match_offset
-        } else {
+        if self.is_lost() {
             None
+        } else {
+            self.match_offset
         }
     }
 

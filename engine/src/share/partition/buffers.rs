@@ -183,13 +183,9 @@ impl Buffers {
         } else {
             None
         };
-        let ahead = needs
-            .frontier
-            .and_then(|frontier| source.extent_end(frontier));
-        let ahead = if capacity >= 8 * read_bytes {
-            ahead
-        } else {
-            None
+        let ahead = match needs.frontier {
+            Some(frontier) if capacity >= 8 * read_bytes => source.extent_end(frontier),
+            _ => None,
         };
 
         let first_run = window
@@ -209,14 +205,12 @@ impl Buffers {
 
         // Only a large batch fills the cache this far. The next one waits until its messages are leased.
         let is_overfull = source.memory_bytes() > 2 * cx.settings.buffer_bytes;
-        let next = if is_overfull {
-            if ready.is_none() {
-                needs.frontier
-            } else {
-                None
-            }
-        } else {
+        let next = if !is_overfull {
             ahead.or(needs.frontier)
+        } else if ready.is_none() {
+            needs.frontier
+        } else {
+            None
         };
 
         // Messages that are read again may be far apart.

@@ -100,10 +100,10 @@ pub(super) fn unpark(offset: u64, hash: KeyHash, state: &mut State, cx: &ShareCo
 fn list(offset: u64, hash: KeyHash, key: Option<ByteVec>, state: &mut State, cx: &ShareContext) {
     state.write(Entry::LastFailure(PausedKey {
         // Under `pause-partition`, `key` belongs to another message.
-        key: if hash != KeyHash::PARTITION {
-            key
-        } else {
+        key: if hash == KeyHash::PARTITION {
             None
+        } else {
+            key
         },
         offset: Offset(offset),
         since_ms: cx.now.wall.0,

@@ -754,12 +754,17 @@ impl SharePartition {
             .leased()
             .next()
             .map(|leased| leased.lease.deadline);
-        let due_ms = if self.has_demand(cx) {
-            self.state.parked.next_due_after(now_ms)
+        let due = if self.has_demand(cx) {
+            let due_ms = self.state.parked.next_due_after(now_ms);
+            due_ms.map(|due_ms| now.plus_ms(due_ms - now_ms))
         } else {
             None
         };
-        let due = due_ms.map(|due_ms| now.plus_ms(due_ms - now_ms));
+        let draining = if self.reads_source(cx) {
+            self.draining.next_wake(&self.state)
+        } else {
+            None
+        };
         let readers = self.buffers.readers().chain([&self.snapshots.reader]);
         readers
             .map(|reader| reader.next_wake(now))
@@ -770,11 +775,7 @@ impl SharePartition {
                 self.outbox.next_wake(),
                 self.redrives.next_wake(),
                 self.isolation.next_wake(now),
-                if self.reads_source(cx) {
-                    self.draining.next_wake(&self.state)
-                } else {
-                    None
-                },
+                draining,
             ])
             .flatten()
             .min()

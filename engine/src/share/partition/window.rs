@@ -194,11 +194,9 @@ impl Window {
     }
 
     pub fn put(&mut self, first: u64, run: Run) {
-        let position = self.runs.get(&first).and_then(|slot| slot.position);
-        let position = if matches!(run.phase, Phase::Pending) {
-            position
-        } else {
-            None
+        let position = match run.phase {
+            Phase::Pending => self.runs.get(&first).and_then(|slot| slot.position),
+            _ => None,
         };
         self.remove(first..run.end(first));
         self.insert(first, run, position);

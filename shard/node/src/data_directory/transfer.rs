@@ -266,16 +266,16 @@ pub(super) fn settle(drives: &[&Drive], has_all_drives: bool) -> io::Result<()> 
             }
         }
     }
+    if !has_all_drives {
+        return Ok(());
+    }
     for name in [OUTGOING_NAME, INCOMING_NAME] {
-        if has_all_drives {
-            for drive in drives.iter() {
-                drive.run(move |root| {
-                    ignore_not_found(
-                        fs::remove_dir_all(root.join(name))
-                            .and_then(|()| File::open(root)?.sync_all()),
-                    )
-                })?;
-            }
+        for drive in drives {
+            drive.run(move |root| {
+                ignore_not_found(
+                    fs::remove_dir_all(root.join(name)).and_then(|()| File::open(root)?.sync_all()),
+                )
+            })?;
         }
     }
     Ok(())

@@ -73,10 +73,10 @@ impl SpaceMonitor {
                 path: drive.path.to_string_lossy().into_owned(),
                 state: status.state,
                 is_draining: status.is_draining,
-                space: if status.state != DriveState::Failed {
-                    *report
-                } else {
+                space: if status.state == DriveState::Failed {
                     None
+                } else {
+                    *report
                 },
                 incoming_bytes,
             })
