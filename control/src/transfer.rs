@@ -98,8 +98,12 @@ pub(crate) fn successors(
     let broker = |id: u64| image.broker(BrokerId(u32::try_from(id).ok()?));
     let own_exclusion = broker(metrics.id).and_then(Broker::leader_exclusion);
     let is_preferable = |other: &Broker| {
-        let exclusion = other.leader_exclusion();
-        !other.fenced && (exclusion.is_none() || exclusion < own_exclusion)
+        let is_less_excluded = match (other.leader_exclusion(), own_exclusion) {
+            (None, _) => true,
+            (Some(_), None) => false,
+            (Some(exclusion), Some(own)) => exclusion < own,
+        };
+        !other.fenced && is_less_excluded
     };
     let is_current = |id: &u64| {
         let last = matched.get(id).copied().flatten();

@@ -393,9 +393,11 @@ impl HealthTracker {
             if id == self.local {
                 view.vitals.clone_from(&health.vitals);
             }
-            let pending_ms = health.vitals.as_ref().map(|vitals| vitals.disk_pending_ms);
-            view.hung_disks
-                .extend((pending_ms >= Some(HUNG_DISK_REPORT_MS)).then_some(id));
+            if let Some(vitals) = &health.vitals
+                && vitals.disk_pending_ms >= HUNG_DISK_REPORT_MS
+            {
+                view.hung_disks.insert(id);
+            }
             let slow = health.vitals.iter().flat_map(|vitals| &vitals.slow_drives);
             view.slow_drives
                 .extend(slow.take(DRIVES_MAX).map(|drive| (id, *drive)));

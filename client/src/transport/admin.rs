@@ -165,7 +165,9 @@ impl<R: Runtime> Client<R> {
             ..DeleteTopicsRequest::default()
         };
         if topic_id != Uuid::ZERO
-            && self.version(ApiKey::DeleteTopics).await? >= Some(DELETE_BY_ID_VERSION)
+            && self
+                .supports(ApiKey::DeleteTopics, DELETE_BY_ID_VERSION)
+                .await?
         {
             request.topics.push(DeleteTopicState {
                 name: None,
@@ -395,7 +397,7 @@ impl<R: Runtime> Client<R> {
     async fn list_groups_once(&mut self) -> Result<Vec<ListedGroup>, ClientError> {
         self.refresh_metadata(Some(&[])).await?;
         // The listings of the brokers omit a coordinator without a leader. The filter, from version 4, keeps this response small.
-        if self.version(ApiKey::ListGroups).await? >= Some(4) {
+        if self.supports(ApiKey::ListGroups, 4).await? {
             let probe = ListGroupsRequest {
                 is_cluster_wide: true,
                 states_filter: vec!["Dead".into()],

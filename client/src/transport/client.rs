@@ -265,8 +265,12 @@ impl<R: Runtime> Client<R> {
         Ok(response)
     }
 
-    /// The highest version of `api` that the client has in common with any one broker.
-    pub(super) async fn version(&mut self, api: ApiKey) -> Result<Option<i16>, ClientError> {
+    /// Whether the client and any one broker have `version_min` or a later version of `api` in common.
+    pub(super) async fn supports(
+        &mut self,
+        api: ApiKey,
+        version_min: i16,
+    ) -> Result<bool, ClientError> {
         if self.connection.is_none() {
             self.connection = Some(R::connect_any(self).await?);
         }
@@ -274,7 +278,8 @@ impl<R: Runtime> Client<R> {
             .connection
             .as_ref()
             .and_then(|connection| connection.versions());
-        Ok(versions.and_then(|versions| versions.choose(api).ok()))
+        let version = versions.and_then(|versions| versions.choose(api).ok());
+        Ok(version.is_some_and(|version| version >= version_min))
     }
 
     /// Sends a request to a specific broker on a new connection.

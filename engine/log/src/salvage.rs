@@ -295,7 +295,7 @@ impl OfflineLog<'_> {
             }
             // A placeholder below the log start may have no epoch.
             if let Some(found) = LeaderEpoch::from_wire(header.leader_epoch) {
-                if Some(found) < epoch || found > self.epoch_max {
+                if epoch.is_some_and(|previous| found < previous) || found > self.epoch_max {
                     return Ok(Some(prefix));
                 }
                 if epoch.replace(found) != Some(found) {
@@ -337,7 +337,7 @@ impl OfflineLog<'_> {
         }
         if let Some(epoch) = self.remote_end.epoch
             && start == self.remote_end.offset
-            && Some(epoch) > state.epoch()
+            && state.epoch().is_none_or(|latest| epoch > latest)
         {
             state.begin_epoch(epoch, start);
         }

@@ -273,7 +273,7 @@ impl StateFile {
             return false;
         }
         assert!(
-            self.state.epoch() < Some(entry.epoch),
+            self.state.epoch().is_none_or(|last| last < entry.epoch),
             "epoch entry is not newer than the last entry"
         );
         assert!(

@@ -66,7 +66,8 @@ impl Image {
     /// Whether the newest epoch of a producer may have been evicted from the bounded table of epochs.
     pub fn is_producer_epoch_evicted(&self, tenant: TenantId, id: ProducerId) -> bool {
         self.epochs(tenant).is_some_and(|epochs| {
-            epochs.len() >= epochs_max(tenant) && Some(&id) < epochs.keys().next()
+            epochs.len() >= epochs_max(tenant)
+                && epochs.keys().next().is_some_and(|oldest| id < *oldest)
         })
     }
 

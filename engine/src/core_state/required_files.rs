@@ -46,7 +46,7 @@ impl CoreState {
             };
             drives.insert(partition, replica.store.drive);
             let required = replica.log().required_files().map(identify);
-            for file in required.skip_while(|file| Some(*file) < from) {
+            for file in required.skip_while(|file| from.is_some_and(|from| *file < from)) {
                 if files.len() == limit {
                     let next = Some(file);
                     return FilePage {

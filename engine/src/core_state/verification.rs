@@ -108,7 +108,8 @@ impl Verification {
         let replica = partitions.get(write.queue().partition);
         let is_same_epoch = replica.is_some_and(|replica| replica.epoch() == self.epoch);
         let is_current = |serial| {
-            (is_same_epoch && self.ended < Some(serial)) || !holds(Rule::LateWriteRejected)
+            let has_ended = self.ended.is_some_and(|ended| ended >= serial);
+            (is_same_epoch && !has_ended) || !holds(Rule::LateWriteRejected)
         };
         match result {
             Ok(Response::Transaction(TransactionResponse::Added(serial))) if is_current(serial) => {

@@ -676,17 +676,17 @@ impl Group {
             .starts
             .iter()
             .filter(|start| start.age_ms <= age_ms_max && readers.contains(&start.reader));
-        // Any other position sorts before the ends.
-        let lowest = own.map(|start| start.end).min();
-        let start = match lowest {
-            // A new leader has not seen all lookups.
-            _ if leader_epoch(id, image) != epoch => Start::Elsewhere,
-            _ if committed.is_some_and(|offset| offset >= recent.log_start_offset) => {
-                Start::Elsewhere
-            }
-            Some(Some(end)) => Start::AtEnd(end),
-            Some(None) => Start::Elsewhere,
-            None => return,
+        let has_other_position = own.clone().any(|start| start.end.is_none());
+        let lowest_end = own.filter_map(|start| start.end).min();
+        // A new leader has not seen all lookups.
+        let has_new_leader = leader_epoch(id, image) != epoch;
+        let has_valid_commit = committed.is_some_and(|offset| offset >= recent.log_start_offset);
+        let start = if has_new_leader || has_valid_commit || has_other_position {
+            Start::Elsewhere
+        } else if let Some(end) = lowest_end {
+            Start::AtEnd(end)
+        } else {
+            return;
         };
         if matches!(start, Start::AtEnd(_)) {
             self.progress.topics_at_end.insert(id.topic);

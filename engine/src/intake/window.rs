@@ -98,7 +98,7 @@ impl CommitWindow {
 
     /// Counts publishes that join the window.
     pub fn record(&mut self, publishes: usize, at: Monotonic) {
-        if Some(at) >= self.midpoint {
+        if self.midpoint.is_none_or(|midpoint| at >= midpoint) {
             self.late_publishes += publishes;
         } else {
             self.early_publishes += publishes;

@@ -314,7 +314,11 @@ pub(super) fn may_have_lost_pins(id: ObjectId, cx: &StateContext) -> bool {
         .image
         .partition(cx.log)
         .and_then(|partition| partition.loss_epoch);
-    issuing_epoch(id, cx.log) < loss_epoch
+    let Some(lost_in) = loss_epoch else {
+        return false;
+    };
+    // The age of an id that this catalog has not issued is unknown.
+    issuing_epoch(id, cx.log).is_none_or(|issued_in| issued_in < lost_in)
 }
 
 impl Check {

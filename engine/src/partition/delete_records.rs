@@ -77,9 +77,8 @@ impl Deletions {
             // A follower does not advance its log start offset past its own high watermark.
             if deletion.start <= start
                 && deletion.announced_at.is_none()
-                && followers.all(|follower| {
-                    follower.match_offset() >= Some(deletion.start) || is_exempt(follower)
-                })
+                && followers
+                    .all(|follower| follower.has_reached(deletion.start) || is_exempt(follower))
             {
                 let leader = role.leader_mut();
                 deletion.announced_at =

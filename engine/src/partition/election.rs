@@ -27,6 +27,13 @@ pub(super) struct LeadershipEpochs {
     pub elected: Option<LeaderEpoch>,
 }
 
+impl LeadershipEpochs {
+    /// Whether this broker incarnation has led `epoch` or a later one.
+    pub fn has_led(self, epoch: LeaderEpoch) -> bool {
+        self.last_led.is_some_and(|last_led| last_led >= epoch)
+    }
+}
+
 /// The role that the metadata assigns to a replica in the current leader epoch.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum TargetRole {
@@ -118,7 +125,7 @@ impl Replica {
                     self.step_down(cx);
                 }
                 // From here on, the replica stops accepting older appends, acknowledging and committing.
-                if self.election_epoch < Some(epoch) {
+                if self.election_epoch.is_none_or(|known| known < epoch) {
                     self.election_epoch = Some(epoch);
                     self.store.epoch = self.store.epoch.max(epoch);
                 }
@@ -224,7 +231,7 @@ impl Replica {
         }
         let queue = cx.disk(self.store.partition);
         // A log that was reopened after a failed write may have lost batches that followers have in this epoch.
-        let has_led = self.leadership_epochs.last_led >= Some(epoch) && holds(Rule::LeadershipOnce);
+        let has_led = self.leadership_epochs.has_led(epoch) && holds(Rule::LeadershipOnce);
         let promised = self.store.log.promised();
         let log = &self.store.log;
         let can_lead = if log.phase() != LogPhase::Ready || has_led {

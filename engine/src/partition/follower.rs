@@ -127,7 +127,7 @@ impl FollowerState {
     ) -> bool {
         let heard_at = self.quiesced_peer.and_then(|peer| links.heard_at(peer));
         self.last_message.is_some()
-            && (self.last_message_at >= earliest || heard_at >= Some(earliest))
+            && (self.last_message_at >= earliest || heard_at.is_some_and(|at| at >= earliest))
     }
 
     pub(super) fn is_quiesced(&self) -> bool {

@@ -536,7 +536,7 @@ impl LeaderState {
             follower.check_invariants(checker);
             invariant!(
                 3,
-                follower.match_offset() <= Some(end),
+                follower.match_offset().is_none_or(|matched| matched <= end),
                 "partition {partition} ends at {end}, but has {follower:?}"
             );
             invariant!(

@@ -258,7 +258,7 @@ impl Publishes {
         let mut index = 0;
         while let Some(pending) = self.pending.get(index).filter(|publish| publish.end <= end) {
             // A later publish with `acks=1` must not wait behind one that needs a lagging follower.
-            if pending.needs_min_insync() && Some(pending.end) > replicated {
+            if pending.needs_min_insync() && replicated.is_none_or(|up_to| pending.end > up_to) {
                 index += 1;
             } else {
                 pending.complete(store.partition, Ok(()), cx);

@@ -106,7 +106,7 @@ impl Readers {
     pub fn on_fetch(&mut self, reader: ReaderId, offset: Offset) {
         self.lookups.retain_mut(|lookup| {
             lookup.is_fetched |= lookup.reader == reader;
-            lookup.reader != reader || lookup.end <= Some(offset)
+            lookup.reader != reader || lookup.end.is_none_or(|end| end <= offset)
         });
     }
 

@@ -280,7 +280,7 @@ impl Replica {
         let zone = client_zone.filter(|zone| env.zone_of(env.settings.broker) != Some(zone))?;
         let log = Some(self.store.leader_offsets()).filter(|log| log.start <= offset)?;
         let caught_up = self.role.followers().iter().filter(|follower| {
-            follower.match_offset() >= Some(offset)
+            follower.has_reached(offset)
                 && follower.has_contact_since(env.lease_window_start(), &env.link_contacts)
                 && follower.is_nearly_caught_up(&log, &env.settings.replication, env.now.monotonic)
         });
@@ -302,7 +302,7 @@ impl Replica {
         self.has_consumers(env.now.monotonic)
             || followers.any(|follower| {
                 follower.has_contact_since(earliest, &env.link_contacts)
-                    && follower.match_offset() < Some(end)
+                    && !follower.has_reached(end)
             })
     }
 
@@ -321,9 +321,9 @@ impl Replica {
         let since = store.start_confirmable_at();
         let mut followers = self.role.followers().iter();
         // A follower that has not stored the new start could be elected, and serve the deleted records again.
-        if followers.all(|follower| {
-            follower.match_offset() >= Some(start) && follower.has_stored_start(start, since)
-        }) {
+        if followers
+            .all(|follower| follower.has_reached(start) && follower.has_stored_start(start, since))
+        {
             start
         } else {
             recorded

@@ -294,7 +294,7 @@ impl Replica {
 
     fn report_to_controller(&mut self, cx: &mut Context) {
         let epoch = self.store.metadata(cx.env).leader_epoch;
-        let has_led = self.leadership_epochs.last_led >= Some(epoch);
+        let has_led = self.leadership_epochs.has_led(epoch);
         let mut reports = match self.role.leader() {
             Some(leader) => leader.current_reports(&self.store, !self.publishes.is_empty(), cx.env),
             None if !self.store.is_assigned_leader(cx.env) => Vec::new(),

@@ -58,7 +58,8 @@ impl Reporter {
     pub fn propose_log_initialized(&mut self, store: &Store, cx: &mut Context) {
         let retry_ms = cx.env.settings.replication.report_retry_ms;
         let retry_at = self.init_proposed_at.map(|at| at.plus_ms(retry_ms));
-        if store.is_initialized() || !store.log.is_initialized() || Some(cx.now) < retry_at {
+        let is_waiting = retry_at.is_some_and(|at| cx.now < at);
+        if store.is_initialized() || !store.log.is_initialized() || is_waiting {
             return;
         }
         self.init_proposed_at = Some(cx.now);

@@ -64,8 +64,9 @@ impl Replica {
         let epoch = self.store.epoch;
         // A leader may only append while its epoch is its newest promised epoch.
         let has_newer_promise = log.promised() > epoch && holds(Rule::FencedLeader);
+        let has_newer_entry = log.epoch().is_some_and(|latest| latest > epoch);
         match log.phase() {
-            LogPhase::Ready if !has_newer_promise && log.epoch() <= Some(epoch) => Ok(()),
+            LogPhase::Ready if !has_newer_promise && !has_newer_entry => Ok(()),
             LogPhase::Failed | LogPhase::Corrupt => Err(Rejection::StorageError),
             LogPhase::Removed => Err(Rejection::UnknownTopicOrPartition),
             _ => Err(Rejection::NotLeader),

@@ -232,7 +232,8 @@ impl<'a> Sender<'a> {
         // A follower that has the current epoch entry also has all earlier entries.
         let history_start = self.follower.match_offset().and(preceding.epoch);
         let history = self.store.log.history();
-        let history = history.filter(|entry| Some(entry.epoch) >= history_start);
+        let history =
+            history.filter(|entry| history_start.is_none_or(|start| entry.epoch >= start));
         Append {
             epoch: self.store.epoch,
             preceding,

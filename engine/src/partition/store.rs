@@ -470,7 +470,9 @@ impl Store {
         if metadata.leader_epoch < epoch {
             return TruncationDecision::Defer;
         }
-        let is_loss_accepted = metadata.loss_epoch > Some(self.truncation_floor.epoch);
+        let is_loss_accepted = metadata
+            .loss_epoch
+            .is_some_and(|lost_in| lost_in > self.truncation_floor.epoch);
         if !is_loss_accepted || is_matched {
             TruncationDecision::Forbidden
         } else if is_above_start {

@@ -707,7 +707,7 @@ impl Partitions {
             let id = replica.partition();
             let log_id = replica.log().log_id();
             if let Some(epoch) = led_epoch(id, log_id, cx.env)
-                && replica.leadership_epochs.last_led >= Some(epoch)
+                && replica.leadership_epochs.has_led(epoch)
             {
                 let report = ReplicaReport::Resigned { epoch };
                 cx.emit(PartitionEffect::ReportToController(id, log_id, report));

@@ -179,9 +179,11 @@ impl Replica {
             return loss_epoch.is_some() || log.end() == Offset::ZERO;
         }
         let epochs = remote.end_epoch.zip(self.store.epoch_before(remote.end));
-        remote
+        let predates_loss = remote
             .manifest
-            .is_some_and(|manifest| Some(manifest.epoch) < loss_epoch)
+            .zip(loss_epoch)
+            .is_some_and(|(manifest, lost_in)| manifest.epoch < lost_in);
+        predates_loss
             && log.start() < remote.end
             && epochs.is_some_and(|(remote, local)| remote != local)
     }
@@ -216,7 +218,10 @@ impl Replica {
         if self.log().phase() != crate::log::LogPhase::Ready {
             return is_behind || self.store.is_resetting();
         }
-        if is_behind && matches!(self.role, Role::Follower(_)) && remote.end_epoch <= Some(epoch) {
+        if is_behind
+            && matches!(self.role, Role::Follower(_))
+            && remote.end_epoch.is_none_or(|end_epoch| end_epoch <= epoch)
+        {
             self.store.reset_to_remote_end(&remote, epoch, cx);
         }
         is_behind

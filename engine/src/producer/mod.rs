@@ -348,19 +348,18 @@ impl ProducerTable {
             match self.producers.get_mut(&id) {
                 Some(existing) if existing.epoch == newer.epoch => {
                     let newest = existing.batches.back().map(|batch| batch.first_offset);
-                    let is_later = newer.batches.back().map(|batch| batch.first_offset) > newest;
+                    let is_new = |offset| newest.is_none_or(|newest| offset > newest);
+                    let is_later = newer
+                        .batches
+                        .back()
+                        .is_some_and(|batch| is_new(batch.first_offset));
                     if is_later && !newer.continues_from(existing) {
                         existing.contiguous_from = newer.contiguous_from;
                     }
-                    newer
-                        .batches
-                        .retain(|batch| Some(batch.first_offset) > newest);
+                    newer.batches.retain(|batch| is_new(batch.first_offset));
                     // The later table has already dropped batches that are newer than all batches
                     // in this one.
-                    if newer
-                        .older
-                        .is_some_and(|older| Some(older.end_offset) > newest)
-                    {
+                    if newer.older.is_some_and(|older| is_new(older.end_offset)) {
                         existing.batches.clear();
                         existing.older = newer.older;
                     }

@@ -62,7 +62,7 @@ impl AppendOrder {
             key,
             is_removed: false,
         };
-        if self.last() < Some(key) {
+        if self.last().is_none_or(|last| last < key) {
             return self.entries.push_back(entry);
         }
         match self.search(key) {

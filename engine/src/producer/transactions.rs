@@ -321,7 +321,7 @@ impl TransactionTable {
         serial: TransactionSerial,
     ) -> Option<Offset> {
         let marker = self.markers.get(&producer)?;
-        (marker.serial >= Some(serial)).then_some(marker.offset)
+        (marker.serial? >= serial).then_some(marker.offset)
     }
 
     /// The epoch of the producer's open transaction.

@@ -265,7 +265,7 @@ impl<'a, 'c> Reader<'a, 'c> {
         let later = blocks.iter().filter(|block| block.end > location.block.end);
         max = max.max(later.map(|block| block.max_timestamp_ms).max());
         // The first block is loaded only if it could change the result.
-        if max < Some(location.block.max_timestamp_ms) {
+        if max.is_none_or(|max| max < location.block.max_timestamp_ms) {
             let block = self.cache.block(self.id, &location, self.cx)?;
             let query = BlockQuery {
                 partition: self.id,

@@ -178,7 +178,9 @@ impl Metrics {
             for (index, seen) in (0..).zip(&mut partitions) {
                 let status = status::compare(&pair.source, Some(&pair.target), index);
                 let last = seen.back().map(|observation| observation.offset);
-                if let Some(offset) = status.source_offset.filter(|offset| Some(*offset) > last) {
+                if let Some(offset) = status.source_offset
+                    && last.is_none_or(|last| offset > last)
+                {
                     // Keeping the earlier time overestimates the lag.
                     let replaced = (seen.len() == OBSERVATIONS_MAX)
                         .then(|| seen.pop_back())
@@ -186,7 +188,11 @@ impl Metrics {
                     let seen_at = replaced.map_or(now, |observation| observation.seen_at);
                     seen.push_back(Observation { offset, seen_at });
                 }
-                seen.retain(|observation| Some(observation.offset) > status.target_offset);
+                seen.retain(|observation| {
+                    status
+                        .target_offset
+                        .is_none_or(|copied| observation.offset > copied)
+                });
                 lag.is_partial |= status.records.is_none();
                 lag.records += status.records.unwrap_or(0);
                 lag.bytes += status.bytes.unwrap_or(0);

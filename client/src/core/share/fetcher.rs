@@ -134,11 +134,13 @@ impl Fetcher {
 
     /// Whether every leader has responded without messages to a probe sent at or after `at_ms`.
     pub fn is_empty_since(&self, at_ms: u64) -> bool {
-        let current = self
+        let mut current = self
             .leaders
             .values()
-            .filter(|leader| !leader.topics.is_empty());
-        current.map(|leader| leader.empty_at_ms).min().flatten() >= Some(at_ms)
+            .filter(|leader| !leader.topics.is_empty())
+            .peekable();
+        current.peek().is_some()
+            && current.all(|leader| leader.empty_at_ms.is_some_and(|sent_ms| sent_ms >= at_ms))
     }
 
     /// Removes the next buffered message whose lease is still held.

@@ -760,9 +760,11 @@ impl<R: Runtime> Consumer<R> {
             .collect();
         let lookup = async {
             self.client.refresh_metadata(Some(&topics)).await?;
-            self.client.version(ApiKey::OffsetFetch).await
+            self.client
+                .supports(ApiKey::OffsetFetch, STABLE_OFFSET_FETCH_VERSION)
+                .await
         };
-        let version = match lookup.await {
+        let can_require_stable = match lookup.await {
             Err(error) if error.is_connection_error() => {
                 self.stall_reason = Some(error.to_string());
                 membership
@@ -770,12 +772,12 @@ impl<R: Runtime> Consumer<R> {
                     .on_connection_lost(self.client.clock.now_ms());
                 return Ok(());
             }
-            version => version?,
+            result => result?,
         };
         self.stall_reason = None;
         membership.record_initial_partitions(self.client.metadata());
         let mut fetch = membership.member.offset_fetch_request(assignment);
-        fetch.require_stable = version >= Some(STABLE_OFFSET_FETCH_VERSION);
+        fetch.require_stable = can_require_stable;
         // Wait for a minimum time, or a caller with a zero wait would resend the request forever.
         let min_deadline_ms = self.client.clock.now_ms().saturating_add(LOOKUP_TIMEOUT_MS);
         let until_ms = deadline_ms.max(min_deadline_ms);

@@ -167,7 +167,7 @@ impl<R: Runtime> TransactionalProducer<R> {
         settings: TransactionSettings,
     ) -> Result<Self, ClientError> {
         for (api, version) in VERSIONS_MIN {
-            if client.version(api).await? < Some(version) {
+            if !client.supports(api, version).await? {
                 return Err(ClientError::Rejected {
                     operation: format!("initializing transactional id {}", settings.id),
                     code: ErrorCode::UNSUPPORTED_VERSION,

@@ -126,7 +126,7 @@ pub(super) fn check_segments(initialized: bool, store: &Store) -> LogResult {
             checkpoint,
             "unexpected segment after the clean-shutdown checkpoint",
         ),
-        Some(_) if first > Some(state.start) => corrupt(
+        Some(_) if first.is_some_and(|first| first > state.start) => corrupt(
             Cursor::start_of(state.start),
             "segment containing the log start is missing",
         ),

@@ -54,7 +54,9 @@ impl Partition {
     pub fn has_fence_quorum(&self, has_promised: impl Fn(&Replica) -> bool) -> bool {
         // Quorum intersection does not hold after an unsafe recovery. All survivors must therefore
         // be compared until a new epoch is established.
-        let is_recovering = self.loss_epoch > Some(self.established_epoch);
+        let is_recovering = self
+            .loss_epoch
+            .is_some_and(|lost_in| lost_in > self.established_epoch);
         [VoterSet::Established, VoterSet::Assigned]
             .into_iter()
             .filter(|set| needs_quorum_of(*set))

@@ -78,7 +78,9 @@ impl ContentLimit {
             }
         }
         let current = self.exempt.map(|exempt| exempt.log);
-        let later = waiting.clone().filter(|log| Some(*log) > current);
+        let later = waiting
+            .clone()
+            .filter(|log| current.is_none_or(|current| *log > current));
         if let Some(next) = later.chain(waiting).next() {
             self.exempt = Some(Exemption {
                 log: next,

@@ -423,7 +423,7 @@ impl Pass {
     /// As in Kafka, a record without a key is removed.
     fn retains(&self, record: &RecordRef<'_>, offset: Offset) -> bool {
         let is_expired = record.value.is_none() && offset < self.expired_end;
-        let is_latest = |key| self.map.get(key) <= Some(offset);
+        let is_latest = |key| self.map.get(key).is_none_or(|latest| latest <= offset);
         offset >= self.dirty.end || (!is_expired && record.key.is_some_and(is_latest))
     }
 

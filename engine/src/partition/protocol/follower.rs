@@ -102,7 +102,7 @@ pub fn next_step(
         message
             .history
             .iter()
-            .filter(|remote| Some(remote.epoch) > newest)
+            .filter(|remote| newest.is_none_or(|newest| remote.epoch > newest))
     };
     let is_entry_first = message.batches.is_empty() || holds(Rule::EntryBeforeBatch);
     if is_entry_first && let Some(step) = add_next_epoch(missing(), matched, log) {
@@ -116,7 +116,9 @@ pub fn next_step(
         return Step::Truncate(offset);
     }
     // Epochs never decrease, so the deleted records conflict. Only an unsafe recovery causes that.
-    if Some(first.epoch) < log.log_start_offset().epoch {
+    if let Some(start_epoch) = log.log_start_offset().epoch
+        && first.epoch < start_epoch
+    {
         return Step::Truncate(Offset(log.start().get().saturating_sub(1)));
     }
     if message

@@ -205,6 +205,11 @@ impl FollowerProgress {
         }
     }
 
+    /// Whether the follower is known to have stored all records below `offset`.
+    pub fn has_reached(&self, offset: Offset) -> bool {
+        self.match_offset().is_some_and(|matched| matched >= offset)
+    }
+
     /// The shortest round trip to the follower in milliseconds, or zero within a region.
     pub fn round_trip_ms(&self) -> u64 {
         self.path.round_trip_ms()
@@ -251,7 +256,7 @@ impl FollowerProgress {
     /// Like [`Self::has_responded_since`], but the heartbeats of the link count while the follower is quiesced.
     pub fn has_contact_since(&self, earliest: Monotonic, links: &LinkContacts) -> bool {
         self.has_responded_since(earliest)
-            || (!self.is_lost() && self.link_contact(links) >= Some(earliest))
+            || (!self.is_lost() && self.link_contact(links).is_some_and(|at| at >= earliest))
     }
 
     fn link_contact(&self, links: &LinkContacts) -> Option<Monotonic> {
@@ -360,7 +365,7 @@ impl FollowerProgress {
         self.mode == Mode::Streaming
             && self.next_offset >= log.end
             && !self.is_reading
-            && self.match_offset() >= Some(log.high_watermark)
+            && self.has_reached(log.high_watermark)
     }
 
     /// Whether only its distance keeps the follower below the high watermark. Under load, a follower that is farther away
@@ -375,14 +380,13 @@ impl FollowerProgress {
     /// Updates the follower's lag after an acknowledgement. Under load the slower follower is always behind the
     /// current high watermark, so it is also compared with an earlier one.
     pub fn track_lag(&mut self, high_watermark: Offset, now: Monotonic) {
-        let matched = self.match_offset();
-        if let Some(target) = self
-            .catch_up_target
-            .take_if(|target| matched >= Some(target.high_watermark))
+        if let Some(target) = self.catch_up_target
+            && self.has_reached(target.high_watermark)
         {
+            self.catch_up_target = None;
             self.caught_up_at = Some(target.at);
         }
-        if matched >= Some(high_watermark) {
+        if self.has_reached(high_watermark) {
             self.caught_up_at = Some(now);
         } else {
             self.catch_up_target.get_or_insert(CatchUpTarget {
@@ -396,7 +400,7 @@ impl FollowerProgress {
     pub fn keeps_up(&self, log: &LeaderOffsets, links: &LinkContacts, now: Monotonic) -> bool {
         const LAG_MS_MAX: u64 = 1_000;
         self.is_in_sync(links, now)
-            && (self.match_offset() >= Some(log.high_watermark)
+            && (self.has_reached(log.high_watermark)
                 || self
                     .caught_up_at
                     .is_some_and(|at| now.ms_since(at) <= LAG_MS_MAX))
@@ -436,7 +440,7 @@ impl FollowerProgress {
             ack.epoch
         };
         if ack.history_epoch == Some(expected_epoch) || !holds(Rule::EntryBeforeCommit) {
-            if self.match_offset < Some(ack.end) {
+            if self.match_offset.is_none_or(|matched| matched < ack.end) {
                 self.match_offset = Some(ack.end);
                 self.acknowledged_after = self.timestamp;
             }

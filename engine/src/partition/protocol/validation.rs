@@ -136,7 +136,7 @@ impl LeaderMessage {
                 let has_valid_epoch = match epoch_at(&append.history, batch.first) {
                     Some(epoch) => batch.epoch == epoch,
                     None => append.history.first().is_some_and(|oldest| {
-                        expected.epoch <= Some(batch.epoch)
+                        expected.epoch.is_none_or(|epoch| epoch <= batch.epoch)
                             && batch.epoch < oldest.epoch
                             && batch.end <= oldest.first_offset
                     }),
@@ -181,7 +181,8 @@ impl LeaderMessage {
             .history
             .last()
             .is_none_or(|last| last.first_offset <= start.offset && last.epoch <= reset.epoch);
-        let has_valid_epochs = reset.epoch.0 <= i32::MAX as u32 && start.epoch <= Some(reset.epoch);
+        let has_valid_epochs = reset.epoch.0 <= i32::MAX as u32
+            && start.epoch.is_none_or(|epoch| epoch <= reset.epoch);
         if !in_order || !is_below || !has_valid_epochs {
             return Err(MalformedMessage("invalid epoch history"));
         }

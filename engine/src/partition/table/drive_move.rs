@@ -231,9 +231,10 @@ impl Partitions {
         {
             return None;
         }
+        let cursor = self.drive_moves.cursor;
         let later = self
             .iter()
-            .filter(|replica| Some(replica.partition()) > self.drive_moves.cursor);
+            .filter(|replica| cursor.is_none_or(|cursor| replica.partition() > cursor));
         later
             .chain(self.iter())
             .find_map(|replica| self.plan_move(replica, env))

@@ -257,7 +257,7 @@ impl Redrives {
             if cursor.progress.is_complete
                 && cursor.progress.deferred > 0
                 && let Some(floor) = cursor.oldest_failure
-                && Some(floor) > self.floor
+                && self.floor.is_none_or(|current| floor > current)
             {
                 self.state.redriven.fill_below(floor);
                 self.floor = Some(floor);
@@ -450,7 +450,7 @@ impl Redrives {
                 } else if !uses_marks || redriven.has_capacity_for(next.sequence) {
                     break;
                 } else if let Some(floor) = cursor.oldest_failure
-                    && Some(floor) > self.floor
+                    && self.floor.is_none_or(|current| floor > current)
                     && !is_placed_by_key(redrive, cx)
                 {
                     redriven.fill_below(floor);

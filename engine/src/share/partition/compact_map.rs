@@ -105,8 +105,8 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
                 is_valid,
                 "the chunk at index {len} is empty or not sorted"
             );
-            let is_in_bounds =
-                previous < Some(*bound) && chunk.first().is_none_or(|(key, _)| bound <= key);
+            let is_in_bounds = previous.is_none_or(|previous| previous < *bound)
+                && chunk.first().is_none_or(|(key, _)| bound <= key);
             invariant!(
                 2,
                 is_in_bounds,

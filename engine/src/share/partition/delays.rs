@@ -90,8 +90,11 @@ pub(super) fn unpark(offset: u64, hash: KeyHash, state: &mut State, cx: &ShareCo
         && let Some(next) = state.parked.first_of(hash)
         && !state.parked.has_failure(next)
     {
-        let last_in_backlog = state.backlogs.get(hash).map(|backlog| backlog.last);
-        if last_in_backlog > Some(next) || state.parked.successors(hash, next).next().is_some() {
+        let has_later_backlog = state
+            .backlogs
+            .get(hash)
+            .is_some_and(|backlog| backlog.last > next);
+        if has_later_backlog || state.parked.successors(hash, next).next().is_some() {
             list(next, hash, listed.key, state, cx);
         }
     }

@@ -285,9 +285,9 @@ pub(super) fn report(
         return Err(Rejection::InvalidRequest);
     }
     // After a reset to an earlier offset, the highest report is the last that the group reaches again.
-    let is_rewound = evicted > Some(offset);
+    let is_rewound = evicted.is_some_and(|oldest| oldest > offset);
     // The group may read an uncommitted offset again, so evicting its report would allow a second dead letter.
-    let is_uncommitted = !is_rewound && evicted >= Some(failure.committed.0);
+    let is_uncommitted = !is_rewound && evicted.is_some_and(|oldest| oldest >= failure.committed.0);
     if state.is_full(cx) || cx.is_congested || is_uncommitted {
         return Err(Rejection::Overloaded);
     }

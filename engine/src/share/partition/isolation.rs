@@ -340,7 +340,7 @@ impl Isolation {
         let Some(claim) = &mut self.claim else {
             // All logs of a group may claim one worker at once. Those that yield have asked only a few others.
             let last = self.announced_through.take();
-            logs.retain(|log| Some(*log) <= last);
+            logs.retain(|log| last.is_some_and(|last| *log <= last));
             self.round = Some(Round::new(None, logs, WorkerState::Idle, now));
             return;
         };

@@ -177,7 +177,11 @@ impl Reader {
                 let visibility = fetched.visibility();
                 (fetched.log_start_offset, visibility, fetched.batches)
             }
-            Some(Err(error)) if error.log_start_offset > Some(Offset(offset)) => {
+            Some(Err(error))
+                if error
+                    .log_start_offset
+                    .is_some_and(|start| start > Offset(offset)) =>
+            {
                 let log_start = error.log_start_offset.unwrap_or_default();
                 (log_start, Visibility::default(), Vec::new())
             }

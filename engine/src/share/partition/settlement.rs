@@ -190,7 +190,7 @@ fn validate(settlement: &Settlement) -> Result<Option<SettlementKind>, Rejection
         Outcome::Return => Ok(Some(SettlementKind::Return)),
         Outcome::Extend(duration_ms) if LEASE_MS.contains(duration_ms) => Ok(None),
         Outcome::Extend(_) => Err(Rejection::InvalidLease),
-        Outcome::Nack(failure) if failure.delay_ms > Some(DELAY_MS_MAX) => {
+        Outcome::Nack(failure) if failure.delay_ms.is_some_and(|ms| ms > DELAY_MS_MAX) => {
             Err(Rejection::InvalidDelay)
         }
         Outcome::Nack(failure) => match failure.class {

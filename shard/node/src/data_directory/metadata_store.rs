@@ -177,8 +177,10 @@ pub(super) fn is_foreign(stored: &StoredState, identity: &DataDirectoryIdentity)
 
 /// Whether the store lacks entries that it had, and would not ask another voter before it leads.
 pub(super) fn is_rolled_back(stored: &StoredState, identity: &DataDirectoryIdentity) -> bool {
-    let expected = identity.store.map(|store| store.index);
-    stored.is_only_voter(identity.broker) && Some(stored.last_index()) < expected
+    stored.is_only_voter(identity.broker)
+        && identity
+            .store
+            .is_some_and(|expected| stored.last_index() < expected.index)
 }
 
 pub(super) fn has_directory(root: &Path, topic: TopicId) -> bool {
