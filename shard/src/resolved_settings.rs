@@ -50,9 +50,8 @@ pub struct ResolvedSettings {
     pub peers: Option<PeerIdentity>,
     /// Signs the URLs of large payloads.
     pub url_signer: UrlSigner,
-    /// The last known controller's broker ID plus one, or zero if there is none. Cores only read
-    /// it.
-    pub controller_id: Arc<AtomicU32>,
+    /// The last known controller. Cores only read it.
+    pub controller_id: Arc<KnownController>,
     /// Faults that the control plane has detected.
     pub control_faults: Arc<corelog_control::FaultCounters>,
     /// The object store, or `None` in a cluster without `object_store_url`.
@@ -61,11 +60,27 @@ pub struct ResolvedSettings {
     pub schema_relay: Option<SchemaRelay>,
 }
 
+/// An `Option<BrokerId>` that threads share without a lock. It is stored as the ID plus one, or zero for `None`.
+#[derive(Debug, Default)]
+pub struct KnownController(AtomicU32);
+
+impl KnownController {
+    /// The controller, if one is known.
+    pub fn get(&self) -> Option<BrokerId> {
+        self.0.load(Ordering::Relaxed).checked_sub(1).map(BrokerId)
+    }
+
+    /// Records the controller, or that there is none.
+    pub fn set(&self, controller: Option<BrokerId>) {
+        let encoded = controller.map_or(0, |id| id.get().saturating_add(1));
+        self.0.store(encoded, Ordering::Relaxed);
+    }
+}
+
 impl ResolvedSettings {
     /// The current controller, if known.
     pub fn known_controller_id(&self) -> Option<BrokerId> {
-        let leader = self.controller_id.load(Ordering::Relaxed);
-        leader.checked_sub(1).map(BrokerId)
+        self.controller_id.get()
     }
 
     /// The controller to advertise to clients. Defaults to this broker if none is known, because

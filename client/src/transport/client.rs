@@ -390,10 +390,8 @@ impl<R: Runtime> Client<R> {
         loop {
             let now_ms = self.clock.now_ms();
             // The connections of a long-idle discovery may be dead.
-            let next_attempt_ms = self.discovery.next_at_ms;
-            if next_attempt_ms == 0
-                || now_ms > next_attempt_ms.saturating_add(DISCOVERY_IDLE_MS_MAX)
-            {
+            let is_stale = |at_ms: u64| now_ms > at_ms.saturating_add(DISCOVERY_IDLE_MS_MAX);
+            if self.discovery.next_at_ms.is_none_or(is_stale) {
                 self.discovery = BrokerDiscovery {
                     remaining: self.addresses(),
                     ..BrokerDiscovery::default()
@@ -403,20 +401,24 @@ impl<R: Runtime> Client<R> {
             let is_idle = discovery
                 .connecting
                 .with(|connecting| connecting.is_empty());
-            if is_idle || discovery.next_at_ms <= now_ms {
-                match discovery.remaining.pop_front() {
-                    Some(address) => {
-                        let connecting = R::open(address, self.settings.clone());
-                        discovery
-                            .connecting
-                            .with(|pending| pending.push(connecting));
+            let next_at_ms = match discovery.next_at_ms {
+                Some(at_ms) if !is_idle && at_ms > now_ms => at_ms,
+                _ => {
+                    match discovery.remaining.pop_front() {
+                        Some(address) => {
+                            let connecting = R::open(address, self.settings.clone());
+                            discovery
+                                .connecting
+                                .with(|pending| pending.push(connecting));
+                        }
+                        None if is_idle => break,
+                        None => {}
                     }
-                    None if is_idle => break,
-                    None => {}
+                    now_ms + CONNECT_STAGGER_MS
                 }
-                discovery.next_at_ms = now_ms + CONNECT_STAGGER_MS;
-            }
-            let next = self.clock.instant(discovery.next_at_ms);
+            };
+            discovery.next_at_ms = Some(next_at_ms);
+            let next = self.clock.instant(next_at_ms);
             let attempts = &discovery.connecting;
             let opened = poll_fn(|context| attempts.with(|pending| poll_any(pending, context)));
             match timeout_at::<R, _>(next, opened).await {
@@ -434,7 +436,7 @@ impl<R: Runtime> Client<R> {
                 }
                 Some(Err(error)) => {
                     discovery.first_error.get_or_insert(error);
-                    discovery.next_at_ms = now_ms.max(1);
+                    discovery.next_at_ms = Some(now_ms);
                 }
                 None => {}
             }
@@ -490,8 +492,8 @@ struct BrokerDiscovery<R: Runtime> {
     connecting: R::Exclusive<Vec<Connecting<R>>>,
     /// Addresses that were not tried yet.
     remaining: VecDeque<String>,
-    /// When to try the next address; zero if discovery has not started.
-    next_at_ms: u64,
+    /// When to try the next address, or `None` if discovery has not started.
+    next_at_ms: Option<u64>,
     first_error: Option<ClientError>,
 }
 
@@ -500,7 +502,7 @@ impl<R: Runtime> Default for BrokerDiscovery<R> {
         Self {
             connecting: R::Exclusive::new(Vec::new()),
             remaining: VecDeque::new(),
-            next_at_ms: 0,
+            next_at_ms: None,
             first_error: None,
         }
     }

@@ -30,7 +30,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 use std::{io, thread};
 
@@ -56,6 +55,7 @@ use corelog_engine::time::ClusterTime;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::{Receiver, reply};
 use corelog_runtime::clock;
+use corelog_shard::resolved_settings::KnownController;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -119,9 +119,8 @@ pub struct SupportOptions {
     pub has_object_store: bool,
     /// Disk thresholds and the preallocation budget.
     pub resources: Resources,
-    /// The controller's broker ID plus one, or zero if there is no controller. Only the support
-    /// thread writes it.
-    pub controller_id: Arc<AtomicU32>,
+    /// The last known controller. Only the support thread writes it.
+    pub controller_id: Arc<KnownController>,
     /// The check of the next start.
     pub(crate) preflight: preflight::Preflight,
     /// Faults that the control plane has detected.

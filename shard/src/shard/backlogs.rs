@@ -27,15 +27,16 @@ pub(super) struct Backlogs(RefCell<BTreeMap<CoreIndex, Backlog>>);
 
 struct Backlog<T = ToCore> {
     messages: VecDeque<T>,
-    /// Zero after an overflow.
     capacity: usize,
+    /// Whether a message was dropped, after which the backlog takes no more (invariant 3).
+    has_overflowed: bool,
 }
 
 impl<T> Backlog<T> {
     /// Returns false if the message is dropped.
     fn push(&mut self, message: T) -> bool {
-        if self.messages.len() >= self.capacity {
-            self.capacity = 0;
+        if self.has_overflowed || self.messages.len() >= self.capacity {
+            self.has_overflowed = true;
             return false;
         }
         self.messages.push_back(message);
@@ -59,6 +60,7 @@ impl Shard {
                 entry.insert(Backlog {
                     messages: VecDeque::from([message]),
                     capacity: self.backlog_capacity(),
+                    has_overflowed: false,
                 });
                 spawn_local(Rc::clone(self).drain_backlog(core)).detach();
                 true
@@ -112,6 +114,7 @@ mod tests {
         let mut backlog = Backlog {
             messages: VecDeque::new(),
             capacity: 2,
+            has_overflowed: false,
         };
         assert_eq!(
             [1, 2, 3].map(|message| backlog.push(message)),

@@ -23,8 +23,8 @@ pub struct Readahead {
     next: i64,
     /// The distance between fetches, in offsets.
     stride: i64,
-    /// The last stable offset of the source, or 0 while no fetch may read ahead.
-    end: i64,
+    /// The last stable offset of the source, or `None` while no fetch may read ahead.
+    end: Option<i64>,
 }
 
 impl Readahead {
@@ -34,7 +34,7 @@ impl Readahead {
             credit: CREDIT_MAX,
             next: 0,
             stride: 0,
-            end: 0,
+            end: None,
         }
     }
 
@@ -49,7 +49,7 @@ impl Readahead {
             _ => self.next.max(position),
         };
         let has_room = self.in_flight < FETCHES_MAX && self.in_flight * GAP_COST <= self.credit;
-        (has_room && offset < self.end).then_some(offset)
+        (has_room && offset < self.end?).then_some(offset)
     }
 
     pub fn on_sent(&mut self, offset: i64) {
@@ -60,7 +60,7 @@ impl Readahead {
     /// Must be called for every response. Stops reading ahead, unless [`Self::on_converted`] follows.
     pub fn on_received(&mut self) {
         self.in_flight -= 1;
-        self.end = 0;
+        self.end = None;
     }
 
     /// The response starts after the first offset that is needed.
@@ -74,7 +74,7 @@ impl Readahead {
         // One short response, as at the end of a segment, says little about the next ones.
         self.stride = (span - span / 8).max(self.stride / 2);
         self.credit = (self.credit + 1).min(CREDIT_MAX);
-        self.end = last_stable_offset;
+        self.end = Some(last_stable_offset);
     }
 }
 

@@ -483,7 +483,7 @@ impl Copier {
             .unconfirmed
             .filter(|fingerprint| fingerprint.offset >= read.offset)
         {
-            if fetched.end == 0 {
+            if fetched.start.is_none() {
                 return Ok(None);
             }
             let mut found = None;

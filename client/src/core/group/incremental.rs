@@ -177,7 +177,7 @@ impl GroupMember {
 
     /// Builds the heartbeat with which a member of the consumer protocol leaves, if it may have joined.
     pub fn leave_heartbeat(&self) -> Option<ConsumerGroupHeartbeatRequest> {
-        let has_found_coordinator = self.coordinator_deadline_ms > 0;
+        let has_found_coordinator = self.coordinator_deadline_ms.is_some();
         (self.is_incremental() && has_found_coordinator).then(|| self.heartbeat_in(LEAVE_EPOCH))
     }
 

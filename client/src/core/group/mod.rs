@@ -119,8 +119,8 @@ pub struct GroupMember {
     coordinator: Option<BrokerAddress>,
     /// No request is sent before this time.
     retry_at_ms: u64,
-    /// The coordinator is rediscovered if it has not responded by this time.
-    coordinator_deadline_ms: u64,
+    /// The coordinator is rediscovered if it has not responded by this time. `None` until one has been found.
+    coordinator_deadline_ms: Option<u64>,
     member_id: WireString,
     generation: i32,
     protocol: WireString,
@@ -148,7 +148,7 @@ impl GroupMember {
             state,
             coordinator: None,
             retry_at_ms: 0,
-            coordinator_deadline_ms: 0,
+            coordinator_deadline_ms: None,
             member_id: member_id.as_str().into(),
             generation: -1,
             protocol: RANGE,
@@ -255,7 +255,11 @@ impl GroupMember {
         if self.retry_at_ms > now_ms {
             return Some(GroupAction::WaitUntil(self.retry_at_ms));
         }
-        if self.coordinator.is_some() && now_ms < self.coordinator_deadline_ms {
+        if self.coordinator.is_some()
+            && self
+                .coordinator_deadline_ms
+                .is_some_and(|deadline_ms| now_ms < deadline_ms)
+        {
             return None;
         }
         Some(GroupAction::FindCoordinator(FindCoordinatorRequest {
@@ -638,7 +642,7 @@ impl GroupMember {
 
     /// Any response, including an error, shows that the coordinator is alive.
     fn reset_coordinator_deadline(&mut self, now_ms: u64) {
-        self.coordinator_deadline_ms = now_ms.saturating_add(self.coordinator_timeout_ms());
+        self.coordinator_deadline_ms = Some(now_ms.saturating_add(self.coordinator_timeout_ms()));
     }
 
     fn back_off(&mut self, now_ms: u64) {

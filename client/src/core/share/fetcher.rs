@@ -36,6 +36,12 @@ pub(crate) struct PendingFetch {
     sent_at_ms: u64,
 }
 
+impl PendingFetch {
+    fn is_probe(&self) -> bool {
+        self.messages_max == 0
+    }
+}
+
 /// An error in a ShareFetch response.
 #[derive(Debug)]
 pub(crate) struct FetchFailure {
@@ -269,7 +275,7 @@ impl Fetcher {
             for data in topic.partitions {
                 if data.error_code.is_none() {
                     // A probe lists only the partitions that have messages.
-                    has_messages |= pending.messages_max == 0 || !data.acquired_records.is_empty();
+                    has_messages |= pending.is_probe() || !data.acquired_records.is_empty();
                     let grant = Grant {
                         topic: name.clone(),
                         topic_id: topic.topic_id,
@@ -305,7 +311,7 @@ impl Fetcher {
             leader.empty_at_ms = None;
             if !has_messages && failure.is_some() {
                 leader.retry_at_ms = retry_at_ms;
-            } else if !has_messages && pending.messages_max == 0 && response.throttle_time_ms <= 0 {
+            } else if !has_messages && pending.is_probe() && response.throttle_time_ms <= 0 {
                 leader.empty_at_ms = Some(pending.sent_at_ms);
                 leader.retry_at_ms = pending.sent_at_ms + EMPTY_PROBE_INTERVAL_MS;
             }

@@ -66,8 +66,8 @@ pub struct Consumer<R: Runtime> {
     /// Topics from [`Consumer::assign_topic`], and where their added partitions start.
     whole_topics: BTreeMap<String, StartAt>,
     metadata_max_age_ms: u64,
-    /// When `whole_topics` are next checked for added partitions.
-    refresh_at_ms: u64,
+    /// When `whole_topics` are next checked for added partitions. `None` without such topics.
+    refresh_at_ms: Option<u64>,
 }
 
 impl<R: Runtime> Consumer<R> {
@@ -91,7 +91,7 @@ impl<R: Runtime> Consumer<R> {
             missing_topic_error: None,
             whole_topics: BTreeMap::new(),
             metadata_max_age_ms: settings.metadata_max_age_ms,
-            refresh_at_ms: u64::MAX,
+            refresh_at_ms: None,
         }
     }
 
@@ -327,7 +327,8 @@ impl<R: Runtime> Consumer<R> {
     /// Refreshes the metadata if needed and queues all due requests.
     async fn send_due(&mut self) -> Result<(), ClientError> {
         let now_ms = self.client.clock.now_ms();
-        if self.leaders.has_slow_connect(now_ms) || now_ms >= self.refresh_at_ms {
+        let is_refresh_due = self.refresh_at_ms.is_some_and(|at_ms| now_ms >= at_ms);
+        if self.leaders.has_slow_connect(now_ms) || is_refresh_due {
             self.core.request_metadata_refresh();
         }
         let mut needs_refresh = self.core.take_metadata_refresh(now_ms);
@@ -448,9 +449,9 @@ impl<R: Runtime> Consumer<R> {
     fn schedule_refresh(&mut self) {
         let now_ms = self.client.clock.now_ms();
         self.refresh_at_ms = if self.whole_topics.is_empty() {
-            u64::MAX
+            None
         } else {
-            now_ms.saturating_add(self.metadata_max_age_ms)
+            Some(now_ms.saturating_add(self.metadata_max_age_ms))
         };
     }
 

@@ -11,6 +11,7 @@ use std::fmt;
 use std::io::{Read, Seek};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use corelog_batch::{NO_PRODUCER_EPOCH, NO_PRODUCER_ID};
 use corelog_wire::{
     ApiKey, EndTxnRequest, ErrorCode, InitProducerIdRequest, Request, TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
@@ -185,7 +186,7 @@ impl<R: Runtime> TransactionalProducer<R> {
             group: None,
             attempts: 0,
         };
-        let identity = coordinators.init(&settings, (-1, -1)).await?;
+        let identity = coordinators.init(&settings, None).await?;
         let shared = Shared::new(&client, producer);
         shared.with(|state| state.core.set_transactional_id(&settings.id));
         Ok(Self {
@@ -284,7 +285,10 @@ impl<R: Runtime> TransactionalProducer<R> {
         if let Err(error) = &result
             && error.code().is_some_and(is_final_rejection)
         {
-            let identity = self.coordinators.init(&self.settings, self.identity).await;
+            let identity = self
+                .coordinators
+                .init(&self.settings, Some(self.identity))
+                .await;
             result = identity.map(|identity| self.on_ended(identity, false));
         }
         result.map_err(|error| match error.code() {
@@ -512,8 +516,9 @@ impl<R: Runtime> Coordinators<R> {
     async fn init(
         &mut self,
         settings: &TransactionSettings,
-        (producer_id, producer_epoch): Identity,
+        previous: Option<Identity>,
     ) -> Result<Identity, ClientError> {
+        let (producer_id, producer_epoch) = previous.unwrap_or((NO_PRODUCER_ID, NO_PRODUCER_EPOCH));
         let id = settings.id.as_str();
         let request = InitProducerIdRequest {
             transactional_id: Some(id.into()),

@@ -120,15 +120,16 @@ impl<R: Runtime> ShareConsumer<R> {
     ) -> Result<Vec<Message>, ClientError> {
         let deadline_ms = self.after_ms(wait_ms);
         // The first step does not wait, because a message may be buffered.
-        let mut until_ms = 0;
+        let mut may_wait = false;
         loop {
-            self.step(messages_max, until_ms, |_| until_ms == 0).await?;
+            let until_ms = if may_wait { deadline_ms } else { 0 };
+            self.step(messages_max, until_ms, |_| !may_wait).await?;
             let buffered = std::iter::from_fn(|| self.next_message());
             let messages: Vec<Message> = buffered.take(messages_max).collect();
-            if !messages.is_empty() || until_ms > 0 && self.now_ms() >= deadline_ms {
+            if !messages.is_empty() || (may_wait && self.now_ms() >= deadline_ms) {
                 return Ok(messages);
             }
-            until_ms = deadline_ms.max(1);
+            may_wait = true;
         }
     }
 

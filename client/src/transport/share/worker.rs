@@ -135,12 +135,11 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         let mut is_stopping = false;
         let mut is_stalled = false;
         let mut active_at_ms = self.consumer.now_ms();
-        let mut cancel_at_ms = u64::MAX;
+        let mut cancel_at_ms = None;
         loop {
-            if is_stopping {
+            if is_stopping && cancel_at_ms.is_none() {
                 self.limits.messages = 0;
-                cancel_at_ms =
-                    cancel_at_ms.min(self.consumer.after_ms(self.limits.shutdown_timeout_ms));
+                cancel_at_ms = Some(self.consumer.after_ms(self.limits.shutdown_timeout_ms));
             }
             running
                 .futures
@@ -163,7 +162,8 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
                 .saturating_add(self.limits.idle_timeout_ms.saturating_sub(PROBE_WAIT_MS));
             let is_finished =
                 self.limits.messages == 0 || self.consumer.fetcher.is_empty_since(last_probe_ms);
-            if is_finished && running.futures.is_empty() || now_ms >= cancel_at_ms {
+            let must_cancel = cancel_at_ms.is_some_and(|at_ms| now_ms >= at_ms);
+            if (is_finished && running.futures.is_empty()) || must_cancel {
                 break;
             }
 
@@ -185,7 +185,7 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
             };
             result = result.and(
                 self.consumer
-                    .step(capacity, cancel_at_ms, is_interrupted)
+                    .step(capacity, cancel_at_ms.unwrap_or(u64::MAX), is_interrupted)
                     .await,
             );
             is_stopping |= result.is_err();

@@ -19,7 +19,7 @@ const EXEMPT_PASSES_MAX: u32 = 10;
 #[derive(Debug)]
 pub(super) struct ContentLimit {
     limit: usize,
-    /// The number of logs at the last maintenance pass.
+    /// The number of logs at the last maintenance pass, which is zero before the first.
     logs: usize,
     total: usize,
     by_tenant: BTreeMap<TenantId, usize>,
@@ -38,7 +38,7 @@ impl ContentLimit {
     pub fn new(limit: usize) -> Self {
         Self {
             limit,
-            logs: usize::MAX,
+            logs: 0,
             total: 0,
             by_tenant: BTreeMap::new(),
             exempt: None,
@@ -57,9 +57,9 @@ impl ContentLimit {
         if others <= self.limit || self.exempt.is_some_and(|exempt| exempt.log == log) {
             usize::MAX
         } else {
-            (self.limit / tenants)
-                .saturating_sub(of_tenant)
-                .max(self.limit / self.logs)
+            let tenant_part = (self.limit / tenants).saturating_sub(of_tenant);
+            let log_part = self.limit.checked_div(self.logs).unwrap_or(0);
+            tenant_part.max(log_part)
         }
     }
 
@@ -70,7 +70,7 @@ impl ContentLimit {
         waiting: impl Iterator<Item = PartitionId> + Clone,
         is_loading: impl FnOnce(PartitionId) -> bool,
     ) {
-        self.logs = if logs == 0 { usize::MAX } else { logs };
+        self.logs = logs;
         if let Some(Exemption { log, passes }) = &mut self.exempt {
             *passes = passes.saturating_add(1);
             if *passes < EXEMPT_PASSES_MAX && is_loading(*log) {

@@ -58,10 +58,9 @@ impl PathEstimate {
     }
 
     pub fn on_acknowledged(&mut self, bytes: usize, now: Monotonic) {
-        let round_trip_ms = self.round_trip_ms();
-        if round_trip_ms == 0 {
+        let Some(round_trip_ms) = self.distant_round_trip_ms() else {
             return;
-        }
+        };
         if self.is_probing(now) {
             // The probe lowers the rate until a round trip after its end.
             self.round_start = now.plus_ms(round_trip_ms);
@@ -78,10 +77,15 @@ impl PathEstimate {
         self.round_bytes = self.round_bytes.saturating_add(saturate(bytes as u64));
     }
 
-    /// The shortest round trip, or zero unless the follower is known to be distant.
-    pub fn round_trip_ms(&self) -> u64 {
+    /// The shortest round trip, if the follower is known to be distant.
+    fn distant_round_trip_ms(&self) -> Option<u64> {
         let shortest_ms = self.shortest_ms.map(u64::from);
-        shortest_ms.filter(|ms| *ms >= DISTANT_MS).unwrap_or(0)
+        shortest_ms.filter(|ms| *ms >= DISTANT_MS)
+    }
+
+    /// The shortest round trip. That of a nearby follower counts as zero.
+    pub fn round_trip_ms(&self) -> u64 {
+        self.distant_round_trip_ms().unwrap_or(0)
     }
 
     pub fn expires_at(&self) -> Monotonic {

@@ -231,7 +231,8 @@ impl Pass {
         if let Some(mut backlog) = self.backlog(self.key, state) {
             let is_at_frontier = self.position >= state.progress.frontier;
             backlog.cursor = if is_at_frontier {
-                u64::MAX
+                // Nothing is left to scan, so the backlog ends.
+                backlog.last.saturating_add(1)
             } else {
                 self.position
             };

@@ -6,7 +6,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use corelog_control::{Control, ControlError, Inbound, Subscription};
@@ -19,6 +18,7 @@ use corelog_engine::metadata::{LeaderExclusion, MetadataRecord};
 use corelog_engine::time::Monotonic;
 use corelog_net::peer::controller::{self, ControllerMessage, ControllerResponse};
 use corelog_runtime::clock;
+use corelog_shard::resolved_settings::KnownController;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
@@ -363,15 +363,14 @@ pub(crate) async fn send_to_controller(
 pub(crate) async fn run_heartbeats(
     control: Control,
     cores: CoreSenders,
-    controller_id: Arc<AtomicU32>,
+    controller_id: Arc<KnownController>,
     health: HealthMonitor,
     acknowledged_by: watch::Sender<Option<BrokerId>>,
 ) {
     let mut leader: watch::Receiver<Option<BrokerId>> = control.leader();
     loop {
         let current = *leader.borrow_and_update();
-        let encoded = current.map_or(0, |leader| leader.get().saturating_add(1));
-        controller_id.store(encoded, Ordering::Relaxed);
+        controller_id.set(current);
         // Non-voters are included because they detect the exit of this process by the end of this connection.
         for (broker, ..) in control.members() {
             tokio::spawn(send_heartbeat(
