@@ -17,7 +17,7 @@ use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec};
 use super::calls::Caller;
 use super::context::CoreContext;
 use super::envelope::Call;
-use super::loader::{LoadState, Loader, ReadError, Step};
+use super::host::loader::{LoadState, Loader, ReadError, Step};
 use crate::batch_validation::VerifiedBatches;
 use crate::context::Environment;
 use crate::effect::Report;

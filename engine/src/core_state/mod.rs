@@ -12,7 +12,7 @@
 //! | [`cache`] | The eviction order of the tail caches, and [`readahead`] buffers. |
 //! | [`coordinators`] | The group coordinators of the offsets partitions that this core leads. |
 //! | [`shares`] | The delivery state of the retry logs that this core leads. |
-//! | [`state_logs`] | The object catalogs and transaction coordinators that this core leads. |
+//! | [`host`] | The object catalogs and transaction coordinators that this core leads. |
 //! | [`placements`] | Publishes that wait until the partitioner of their topic is decided. |
 //! | [`held`] | Writes that wait for their transaction coordinator or for the pins of their payloads. |
 //! | [`calls`] | The requests that subsystems have sent to partition leaders, by owner. |
@@ -38,7 +38,7 @@ mod dispatch;
 mod envelope;
 mod fetch;
 mod held;
-mod loader;
+mod host;
 mod lookups;
 mod pins;
 mod placements;
@@ -49,10 +49,8 @@ mod scrubber;
 mod settings;
 mod share_cursors;
 mod shares;
-mod state_logs;
 mod verification;
 mod watches;
-mod writer;
 #[cfg(test)]
 mod tests;
 

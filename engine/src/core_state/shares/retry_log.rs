@@ -1,7 +1,7 @@
 //! One retry log that this core leads: its share partition, the replay and the pending outputs.
 //!
 //! Invariant: the share partition serves requests only after the entire log is committed and replayed
-//! ([`crate::core_state::loader`]).
+//! ([`crate::core_state::host::loader`]).
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -14,8 +14,8 @@ use crate::context::Environment;
 use crate::core_state::calls::{Caller, LogKind, Purpose};
 use crate::core_state::context::CoreContext;
 use crate::core_state::envelope::Call;
-use crate::core_state::loader::{self, LoadState, Loader, ReadError, Step};
-use crate::core_state::writer::{COMMIT_TIMEOUT_MS, Writer};
+use crate::core_state::host::loader::{self, LoadState, Loader, ReadError, Step};
+use crate::core_state::host::writer::{COMMIT_TIMEOUT_MS, Writer};
 use crate::disk::DiskLevel;
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId};

@@ -1,17 +1,20 @@
 //! Runs a [`StateMachine`] for each partition of the object catalog and of the transaction topic that this core leads.
 //!
 //! Invariants:
-//! 1. A machine serves requests only after its entire log is committed and replayed ([`super::loader`]).
+//! 1. A machine serves requests only after its entire log is committed and replayed ([`loader`]).
 //! 2. No response, call or store request leaves before the transitions that precede it are committed.
+
+pub(super) mod loader;
+pub(super) mod writer;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use self::loader::{Loader, ReadError, Step};
+use self::writer::{COMMIT_TIMEOUT_MS, Writer};
 use super::calls::{Caller, LogKind, Purpose};
 use super::context::CoreContext;
 use super::envelope::Call;
-use super::loader::{self, Loader, ReadError, Step};
-use super::writer::{COMMIT_TIMEOUT_MS, Writer};
 use crate::context::Environment;
 use crate::ids::{Offset, PartitionId, TopicId};
 use crate::invariants::Checker;

@@ -17,9 +17,9 @@ use core::ops::Range;
 use bytes::Bytes;
 use corelog_batch::BatchHeader;
 
-use super::calls::{Caller, LogKind, Purpose};
-use super::context::CoreContext;
 use crate::context::Context;
+use crate::core_state::calls::{Caller, LogKind, Purpose};
+use crate::core_state::context::CoreContext;
 use crate::effect::Report;
 use crate::ids::{Offset, PartitionId};
 use crate::limits::SCAN_READ_BYTES;
@@ -36,7 +36,7 @@ const REPLAY_BYTES_MAX: usize = 4 * SCAN_READ_BYTES;
 
 /// The progress of the replay of one log.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Loader {
+pub(in crate::core_state) struct Loader {
     log: PartitionId,
     /// The offset at which the replay started.
     start: Offset,
@@ -48,7 +48,7 @@ pub(super) struct Loader {
 
 /// Whether a log can serve requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LoadState {
+pub(in crate::core_state) enum LoadState {
     Loading,
     /// A read has failed with a disk error or corruption, and none has succeeded since.
     Unreadable,
@@ -67,7 +67,7 @@ enum Read {
 
 /// What the owner of a [`Loader`] must do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(in crate::core_state) enum Step {
     /// Read from this offset, and pass the result to [`Loader::on_read`].
     Read(Offset),
     /// Discard the state that has been built, and ask for the next step.
@@ -78,7 +78,7 @@ pub(super) enum Step {
 
 /// Why a read returned no batches.
 #[derive(Debug)]
-pub(super) enum ReadError {
+pub(in crate::core_state) enum ReadError {
     /// The read did not reach the log, as after a timeout or during an election.
     Unavailable,
     /// The disk failed or the data is corrupt, for this reason.
@@ -216,7 +216,12 @@ impl Loader {
 }
 
 /// Performs a [`Step::Read`] with a call. It waits for the commit of any batches that were appended before a reload.
-pub(super) fn fetch(kind: LogKind, replica: &Replica, offset: Offset, cx: &mut CoreContext) {
+pub(in crate::core_state) fn fetch(
+    kind: LogKind,
+    replica: &Replica,
+    offset: Offset,
+    cx: &mut CoreContext,
+) {
     let log = replica.partition();
     let partition = FetchPartition {
         partition: log,
@@ -241,7 +246,9 @@ pub(super) fn fetch(kind: LogKind, replica: &Replica, offset: Offset, cx: &mut C
 }
 
 /// The batches in the response to a [`fetch`].
-pub(super) fn fetched_batches(result: RequestResult) -> Result<BatchChunks, Rejection> {
+pub(in crate::core_state) fn fetched_batches(
+    result: RequestResult,
+) -> Result<BatchChunks, Rejection> {
     let Response::Fetched(mut partitions) = result? else {
         return Err(Rejection::NotLeader);
     };

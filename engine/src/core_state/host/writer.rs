@@ -16,7 +16,7 @@ use crate::partition::{Replica, Waiter};
 use crate::time::Monotonic;
 
 /// Pending requests fail if no append is committed for this long, in milliseconds.
-pub(super) const COMMIT_TIMEOUT_MS: u64 = 30_000;
+pub(in crate::core_state) const COMMIT_TIMEOUT_MS: u64 = 30_000;
 /// The size of uncommitted batches above which optional writes wait, in bytes.
 const CONGESTION_BYTES: usize = 8 << 20;
 
@@ -25,7 +25,7 @@ const PENDING_MAX: usize = 4_096;
 
 /// The uncommitted part of a log, with the outputs of type `T` that depend on it.
 #[derive(Debug)]
-pub(super) struct Writer<T> {
+pub(in crate::core_state) struct Writer<T> {
     end: Offset,
     committed: Offset,
     queued: VecDeque<Queued>,
