@@ -41,7 +41,7 @@ use partition::context;
 pub mod tier;
 
 // Coordinators and delivery. Each defines its own requests, and the calls that it makes.
-mod state_log;
+pub mod state_log;
 pub mod group;
 pub mod share;
 pub mod trace;

@@ -101,9 +101,8 @@ pub struct StoreSettings {
     pub block_bytes: usize,
     /// The number of segments that a manifest moves into one page.
     pub page_segments: usize,
-    /// A partition of the catalog is compacted once its log has this many obsolete entries, or as many as live ones if
-    /// that is more.
-    pub compaction_entries: u64,
+    /// Minimum growth of a log of the catalog between snapshots, in bytes.
+    pub snapshot_bytes: u64,
 }
 
 impl Default for StoreSettings {
@@ -114,7 +113,7 @@ impl Default for StoreSettings {
             part_bytes: 8 << 20,
             block_bytes: 4 << 20,
             page_segments: 256,
-            compaction_entries: 50_000,
+            snapshot_bytes: 8 << 20,
         }
     }
 }

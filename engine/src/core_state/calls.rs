@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 use super::held::QueueId;
 use crate::context::Environment;
 use crate::effect::CallId;
-use crate::group::Probe;
 use crate::ids::{LeaderEpoch, PartitionId};
 use crate::objects::Ticket;
 use crate::time::Monotonic;
@@ -20,8 +19,6 @@ pub(super) enum Caller {
     Verification(QueueId),
     /// The held publish with this ticket, which waits for the catalog.
     Pin(QueueId, Ticket),
-    /// The group coordinator of this offsets partition.
-    Probe(PartitionId, Probe),
     /// The leader of this compacted partition, which asks its retry logs for their cursors.
     ShareCursor(PartitionId),
     /// The purge of a deleted topic, which asks this partition of the catalog.
@@ -30,9 +27,10 @@ pub(super) enum Caller {
     Log(LogKind, PartitionId, Purpose),
 }
 
-/// The internal logs that are read through calls.
+/// The kinds of internal logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogKind {
+    Groups,
     Catalog,
     Transactions,
     Retry,

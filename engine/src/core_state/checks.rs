@@ -46,10 +46,14 @@ impl CoreState {
             .cache
             .check_invariants(env.settings.tail_cache_bytes, checker);
         subsystems.fetches.check_invariants(partitions, checker);
-        subsystems.coordinators.check_invariants(checker);
+        subsystems
+            .coordinators
+            .check_invariants(partitions, checker);
         subsystems.shares.check_invariants(partitions, checker);
-        subsystems.catalogs.check_invariants(checker);
-        subsystems.transactions.check_invariants(checker);
+        subsystems.catalogs.check_invariants(partitions, checker);
+        subsystems
+            .transactions
+            .check_invariants(partitions, checker);
         subsystems.tier.check_invariants(checker);
 
         let holdings = [

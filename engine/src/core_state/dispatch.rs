@@ -17,7 +17,7 @@ use super::coordinators::Coordinators;
 use super::cutovers::Cutovers;
 use super::fetch::{Fetches, Sources};
 use super::held::{Appenders, HeldWrites, OffsetCommit, Write};
-use super::host::StateLogs;
+use super::host::{Host, LogEvent};
 use super::lookups::Lookups;
 use super::pins::reference_bounds;
 use super::placements::{Placements, Released};
@@ -43,7 +43,7 @@ use crate::request::{
 };
 use crate::tier::Tier;
 use crate::time::Monotonic;
-use crate::transaction;
+use crate::transaction::{self, TransactionAction};
 
 /// Interval between deadline checks of pending publishes and of failed logs, in milliseconds.
 const TIMEOUT_CHECK_INTERVAL_MS: u64 = 100;
@@ -59,8 +59,8 @@ pub(super) struct Subsystems {
     pub cache: Cache,
     pub coordinators: Coordinators,
     pub shares: Shares,
-    pub catalogs: StateLogs<Catalog>,
-    pub transactions: StateLogs<transaction::Coordinator>,
+    pub catalogs: Host<Catalog>,
+    pub transactions: Host<transaction::Coordinator>,
     placements: Placements,
     held: HeldWrites,
     pub tier: Tier,
@@ -86,8 +86,8 @@ impl Subsystems {
             cache: Cache::default(),
             coordinators: Coordinators::new(settings.group.clone()),
             shares: Shares::new(settings),
-            catalogs: StateLogs::new(),
-            transactions: StateLogs::new(),
+            catalogs: Host::new(()),
+            transactions: Host::new(()),
             placements: Placements::new(settings),
             held: HeldWrites::new(settings.memory_bytes),
             tier: Tier::new(&env.settings),
@@ -254,9 +254,6 @@ impl Subsystems {
                 let (held, to) = &mut self.held_writes();
                 held.on_pinned(queue, ticket, result, to, cx);
             }
-            Caller::Probe(log, probe) => self
-                .coordinators
-                .on_probed(log, &probe, result, partitions, cx),
             Caller::ShareCursor(source) => self
                 .share_cursors
                 .on_response(source, result, partitions, cx),
@@ -268,15 +265,18 @@ impl Subsystems {
                 self.tier.purger.on_answer(catalog, is_released, cx.now);
                 self.ask_about_deleted_topic(cx);
             }
+            Caller::Log(LogKind::Groups, log, purpose) => self
+                .coordinators
+                .on_response(log, purpose, result, partitions, cx),
             Caller::Log(LogKind::Catalog, log, purpose) => self
                 .catalogs
                 .on_response(log, purpose, result, partitions, cx),
             Caller::Log(LogKind::Transactions, log, purpose) => self
                 .transactions
                 .on_response(log, purpose, result, partitions, cx),
-            Caller::Log(LogKind::Retry, log, purpose) => {
-                self.shares.on_response(log, purpose, result, cx)
-            }
+            Caller::Log(LogKind::Retry, log, purpose) => self
+                .shares
+                .on_response(log, purpose, result, partitions, cx),
         }
     }
 
@@ -402,11 +402,26 @@ impl Subsystems {
             }
             Request::FindOffset(find) => self.lookups.start(id, find, partitions, tier, cx),
             Request::Object(log, action) => {
-                self.catalogs.handle(id, log, *action, partitions, cx)?
+                let is_read = matches!(
+                    *action,
+                    ObjectAction::Find(_) | ObjectAction::NeedsDeletion(_)
+                );
+                self.catalogs.admit(log, !is_read, partitions, env)?;
+                self.catalogs.run(log, partitions, cx, |catalog, cx| {
+                    catalog.handle(id, *action, cx)
+                });
             }
-            Request::Transaction(log, request) => self
-                .transactions
-                .handle(id, log, *request, partitions, cx)?,
+            Request::Transaction(log, request) => {
+                let is_read = matches!(
+                    request.action,
+                    TransactionAction::Describe | TransactionAction::List(_)
+                );
+                self.transactions.admit(log, !is_read, partitions, env)?;
+                self.transactions
+                    .run(log, partitions, cx, |coordinator, cx| {
+                        coordinator.handle(id, *request, cx)
+                    });
+            }
             Request::Marker(partition, marker) => {
                 // A read-only log may not store the marker, which then cannot fence a write that is being held.
                 if partitions.get(partition).is_some_and(Replica::is_read_only)
@@ -534,8 +549,7 @@ impl Subsystems {
             partitions.maintain_storage(cx);
             self.deliver_events(cx);
             self.expire_calls(cx);
-            self.coordinators.retry_loads(&mut self.partitions, cx);
-            self.coordinators.probe(&mut self.partitions, cx);
+            self.coordinators.maintain(&mut self.partitions, cx);
             self.shares.maintain(&mut self.partitions, cx);
             self.cutovers.maintain(&self.partitions, cx);
             self.placements.maintain(cx.now);
@@ -659,14 +673,18 @@ impl Subsystems {
         if matches!(event, PartitionEvent::HighWatermark) {
             self.cutovers.on_high_watermark(id, &self.partitions, cx);
         }
+        if let Some(event) = LogEvent::of(&event) {
+            let partitions = &mut self.partitions;
+            self.coordinators.on_event(id, event, partitions, cx);
+            self.shares.on_event(id, event, partitions, cx);
+            self.catalogs.on_event(id, event, partitions, cx);
+            self.transactions.on_event(id, event, partitions, cx);
+        }
         let Self {
             partitions,
             producers,
             cache,
             coordinators,
-            shares,
-            catalogs,
-            transactions,
             tier,
             scrubber,
             cleaner,
@@ -682,14 +700,8 @@ impl Subsystems {
             PartitionEvent::BatchFailed(start, rejection) => {
                 producers.on_rejected(id, start, rejection, cx.now)
             }
-            PartitionEvent::CoordinatorAppend(token, outcome) => {
-                coordinators.on_appended(id, token, outcome, partitions, cx)
-            }
-            PartitionEvent::StateLogAppend(outcome) => {
-                shares.on_appended(id, outcome, partitions, cx);
-                catalogs.on_appended(id, outcome, partitions, cx);
-                transactions.on_appended(id, outcome, partitions, cx);
-            }
+            // These concern only the hosts.
+            PartitionEvent::StateLogAppend(_) | PartitionEvent::Repaired => {}
             PartitionEvent::Read(read, result) => {
                 if fetches.owns_read(id, read) {
                     fetches.on_read(
@@ -721,13 +733,7 @@ impl Subsystems {
                 let result = result.map_err(|error| rejection_of(&error));
                 lookups.complete(id, read, result, partitions, tier, cx);
             }
-            PartitionEvent::LeaderReady => {
-                coordinators.load(id, partitions, cx);
-                shares.load(id, partitions, cx.env);
-                catalogs.load(id, partitions, cx);
-                transactions.load(id, partitions, cx);
-                tier.invalidate();
-            }
+            PartitionEvent::LeaderReady => tier.invalidate(),
             PartitionEvent::CompactionDue => {
                 cleaner.enqueue(id, cx);
                 cleaner.advance(partitions, cx);
@@ -736,13 +742,7 @@ impl Subsystems {
             PartitionEvent::RewriteAdvanced => cleaner.advance(partitions, cx),
             // A completed readahead may still have records that the rewrite has removed.
             PartitionEvent::Rewritten => cache.readahead.on_rewritten(id, cx.memory),
-            PartitionEvent::Repaired => coordinators.on_repaired(id, partitions, cx),
-            PartitionEvent::SteppedDown => {
-                // The state in memory may include transitions that are never committed, so it cannot be reused.
-                shares.unload(id, Rejection::NotLeader, cx);
-                catalogs.unload(id, Rejection::NotLeader, cx);
-                transactions.unload(id, Rejection::NotLeader, cx);
-                coordinators.unload(id, cx);
+            PartitionEvent::SteppedDown | PartitionEvent::LogFailed => {
                 // Waiting consumers would otherwise learn of the leader change only when their fetches time out.
                 fetches.retry_parked(
                     id,
@@ -754,26 +754,7 @@ impl Subsystems {
                     cx,
                 );
             }
-            PartitionEvent::LogFailed => {
-                shares.unload(id, Rejection::StorageError, cx);
-                catalogs.unload(id, Rejection::StorageError, cx);
-                transactions.unload(id, Rejection::StorageError, cx);
-                coordinators.resign(id, cx);
-                fetches.retry_parked(
-                    id,
-                    &mut Sources {
-                        partitions,
-                        cache,
-                        tier,
-                    },
-                    cx,
-                );
-            }
             PartitionEvent::Closed => {
-                shares.unload(id, Rejection::NotLeader, cx);
-                catalogs.unload(id, Rejection::NotLeader, cx);
-                transactions.unload(id, Rejection::NotLeader, cx);
-                coordinators.unload(id, cx);
                 producers.on_closed(id);
                 cache.on_closed(id, cx.memory);
                 fetches.on_closed(

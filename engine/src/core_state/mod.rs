@@ -10,9 +10,9 @@
 //! | [`watches`] | The partitions whose new records are reported to the cores of consumers. |
 //! | [`lookups`] | Timestamp lookups that are in flight or queued. |
 //! | [`cache`] | The eviction order of the tail caches, and [`readahead`] buffers. |
-//! | [`coordinators`] | The group coordinators of the offsets partitions that this core leads. |
-//! | [`shares`] | The delivery state of the retry logs that this core leads. |
-//! | [`host`] | The object catalogs and transaction coordinators that this core leads. |
+//! | [`host`] | The internal logs that this core leads, with their state machines. |
+//! | [`coordinators`] | A host of group coordinators, and the limits that they share. |
+//! | [`shares`] | A host of retry logs, and the fetches that wait for them. |
 //! | [`placements`] | Publishes that wait until the partitioner of their topic is decided. |
 //! | [`held`] | Writes that wait for their transaction coordinator or for the pins of their payloads. |
 //! | [`calls`] | The requests that subsystems have sent to partition leaders, by owner. |

@@ -75,11 +75,7 @@ impl Group {
             Change::GenerationsReserved(up_to) => self.complete_reservation(up_to, result, ctx),
             Change::Starts(value) => self.progress.record.on_appended(value, result.is_ok()),
             Change::Deletion(id) => self.deletion_failed(id, result, ctx),
-            Change::TopicPurged(_)
-            | Change::Barrier(_)
-            | Change::SnapshotBegin
-            | Change::SnapshotPart
-            | Change::SnapshotEnd => {}
+            Change::TopicPurged(_) | Change::Barrier(_) | Change::Snapshot => {}
         }
         self.start_static_replacements(ctx);
     }

@@ -5,11 +5,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::group::request::GroupResponse;
-use crate::ids::Offset;
 use crate::ids::RequestId;
-pub use crate::partition::AppendToken;
 use crate::rejection::Rejection;
 pub use crate::report::RebalanceEvent;
+pub use crate::state_log::AppendToken;
 
 /// A record of the coordinator's own partition of the offsets topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,8 +47,6 @@ pub enum GroupEffect {
         /// The batch's records.
         records: Vec<GroupRecord>,
     },
-    /// A snapshot is complete and committed, so records below this offset can be deleted.
-    AdvanceLogStart(Offset),
     /// Log the progress of a rebalance.
     Rebalance(RebalanceEvent),
     /// Count a member that was removed after its session timeout or rebalance timeout.

@@ -76,12 +76,13 @@ use self::record::Key;
 use self::replay::ModifiedKeys;
 pub(crate) use self::settings::NAME_BYTES_MAX;
 use self::settings::{LISTED_BYTES_MAX, RETRY_MS, WAKES_PER_TICK_MAX};
-use self::snapshot::SnapshotSchedule;
+use self::snapshot::SnapshotWriter;
 use self::state::Group;
 use crate::group::request::{GroupAction, GroupRequest, GroupResponse};
-use crate::ids::{Offset, RequestId, TenantId, TopicId};
+use crate::ids::{RequestId, TenantId, TopicId};
 use crate::metadata::{Config, Image};
 use crate::rejection::Rejection;
+use crate::state_log::{Part, Progress, Replayed, StateSize};
 use crate::time::{Monotonic, Now};
 
 /// A round of probes ends once its groups have this many partitions in grown topics. The next round continues there.
@@ -118,7 +119,7 @@ pub struct Coordinator {
     /// The probes that the caller has not taken yet.
     probes: Vec<Probe>,
     modified: ModifiedKeys,
-    snapshots: SnapshotSchedule,
+    snapshot: SnapshotWriter,
     /// Deleted topics whose offsets are being removed.
     purging_topics: BTreeSet<TopicId>,
     /// When to retry after the append of a topic tombstone failed.
@@ -148,7 +149,7 @@ impl Coordinator {
             next_probed: None,
             probes: Vec::new(),
             modified: ModifiedKeys::default(),
-            snapshots: SnapshotSchedule::default(),
+            snapshot: SnapshotWriter::default(),
             purging_topics: BTreeSet::new(),
             purge_retry_at: None,
             bytes: 0,
@@ -170,14 +171,28 @@ impl Coordinator {
     ///
     /// # Panics
     /// If loading has already finished.
-    pub fn replay(&mut self, key: &Bytes, value: Option<&Bytes>) -> Result<(), ReplayError> {
+    pub fn replay(&mut self, key: &Bytes, value: Option<&Bytes>) -> Result<Replayed, ReplayError> {
         assert!(
             self.status == Status::Loading,
             "a record was replayed into a serving coordinator"
         );
-        let groups = &mut self.groups;
-        let modified = &mut self.modified;
-        replay::apply(groups, modified, &mut self.snapshots, key, value)
+        let bytes = key.len() + value.map_or(0, Bytes::len);
+        let (key, is_snapshot_record) = Key::decode(key)?;
+        let replayed = Replayed {
+            bytes,
+            begins_snapshot: key == Key::SnapshotBegin,
+            ends_snapshot: key == Key::SnapshotEnd,
+        };
+        self.snapshot
+            .count_replayed(&key, is_snapshot_record, bytes);
+        replay::apply(
+            &mut self.groups,
+            &mut self.modified,
+            key,
+            is_snapshot_record,
+            value,
+        )?;
+        Ok(replayed)
     }
 
     /// Starts serving requests after the log has been replayed up to the high watermark. Restored
@@ -247,8 +262,7 @@ impl Coordinator {
         self.dispatch(id, &name, request.action, metadata, now, out);
     }
 
-    /// Reports the result of an append: the offset of its first record if it was committed, or an
-    /// error.
+    /// Reports that an append was committed, or has failed.
     ///
     /// Successes must be reported in token order. `Err` must mean either that the records will
     /// never be in the log, or that this replica has permanently lost leadership, in which case
@@ -259,7 +273,7 @@ impl Coordinator {
     pub fn complete_append(
         &mut self,
         token: AppendToken,
-        result: Result<Offset, Rejection>,
+        result: Result<(), Rejection>,
         now: Now,
         out: &mut GroupEffects,
     ) {
@@ -267,29 +281,20 @@ impl Coordinator {
             return;
         }
         let append = self.outstanding.take_append(token, result.is_ok());
-        let offset = result.map_err(append_rejection);
-        let result = offset.map(drop);
+        let result = result.map_err(append_rejection);
         match append.change {
-            Change::SnapshotBegin | Change::SnapshotPart | Change::SnapshotEnd => {
-                self.advance_snapshot(offset, append.bytes, now, out);
-            }
+            Change::Snapshot => self.snapshot.on_appended(result.is_ok(), append.bytes),
             Change::Barrier(id) => {
-                self.count_committed(append.bytes, result);
                 let response = result.map(|()| GroupResponse::TransactionEnded);
                 self.context(now, out).reply(id, response);
             }
-            Change::TopicPurged(topic) => {
-                self.complete_topic_purge(topic, result, now);
-                self.count_committed(append.bytes, result);
-            }
+            Change::TopicPurged(topic) => self.complete_topic_purge(topic, result, now),
             _ => {
-                self.count_committed(append.bytes, result);
                 if let Some(name) = append.group.clone() {
                     self.complete_group_append(&name, append, result, now, out);
                 }
             }
         }
-        self.begin_snapshot_if_due(now, out);
     }
 
     /// Runs expired timers.
@@ -312,7 +317,6 @@ impl Coordinator {
                 self.append_topic_tombstone(topic, now, out);
             }
         }
-        self.begin_snapshot_if_due(now, out);
     }
 
     /// Starts the probes that groups need to find out whether their added partitions can be released. Called once a second.
@@ -384,11 +388,7 @@ impl Coordinator {
             return None;
         }
         let groups = self.wakes.first().map(|(at, _)| *at);
-        let snapshot = self.snapshots.due(&self.settings);
-        [groups, snapshot, self.purge_retry_at]
-            .into_iter()
-            .flatten()
-            .min()
+        [groups, self.purge_retry_at].into_iter().flatten().min()
     }
 
     /// Cancels a request so that it receives no response. The operation may still take effect.
@@ -466,17 +466,31 @@ impl Coordinator {
         partitions.map(|partition| partition.topic).collect()
     }
 
-    /// Starts a snapshot unless one is in progress. Snapshots also start automatically.
-    pub fn begin_snapshot(&mut self, now: Now, out: &mut GroupEffects) {
-        if self.status == Status::Serving && self.snapshots.is_idle() {
-            let (schedule, mut ctx) = self.snapshot_context(now, out);
-            schedule.begin(&mut ctx);
+    /// The sizes that determine whether a snapshot is due.
+    pub fn state_size(&self) -> StateSize {
+        StateSize {
+            // The memory of the groups is a poor estimate, because the key of every offset repeats its group.
+            live_bytes: self.snapshot.complete_bytes(),
+            growth_bytes_min: self.settings.snapshot_interval_bytes,
         }
     }
 
-    /// Bytes of records in the log since the newest complete snapshot began.
-    pub fn bytes_since_snapshot(&self) -> u64 {
-        self.snapshots.bytes_since()
+    /// Requests the append of one part of a snapshot.
+    pub fn write_snapshot(&mut self, part: Part, now: Now, out: &mut GroupEffects) -> Progress {
+        if self.status != Status::Serving {
+            return Progress::Failed;
+        }
+        let mut ctx = Context {
+            settings: &self.settings,
+            config: &self.config,
+            outstanding: &mut self.outstanding,
+            clock: &self.clock,
+            purging_topics: &self.purging_topics,
+            other_bytes: self.other_load.bytes + self.bytes,
+            now,
+            out,
+        };
+        self.snapshot.write(part, &self.groups, &mut ctx)
     }
 
     /// The number of groups and their estimated memory in bytes.
@@ -836,53 +850,6 @@ impl Coordinator {
         }
     }
 
-    fn snapshot_context<'a>(
-        &'a mut self,
-        now: Now,
-        out: &'a mut GroupEffects,
-    ) -> (&'a mut SnapshotSchedule, Context<'a>) {
-        let ctx = Context {
-            settings: &self.settings,
-            config: &self.config,
-            outstanding: &mut self.outstanding,
-            clock: &self.clock,
-            purging_topics: &self.purging_topics,
-            other_bytes: self.other_load.bytes + self.bytes,
-            now,
-            out,
-        };
-        (&mut self.snapshots, ctx)
-    }
-
-    fn begin_snapshot_if_due(&mut self, now: Now, out: &mut GroupEffects) {
-        if self
-            .snapshots
-            .due(&self.settings)
-            .is_some_and(|at| at <= now.monotonic)
-        {
-            self.begin_snapshot(now, out);
-        }
-    }
-
-    fn advance_snapshot(
-        &mut self,
-        result: Result<Offset, Rejection>,
-        bytes: usize,
-        now: Now,
-        out: &mut GroupEffects,
-    ) {
-        let groups = core::mem::take(&mut self.groups);
-        let (schedule, mut ctx) = self.snapshot_context(now, out);
-        schedule.advance(result, bytes, &groups, &mut ctx);
-        self.groups = groups;
-    }
-
-    fn count_committed(&mut self, bytes: usize, result: Result<(), Rejection>) {
-        if result.is_ok() {
-            self.snapshots.count_committed(bytes);
-        }
-    }
-
     fn append_topic_tombstone(&mut self, topic: TopicId, now: Now, out: &mut GroupEffects) {
         let records = vec![Key::Topic(topic).without_value()];
         let change = Change::TopicPurged(topic);
@@ -941,7 +908,7 @@ impl Coordinator {
 
 /// Maps an append failure to the error for the client. Kafka clients retry both errors in every
 /// group API.
-fn append_rejection(rejection: Rejection) -> Rejection {
+pub(crate) fn append_rejection(rejection: Rejection) -> Rejection {
     match rejection {
         Rejection::NotLeader | Rejection::StorageError => Rejection::NotCoordinator,
         _ => Rejection::CoordinatorUnavailable,

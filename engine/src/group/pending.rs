@@ -70,12 +70,8 @@ pub(super) enum Change {
     },
     /// Removes the topic's offsets from every group.
     TopicPurged(TopicId),
-    /// A snapshot begins.
-    SnapshotBegin,
-    /// The next part of a snapshot is written.
-    SnapshotPart,
-    /// A snapshot is complete.
-    SnapshotEnd,
+    /// Changes nothing: a marker or a part of a snapshot.
+    Snapshot,
 }
 
 /// An in-flight append.
@@ -293,7 +289,7 @@ impl Context<'_> {
         change: Change,
     ) -> Result<AppendToken, Rejection> {
         let bytes: usize = records.iter().map(GroupRecord::bytes_len).sum();
-        let is_snapshot_part = matches!(change, Change::SnapshotPart);
+        let is_snapshot_part = matches!(change, Change::Snapshot);
         let extra_bytes = if is_snapshot_part {
             self.settings.snapshot_part_bytes
         } else {

@@ -10,7 +10,6 @@ use super::record::{
     INCREMENTAL_HEADER, Key, PendingOffset, RecordedGroup, StoredOffset, decode_generation,
     decode_starts,
 };
-use super::snapshot::SnapshotSchedule;
 use super::state::Group;
 use super::transactions::PendingKey;
 use crate::ids::TopicId;
@@ -104,13 +103,10 @@ impl ModifiedKeys {
 pub(super) fn apply(
     groups: &mut BTreeMap<GroupId, Group>,
     modified: &mut ModifiedKeys,
-    schedule: &mut SnapshotSchedule,
-    key_bytes: &Bytes,
+    key: Key,
+    is_snapshot_record: bool,
     value: Option<&Bytes>,
 ) -> Result<(), ReplayError> {
-    let (key, is_snapshot_record) = Key::decode(key_bytes)?;
-    let bytes = key_bytes.len() + value.map_or(0, Bytes::len);
-    schedule.count_replayed(&key, is_snapshot_record, bytes as u64);
     match &key {
         Key::SnapshotBegin => {
             *modified = ModifiedKeys {

@@ -78,8 +78,8 @@ pub struct Settings {
     pub append_bytes_waiting_max: usize,
     /// Maximum number of pending requests per core.
     pub requests_waiting_max: usize,
-    /// A snapshot is due after this many bytes of records, or after twice the size of the previous
-    /// snapshot if that is larger.
+    /// A snapshot is due after this many bytes of records, or after the size of the previous snapshot
+    /// if that is larger.
     pub snapshot_interval_bytes: u64,
     /// Target size of one snapshot part, in bytes. A single group record may exceed it.
     pub snapshot_part_bytes: usize,

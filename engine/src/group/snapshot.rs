@@ -1,5 +1,5 @@
-//! Snapshots bound the size of the offsets topic. The coordinator rewrites its state to the log in
-//! parts, then advances the log start offset to the beginning of the snapshot.
+//! The content of a snapshot of the offsets topic: a begin marker, the state of all groups in parts, and an end
+//! marker. [`crate::state_log::Snapshots`] decides when each is written, and when the log is truncated.
 //!
 //! Parts are appended one at a time, interleaved with ordinary records. Each part contains the
 //! state that was committed when it was built, so it may be older than records that precede it in
@@ -13,39 +13,32 @@
 //! Invariants:
 //! 1. Parts are built only after the begin marker is committed, so every earlier append has either
 //!    been applied or failed.
-//! 2. The log start offset advances only after the end marker is committed. Until then, even across
-//!    a restart, the log starts at an earlier snapshot.
+//! 2. Each append waits for the commit of the previous one, and a failed append abandons the snapshot. An end marker
+//!    therefore follows only a complete snapshot.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use super::GroupRecord;
 use super::id::GroupId;
 use super::pending::{Change, Context, PendingOperations};
 use super::record::{Key, encode_generation};
-use super::settings::RETRY_MS;
 use super::state::Group;
 use super::transactions::PendingKey;
-use super::{GroupEffect, GroupRecord, Settings};
-use crate::ids::{Generation, Offset, PartitionId};
-use crate::rejection::Rejection;
-use crate::time::Monotonic;
+use crate::ids::{Generation, PartitionId};
+use crate::state_log::{self, Progress};
 
-/// The progress of a snapshot.
+/// What a snapshot does next.
 #[derive(Debug, Default)]
-enum Progress {
+enum Step {
+    /// There is no snapshot, or it has failed.
     #[default]
     Idle,
-    /// The begin marker is in flight.
-    Opening,
-    /// Parts are being written.
-    Writing {
-        begin_offset: Offset,
-        cursor: Cursor,
-    },
-    /// The end marker is in flight.
-    Closing { begin_offset: Offset },
+    Write(Cursor),
+    /// The end marker has been appended.
+    Finish,
 }
 
 /// The position at which the next part starts.
@@ -66,134 +59,78 @@ enum OffsetKey {
     Pending(PendingKey),
 }
 
-/// Schedules snapshots and tracks the one in progress.
+/// Writes the snapshot in progress.
 #[derive(Debug, Default)]
-pub(super) struct SnapshotSchedule {
-    progress: Progress,
-    /// Bytes of ordinary records since the newest complete snapshot began.
-    bytes_since: u64,
-    /// The portion of `bytes_since` that precedes the latest begin marker.
-    bytes_before: u64,
-    /// Bytes of snapshot records since the latest begin marker.
-    size: u64,
-    last_size: u64,
-    not_before: Monotonic,
+pub(super) struct SnapshotWriter {
+    step: Step,
+    is_appending: bool,
+    /// The size of the records since the latest begin marker, in bytes.
+    bytes: u64,
+    /// The size of the latest complete snapshot, in bytes.
+    complete_bytes: u64,
 }
 
-impl SnapshotSchedule {
-    /// Bytes of records since the newest complete snapshot began.
-    pub(super) fn bytes_since(&self) -> u64 {
-        self.bytes_since
-    }
-
-    /// Whether no snapshot is being written.
-    pub(super) fn is_idle(&self) -> bool {
-        matches!(self.progress, Progress::Idle)
-    }
-
-    /// When to begin a snapshot, if one is due and none is being written.
-    pub(super) fn due(&self, settings: &Settings) -> Option<Monotonic> {
-        let threshold = settings.snapshot_interval_bytes.max(2 * self.last_size);
-        let is_due = self.is_idle() && self.bytes_since >= threshold;
-        is_due.then_some(self.not_before)
-    }
-
-    fn on_begin(&mut self) {
-        self.bytes_before = self.bytes_since;
-        self.size = 0;
-    }
-
-    fn on_end(&mut self) {
-        self.bytes_since -= self.bytes_before.min(self.bytes_since);
-        self.bytes_before = 0;
-        self.last_size = self.size;
+impl SnapshotWriter {
+    pub(super) fn complete_bytes(&self) -> u64 {
+        self.complete_bytes
     }
 
     /// Accounts for a record during replay.
-    pub(super) fn count_replayed(&mut self, key: &Key, is_snapshot_record: bool, bytes: u64) {
+    pub(super) fn count_replayed(&mut self, key: &Key, is_snapshot_record: bool, bytes: usize) {
         match key {
-            Key::SnapshotBegin => self.on_begin(),
-            Key::SnapshotEnd => self.on_end(),
-            _ if is_snapshot_record => self.size += bytes,
-            _ => self.bytes_since += bytes,
+            Key::SnapshotBegin => self.bytes = 0,
+            Key::SnapshotEnd => self.complete_bytes = self.bytes,
+            _ if is_snapshot_record => self.bytes += bytes as u64,
+            _ => {}
         }
     }
 
-    /// Counts ordinary records that were committed.
-    pub(super) fn count_committed(&mut self, bytes: usize) {
-        self.bytes_since += bytes as u64;
-    }
-
-    /// Starts a snapshot by appending its begin marker.
-    pub(super) fn begin(&mut self, ctx: &mut Context<'_>) {
-        let records = vec![Key::SnapshotBegin.without_value()];
-        match ctx.append(None, records, None, Change::SnapshotBegin) {
-            Ok(_) => self.progress = Progress::Opening,
-            Err(_) => self.abort(ctx),
-        }
-    }
-
-    /// Abandons the snapshot and delays the next attempt.
-    fn abort(&mut self, ctx: &Context<'_>) {
-        self.progress = Progress::Idle;
-        self.not_before = ctx.now.monotonic.plus_ms(RETRY_MS);
-    }
-
-    /// Handles the result of a snapshot append and issues the next one.
-    pub(super) fn advance(
+    /// Appends a marker or the next part.
+    pub(super) fn write(
         &mut self,
-        result: Result<Offset, Rejection>,
-        bytes: usize,
+        part: state_log::Part,
         groups: &BTreeMap<GroupId, Group>,
         ctx: &mut Context<'_>,
-    ) {
-        let Ok(offset) = result else {
-            return self.abort(ctx);
-        };
-        match core::mem::take(&mut self.progress) {
-            Progress::Idle => {}
-            Progress::Opening => {
-                self.on_begin();
-                let cursor = Cursor::Group(Bound::Unbounded);
-                self.write(offset, cursor, groups, ctx);
-            }
-            Progress::Writing {
-                begin_offset,
-                cursor,
-            } => {
-                self.size += bytes as u64;
-                self.write(begin_offset, cursor, groups, ctx);
-            }
-            Progress::Closing { begin_offset } => {
-                self.on_end();
-                ctx.out.push(GroupEffect::AdvanceLogStart(begin_offset));
-            }
+    ) -> Progress {
+        if self.is_appending {
+            return Progress::Blocked;
         }
+        let (records, next) = match (part, core::mem::take(&mut self.step)) {
+            (state_log::Part::First, _) => {
+                self.bytes = 0;
+                let marker = vec![Key::SnapshotBegin.without_value()];
+                (marker, Step::Write(Cursor::Group(Bound::Unbounded)))
+            }
+            (_, Step::Idle) => return Progress::Failed,
+            (_, Step::Write(cursor)) => {
+                let (mut records, cursor) =
+                    next_part(groups, cursor, ctx.settings.snapshot_part_bytes);
+                mark_superseded(&mut records, ctx.outstanding);
+                if records.is_empty() {
+                    (vec![Key::SnapshotEnd.without_value()], Step::Finish)
+                } else {
+                    (records, Step::Write(cursor))
+                }
+            }
+            (_, Step::Finish) => {
+                self.complete_bytes = self.bytes;
+                return Progress::Finished;
+            }
+        };
+        if ctx.append(None, records, None, Change::Snapshot).is_err() {
+            return Progress::Failed;
+        }
+        self.step = next;
+        self.is_appending = true;
+        Progress::Written
     }
 
-    /// Appends the next part, or the end marker.
-    fn write(
-        &mut self,
-        begin_offset: Offset,
-        cursor: Cursor,
-        groups: &BTreeMap<GroupId, Group>,
-        ctx: &mut Context<'_>,
-    ) {
-        let (mut records, cursor) = next_part(groups, cursor, ctx.settings.snapshot_part_bytes);
-        mark_superseded(&mut records, ctx.outstanding);
-        let result = if records.is_empty() {
-            self.progress = Progress::Closing { begin_offset };
-            let closing = vec![Key::SnapshotEnd.without_value()];
-            ctx.append(None, closing, None, Change::SnapshotEnd)
-        } else {
-            self.progress = Progress::Writing {
-                begin_offset,
-                cursor,
-            };
-            ctx.append(None, records, None, Change::SnapshotPart)
-        };
-        if result.is_err() {
-            self.abort(ctx);
+    /// Completes the append of [`Self::write`], whose records have this size.
+    pub(super) fn on_appended(&mut self, is_committed: bool, bytes: usize) {
+        self.is_appending = false;
+        self.bytes += bytes as u64;
+        if !is_committed {
+            self.step = Step::Idle;
         }
     }
 }

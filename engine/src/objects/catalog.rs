@@ -3,10 +3,10 @@
 //! Invariants:
 //! 1. At most [`CONFIRMATIONS_MAX`] pins wait for the store.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::convert::Infallible;
 
 use bytes::Bytes;
 use corelog_batch::BatchHeader;
@@ -24,11 +24,12 @@ use crate::ids::{LeaderEpoch, Offset, RequestId, TenantId, TopicId};
 use crate::invariants::{Checker, invariant};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::state_log::{StateEffect, StateMachine};
+use crate::state_log::{
+    BATCH_BYTES, Part, Progress, Replayed, StateEffect, StateMachine, StateSize,
+};
 use crate::store::{
     PATHS_MAX, StoreError, StoreRequest, StoreResponse, StoreResult, StoreSettings,
 };
-use crate::time::Now;
 
 /// Maximum number of pins that wait for the store to confirm their object.
 const CONFIRMATIONS_MAX: usize = 256;
@@ -55,6 +56,8 @@ pub(crate) struct Catalog {
     table: Table,
     collector: Collector,
     confirmations: BTreeMap<u64, (RequestId, PinObject)>,
+    /// The last object that the snapshot has written.
+    snapshot_cursor: Option<ObjectId>,
 }
 
 impl Catalog {
@@ -63,6 +66,7 @@ impl Catalog {
             table: Table::new(settings.objects_max),
             collector: Collector::default(),
             confirmations: BTreeMap::new(),
+            snapshot_cursor: None,
         }
     }
 
@@ -73,24 +77,79 @@ impl Catalog {
 }
 
 impl StateMachine for Catalog {
-    type Request = ObjectAction;
     type Response = ObjectResponse;
     type Call = CatalogCall;
     type CallResponse = CallResponse;
+    type Effect = Infallible;
 
-    fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
+    fn replay(&mut self, header: &BatchHeader, batch: &Bytes) -> Result<Replayed, String> {
         self.table.replay(header, batch)
     }
 
-    fn next_batch(&mut self, now: Now) -> Option<Bytes> {
-        self.table.next_batch(now.wall.0)
+    fn flush(&mut self, cx: &mut StateContext) {
+        cx.append_values(self.table.take_unwritten());
+    }
+
+    fn write_snapshot(&mut self, part: Part, _: &mut StateContext) -> Progress {
+        if part == Part::First {
+            self.snapshot_cursor = None;
+        }
+        let mut bytes = 0;
+        while bytes < BATCH_BYTES {
+            let Some((id, object)) = self.table.after(self.snapshot_cursor).next() else {
+                return Progress::Finished;
+            };
+            bytes += object.record_bytes();
+            self.table.write(id, Some(object.clone()));
+            self.snapshot_cursor = Some(id);
+        }
+        Progress::Written
     }
 
     fn close(&mut self) -> Vec<RequestId> {
         self.confirmations.values().map(|(id, _)| *id).collect()
     }
 
-    fn handle(&mut self, id: RequestId, action: ObjectAction, cx: &mut StateContext) {
+    fn on_store(&mut self, token: u64, result: StoreResult, cx: &mut StateContext) {
+        let Some((id, pin)) = self.confirmations.remove(&token) else {
+            return self.collector.on_store(token, result, &mut self.table, cx);
+        };
+        // The upload has verified the digest, and the object cannot be overwritten.
+        let result = match result {
+            Ok(StoreResponse::Size(size)) if size == pin.reference.size => self.pin(&pin, cx),
+            Ok(_) | Err(StoreError::NotFound) => Err(Rejection::UploadIncomplete),
+            Err(StoreError::Unavailable) => Err(Rejection::ObjectStoreUnavailable),
+        };
+        let response = result.map(|()| ObjectResponse::Done);
+        cx.reply(id, response);
+    }
+
+    fn on_response(&mut self, token: u64, result: CallResult, cx: &mut StateContext) {
+        self.collector
+            .on_response(token, result, &mut self.table, cx);
+    }
+
+    fn maintain(&mut self, cx: &mut StateContext) {
+        self.collector.maintain(&mut self.table, cx);
+        cx.snapshot_if_due(StateSize {
+            live_bytes: self.table.record_bytes() as u64,
+            growth_bytes_min: cx.settings.snapshot_bytes,
+        });
+    }
+
+    fn check_invariants(&self, checker: &mut Checker) {
+        self.table.check_invariants(checker);
+        let waiting = self.confirmations.len();
+        invariant!(
+            1,
+            waiting <= CONFIRMATIONS_MAX,
+            "{waiting} pins are waiting"
+        );
+    }
+}
+
+impl Catalog {
+    pub fn handle(&mut self, id: RequestId, action: ObjectAction, cx: &mut StateContext) {
         let done = |()| ObjectResponse::Done;
         let response = match action {
             ObjectAction::Open(open) => self.open(open, cx).map(ObjectResponse::Opened),
@@ -98,7 +157,7 @@ impl StateMachine for Catalog {
             ObjectAction::Find(find) => match self.find(&find, cx) {
                 Ok(()) => {
                     let found = StateEffect::Reply(id, Ok(ObjectResponse::Done));
-                    return cx.effects.push(StateEffect::Immediate(Box::new(found)));
+                    return cx.outputs.immediate.push(found);
                 }
                 Err(rejection) => Err(rejection),
             },
@@ -132,41 +191,6 @@ impl StateMachine for Catalog {
         cx.reply(id, response);
     }
 
-    fn on_store(&mut self, token: u64, result: StoreResult, cx: &mut StateContext) {
-        let Some((id, pin)) = self.confirmations.remove(&token) else {
-            return self.collector.on_store(token, result, &mut self.table, cx);
-        };
-        // The upload has verified the digest, and the object cannot be overwritten.
-        let result = match result {
-            Ok(StoreResponse::Size(size)) if size == pin.reference.size => self.pin(&pin, cx),
-            Ok(_) | Err(StoreError::NotFound) => Err(Rejection::UploadIncomplete),
-            Err(StoreError::Unavailable) => Err(Rejection::ObjectStoreUnavailable),
-        };
-        let response = result.map(|()| ObjectResponse::Done);
-        cx.reply(id, response);
-    }
-
-    fn on_response(&mut self, token: u64, result: CallResult, cx: &mut StateContext) {
-        self.collector
-            .on_response(token, result, &mut self.table, cx);
-    }
-
-    fn maintain(&mut self, cx: &mut StateContext) {
-        self.collector.maintain(&mut self.table, cx);
-    }
-
-    fn check_invariants(&self, checker: &mut Checker) {
-        self.table.check_invariants(checker);
-        let waiting = self.confirmations.len();
-        invariant!(
-            1,
-            waiting <= CONFIRMATIONS_MAX,
-            "{waiting} pins are waiting"
-        );
-    }
-}
-
-impl Catalog {
     fn open(&mut self, open: OpenUpload, cx: &mut StateContext) -> Result<Session, Rejection> {
         let tenant = cx.tenant_of(open.topic)?;
         let id = new_id(cx.log, cx.epoch, open.nonce);

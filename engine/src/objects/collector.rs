@@ -18,7 +18,6 @@ use super::{
 use crate::ids::{Offset, PartitionId};
 use crate::mutations::{Rule, holds};
 use crate::share::{ShareAction, ShareResponse};
-use crate::state_log::StateEffect;
 use crate::store::{PATHS_MAX, StoreRequest, StoreResponse, StoreResult};
 use crate::time::Monotonic;
 
@@ -34,8 +33,6 @@ pub(super) struct Collector {
     /// The last object that the current pass has visited.
     cursor: Option<ObjectId>,
     next_pass: Monotonic,
-    /// If the current pass writes every object again, the offset at which it began.
-    compacting_from: Option<Offset>,
     bounds: BTreeMap<PartitionId, CachedBounds>,
     unpolled: BTreeSet<PartitionId>,
     polls: BTreeMap<u64, PartitionId>,
@@ -113,10 +110,6 @@ impl Collector {
             self.bounds
                 .retain(|_, cached| core::mem::take(&mut cached.is_requested));
             self.probes.start_pass();
-            let live = table.len() as u64;
-            let obsolete = (cx.log_end.0.saturating_sub(cx.log_start.0)).saturating_sub(live);
-            let is_due = obsolete >= cx.settings.compaction_entries.max(live);
-            self.compacting_from = is_due.then_some(cx.log_end);
         }
         let ids = Vec::from_iter(table.after(self.cursor).map(|(id, _)| id).take(VISITS_MAX));
         let mut deleted = Vec::new();
@@ -125,9 +118,6 @@ impl Collector {
                 break;
             }
             self.cursor = Some(id);
-            if self.compacting_from.is_some() {
-                table.update(id, |_| {});
-            }
             self.visit(id, table, cx);
             let object = table
                 .get(id)
@@ -136,8 +126,6 @@ impl Collector {
         }
         if table.after(self.cursor).next().is_none() {
             self.cursor = None;
-            let start = self.compacting_from.take();
-            cx.effects.extend(start.map(StateEffect::AdvanceLogStart));
         }
         if !deleted.is_empty() {
             let (ids, paths) = deleted.into_iter().unzip();

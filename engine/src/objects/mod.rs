@@ -108,5 +108,5 @@ pub fn replay_for_tests(
     header: &corelog_batch::BatchHeader,
     batch: &[u8],
 ) -> Result<(), alloc::string::String> {
-    table::Table::new(1).replay(header, batch)
+    table::Table::new(1).replay(header, batch).map(drop)
 }

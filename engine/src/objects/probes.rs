@@ -291,15 +291,14 @@ mod tests {
         let cx = &mut StateContext {
             log: partition,
             epoch: LeaderEpoch::ZERO,
-            log_start: Offset::ZERO,
-            log_end: Offset::ZERO,
             now: Default::default(),
             image: &crate::metadata::Image::new(),
             settings: &Default::default(),
             config: &crate::metadata::Config::default(),
             counters: &mut Default::default(),
-            effects: &mut Vec::new(),
-            last_token: &mut 0,
+            is_congested: false,
+            snapshots: &mut Default::default(),
+            outputs: &mut crate::state_log::Outputs::new(),
         };
         for confirming_epoch in [1, 2] {
             let mut probes = Probes::default();

@@ -6,13 +6,13 @@
 //! Invariants:
 //! 1. `count` is charged for every object, and `bytes` has only tenants with objects.
 //! 2. `awaited` counts the pins that await each topic, and has no other topics.
+//! 3. `record_bytes` is the sum over all objects.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use bytes::Bytes;
 use corelog_batch::BatchHeader;
 use minicbor::{Decode, Encode};
 
@@ -21,7 +21,11 @@ use crate::encoding::{decode, encode};
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
 use crate::invariants::{Checker, invariant, invariant_eq};
-use crate::state_log::{next_batch, values};
+use crate::state_log::{Replayed, replay_values};
+
+/// The estimated size of the record of an object without its pins, and of a pin, in bytes.
+const OBJECT_BYTES: usize = 112;
+const PIN_BYTES: usize = 48;
 
 /// A session or a payload.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -118,6 +122,11 @@ impl Object {
         }
     }
 
+    /// The estimated size of its record.
+    pub fn record_bytes(&self) -> usize {
+        OBJECT_BYTES + self.pins.len() * PIN_BYTES
+    }
+
     fn awaited_topics(&self) -> impl Iterator<Item = TopicId> {
         let pins = self.pins.iter().filter(|pin| pin.awaits_topic);
         pins.map(|pin| pin.partition.topic)
@@ -141,6 +150,7 @@ pub(super) struct Table {
     bytes: BTreeMap<TenantId, u64>,
     count: SharedLimit,
     awaited: BTreeMap<TopicId, usize>,
+    record_bytes: usize,
 }
 
 impl Table {
@@ -151,11 +161,13 @@ impl Table {
             bytes: BTreeMap::new(),
             count: SharedLimit::new(objects_max),
             awaited: BTreeMap::new(),
+            record_bytes: 0,
         }
     }
 
-    pub fn len(&self) -> usize {
-        self.objects.len()
+    /// The estimated size of the records of all objects.
+    pub fn record_bytes(&self) -> usize {
+        self.record_bytes
     }
 
     pub fn get(&self, id: ObjectId) -> Option<&Object> {
@@ -198,6 +210,7 @@ impl Table {
     fn apply(&mut self, id: ObjectId, object: Option<Object>) {
         if let Some(old) = self.objects.remove(&id) {
             self.count.release(old.tenant, 1);
+            self.record_bytes -= old.record_bytes();
             let bytes = self.bytes.remove(&old.tenant).unwrap_or(0);
             let rest = bytes.saturating_sub(old.stored_bytes());
             self.bytes.extend((rest > 0).then_some((old.tenant, rest)));
@@ -208,6 +221,7 @@ impl Table {
         }
         if let Some(mut new) = object {
             self.count.add(new.tenant, 1);
+            self.record_bytes += new.record_bytes();
             let bytes = self.bytes.entry(new.tenant).or_default();
             *bytes = bytes.saturating_add(new.stored_bytes());
             for topic in new.awaited_topics() {
@@ -218,28 +232,30 @@ impl Table {
         }
     }
 
-    /// Encodes the next batch of changes, if there are any.
-    pub fn next_batch(&mut self, now_ms: u64) -> Option<Bytes> {
-        next_batch(now_ms, || {
-            let id = self.unwritten.pop_first()?;
+    /// The record values to append.
+    pub fn take_unwritten(&mut self) -> impl Iterator<Item = Vec<u8>> {
+        core::mem::take(&mut self.unwritten).into_iter().map(|id| {
             let object = self.get(id).cloned();
-            Some(encode(&Entry { id, object }, 0))
+            encode(&Entry { id, object }, 0)
         })
     }
 
     /// Applies a batch of the log.
-    pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
-        for value in values(header, batch) {
-            let entry = decode::<Entry>(value?);
-            let Entry { id, object } = entry.map_err(|error| error.to_string())?;
+    pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<Replayed, String> {
+        replay_values(header, batch, |value| {
+            let Entry { id, object } = decode(value).map_err(|error| error.to_string())?;
             self.apply(id, object);
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     pub fn check_invariants(&self, checker: &mut Checker) {
         self.count.check_invariants(checker);
         invariant_eq!(1, self.count.total(), self.objects.len());
+        let record_bytes = checker
+            .walk(self.objects.values())
+            .map(Object::record_bytes);
+        invariant_eq!(3, self.record_bytes, record_bytes.sum::<usize>());
         for (tenant, bytes) in checker.walk(&self.bytes) {
             invariant!(
                 1,

@@ -90,7 +90,6 @@ pub(crate) use deferred::DeferredLeaders;
 pub(crate) use peer_reads::PeerReadThrottle;
 pub(crate) use produce::Waiter;
 pub(crate) use quiescence::{on_link_message, send_link_heartbeats};
-pub use scheduler::AppendToken;
 pub(crate) use scheduler::{PartitionEvent, Scheduler};
 pub(crate) use table::Partitions;
 

@@ -16,7 +16,6 @@ use crate::invariants::{Checker, invariant};
 use crate::limits::{PUBLISHES_WAITING_PER_PARTITION_MAX, STAGED_BYTES_PER_PARTITION_MAX};
 use crate::metadata::{Durability, Setting, TimestampType, TopicSettings};
 use crate::mutations::{Rule, holds};
-use crate::partition::AppendToken;
 use crate::partition::operation::{Published, StageTimes};
 use crate::producer::{BatchMetadata, BatchStart, SequenceCheck};
 use crate::rejection::{Rejection, ReplicaCount};
@@ -29,9 +28,7 @@ pub(crate) enum Waiter {
     Request(RequestId),
     /// A client's request that also waits for `min.insync.replicas`.
     InSyncRequest(RequestId),
-    /// The partition's group coordinator, with its append token.
-    Coordinator(AppendToken),
-    /// The state machine of a retry log or of the object catalog, which also waits for `min.insync.replicas`.
+    /// The host of an internal log, which also waits for `min.insync.replicas`.
     StateLog,
 }
 
@@ -95,11 +92,6 @@ impl PendingPublish {
                 partition,
                 PartitionEvent::StateLogAppend(outcome.map(|()| self.end)),
             ),
-            Waiter::Coordinator(token) => {
-                let outcome = outcome.map(|()| self.published.first_offset);
-                let event = PartitionEvent::CoordinatorAppend(token, outcome);
-                cx.scheduler.notify(partition, event);
-            }
         }
     }
 }

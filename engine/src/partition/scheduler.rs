@@ -13,10 +13,6 @@ use crate::producer::BatchStart;
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
-/// Identifies one append of a group coordinator. Appends must reach the log in increasing token order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct AppendToken(pub u64);
-
 /// A change in a replica that concerns other subsystems of the core. Events are delivered in
 /// order, within the same step, but the replica may have changed again by then.
 #[derive(Debug)]
@@ -29,9 +25,7 @@ pub(crate) enum PartitionEvent {
     HighWatermark,
     /// A pending batch of an idempotent producer failed.
     BatchFailed(BatchStart, Rejection),
-    /// A coordinator's append was committed at this offset, or failed.
-    CoordinatorAppend(AppendToken, Result<Offset, Rejection>),
-    /// An append to a retry log was committed up to this offset, or failed.
+    /// An append to an internal log was committed up to this offset, or failed.
     StateLogAppend(Result<Offset, Rejection>),
     /// A read that another subsystem started has completed.
     Read(ReadId, Result<BatchChunks, LogError>),

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{RetryPolicy, ShareAction, ShareResponse, Subscription, WorkerId};
-use crate::ids::{Offset, PartitionId};
+use crate::ids::PartitionId;
 use crate::metadata::Image;
 use crate::partition::operation::{Fetch, FetchedPartition, PartitionDescription, Publish};
 use crate::rejection::Rejection;
@@ -175,8 +175,6 @@ pub enum ShareEffect {
     /// A publish, or a request to the retry log itself, first waits until all earlier transitions
     /// are committed.
     Call(CallToken, PartitionId, ShareCall),
-    /// Deletes the retry log below this offset, once all earlier transitions are committed.
-    AdvanceLogStart(Offset),
     /// Creates the default dead-letter topic. There is no response, and the request may be lost.
     CreateDeadLetterTopic,
 }

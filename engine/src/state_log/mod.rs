@@ -1,17 +1,21 @@
-//! The interface of a state machine that keeps its state in a partition of an internal topic: the object catalog and the
-//! transaction coordinator.
+//! The interface of a state machine that keeps its state in a partition of an internal topic: a group coordinator, a retry
+//! log, a transaction coordinator or a partition of the object catalog.
 //!
-//! A transition takes effect in memory immediately. The core appends [`StateMachine::next_batch`], and withholds every
-//! effect until the log is committed up to that point. If an append fails or leadership ends, it drops the machine.
+//! The core's host (`core_state::host`) replays the log into the machine, appends its batches, withholds its effects until
+//! they are committed, and drops it if an append fails or leadership ends. [`Snapshots`] keeps the log short.
+
+mod snapshots;
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt::Debug;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HEADER_BYTES, record_refs};
 
+pub use self::snapshots::{Part, Progress, Replayed, Snapshots, StateSize};
 use crate::context::Counters;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, RequestId};
 use crate::invariants::Checker;
@@ -20,80 +24,51 @@ use crate::rejection::Rejection;
 use crate::store::{StoreRequest, StoreResult, StoreSettings};
 use crate::time::{Monotonic, Now};
 
-/// The size at which a batch of records is closed, in bytes.
-const BATCH_BYTES: usize = 256 << 10;
+/// The size at which [`StateContext::append_values`] closes a batch, and the size of a snapshot part of such a log, in bytes.
+pub(crate) const BATCH_BYTES: usize = 256 << 10;
 
-/// An output of a [`StateMachine`]. A number is the token with which the result is returned.
-#[derive(Debug)]
-pub(crate) enum StateEffect<M: StateMachine> {
-    Reply(RequestId, Result<M::Response, Rejection>),
-    Call(u64, PartitionId, Box<M::Call>),
-    Store(u64, StoreRequest),
-    AdvanceLogStart(Offset),
-    /// An effect that need not wait for a commit.
-    Immediate(Box<Self>),
-}
-
-/// The inputs and outputs of one call.
-pub(crate) struct StateContext<'a, M: StateMachine> {
-    pub log: PartitionId,
-    pub epoch: LeaderEpoch,
-    pub log_start: Offset,
-    /// The offset of the next record.
-    pub log_end: Offset,
-    pub now: Now,
-    pub image: &'a Image,
-    pub settings: &'a StoreSettings,
-    pub config: &'a Config,
-    pub counters: &'a mut Counters,
-    pub effects: &'a mut Vec<StateEffect<M>>,
-    pub last_token: &'a mut u64,
-}
-
-impl<M: StateMachine> StateContext<'_, M> {
-    pub fn reply(&mut self, id: RequestId, result: Result<M::Response, Rejection>) {
-        self.effects.push(StateEffect::Reply(id, result));
-    }
-
-    pub fn call(&mut self, target: PartitionId, request: M::Call) -> u64 {
-        *self.last_token += 1;
-        self.effects.push(StateEffect::Call(
-            *self.last_token,
-            target,
-            Box::new(request),
-        ));
-        *self.last_token
-    }
-
-    pub fn store(&mut self, request: StoreRequest) -> u64 {
-        *self.last_token += 1;
-        self.effects
-            .push(StateEffect::Store(*self.last_token, request));
-        *self.last_token
-    }
-}
+/// Identifies an append whose result its machine awaits. Appends reach the log in increasing token order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct AppendToken(pub u64);
 
 /// The state of one partition.
 pub(crate) trait StateMachine: Debug + Sized {
-    /// A request to the machine.
-    type Request;
-    /// The response to a [`Self::Request`].
+    /// The response to a request.
     type Response: Debug;
     /// A request of the machine to the leader of a partition.
     type Call: Debug;
     /// The response to a [`Self::Call`].
     type CallResponse;
+    /// The effects that only this kind of machine has.
+    type Effect: Debug;
+
+    /// Whether the machine changes its state only in [`Self::on_appended`], instead of when it emits a batch. It then
+    /// outlives a refused or slow append, and keeps serving its committed state.
+    const APPLIES_AT_COMMIT: bool = false;
 
     /// Applies the next batch of the log. The error is the reason why it is invalid.
-    fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String>;
+    fn replay(&mut self, header: &BatchHeader, batch: &Bytes) -> Result<Replayed, String>;
 
-    /// Resumes the work of the previous leader, once the whole log is replayed.
-    fn start(&mut self, _: &mut StateContext<Self>) {}
+    /// Resumes the work of the previous leader, once the offsets `_log` are replayed. The error is the reason why they
+    /// are incomplete.
+    fn start(&mut self, _log: Range<Offset>, _: &mut StateContext<Self>) -> Result<(), String> {
+        Ok(())
+    }
 
-    /// The next batch of transitions to append.
-    fn next_batch(&mut self, now: Now) -> Option<Bytes>;
+    /// Follows every other call with a context. Emits at least the batches on which the effects so far depend.
+    fn flush(&mut self, cx: &mut StateContext<Self>);
 
-    fn handle(&mut self, id: RequestId, request: Self::Request, cx: &mut StateContext<Self>);
+    /// Writes a bounded part of the state to the log again. A snapshot begins after [`StateContext::snapshot_if_due`].
+    fn write_snapshot(&mut self, part: Part, cx: &mut StateContext<Self>) -> Progress;
+
+    /// Reports that a batch with a token is committed, or was refused and will never be in the log.
+    fn on_appended(
+        &mut self,
+        _: AppendToken,
+        _: Result<(), Rejection>,
+        _: &mut StateContext<Self>,
+    ) {
+    }
 
     fn on_response(
         &mut self,
@@ -104,55 +79,164 @@ pub(crate) trait StateMachine: Debug + Sized {
 
     fn on_store(&mut self, _token: u64, _: StoreResult, _: &mut StateContext<Self>) {}
 
-    /// When [`Self::tick`] is due.
+    /// When the machine next has work to do.
     fn next_deadline(&self) -> Option<Monotonic> {
         None
     }
 
     fn tick(&mut self, _: &mut StateContext<Self>) {}
 
-    /// Called once a second while the log is writable.
-    fn maintain(&mut self, cx: &mut StateContext<Self>);
+    /// Performs the work that is due once a second.
+    fn maintain(&mut self, _: &mut StateContext<Self>) {}
 
-    /// Returns the requests that have no response yet.
+    /// Returns the requests for which the machine has emitted no response.
     fn close(&mut self) -> Vec<RequestId>;
 
     fn check_invariants(&self, checker: &mut Checker);
 }
 
-/// Builds a batch from the next record values, if there are any.
-pub(crate) fn next_batch(
-    now_ms: u64,
-    mut next_value: impl FnMut() -> Option<Vec<u8>>,
-) -> Option<Bytes> {
-    let mut value = next_value()?;
-    let mut builder = BatchBuilder::new(BatchOptions {
-        batch_bytes_max: usize::MAX,
-        ..BatchOptions::default()
-    });
-    loop {
-        let appended = builder.append(i64::try_from(now_ms).unwrap_or(0), None, Some(&value), &[]);
-        assert!(appended.is_ok(), "a record of a state log was rejected");
-        match (builder.bytes() < BATCH_BYTES)
-            .then(&mut next_value)
-            .flatten()
-        {
-            Some(next) => value = next,
-            None => return Some(builder.build().ok()?.freeze()),
+/// An action that a [`StateMachine`] requests. A number is the token with which the result is returned.
+#[derive(Debug)]
+pub(crate) enum StateEffect<M: StateMachine> {
+    Reply(RequestId, Result<M::Response, Rejection>),
+    Call(u64, PartitionId, Box<M::Call>),
+    Store(u64, StoreRequest),
+    Other(M::Effect),
+}
+
+impl<M: StateMachine> StateEffect<M> {
+    /// The request that this responds to.
+    pub fn into_request(self) -> Option<RequestId> {
+        match self {
+            Self::Reply(request, _) => Some(request),
+            Self::Call(..) | Self::Store(..) | Self::Other(_) => None,
         }
     }
 }
 
-/// The record values of a batch from [`next_batch`].
-pub(crate) fn values<'a>(
+/// A record batch to append, which takes effect as a whole.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    pub encoded: Bytes,
+    pub uncompressed_bytes: usize,
+    /// Set if the machine [applies it at the commit](StateMachine::APPLIES_AT_COMMIT).
+    pub token: Option<AppendToken>,
+}
+
+/// The outputs of a machine that its host has yet to take.
+#[derive(Debug)]
+pub(crate) struct Outputs<M: StateMachine> {
+    pub batches: Vec<Batch>,
+    /// The effects that wait until `batches` and all earlier ones are committed.
+    pub withheld: Vec<StateEffect<M>>,
+    /// The effects that depend on no uncommitted transition.
+    pub immediate: Vec<StateEffect<M>>,
+    /// Tokens are never reused, so a reloaded machine ignores the results for its predecessor.
+    last_token: u64,
+}
+
+impl<M: StateMachine> Outputs<M> {
+    pub fn new() -> Self {
+        Self {
+            batches: Vec::new(),
+            withheld: Vec::new(),
+            immediate: Vec::new(),
+            last_token: 0,
+        }
+    }
+
+    /// A token for a call or a store request.
+    pub fn next_token(&mut self) -> u64 {
+        self.last_token += 1;
+        self.last_token
+    }
+}
+
+/// The inputs and outputs of one call.
+pub(crate) struct StateContext<'a, M: StateMachine> {
+    pub log: PartitionId,
+    pub epoch: LeaderEpoch,
+    pub now: Now,
+    pub image: &'a Image,
+    pub settings: &'a StoreSettings,
+    pub config: &'a Config,
+    /// Whether the disk is full or many appends are uncommitted.
+    pub is_congested: bool,
+    pub counters: &'a mut Counters,
+    pub snapshots: &'a mut Snapshots,
+    pub outputs: &'a mut Outputs<M>,
+}
+
+impl<M: StateMachine> StateContext<'_, M> {
+    /// Responds once the transitions so far are committed.
+    pub fn reply(&mut self, id: RequestId, result: Result<M::Response, Rejection>) {
+        self.outputs.withheld.push(StateEffect::Reply(id, result));
+    }
+
+    /// Sends a request once the transitions so far are committed. Returns the token of its result.
+    pub fn call(&mut self, target: PartitionId, request: M::Call) -> u64 {
+        let token = self.outputs.next_token();
+        let call = StateEffect::Call(token, target, Box::new(request));
+        self.outputs.withheld.push(call);
+        token
+    }
+
+    /// Like [`Self::call`], for a request to the object store.
+    pub fn store(&mut self, request: StoreRequest) -> u64 {
+        let token = self.outputs.next_token();
+        self.outputs
+            .withheld
+            .push(StateEffect::Store(token, request));
+        token
+    }
+
+    /// Appends an uncompressed batch of transitions that have taken effect.
+    pub fn append(&mut self, encoded: Bytes) {
+        self.outputs.batches.push(Batch {
+            uncompressed_bytes: encoded.len(),
+            encoded,
+            token: None,
+        });
+    }
+
+    /// Appends a record for each value, in as many batches as they need.
+    pub fn append_values(&mut self, values: impl Iterator<Item = Vec<u8>>) {
+        let timestamp_ms = i64::try_from(self.now.wall.0).unwrap_or(0);
+        let mut values = values.peekable();
+        while values.peek().is_some() {
+            let mut builder = BatchBuilder::new(BatchOptions {
+                batch_bytes_max: usize::MAX,
+                ..BatchOptions::default()
+            });
+            while builder.bytes() < BATCH_BYTES
+                && let Some(value) = values.next()
+            {
+                let appended = builder.append(timestamp_ms, None, Some(&value), &[]);
+                assert!(appended.is_ok(), "a record of a state log was rejected");
+            }
+            let batch = builder.build().expect("the batch has a record");
+            self.append(batch.freeze());
+        }
+    }
+
+    /// Lets the host begin a snapshot, if the log is large for a state of this size.
+    pub fn snapshot_if_due(&mut self, size: StateSize) {
+        self.snapshots.begin_if_due(size, self.now.monotonic);
+    }
+}
+
+/// Passes each value in a batch from [`StateContext::append_values`] to `apply`.
+pub(crate) fn replay_values(
     header: &BatchHeader,
-    batch: &'a [u8],
-) -> impl Iterator<Item = Result<&'a [u8], String>> + use<'a> {
-    let records = record_refs(header, batch.get(HEADER_BYTES..).unwrap_or_default());
-    records.map(|record| {
-        Ok(record
-            .map_err(|error| error.to_string())?
-            .value
-            .unwrap_or_default())
+    batch: &[u8],
+    mut apply: impl FnMut(&[u8]) -> Result<(), String>,
+) -> Result<Replayed, String> {
+    for record in record_refs(header, batch.get(HEADER_BYTES..).unwrap_or_default()) {
+        let record = record.map_err(|error| error.to_string())?;
+        apply(record.value.unwrap_or_default())?;
+    }
+    Ok(Replayed {
+        bytes: batch.len(),
+        ..Replayed::default()
     })
 }

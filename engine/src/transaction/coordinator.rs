@@ -7,16 +7,17 @@
 //! 1. Only an ongoing transaction has a deadline, and only a decided one has markers to write.
 //! 2. `held` and `markers` have the held requests and the markers in flight of all `endings`.
 
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::convert::Infallible;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_batch::BatchHeader;
 
 use super::TransactionState::{Complete, Empty, Ongoing, Prepare};
-use super::journal::{Journal, Key, Transaction};
+use super::journal::{Journal, Key, Transaction, id_bytes};
 use super::{
     AddParticipants, EndTransaction, InitProducer, LISTED_MAX, Marker, Outcome, PARTICIPANTS_MAX,
     Participant, Protocol, TIMEOUT_MS_MAX, TransactionAction, TransactionDescription,
@@ -29,7 +30,7 @@ use crate::ids::{
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::state_log::{self, StateEffect, StateMachine};
+use crate::state_log::{self, BATCH_BYTES, Part, Progress, Replayed, StateMachine};
 use crate::time::{Monotonic, Now};
 
 /// An id is removed after this long without a change, in milliseconds (Kafka's `transactional.id.expiration.ms`).
@@ -71,8 +72,8 @@ pub(crate) struct Coordinator {
     wake_at: Option<Monotonic>,
     /// The last id that the sweep has visited.
     cursor: Option<Key>,
-    /// If the sweep rewrites the ids, the log end offset at its start.
-    rewriting_from: Option<Offset>,
+    /// The last id that the snapshot has written.
+    snapshot_cursor: Option<Key>,
 }
 
 /// A request that waits for markers.
@@ -106,7 +107,7 @@ impl Coordinator {
             completed: BTreeSet::new(),
             wake_at: None,
             cursor: None,
-            rewriting_from: None,
+            snapshot_cursor: None,
         }
     }
 
@@ -125,6 +126,19 @@ impl Coordinator {
             .chain(self.endings.keys())
             .filter_map(age)
             .collect()
+    }
+
+    pub fn handle(&mut self, id: RequestId, request: TransactionRequest, cx: &mut StateContext) {
+        // The sweep would take the tenant for deleted, although this core's metadata may only be behind.
+        if cx.image.registry().tenant(request.tenant).is_none() {
+            return cx.reply(id, Err(Rejection::CoordinatorLoading));
+        }
+        let until = cx.now.monotonic.plus_ms(HOLD_MS);
+        let key = Key {
+            tenant: request.tenant,
+            id: request.id,
+        };
+        self.serve(id, &key, request.action, until, cx);
     }
 
     fn serve(
@@ -449,9 +463,9 @@ impl Coordinator {
             ending.in_flight += 1;
             let token = cx.call(participant.partition, request);
             if !holds(Rule::DecisionCommitted)
-                && let Some(call) = cx.effects.pop()
+                && let Some(call) = cx.outputs.withheld.pop()
             {
-                cx.effects.push(StateEffect::Immediate(Box::new(call)));
+                cx.outputs.immediate.push(call);
             }
             self.markers.insert(token, (key.clone(), participant));
         }
@@ -487,49 +501,40 @@ impl Coordinator {
         self.wake_at = Some(self.wake_at.map_or(at, |current| current.min(at)));
     }
 
-    /// Visits the next ids, to remove the expired ones and to write the others again if the log has grown.
+    /// Visits the next ids, and removes the expired ones.
     fn sweep(&mut self, cx: &mut StateContext) {
-        if self.cursor.is_none() && self.journal.start_rewrite() {
-            self.rewriting_from = Some(cx.log_end);
-        }
         let now_ms = cx.now.for_expiry().wall.0;
-        let mut changes = Vec::new();
+        let mut expired = Vec::new();
         let mut last = None;
         for (key, transaction) in self.journal.after(self.cursor.as_ref()).take(SWEPT_MAX) {
             let is_expired = transaction.updated_ms.saturating_add(EXPIRY_MS) <= now_ms
                 || cx.image.registry().tenant(key.tenant).is_none();
             if is_expired && matches!(transaction.state, Empty | Complete(_)) {
                 cx.counters.transactions.ids_expired += 1;
-                changes.push((key.clone(), None));
-            } else if self.rewriting_from.is_some() {
-                changes.push((key.clone(), Some(transaction.clone())));
+                expired.push(key.clone());
             }
             last = Some(key);
         }
         self.cursor = last
             .filter(|key| self.journal.after(Some(key)).next().is_some())
             .cloned();
-        for (key, transaction) in changes {
-            self.write(&key, transaction);
-        }
-        if self.cursor.is_none() {
-            cx.effects
-                .extend(self.rewriting_from.take().map(StateEffect::AdvanceLogStart));
+        for key in expired {
+            self.write(&key, None);
         }
     }
 }
 
 impl StateMachine for Coordinator {
-    type Request = TransactionRequest;
     type Response = TransactionResponse;
     type Call = MarkerCall;
     type CallResponse = ();
+    type Effect = Infallible;
 
-    fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
+    fn replay(&mut self, header: &BatchHeader, batch: &Bytes) -> Result<Replayed, String> {
         self.journal.replay(header, batch)
     }
 
-    fn start(&mut self, cx: &mut StateContext) {
+    fn start(&mut self, _: Range<Offset>, cx: &mut StateContext) -> Result<(), String> {
         let mut decided = Vec::new();
         for (key, transaction) in self.journal.after(None) {
             match transaction.state {
@@ -548,23 +553,29 @@ impl StateMachine for Coordinator {
             }
         }
         decided.iter().for_each(|key| self.start_markers(key, cx));
+        Ok(())
     }
 
-    fn next_batch(&mut self, now: Now) -> Option<Bytes> {
-        self.journal.next_batch(now.wall.0)
+    fn flush(&mut self, cx: &mut StateContext) {
+        cx.append_values(self.journal.take_unwritten());
     }
 
-    fn handle(&mut self, id: RequestId, request: TransactionRequest, cx: &mut StateContext) {
-        // The sweep would take the tenant for deleted, although this core's metadata may only be behind.
-        if cx.image.registry().tenant(request.tenant).is_none() {
-            return cx.reply(id, Err(Rejection::CoordinatorLoading));
+    fn write_snapshot(&mut self, part: Part, _: &mut StateContext) -> Progress {
+        if part == Part::First {
+            self.snapshot_cursor = None;
         }
-        let until = cx.now.monotonic.plus_ms(HOLD_MS);
-        let key = Key {
-            tenant: request.tenant,
-            id: request.id,
-        };
-        self.serve(id, &key, request.action, until, cx);
+        let mut bytes = 0;
+        while bytes < BATCH_BYTES {
+            let Some((key, transaction)) = self.journal.after(self.snapshot_cursor.as_ref()).next()
+            else {
+                return Progress::Finished;
+            };
+            bytes += id_bytes(key, transaction);
+            let key = key.clone();
+            self.write(&key, Some(transaction.clone()));
+            self.snapshot_cursor = Some(key);
+        }
+        Progress::Written
     }
 
     fn on_response(&mut self, token: u64, result: Result<(), Rejection>, cx: &mut StateContext) {
@@ -648,6 +659,7 @@ impl StateMachine for Coordinator {
             self.journal.write(&key, self.journal.get(&key).cloned());
         }
         self.sweep(cx);
+        cx.snapshot_if_due(self.journal.size());
     }
 
     fn close(&mut self) -> Vec<RequestId> {

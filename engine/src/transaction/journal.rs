@@ -6,12 +6,11 @@
 //! Invariants:
 //! 1. `memory` is charged the size of every id.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use bytes::Bytes;
 use corelog_batch::BatchHeader;
 use minicbor::{Decode, Encode};
 
@@ -20,17 +19,15 @@ use crate::encoding::{decode, encode};
 use crate::fairness::SharedLimit;
 use crate::ids::{Producer, ProducerId, TenantId, TransactionSerial};
 use crate::invariants::{Checker, invariant_eq};
-use crate::state_log::{next_batch, values};
+use crate::state_log::{Replayed, StateSize, replay_values};
 
 /// The memory for the ids of one coordinator, in bytes.
 const MEMORY_BYTES: usize = 16 << 20;
 /// The estimated memory of an id and of a participant, without their names, in bytes.
 const ID_BYTES: usize = 256;
 const PARTICIPANT_BYTES: usize = 96;
-/// The log is rewritten once it exceeds twice the state by this many bytes.
-const OBSOLETE_BYTES_MAX: usize = 4 << 20;
-/// The size of a batch with one empty record, in bytes.
-const RECORD_BYTES: usize = 68;
+/// Minimum growth of the log between snapshots, in bytes.
+const SNAPSHOT_BYTES: u64 = 4 << 20;
 
 /// A transactional id within its tenant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -85,29 +82,24 @@ enum Entry {
 #[derive(Debug)]
 pub(super) struct Journal {
     ids: BTreeMap<Key, Transaction>,
-    unwritten: VecDeque<Vec<u8>>,
+    unwritten: Vec<Vec<u8>>,
     memory: SharedLimit,
-    /// The size of the records since the last rewrite started, in bytes.
-    log_bytes: usize,
 }
 
 impl Journal {
     pub fn new() -> Self {
         Self {
             ids: BTreeMap::new(),
-            unwritten: VecDeque::new(),
+            unwritten: Vec::new(),
             memory: SharedLimit::new(MEMORY_BYTES),
-            log_bytes: 0,
         }
     }
 
-    /// Whether the log has grown enough to write every id again. The caller must then do so.
-    pub fn start_rewrite(&mut self) -> bool {
-        let is_due = self.log_bytes > OBSOLETE_BYTES_MAX + 2 * self.memory.capped_total();
-        if is_due {
-            self.log_bytes = 0;
+    pub fn size(&self) -> StateSize {
+        StateSize {
+            live_bytes: self.memory.capped_total() as u64,
+            growth_bytes_min: SNAPSHOT_BYTES,
         }
-        is_due
     }
 
     pub fn get(&self, key: &Key) -> Option<&Transaction> {
@@ -164,9 +156,7 @@ impl Journal {
     }
 
     fn append(&mut self, entry: Entry) {
-        let record = encode(&entry, 0);
-        self.log_bytes += RECORD_BYTES + record.len();
-        self.unwritten.push_back(record);
+        self.unwritten.push(encode(&entry, 0));
         self.apply(entry);
     }
 
@@ -196,14 +186,13 @@ impl Journal {
         }
     }
 
-    pub fn next_batch(&mut self, now_ms: u64) -> Option<Bytes> {
-        next_batch(now_ms, || self.unwritten.pop_front())
+    /// The record values to append.
+    pub fn take_unwritten(&mut self) -> impl Iterator<Item = Vec<u8>> {
+        self.unwritten.drain(..)
     }
 
-    pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
-        values(header, batch).try_for_each(|value| {
-            let value = value?;
-            self.log_bytes += RECORD_BYTES + value.len();
+    pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<Replayed, String> {
+        replay_values(header, batch, |value| {
             self.apply(decode(value).map_err(|error| error.to_string())?);
             Ok(())
         })
@@ -220,7 +209,8 @@ impl Journal {
     }
 }
 
-fn id_bytes(key: &Key, transaction: &Transaction) -> usize {
+/// The estimated memory of an id, which exceeds the size of its record.
+pub(super) fn id_bytes(key: &Key, transaction: &Transaction) -> usize {
     let participants = transaction.participants.iter().map(participant_bytes);
     ID_BYTES + key.id.len() + participants.sum::<usize>()
 }

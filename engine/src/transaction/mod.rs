@@ -60,7 +60,7 @@ pub fn replay_for_tests(
     header: &corelog_batch::BatchHeader,
     batch: &[u8],
 ) -> Result<(), alloc::string::String> {
-    journal::Journal::new().replay(header, batch)
+    journal::Journal::new().replay(header, batch).map(drop)
 }
 
 /// Whether the producer's successor gets a new id. The last epochs are reserved for fencing.

@@ -15,12 +15,13 @@ use corelog_engine::request::{
     Commit, GroupAction, GroupRequest, GroupResponse, Join, MemberFence, OffsetToCommit, RequestId,
     Sync,
 };
+use corelog_engine::state_log::{Part, Progress};
 use corelog_engine::tenant::{DEFAULT_TENANT, Principal};
 use corelog_engine::time::{Monotonic, Now, Wall};
 
 use super::{MemoryLimits, Target, record_coverage, record_result};
 
-/// Number of coordinator ticks (snapshots, expiry) to run after the replay.
+/// Number of coordinator ticks to run after the replay.
 const STEPS_MAX: usize = 64;
 
 /// A subscription to the topic `t`, and an assignment of its partition 1.
@@ -134,9 +135,7 @@ fn replay(bytes: &[u8]) {
     let mut harness = Harness::loaded(coordinator);
     let size = harness.coordinator.size();
     record_coverage(size);
-    let mut effects = Vec::new();
-    harness.coordinator.begin_snapshot(now(1), &mut effects);
-    harness.apply_effects(effects, now(1));
+    harness.write_snapshot(now(1));
     let mut restored = Coordinator::new(settings(), Config::default(), now(1));
     for record in &harness.log[harness.log_start_offset..] {
         let replayed = restored.replay(&record.key, record.value.as_ref());
@@ -201,19 +200,33 @@ impl Harness {
             match effect {
                 GroupEffect::Reply { response, .. } => self.responses.push(response.ok()),
                 GroupEffect::Append { token, records } => {
-                    let offset = Offset(self.log.len() as u64);
                     self.log.extend(records);
                     let mut new_effects = Vec::new();
                     self.coordinator
-                        .complete_append(token, Ok(offset), now, &mut new_effects);
+                        .complete_append(token, Ok(()), now, &mut new_effects);
                     queue.extend(new_effects);
                 }
                 GroupEffect::Rebalance(_) | GroupEffect::MemberEvicted => {}
-                GroupEffect::AdvanceLogStart(offset) => {
-                    self.log_start_offset = offset.get() as usize
-                }
             }
         }
+    }
+
+    /// Writes a whole snapshot, and truncates the log.
+    fn write_snapshot(&mut self, now: Now) {
+        let start = self.log.len();
+        let mut part = Part::First;
+        for _ in 0..100_000 {
+            let mut effects = Vec::new();
+            let progress = self.coordinator.write_snapshot(part, now, &mut effects);
+            self.apply_effects(effects, now);
+            if progress != Progress::Written {
+                assert_eq!(progress, Progress::Finished);
+                self.log_start_offset = start;
+                return;
+            }
+            part = Part::Next;
+        }
+        unreachable!("the snapshot does not end");
     }
 
     fn request(&mut self, group: &str, action: GroupAction) -> Option<GroupResponse> {
@@ -368,8 +381,8 @@ fn samples() -> Vec<Vec<u8>> {
     harness
         .coordinator
         .purge_topic(TopicId([7; 16]), now(0), &mut effects);
-    harness.coordinator.begin_snapshot(now(0), &mut effects);
     harness.apply_effects(effects, now(0));
+    harness.write_snapshot(now(0));
     let mut samples: Vec<_> = harness
         .log
         .iter()

@@ -1,9 +1,8 @@
-//! Replays an internal log into the state of its leader: an offsets partition, a retry log, a partition of the object
-//! catalog or of the transaction topic.
+//! Replays an internal log into its state machine.
 //!
-//! The [`Loader`] decides what to read and what a failure means, and its owner performs the reads. A group coordinator
-//! reads its replica directly, because a broker is not ready until it has loaded. The other logs can be numerous, so they
-//! use a [`fetch`], which is bounded by the memory budget and waits for uncommitted batches.
+//! The [`Loader`] decides what to read and what a failure means, and the host performs the reads. The log of a group
+//! coordinator is read from its replica, because a broker is not ready until it has loaded. The other logs can be numerous,
+//! so they use a [`fetch`], which is bounded by the memory budget and waits for uncommitted batches.
 //!
 //! Invariants:
 //! 1. A log is loaded only after every batch from its start to its end has been applied, once and in order.
@@ -23,7 +22,7 @@ use crate::core_state::context::CoreContext;
 use crate::effect::Report;
 use crate::ids::{Offset, PartitionId};
 use crate::limits::SCAN_READ_BYTES;
-use crate::log::BatchChunks;
+use crate::log::{BatchChunks, LogError};
 use crate::partition::Replica;
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
@@ -35,8 +34,8 @@ const FETCH_WAIT_MS: u64 = 3_000;
 const REPLAY_BYTES_MAX: usize = 4 * SCAN_READ_BYTES;
 
 /// The progress of the replay of one log.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::core_state) struct Loader {
+#[derive(Debug)]
+pub(super) struct Loader {
     log: PartitionId,
     /// The offset at which the replay started.
     start: Offset,
@@ -50,8 +49,10 @@ pub(in crate::core_state) struct Loader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::core_state) enum LoadState {
     Loading,
-    /// A read has failed with a disk error or corruption, and none has succeeded since.
+    /// A read has failed, and none has succeeded since. It is repeated once a second.
     Unreadable,
+    /// A read of the replica has found corruption. It is repeated only after a repair, because each read would start another.
+    Corrupt,
     /// The log has intact batches that this build cannot apply.
     Invalid,
     Loaded,
@@ -61,13 +62,13 @@ pub(in crate::core_state) enum LoadState {
 enum Read {
     Due,
     InFlight,
-    /// The last read made no progress. The next waits for [`Loader::resume`].
+    /// The last read made no progress. The next waits for [`Loader::resume`] or [`Loader::on_repaired`].
     Paused,
 }
 
 /// What the owner of a [`Loader`] must do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::core_state) enum Step {
+pub(super) enum Step {
     /// Read from this offset, and pass the result to [`Loader::on_read`].
     Read(Offset),
     /// Discard the state that has been built, and ask for the next step.
@@ -78,11 +79,13 @@ pub(in crate::core_state) enum Step {
 
 /// Why a read returned no batches.
 #[derive(Debug)]
-pub(in crate::core_state) enum ReadError {
+pub(super) enum ReadError {
     /// The read did not reach the log, as after a timeout or during an election.
     Unavailable,
-    /// The disk failed or the data is corrupt, for this reason.
+    /// The read failed for this reason, which may end without a repair.
     Unreadable(String),
+    /// The replica lacks intact batches, for this reason.
+    Corrupt(String),
 }
 
 impl From<Rejection> for ReadError {
@@ -110,19 +113,6 @@ impl Loader {
 
     pub fn state(&self) -> LoadState {
         self.state
-    }
-
-    pub fn is_loaded(&self) -> bool {
-        self.state == LoadState::Loaded
-    }
-
-    /// The error for a request, unless the log is loaded.
-    pub fn check_loaded(&self) -> Result<(), Rejection> {
-        match self.state {
-            LoadState::Loaded => Ok(()),
-            LoadState::Loading => Err(Rejection::CoordinatorLoading),
-            LoadState::Unreadable | LoadState::Invalid => Err(Rejection::StorageError),
-        }
     }
 
     /// The offsets that have been applied.
@@ -167,6 +157,7 @@ impl Loader {
             Ok(Ok(())) | Err(ReadError::Unavailable) => {}
             Ok(Err(reason)) => self.invalidate(reason, cx),
             Err(ReadError::Unreadable(reason)) => self.fail(LoadState::Unreadable, reason, cx),
+            Err(ReadError::Corrupt(reason)) => self.fail(LoadState::Corrupt, reason, cx),
         }
         // A read that fails immediately would otherwise be repeated in a tight loop.
         self.read = if self.next > from {
@@ -209,6 +200,13 @@ impl Loader {
 
     /// Lets the next step repeat a read that made no progress. Called once a second.
     pub fn resume(&mut self) {
+        if self.read == Read::Paused && self.state != LoadState::Corrupt {
+            self.read = Read::Due;
+        }
+    }
+
+    /// Lets the next step repeat a read that made no progress, because the log may have become readable.
+    pub fn on_repaired(&mut self) {
         if self.read == Read::Paused {
             self.read = Read::Due;
         }
@@ -216,12 +214,7 @@ impl Loader {
 }
 
 /// Performs a [`Step::Read`] with a call. It waits for the commit of any batches that were appended before a reload.
-pub(in crate::core_state) fn fetch(
-    kind: LogKind,
-    replica: &Replica,
-    offset: Offset,
-    cx: &mut CoreContext,
-) {
+pub(super) fn fetch(kind: LogKind, replica: &Replica, offset: Offset, cx: &mut CoreContext) {
     let log = replica.partition();
     let partition = FetchPartition {
         partition: log,
@@ -258,6 +251,21 @@ pub(in crate::core_state) fn fetched_batches(
         .map_err(|error| error.rejection)
 }
 
+/// The batches of a read of the replica.
+pub(super) fn read_batches(
+    result: Result<BatchChunks, LogError>,
+) -> Result<BatchChunks, ReadError> {
+    match result {
+        // The offsets are committed, so waiting would not produce them.
+        Ok(chunks) if chunks.is_empty() => Err(ReadError::Corrupt(
+            "a read of committed offsets returned no batches".into(),
+        )),
+        Ok(chunks) => Ok(chunks),
+        Err(error @ LogError::Disk { .. }) => Err(ReadError::Unreadable(error.to_string())),
+        Err(error) => Err(ReadError::Corrupt(error.to_string())),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -277,6 +285,6 @@ mod tests {
             Some(Step::Read(Offset(5)))
         );
         assert_eq!(loader.next_step(offsets), None);
-        assert_eq!(loader.check_loaded(), Err(Rejection::CoordinatorLoading));
+        assert_eq!(loader.state(), LoadState::Loading);
     }
 }

@@ -1,31 +1,30 @@
-//! Appends to a retry log or to a state log, and withholds outputs until the transitions before them are committed.
+//! Appends to an internal log, and withholds outputs until the transitions before them are committed.
 //!
 //! Invariants:
 //! 1. Batches are appended in order, at the offsets that their state machine expects.
-//! 2. An output is released only after all batches up to the following [`Writer::flush`] are committed.
+//! 2. An output is released only after all batches that were appended before it are committed.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-
-use bytes::Bytes;
+use core::ops::Range;
 
 use crate::batch_validation::VerifiedBatches;
 use crate::context::Context;
 use crate::ids::Offset;
 use crate::partition::{Replica, Waiter};
+use crate::rejection::Rejection;
+use crate::state_log::{AppendToken, Batch};
 use crate::time::Monotonic;
 
-/// Pending requests fail if no append is committed for this long, in milliseconds.
-pub(in crate::core_state) const COMMIT_TIMEOUT_MS: u64 = 30_000;
 /// The size of uncommitted batches above which optional writes wait, in bytes.
-const CONGESTION_BYTES: usize = 8 << 20;
+const BACKLOG_BYTES: usize = 8 << 20;
 
 /// Maximum number of uncommitted batches, and of withheld outputs, at which requests are accepted.
 const PENDING_MAX: usize = 4_096;
 
 /// The uncommitted part of a log, with the outputs of type `T` that depend on it.
 #[derive(Debug)]
-pub(in crate::core_state) struct Writer<T> {
+pub(super) struct Writer<T> {
     end: Offset,
     committed: Offset,
     queued: VecDeque<Queued>,
@@ -33,7 +32,6 @@ pub(in crate::core_state) struct Writer<T> {
     uncommitted_bytes: usize,
     /// When the oldest uncommitted batch became the oldest.
     waiting_since: Option<Monotonic>,
-    unflushed: Vec<T>,
     withheld: VecDeque<Withheld<T>>,
 }
 
@@ -49,6 +47,7 @@ struct Queued {
 struct Uncommitted {
     end: Offset,
     bytes: usize,
+    token: Option<AppendToken>,
 }
 
 /// An output that waits until the log is committed up to `end`.
@@ -68,19 +67,19 @@ impl<T> Writer<T> {
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
             waiting_since: None,
-            unflushed: Vec::new(),
             withheld: VecDeque::new(),
         }
     }
 
-    pub fn append(&mut self, batch: Bytes, now: Monotonic) {
+    pub fn append(&mut self, batch: Batch, now: Monotonic) {
         let first = self.end;
-        let bytes = batch.len();
-        let batches = VerifiedBatches::from_internal(batch);
+        let bytes = batch.encoded.len();
+        let batches = VerifiedBatches::from_internal(batch.encoded);
         self.end = first.plus(batches.record_count());
         self.uncommitted.push_back(Uncommitted {
             end: self.end,
             bytes,
+            token: batch.token,
         });
         self.uncommitted_bytes += bytes;
         self.waiting_since.get_or_insert(now);
@@ -88,35 +87,57 @@ impl<T> Writer<T> {
     }
 
     pub fn withhold(&mut self, output: T) {
-        self.unflushed.push(output);
+        self.withheld.push_back(Withheld {
+            end: self.end,
+            output,
+        });
     }
 
-    /// Passes the batches to the replica. A rejection leaves the log unchanged, so the next flush retries.
-    pub fn flush(&mut self, replica: &mut Replica, cx: &mut Context) {
-        self.withheld
-            .extend(self.unflushed.drain(..).map(|output| Withheld {
-                end: self.end,
-                output,
-            }));
+    /// Passes the queued batches to the replica.
+    ///
+    /// # Errors
+    /// If the replica refuses a batch. That and all later ones stay queued for the next flush.
+    pub fn flush(&mut self, replica: &mut Replica, cx: &mut Context) -> Result<(), Rejection> {
         while let Some(Queued { first, batches }) = self.queued.front() {
             let end = replica.log().end();
-            if replica
-                .append_as_leader(batches.clone(), Waiter::StateLog, Monotonic(u64::MAX), cx)
-                .is_err()
-            {
-                return;
-            }
+            replica.append_as_leader(batches.clone(), Waiter::StateLog, Monotonic(u64::MAX), cx)?;
             assert_eq!(*first, end, "the log has another writer");
             self.queued.pop_front();
         }
+        Ok(())
     }
 
-    pub fn on_committed(&mut self, end: Offset, now: Monotonic) {
+    /// Discards the queued batches, and returns their tokens in order.
+    pub fn take_back(&mut self) -> Vec<AppendToken> {
+        assert!(
+            self.withheld.is_empty(),
+            "an output depends on a discarded batch"
+        );
+        let accepted = self.uncommitted.len() - self.queued.len();
+        if let Some(oldest) = self.queued.drain(..).next() {
+            self.end = oldest.first;
+        }
+        if accepted == 0 {
+            self.waiting_since = None;
+        }
+        let mut tokens = Vec::new();
+        for batch in self.uncommitted.drain(accepted..) {
+            self.uncommitted_bytes -= batch.bytes;
+            tokens.extend(batch.token);
+        }
+        tokens
+    }
+
+    /// Returns the tokens of the batches that this commit completes, in order.
+    pub fn on_committed(&mut self, end: Offset, now: Monotonic) -> Vec<AppendToken> {
         self.committed = self.committed.max(end);
+        let mut tokens = Vec::new();
         while let Some(batch) = self.uncommitted.pop_front_if(|batch| batch.end <= end) {
             self.uncommitted_bytes -= batch.bytes;
+            tokens.extend(batch.token);
         }
         self.waiting_since = self.uncommitted.front().map(|_| now);
+        tokens
     }
 
     /// The next output whose transitions are committed.
@@ -128,10 +149,7 @@ impl<T> Writer<T> {
     }
 
     pub fn into_withheld(self) -> impl Iterator<Item = T> {
-        self.withheld
-            .into_iter()
-            .map(|withheld| withheld.output)
-            .chain(self.unflushed)
+        self.withheld.into_iter().map(|withheld| withheld.output)
     }
 
     /// How long batches have waited without any commit, in milliseconds.
@@ -139,16 +157,21 @@ impl<T> Writer<T> {
         self.waiting_since.map_or(0, |since| now.ms_since(since))
     }
 
+    /// The offsets of the batches that are queued or not committed.
+    pub fn uncommitted(&self) -> Range<Offset> {
+        self.committed..self.end
+    }
+
     pub fn uncommitted_bytes(&self) -> usize {
         self.uncommitted_bytes
     }
 
-    pub fn is_congested(&self) -> bool {
-        self.uncommitted_bytes > CONGESTION_BYTES || self.uncommitted.len() > PENDING_MAX / 2
+    pub fn has_backlog(&self) -> bool {
+        self.uncommitted_bytes > BACKLOG_BYTES || self.uncommitted.len() > PENDING_MAX / 2
     }
 
     pub fn is_full(&self) -> bool {
         self.uncommitted.len().max(self.withheld.len()) >= PENDING_MAX
-            || self.uncommitted_bytes > 8 * CONGESTION_BYTES
+            || self.uncommitted_bytes > 8 * BACKLOG_BYTES
     }
 }

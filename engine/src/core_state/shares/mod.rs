@@ -1,12 +1,10 @@
-//! Runs a [`SharePartition`](crate::share::SharePartition) for each retry log that this core leads.
+//! Hosts the retry logs that this core leads, and serves the fetches that span them.
 //!
 //! Invariants:
-//! 1. A retry log is loaded only on a leader whose high watermark is current, and is unloaded in the
-//!    step in which that leadership ends or an append fails.
-//! 2. A retry log that changed is polled and flushed before the step ends.
-//! 3. At most one log of a retry topic on this core claims a given worker. Only one claim can prevail, and each sends
+//! 1. A retry log that changed is polled and flushed before the step ends.
+//! 2. At most one log of a retry topic on this core claims a given worker. Only one claim can prevail, and each sends
 //!    requests to the other logs.
-//! 4. `timers` and `armed` have the same deadlines, and `memory` has the charges of the loaded logs.
+//! 3. `memory` has the charges of the hosted logs.
 
 mod content;
 mod fetches;
@@ -26,17 +24,18 @@ use self::storage::StorageAllowance;
 use super::CoreSettings;
 use super::calls::Purpose;
 use super::context::CoreContext;
+use super::host::{Host, LogEvent, Unloaded};
 use crate::context::Environment;
 use crate::fairness::SharedLimit;
-use crate::ids::{Offset, PartitionId, TenantId, TopicId};
+use crate::ids::{PartitionId, TenantId, TopicId};
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::LEASE_MS;
 use crate::partition::Partitions;
 use crate::rejection::Rejection;
 use crate::request::{RequestId, RequestResult};
 use crate::share::{
-    Availability, Content, Leased, Recipient, ShareAction, ShareFetch, ShareFetched, ShareSettings,
-    ShareStatus, WorkerId,
+    Availability, Content, Leased, Recipient, ShareAction, ShareFetch, ShareFetched, ShareStatus,
+    Stall, WorkerId,
 };
 use crate::time::Monotonic;
 
@@ -46,19 +45,16 @@ const SERVE_AGAIN_MS: u64 = 2;
 /// The retry logs of one core, and the requests that wait for them.
 #[derive(Debug)]
 pub(super) struct Shares {
-    settings: ShareSettings,
     logs: Logs,
     fetches: ShareFetches,
-    timers: BTreeSet<(Monotonic, PartitionId)>,
-    armed: BTreeMap<PartitionId, Monotonic>,
     memory: SharedLimit,
     content: ContentLimit,
     storage: StorageAllowance,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Logs {
-    loaded: BTreeMap<PartitionId, RetryLog>,
+    host: Host<RetryLog>,
     /// The logs that must be polled in this step.
     changed: BTreeSet<PartitionId>,
     /// The log of a retry topic that last claimed a worker. Claims that have ended are removed once a second.
@@ -80,33 +76,12 @@ struct Pass {
 }
 
 impl Logs {
-    /// Returns a log whose leader can commit.
-    fn writable(
-        &mut self,
-        id: PartitionId,
-        partitions: &mut Partitions,
-        env: &Environment,
-    ) -> Result<&mut RetryLog, Rejection> {
-        partitions
-            .readable_leader(id, None, env)?
-            .check_writable(env)?;
-        self.readable(id, partitions, env)
+    fn get(&self, id: PartitionId) -> Option<&RetryLog> {
+        self.host.get(id).map(|log| &log.machine)
     }
 
-    fn readable(
-        &mut self,
-        id: PartitionId,
-        partitions: &mut Partitions,
-        env: &Environment,
-    ) -> Result<&mut RetryLog, Rejection> {
-        if partitions
-            .readable_leader(id, None, env)?
-            .store
-            .has_failed()
-        {
-            return Err(Rejection::StorageError);
-        }
-        self.loaded.get_mut(&id).ok_or(Rejection::NotLeader)
+    fn get_mut(&mut self, id: PartitionId) -> Option<&mut RetryLog> {
+        self.host.get_mut(id).map(|log| &mut log.machine)
     }
 
     fn availability(
@@ -116,7 +91,7 @@ impl Logs {
         partitions: &mut Partitions,
         env: &Environment,
     ) -> Result<Availability, Rejection> {
-        self.writable(id, partitions, env)?;
+        self.host.admit(id, true, partitions, env)?;
         self.loaded_availability(id, worker, env)
     }
 
@@ -128,7 +103,9 @@ impl Logs {
         env: &Environment,
     ) -> Result<Availability, Rejection> {
         let unclaimed = worker.filter(|worker| !self.is_claimed(id.topic, *worker));
-        let log = self.loaded.get_mut(&id).ok_or(Rejection::NotLeader)?;
+        let hosted = self.host.get_mut(id).ok_or(Rejection::NotLeader)?;
+        hosted.check_ready()?;
+        let log = &mut hosted.machine;
         let availability = log.availability(worker, unclaimed.is_some(), env);
         if let Some(worker) = unclaimed
             && log.claims(worker)
@@ -143,14 +120,15 @@ impl Logs {
     fn is_claimed(&self, topic: TopicId, worker: WorkerId) -> bool {
         self.claimants
             .get(&(topic, worker))
-            .and_then(|id| self.loaded.get(id))
+            .and_then(|id| self.get(*id))
             .is_some_and(|log| log.claims(worker))
     }
 
     fn remove_ended_claims(&mut self) {
-        let loaded = &self.loaded;
-        self.claimants
-            .retain(|(_, worker), id| loaded.get(&*id).is_some_and(|log| log.claims(*worker)));
+        self.claimants.retain(|(_, worker), id| {
+            let log = self.host.get(*id);
+            log.is_some_and(|log| log.machine.claims(*worker))
+        });
     }
 
     fn any_is_ready(
@@ -221,7 +199,7 @@ impl Logs {
                         );
                     limits.is_combined |= pass.leases > 0
                         || (may_be_alone && self.any_is_ready(later, worker, partitions, env));
-                    let Some(state) = self.loaded.get_mut(&log) else {
+                    let Some(state) = self.get_mut(log) else {
                         continue;
                     };
                     let Some(leased) = state.lease(id, limits, recipient, env) else {
@@ -261,11 +239,12 @@ impl Logs {
 impl Shares {
     pub fn new(settings: &CoreSettings) -> Self {
         Self {
-            settings: settings.share.clone(),
-            logs: Logs::default(),
+            logs: Logs {
+                host: Host::new(settings.share.clone()),
+                changed: BTreeSet::new(),
+                claimants: BTreeMap::new(),
+            },
             fetches: ShareFetches::new(settings.fetches_waiting_max),
-            timers: BTreeSet::new(),
-            armed: BTreeMap::new(),
             memory: SharedLimit::new(settings.share.memory_bytes),
             content: ContentLimit::new(settings.share.memory_bytes),
             storage: StorageAllowance::default(),
@@ -285,17 +264,22 @@ impl Shares {
         partitions: &mut Partitions,
         cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
-        let state = match action {
+        let is_read = matches!(
+            action,
             ShareAction::Describe
-            | ShareAction::ListPaused(..)
-            | ShareAction::Inspect(_)
-            | ShareAction::FindCopies(_)
-            | ShareAction::Reserve(..)
-            | ShareAction::IsDrained(_)
-            | ShareAction::FindUnfinished(_) => self.logs.readable(log, partitions, cx.env)?,
-            _ => self.logs.writable(log, partitions, cx.env)?,
-        };
-        state.handle(id, action, cx);
+                | ShareAction::ListPaused(..)
+                | ShareAction::Inspect(_)
+                | ShareAction::FindCopies(_)
+                | ShareAction::Reserve(..)
+                | ShareAction::IsDrained(_)
+                | ShareAction::FindUnfinished(_)
+        );
+        let admitted = self.logs.host.admit(log, !is_read, partitions, cx.env);
+        match (admitted, self.logs.get_mut(log)) {
+            (Ok(()), Some(state)) => state.handle(id, action, cx),
+            (Err(Rejection::CoordinatorLoading), Some(state)) => state.defer(id, action, cx.now)?,
+            (admitted, _) => return admitted.and(Err(Rejection::NotLeader)),
+        }
         self.logs.changed.insert(log);
         Ok(())
     }
@@ -360,33 +344,40 @@ impl Shares {
         id: PartitionId,
         purpose: Purpose,
         result: RequestResult,
+        partitions: &mut Partitions,
         cx: &mut CoreContext,
     ) {
-        if let Some(log) = self.logs.loaded.get_mut(&id) {
-            log.on_response(purpose, result, cx);
+        self.logs
+            .host
+            .on_response(id, purpose, result, partitions, cx);
+        self.logs.changed.insert(id);
+    }
+
+    pub fn on_event(
+        &mut self,
+        id: PartitionId,
+        event: LogEvent,
+        partitions: &mut Partitions,
+        cx: &mut CoreContext,
+    ) {
+        if let Some(unloaded) = self.logs.host.on_event(id, event, partitions, cx) {
+            self.release(unloaded, cx);
+        } else if self.logs.get(id).is_some() {
             self.logs.changed.insert(id);
         }
     }
 
-    /// Completes an append with its committed end offset or an error.
-    pub fn on_appended(
-        &mut self,
-        id: PartitionId,
-        outcome: Result<Offset, Rejection>,
-        partitions: &mut Partitions,
-        cx: &mut CoreContext,
-    ) {
-        match (self.logs.loaded.get_mut(&id), outcome) {
-            (None, _) => {}
-            (Some(log), Ok(end)) => {
-                log.on_committed(end, cx.now);
-                self.logs.changed.insert(id);
-            }
-            (Some(_), Err(rejection)) => {
-                self.unload(id, rejection, cx);
-                self.load(id, partitions, cx.env);
-            }
+    /// Releases the memory of a log that the host has dropped, and fails its part of the fetches.
+    fn release(&mut self, unloaded: Unloaded<RetryLog>, cx: &mut CoreContext) {
+        let id = unloaded.machine.id();
+        for fetch in unloaded
+            .machine
+            .release(&mut self.memory, &mut self.content)
+        {
+            self.fetches
+                .on_lease(fetch, id, Err(unloaded.rejection), cx);
         }
+        self.logs.changed.insert(id);
     }
 
     /// Polls and flushes one changed log. Returns false if there is none.
@@ -394,46 +385,59 @@ impl Shares {
         let Some(id) = self.logs.changed.pop_first() else {
             return false;
         };
-        self.poll(id, partitions, cx);
+        self.poll(id, cx);
         // Serving first lets an acknowledgment and the lease of the key's next message commit together.
         if self.fetches.waiting_for(id).next().is_some() {
             self.serve_waiting(id, partitions, cx);
             self.logs.changed.remove(&id);
-            self.poll(id, partitions, cx);
+            self.poll(id, cx);
         }
-        if let Some((log, replica)) = self.logs.loaded.get_mut(&id).zip(partitions.get_mut(id)) {
-            for fetch in log.flush(replica, &mut self.storage, cx) {
-                self.fetches.on_lease(fetch, id, Ok(()), cx);
-            }
-            log.charge(&mut self.memory, &mut self.content);
-            // The second poll may have made more messages available.
-            let examined = if log.distinguishes_workers() {
-                usize::MAX
-            } else {
-                1
-            };
-            let has_more = self.fetches.waiting_for(id).take(examined).any(|fetch| {
-                let worker = self.fetches.request(fetch).and_then(|fetch| fetch.worker);
-                matches!(
-                    self.logs.loaded_availability(id, worker, cx.env),
-                    Ok(Availability::Ready(_) | Availability::Suspects(_) | Availability::Isolated)
-                )
-            });
-            let log = self.logs.loaded.get(&id);
-            let wake = log
-                .and_then(RetryLog::next_wake)
-                .into_iter()
-                .chain(has_more.then(|| cx.now.plus_ms(SERVE_AGAIN_MS)))
-                .min();
-            self.arm(id, wake);
+        self.logs
+            .host
+            .run(id, partitions, cx, RetryLog::snapshot_if_due);
+        let Some(hosted) = self.logs.host.get_mut(id) else {
+            return true;
+        };
+        for fetch in hosted.machine.take_committed_leases() {
+            self.fetches.on_lease(fetch, id, Ok(()), cx);
         }
+        RetryLog::charge(
+            hosted,
+            &mut self.memory,
+            &mut self.content,
+            &mut self.storage,
+        );
+        // The second poll may have made more messages available.
+        let examined = if hosted.machine.distinguishes_workers() {
+            usize::MAX
+        } else {
+            1
+        };
+        let has_more = self.fetches.waiting_for(id).take(examined).any(|fetch| {
+            let worker = self.fetches.request(fetch).and_then(|fetch| fetch.worker);
+            matches!(
+                self.logs.loaded_availability(id, worker, cx.env),
+                Ok(Availability::Ready(_) | Availability::Suspects(_) | Availability::Isolated)
+            )
+        });
+        if let Some(log) = self.logs.get_mut(id) {
+            log.serve_again_at = has_more.then(|| cx.now.plus_ms(SERVE_AGAIN_MS));
+        }
+        self.logs.host.reschedule(id, cx.now);
         true
     }
 
-    fn poll(&mut self, id: PartitionId, partitions: &Partitions, cx: &mut CoreContext) {
-        if let Some((log, replica)) = self.logs.loaded.get_mut(&id).zip(partitions.get(id)) {
-            log.charge(&mut self.memory, &mut self.content);
-            log.poll(replica, &self.storage, cx);
+    fn poll(&mut self, id: PartitionId, cx: &mut CoreContext) {
+        if let Some(hosted) = self.logs.host.get_mut(id)
+            && hosted.is_loaded()
+        {
+            RetryLog::charge(
+                hosted,
+                &mut self.memory,
+                &mut self.content,
+                &mut self.storage,
+            );
+            hosted.machine.poll(&self.storage, cx);
         }
     }
 
@@ -444,7 +448,7 @@ impl Shares {
         partitions: &mut Partitions,
         cx: &mut CoreContext,
     ) {
-        let log = self.logs.loaded.get(&id);
+        let log = self.logs.get(id);
         if log.is_some_and(RetryLog::distinguishes_workers) {
             return self.serve_each_worker(id, partitions, cx);
         }
@@ -495,29 +499,18 @@ impl Shares {
         }
     }
 
-    fn arm(&mut self, id: PartitionId, due: Option<Monotonic>) {
-        if let Some(previous) = self.armed.remove(&id) {
-            self.timers.remove(&(previous, id));
-        }
-        if let Some(due) = due {
-            self.armed.insert(id, due);
-            self.timers.insert((due, id));
-        }
-    }
-
     pub fn next_deadline(&self) -> Option<Monotonic> {
         let fetch = self.fetches.next_deadline().map(|(due, _)| due);
-        self.timers
-            .first()
-            .map(|(due, _)| *due)
+        self.logs
+            .host
+            .next_deadline()
             .into_iter()
             .chain(fetch)
             .min()
     }
 
     pub fn tick(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
-        let due = self.timers.iter().take_while(|(due, _)| *due <= cx.now);
-        self.logs.changed.extend(due.map(|(_, id)| *id));
+        self.logs.changed.extend(self.logs.host.due(cx.now));
         while let Some((_, fetch)) = self
             .fetches
             .next_deadline()
@@ -530,101 +523,77 @@ impl Shares {
     /// Times out requests, and polls every log. Called once a second.
     pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         self.logs.remove_ended_claims();
-        let logs = self.logs.loaded.iter_mut();
-        let failed: Vec<_> = logs
-            .filter_map(|(id, log)| Some((*id, log.maintain(cx).err()?)))
-            .collect();
-        for (id, rejection) in failed {
-            self.on_appended(id, Err(rejection), partitions, cx);
+        for (_, log) in self.logs.host.machines_mut() {
+            log.expire_deferred(cx);
         }
-        let logs = &self.logs.loaded;
-        let waiting = logs
+        for unloaded in self.logs.host.supervise(partitions, cx) {
+            self.release(unloaded, cx);
+        }
+        let logs = &self.logs;
+        let ids = logs.host.ids();
+        let has_content = |id, content| logs.get(id).is_some_and(|log| log.content() == content);
+        let waiting = ids
             .iter()
-            .filter(|(_, log)| log.content() == Content::AwaitingMemory);
+            .copied()
+            .filter(|id| has_content(*id, Content::AwaitingMemory));
         self.content
-            .rotate(logs.len(), waiting.map(|(id, _)| *id), |id| {
-                logs.get(&id)
-                    .is_some_and(|log| log.content() == Content::Loading)
-            });
-        self.logs.changed.extend(logs.keys());
+            .rotate(ids.len(), waiting, |id| has_content(id, Content::Loading));
+        self.logs.changed.extend(ids);
     }
 
     pub fn on_metadata(&mut self, cx: &mut CoreContext) {
-        self.logs
-            .loaded
-            .values_mut()
-            .for_each(RetryLog::on_metadata);
-        let ids = self.logs.loaded.keys().copied();
-        let deleted: Vec<_> = ids
-            .filter(|id| cx.env.image.subscription(id.topic).is_none())
-            .collect();
-        for id in deleted {
-            self.unload(id, Rejection::UnknownTopicOrPartition, cx);
-        }
-    }
-
-    /// Starts the replay if `id` is a retry log that this core leads.
-    pub fn load(&mut self, id: PartitionId, partitions: &Partitions, env: &Environment) {
-        if env.image.subscription(id.topic).is_some()
-            && !env.is_stopping
-            && let Some(replica) = partitions
-                .get(id)
-                .filter(|replica| replica.is_ready_leader() && !replica.store.has_failed())
-        {
-            let tenant = env.image.share_of_topic(id.topic).tenant;
-            self.logs
-                .loaded
-                .entry(id)
-                .or_insert_with(|| RetryLog::new(replica, tenant, self.settings.clone()));
-            self.logs.changed.insert(id);
-        }
-    }
-
-    /// Drops the state of a retry log. Its uncommitted transitions may still be committed later.
-    pub fn unload(&mut self, id: PartitionId, rejection: Rejection, cx: &mut CoreContext) {
-        if let Some(log) = self.logs.loaded.remove(&id) {
-            cx.calls.cancel_all_of(id);
-            self.arm(id, None);
-            for fetch in log.close(rejection, &mut self.memory, &mut self.content, cx) {
-                self.fetches.on_lease(fetch, id, Err(rejection), cx);
+        let mut deleted = Vec::new();
+        for (id, log) in self.logs.host.machines_mut() {
+            log.on_metadata();
+            if cx.env.image.subscription(id.topic).is_none() {
+                deleted.push(id);
             }
-            self.logs.changed.insert(id);
+        }
+        for id in deleted {
+            if let Some(unloaded) =
+                self.logs
+                    .host
+                    .unload(id, Rejection::UnknownTopicOrPartition, cx)
+            {
+                self.release(unloaded, cx);
+            }
         }
     }
 
     pub fn stop(&mut self, cx: &mut CoreContext) {
-        while let Some((&id, _)) = self.logs.loaded.first_key_value() {
-            self.unload(id, Rejection::NotLeader, cx);
+        for unloaded in self.logs.host.stop(cx) {
+            self.release(unloaded, cx);
         }
     }
 
+    /// The status of each log that is not being replayed.
     pub fn statuses(&self) -> impl Iterator<Item = (PartitionId, ShareStatus)> {
-        self.logs
-            .loaded
-            .iter()
-            .filter_map(|(id, log)| Some((*id, log.status()?)))
+        self.logs.host.iter().filter_map(|(id, log)| {
+            let status = match log.check_ready() {
+                Err(Rejection::CoordinatorLoading) => return None,
+                Err(Rejection::StorageError) => ShareStatus {
+                    stall: Some(Stall::Unreadable),
+                    ..ShareStatus::default()
+                },
+                _ => log.machine.status(),
+            };
+            Some((id, status))
+        })
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.logs.loaded.values().map(RetryLog::charged_bytes).sum()
+        self.logs.host.machines().map(RetryLog::charged_bytes).sum()
     }
 
     pub fn check_invariants(&self, partitions: &Partitions, checker: &mut Checker) {
-        for (id, log) in checker.walk(&self.logs.loaded) {
-            let is_led = partitions
-                .get(*id)
-                .is_some_and(|replica| replica.check_leader().is_ok());
-            invariant!(1, is_led, "retry log {id} is loaded without its leader");
-            log.check_invariants(checker);
-        }
+        self.logs.host.check_invariants(partitions, checker);
         invariant!(
-            2,
+            1,
             self.logs.changed.is_empty(),
             "{:?} are not polled",
             self.logs.changed
         );
-        invariant_eq!(4, self.timers.len(), self.armed.len());
         self.memory.check_invariants(checker);
-        invariant_eq!(4, self.memory.total(), self.memory_bytes());
+        invariant_eq!(3, self.memory.total(), self.memory_bytes());
     }
 }

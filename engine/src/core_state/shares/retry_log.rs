@@ -1,35 +1,41 @@
-//! One retry log that this core leads: its share partition, the replay and the pending outputs.
+//! One retry log that this core leads: its share partition, and the requests that wait for it.
 //!
-//! Invariant: the share partition serves requests only after the entire log is committed and replayed
-//! ([`crate::core_state::host::loader`]).
+//! Invariant 1: the host gets batches and responses only after a poll, which ends the share partition's open batch.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
+
+use bytes::Bytes;
+use corelog_batch::BatchHeader;
 
 use super::content::ContentLimit;
 use super::nacks::Nacks;
 use super::storage::StorageAllowance;
 use crate::context::Environment;
-use crate::core_state::calls::{Caller, LogKind, Purpose};
+use crate::core_state::calls::LogKind;
 use crate::core_state::context::CoreContext;
-use crate::core_state::envelope::Call;
-use crate::core_state::host::loader::{self, LoadState, Loader, ReadError, Step};
-use crate::core_state::host::writer::{COMMIT_TIMEOUT_MS, Writer};
+use crate::core_state::host::{Hosted, HostedLog};
 use crate::disk::DiskLevel;
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId};
 use crate::invariants::Checker;
+use crate::metadata::Image;
 use crate::mutations::{Rule, holds};
 use crate::partition::Replica;
 use crate::rejection::Rejection;
-use crate::request::{RequestId, RequestResult, Response};
+use crate::request::{RequestId, Response};
 use crate::share::{
-    Availability, CallToken, Content, LeaseRequest, Leased, Recipient, RetryPolicy, Settled,
-    ShareAction, ShareCall, ShareContext, ShareEffect, SharePartition, ShareResponse,
-    ShareSettings, ShareStatus, Stall, WorkerId,
+    Availability, CallResponse, CallResult, CallToken, Content, LeaseRequest, Leased, Recipient,
+    RetryPolicy, Settled, ShareAction, ShareCall, ShareContext, ShareEffect, SharePartition,
+    ShareResponse, ShareSettings, ShareStatus, WorkerId,
 };
-use crate::time::Monotonic;
+use crate::state_log::{self, Part, Progress, Replayed, StateEffect, StateMachine};
+use crate::time::{Monotonic, Now};
+
+type StateContext<'a> = state_log::StateContext<'a, RetryLog>;
 
 /// How long a request waits for the replay, in milliseconds.
 const LOAD_WAIT_MS: u64 = 3_000;
@@ -45,14 +51,11 @@ struct Deferred {
     deadline: Monotonic,
 }
 
-/// An output that depends on uncommitted transitions.
 #[derive(Debug)]
-enum Output {
-    Reply(RequestId, RequestResult),
-    /// This log's part of a fetch.
-    Lease(RequestId),
-    Call(CallToken, PartitionId, Box<ShareCall>),
-    AdvanceLogStart(Offset),
+pub(super) enum RetryEffect {
+    /// The oldest uncommitted lease is committed.
+    LeaseCommitted,
+    CreateDeadLetterTopic,
 }
 
 /// A retry log that this core leads.
@@ -62,125 +65,127 @@ pub(super) struct RetryLog {
     id: PartitionId,
     tenant: TenantId,
     settings: ShareSettings,
-    loader: Loader,
-    /// Created by the first call, which has the context.
-    partition: Option<SharePartition>,
+    partition: SharePartition,
     /// Cleared when the metadata changes.
     policy: Option<RetryPolicy>,
+    /// Whether the share partition has been called since its last poll.
+    needs_poll: bool,
     effects: Vec<ShareEffect>,
-    writer: Writer<Output>,
+    /// The responses and leases that the host has yet to get.
+    withheld: Vec<StateEffect<Self>>,
+    /// The fetch of each lease that has not been reported, in log order.
+    leases: VecDeque<RequestId>,
+    /// The number of those leases that are committed.
+    committed_leases: usize,
     deferred: VecDeque<Deferred>,
     nacks: Nacks,
+    /// When waiting fetches are offered the messages that are still available.
+    pub serve_again_at: Option<Monotonic>,
+    /// The size of the appends that have not been charged to the tenant's storage allowance.
+    uncharged_storage_bytes: usize,
     charged_bytes: usize,
     memory_bytes_max: usize,
     content_bytes: usize,
     content_bytes_max: usize,
+    /// As of the last charge.
+    has_backlog: bool,
     /// As of the last poll.
     is_over_quota: bool,
 }
 
 impl RetryLog {
-    pub fn new(replica: &Replica, tenant: TenantId, settings: ShareSettings) -> Self {
-        Self {
-            id: replica.partition(),
-            drive: replica.store.drive,
-            tenant,
-            settings,
-            loader: Loader::new(replica.partition(), replica.log().start()),
-            partition: None,
-            policy: None,
-            effects: Vec::new(),
-            writer: Writer::new(replica.log().end()),
-            deferred: VecDeque::new(),
-            nacks: Nacks::default(),
-            charged_bytes: 0,
-            memory_bytes_max: 0,
-            content_bytes: 0,
-            content_bytes_max: 0,
-            is_over_quota: false,
-        }
+    pub fn id(&self) -> PartitionId {
+        self.id
     }
 
     pub fn on_metadata(&mut self) {
         self.policy = None;
     }
 
-    /// Calls the share partition. Returns `None` if the subscription has been deleted.
+    /// Calls the share partition, which then needs a poll. Returns `None` if the subscription has been deleted.
     fn run<T>(
         &mut self,
         env: &Environment,
         operation: impl FnOnce(&mut SharePartition, &mut ShareContext) -> T,
     ) -> Option<T> {
+        self.needs_poll = true;
+        let is_congested = self.has_backlog || env.drive(self.drive).level == DiskLevel::Full;
+        self.call(env.now, &env.image, is_congested, operation)
+    }
+
+    fn call<T>(
+        &mut self,
+        now: Now,
+        image: &Image,
+        is_congested: bool,
+        operation: impl FnOnce(&mut SharePartition, &mut ShareContext) -> T,
+    ) -> Option<T> {
         if self.policy.is_none() {
-            self.policy = env.image.retry_policy(self.id.topic);
+            self.policy = image.retry_policy(self.id.topic);
         }
         let cx = &mut ShareContext {
-            now: env.now,
+            now,
             settings: &self.settings,
-            image: &env.image,
-            subscription: env.image.subscription(self.id.topic)?,
+            image,
+            subscription: image.subscription(self.id.topic)?,
             policy: self.policy.as_ref()?,
             memory_bytes_max: self.memory_bytes_max,
             content_bytes_max: self.content_bytes_max,
             is_over_quota: self.is_over_quota,
-            is_congested: env.drive(self.drive).level == DiskLevel::Full
-                || self.writer.is_congested(),
+            is_congested,
             may_claim: false,
             effects: &mut self.effects,
         };
-        let partition = self
-            .partition
-            .get_or_insert_with(|| SharePartition::new(self.id, cx));
-        Some(operation(partition, cx))
+        Some(operation(&mut self.partition, cx))
     }
 
     /// Updates the log's use of the core's memory, and its limit. The limit is proportional to the free
     /// memory, so one log takes at most four fifths, and competing logs converge to equal parts.
-    pub fn charge(&mut self, memory: &mut SharedLimit, content: &mut ContentLimit) {
-        let state = self
-            .partition
-            .as_ref()
-            .map_or(0, SharePartition::memory_bytes);
-        let bytes = state + self.writer.uncommitted_bytes();
-        memory.add(self.tenant, bytes);
+    pub fn charge(
+        hosted: &mut HostedLog<Self>,
+        memory: &mut SharedLimit,
+        content: &mut ContentLimit,
+        storage: &mut StorageAllowance,
+    ) {
+        let uncommitted_bytes = hosted.uncommitted_bytes();
+        let has_backlog = hosted.has_backlog();
+        let log = &mut hosted.machine;
+        log.has_backlog = has_backlog;
+        let state = log.partition.memory_bytes();
+        let bytes = state + uncommitted_bytes;
+        memory.add(log.tenant, bytes);
         memory.release(
-            self.tenant,
-            core::mem::replace(&mut self.charged_bytes, bytes),
+            log.tenant,
+            core::mem::replace(&mut log.charged_bytes, bytes),
         );
-        self.memory_bytes_max = (state + memory.available(self.tenant)) / 5 * 4;
-        let new = self
-            .partition
-            .as_ref()
-            .map_or(0, SharePartition::content_bytes);
-        let old = core::mem::replace(&mut self.content_bytes, new);
-        self.content_bytes_max = content.update(self.id, self.tenant, old, new);
+        log.memory_bytes_max = (state + memory.available(log.tenant)) / 5 * 4;
+        let new = log.partition.content_bytes();
+        let old = core::mem::replace(&mut log.content_bytes, new);
+        log.content_bytes_max = content.update(log.id, log.tenant, old, new);
+        storage.spend(
+            log.tenant,
+            core::mem::take(&mut log.uncharged_storage_bytes),
+        );
     }
 
     pub fn content(&self) -> Content {
-        self.active()
-            .map_or(Content::Loaded, SharePartition::content)
+        self.partition.content()
     }
 
     pub fn distinguishes_workers(&self) -> bool {
-        self.active()
-            .is_some_and(SharePartition::distinguishes_workers)
+        self.partition.distinguishes_workers()
     }
 
     pub fn claims(&self, worker: WorkerId) -> bool {
-        self.active()
-            .is_some_and(|partition| partition.claims(worker))
+        self.partition.claims(worker)
+    }
+
+    pub fn status(&self) -> ShareStatus {
+        self.partition.status()
     }
 
     pub fn charged_bytes(&self) -> usize {
         self.charged_bytes
-    }
-
-    fn check_active(&self) -> Result<(), Rejection> {
-        self.loader.check_loaded()?;
-        if self.writer.is_full() {
-            return Err(Rejection::Overloaded);
-        }
-        Ok(())
     }
 
     pub fn availability(
@@ -189,7 +194,6 @@ impl RetryLog {
         may_claim: bool,
         env: &Environment,
     ) -> Result<Availability, Rejection> {
-        self.check_active()?;
         self.run(env, |partition, cx| {
             cx.may_claim = may_claim;
             partition.availability(worker, cx)
@@ -197,7 +201,7 @@ impl RetryLog {
         .ok_or(Rejection::UnknownTopicOrPartition)
     }
 
-    /// Leases available messages for a fetch, which [`Self::flush`] returns once the lease is committed.
+    /// Leases available messages for a fetch, which [`Self::take_committed_leases`] returns once the lease is committed.
     pub fn lease(
         &mut self,
         fetch: RequestId,
@@ -206,28 +210,49 @@ impl RetryLog {
         env: &Environment,
     ) -> Option<Leased> {
         let leased = self.run(env, |partition, cx| partition.lease(request, recipient, cx))??;
-        self.writer.withhold(Output::Lease(fetch));
+        self.leases.push_back(fetch);
+        self.withheld
+            .push(StateEffect::Other(RetryEffect::LeaseCommitted));
         Some(leased)
     }
 
+    /// The fetches whose leases have been committed since the last call.
+    pub fn take_committed_leases(&mut self) -> impl Iterator<Item = RequestId> {
+        self.leases
+            .drain(..core::mem::take(&mut self.committed_leases))
+    }
+
+    /// Keeps a request until the log is loaded.
+    pub fn defer(
+        &mut self,
+        id: RequestId,
+        action: ShareAction,
+        now: Monotonic,
+    ) -> Result<(), Rejection> {
+        if self.deferred.len() >= DEFERRED_MAX {
+            return Err(Rejection::CoordinatorLoading);
+        }
+        self.deferred.push_back(Deferred {
+            id,
+            action,
+            deadline: now.plus_ms(LOAD_WAIT_MS),
+        });
+        Ok(())
+    }
+
+    pub fn expire_deferred(&mut self, cx: &mut CoreContext) {
+        while let Some(expired) = self
+            .deferred
+            .pop_front_if(|deferred| deferred.deadline <= cx.now)
+        {
+            cx.reply(expired.id, Err(Rejection::CoordinatorLoading));
+        }
+    }
+
     pub fn handle(&mut self, id: RequestId, action: ShareAction, cx: &mut CoreContext) {
-        match self.check_active() {
-            Err(Rejection::CoordinatorLoading) if self.deferred.len() < DEFERRED_MAX => {
-                let deadline = cx.now.plus_ms(LOAD_WAIT_MS);
-                return self.deferred.push_back(Deferred {
-                    id,
-                    action,
-                    deadline,
-                });
-            }
-            Err(rejection) => return cx.reply(id, Err(rejection)),
-            Ok(())
-                if !holds(Rule::SettlementUsesReserve)
-                    && cx.env.drive(self.drive).level == DiskLevel::Full =>
-            {
-                return cx.reply(id, Err(Rejection::StorageFull));
-            }
-            Ok(()) => {}
+        if !holds(Rule::SettlementUsesReserve) && cx.env.drive(self.drive).level == DiskLevel::Full
+        {
+            return cx.reply(id, Err(Rejection::StorageFull));
         }
         let failed = Nacks::failed_offsets(&action);
         let response = self.run(cx.env, |partition, cx| partition.handle(action, cx));
@@ -242,10 +267,7 @@ impl RetryLog {
             }
         }
         if !holds(Rule::CommittedSettlement) {
-            return cx.reply(
-                id,
-                response.map(|response| Response::Share(Box::new(response))),
-            );
+            return cx.reply(id, response.map(Self::envelope));
         }
         match (response, failed) {
             (Ok(ShareResponse::Settled(results)), Some(failed)) => {
@@ -257,15 +279,11 @@ impl RetryLog {
 
     /// An error is withheld too, because it may result from a transition that is not committed.
     fn respond(&mut self, id: RequestId, response: Result<ShareResponse, Rejection>) {
-        let response = response.map(|response| Response::Share(Box::new(response)));
-        self.writer.withhold(Output::Reply(id, response));
+        self.withheld.push(StateEffect::Reply(id, response));
     }
 
     fn respond_to_nacks(&mut self, cx: &mut CoreContext) {
-        let Some(partition) = &self.partition else {
-            return;
-        };
-        for response in self.nacks.take_final(partition, cx.env) {
+        for response in self.nacks.take_final(&self.partition, cx.env) {
             for result in &response.results {
                 match result {
                     Ok(Settled::Pending) => cx.counters.pending_nacks += 1,
@@ -277,200 +295,162 @@ impl RetryLog {
         }
     }
 
-    /// Handles the response to a call of this log.
-    pub fn on_response(&mut self, purpose: Purpose, result: RequestResult, cx: &mut CoreContext) {
-        match purpose {
-            Purpose::Load => self.on_read(result, cx),
-            Purpose::Machine(token) => {
-                self.run(cx.env, |partition, cx| {
-                    partition.on_response(CallToken(token), ShareCall::result(result), cx)
-                });
-            }
-        }
-    }
-
-    fn on_read(&mut self, result: RequestResult, cx: &mut CoreContext) {
-        // A call of the share partition borrows all of `self`, but does not use the loader.
-        let env = cx.env;
-        let mut loader = self.loader;
-        let chunks = loader::fetched_batches(result).map_err(ReadError::from);
-        loader.on_read(chunks, cx, |_, batch| {
-            self.run(env, |partition, cx| partition.replay(&batch, cx))
-                .transpose()?;
-            Ok(batch.len())
-        });
-        self.loader = loader;
-        if loader.state() == LoadState::Invalid {
-            self.discard_state();
-        }
-    }
-
-    fn discard_state(&mut self) {
-        self.partition = None;
-        self.effects.clear();
-    }
-
-    /// Continues the replay, or lets the share partition perform its due work.
-    pub fn poll(&mut self, replica: &Replica, storage: &StorageAllowance, cx: &mut CoreContext) {
+    /// Lets the share partition of a loaded log perform its due work, after the requests that have waited for the replay.
+    pub fn poll(&mut self, storage: &StorageAllowance, cx: &mut CoreContext) {
         self.is_over_quota = storage.is_spent(self.tenant);
-        let offsets = replica.log().start()..replica.log().end();
-        while let Some(step) = self.loader.next_step(offsets.clone()) {
-            match step {
-                Step::Read(from) => loader::fetch(LogKind::Retry, replica, from, cx),
-                Step::Restart => self.discard_state(),
-                Step::Activate => self.activate(offsets.end, cx),
-            }
-        }
-        if self.loader.is_loaded() {
-            self.run(cx.env, SharePartition::poll);
-            self.respond_to_nacks(cx);
-        }
-    }
-
-    /// Ends the replay of a log that ends at `end`, and serves the requests that have waited for it.
-    fn activate(&mut self, end: Offset, cx: &mut CoreContext) {
-        let log = self.loader.replayed().start..end;
-        if let Some(Err(reason)) = self.run(cx.env, |partition, cx| partition.activate(log, cx)) {
-            self.loader.invalidate(reason, cx);
-            self.discard_state();
-        }
-        for deferred in core::mem::take(&mut self.deferred) {
+        while let Some(deferred) = self.deferred.pop_front() {
             self.handle(deferred.id, deferred.action, cx);
         }
+        self.run(cx.env, SharePartition::poll);
+        self.needs_poll = false;
+        self.respond_to_nacks(cx);
     }
 
-    /// Performs the effects of the last poll, and releases outputs. Returns the fetches whose leases
-    /// are now committed.
-    pub fn flush(
-        &mut self,
-        replica: &mut Replica,
-        storage: &mut StorageAllowance,
-        cx: &mut CoreContext,
-    ) -> Vec<RequestId> {
-        let mut fetches = Vec::new();
-        if !self.loader.is_loaded() {
-            return fetches;
-        }
-        for effect in self.effects.drain(..) {
-            match effect {
-                ShareEffect::Append(batch) => {
-                    storage.spend(self.tenant, batch.len());
-                    self.writer.append(batch, cx.now);
-                }
-                ShareEffect::Call(token, target, request)
-                    if target == self.id || matches!(request, ShareCall::Publish(_)) =>
-                {
-                    self.writer
-                        .withhold(Output::Call(token, target, Box::new(request)));
-                }
-                ShareEffect::Call(token, target, request) => {
-                    send(self.id, token, target, request, cx)
-                }
-                ShareEffect::AdvanceLogStart(offset) => {
-                    self.writer.withhold(Output::AdvanceLogStart(offset))
-                }
-                ShareEffect::CreateDeadLetterTopic => cx.create_dead_letter_topic(self.id.topic),
-            }
-        }
-        self.writer.flush(replica, cx);
-        while let Some(output) = self.writer.release() {
-            match output {
-                Output::Reply(id, response) => cx.reply(id, response),
-                Output::Lease(fetch) => fetches.push(fetch),
-                Output::Call(token, target, request) => send(self.id, token, target, *request, cx),
-                Output::AdvanceLogStart(offset) => replica
-                    .store
-                    .delete_before(offset.min(replica.high_watermark()), cx),
-            }
-        }
-        fetches
+    pub fn snapshot_if_due(&mut self, cx: &mut StateContext) {
+        cx.snapshot_if_due(self.partition.size(&self.settings));
     }
 
-    pub fn on_committed(&mut self, end: Offset, now: Monotonic) {
-        self.writer.on_committed(end, now);
-    }
-
-    /// Expires requests and retries a failed read.
-    ///
-    /// # Errors
-    /// The error for the pending requests, if the log must be loaded again.
-    pub fn maintain(&mut self, cx: &mut CoreContext) -> Result<(), Rejection> {
-        while let Some(expired) = self
-            .deferred
-            .pop_front_if(|deferred| deferred.deadline <= cx.now)
-        {
-            cx.reply(expired.id, Err(Rejection::CoordinatorLoading));
-        }
-        self.loader.resume();
-        if self.writer.stalled_ms(cx.now) > COMMIT_TIMEOUT_MS {
-            return Err(Rejection::RequestTimedOut);
-        }
-        Ok(())
-    }
-
-    /// Fails the pending requests. Returns the fetches whose leases are not committed.
-    pub fn close(
+    /// Releases the memory of an unloaded log. Returns the fetches whose leases have not been reported.
+    pub fn release(
         self,
-        rejection: Rejection,
         memory: &mut SharedLimit,
         content: &mut ContentLimit,
-        cx: &mut CoreContext,
-    ) -> Vec<RequestId> {
+    ) -> VecDeque<RequestId> {
         content.update(self.id, self.tenant, self.content_bytes, 0);
         memory.release(self.tenant, self.charged_bytes);
-        let mut fetches = Vec::new();
-        for output in self.writer.into_withheld() {
-            match output {
-                Output::Reply(id, _) => cx.reply(id, Err(rejection)),
-                Output::Lease(fetch) => fetches.push(fetch),
-                Output::Call(..) | Output::AdvanceLogStart(_) => {}
-            }
-        }
-        let deferred = self.deferred.into_iter().map(|deferred| deferred.id);
-        for id in deferred.chain(self.nacks.into_requests()) {
-            cx.reply(id, Err(rejection));
-        }
-        fetches
-    }
-
-    fn active(&self) -> Option<&SharePartition> {
-        if self.loader.is_loaded() {
-            self.partition.as_ref()
-        } else {
-            None
-        }
-    }
-
-    pub fn next_wake(&self) -> Option<Monotonic> {
-        self.active()?.next_wake()
-    }
-
-    /// The status, or `None` during the replay.
-    pub fn status(&self) -> Option<ShareStatus> {
-        match self.check_active() {
-            Err(Rejection::StorageError) => Some(ShareStatus {
-                stall: Some(Stall::Unreadable),
-                ..ShareStatus::default()
-            }),
-            _ => self.active().map(SharePartition::status),
-        }
-    }
-
-    pub fn check_invariants(&self, checker: &mut Checker) {
-        if let Some(partition) = &self.partition {
-            partition.check_invariants(checker);
-        }
+        self.leases
     }
 }
 
-/// Sends a call of the share partition of the retry log `log`.
-fn send(
-    log: PartitionId,
-    CallToken(token): CallToken,
-    target: PartitionId,
-    call: ShareCall,
-    cx: &mut CoreContext,
-) {
-    let caller = Caller::Log(LogKind::Retry, log, Purpose::Machine(token));
-    cx.call(caller, target, call.into_request(target));
+impl StateMachine for RetryLog {
+    type Response = ShareResponse;
+    type Call = ShareCall;
+    type CallResponse = CallResponse;
+    type Effect = RetryEffect;
+
+    fn replay(&mut self, _: &BatchHeader, batch: &Bytes) -> Result<Replayed, String> {
+        self.partition.replay(batch)
+    }
+
+    fn start(&mut self, log: Range<Offset>, cx: &mut StateContext) -> Result<(), String> {
+        let has_snapshot = cx.snapshots.has_complete();
+        self.partition.activate(log, has_snapshot, cx.now.monotonic)
+    }
+
+    fn flush(&mut self, cx: &mut StateContext) {
+        // Invariant 1. The poll follows in the same step.
+        if self.needs_poll {
+            return;
+        }
+        cx.outputs.withheld.append(&mut self.withheld);
+        for effect in self.effects.drain(..) {
+            match effect {
+                ShareEffect::Append(batch) => {
+                    self.uncharged_storage_bytes += batch.len();
+                    cx.append(batch);
+                }
+                ShareEffect::Call(CallToken(token), target, request) => {
+                    let needs_commit =
+                        target == self.id || matches!(request, ShareCall::Publish(_));
+                    let call = StateEffect::Call(token, target, Box::new(request));
+                    if needs_commit {
+                        cx.outputs.withheld.push(call);
+                    } else {
+                        cx.outputs.immediate.push(call);
+                    }
+                }
+                ShareEffect::CreateDeadLetterTopic => {
+                    let creation = StateEffect::Other(RetryEffect::CreateDeadLetterTopic);
+                    cx.outputs.immediate.push(creation);
+                }
+            }
+        }
+    }
+
+    fn write_snapshot(&mut self, part: Part, cx: &mut StateContext) -> Progress {
+        // The host would not get the batches of the part.
+        if self.needs_poll {
+            return Progress::Blocked;
+        }
+        let progress = self.call(cx.now, cx.image, cx.is_congested, |partition, cx| {
+            partition.write_snapshot(part, cx)
+        });
+        progress.unwrap_or(Progress::Failed)
+    }
+
+    fn on_response(&mut self, token: u64, result: CallResult, cx: &mut StateContext) {
+        self.needs_poll = true;
+        self.call(cx.now, cx.image, cx.is_congested, |partition, cx| {
+            partition.on_response(CallToken(token), result, cx)
+        });
+    }
+
+    fn next_deadline(&self) -> Option<Monotonic> {
+        let deadlines = [self.partition.next_wake(), self.serve_again_at];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn close(&mut self) -> Vec<RequestId> {
+        let responded = self
+            .withheld
+            .drain(..)
+            .filter_map(StateEffect::into_request);
+        let deferred = self.deferred.drain(..).map(|deferred| deferred.id);
+        let nacks = core::mem::take(&mut self.nacks).into_requests();
+        responded.chain(deferred).chain(nacks).collect()
+    }
+
+    fn check_invariants(&self, checker: &mut Checker) {
+        self.partition.check_invariants(checker);
+    }
+}
+
+impl Hosted for RetryLog {
+    const KIND: LogKind = LogKind::Retry;
+
+    type Settings = ShareSettings;
+
+    fn create(replica: &Replica, settings: &ShareSettings, env: &Environment) -> Option<Self> {
+        let id = replica.partition();
+        let subscription = env.image.subscription(id.topic)?;
+        Some(Self {
+            id,
+            drive: replica.store.drive,
+            tenant: env.image.share_of_topic(id.topic).tenant,
+            settings: settings.clone(),
+            partition: SharePartition::new(id, subscription, settings, env.now.monotonic),
+            policy: None,
+            needs_poll: false,
+            effects: Vec::new(),
+            withheld: Vec::new(),
+            leases: VecDeque::new(),
+            committed_leases: 0,
+            deferred: VecDeque::new(),
+            nacks: Nacks::default(),
+            serve_again_at: None,
+            uncharged_storage_bytes: 0,
+            charged_bytes: 0,
+            memory_bytes_max: 0,
+            content_bytes: 0,
+            content_bytes_max: 0,
+            has_backlog: false,
+            is_over_quota: false,
+        })
+    }
+
+    /// Keeps the deferred requests and the charges.
+    fn discard_state(&mut self, empty: Self) {
+        self.partition = empty.partition;
+    }
+
+    fn envelope(response: ShareResponse) -> Response {
+        Response::Share(Box::new(response))
+    }
+
+    fn perform(&mut self, effect: RetryEffect, cx: &mut CoreContext) {
+        match effect {
+            RetryEffect::LeaseCommitted => self.committed_leases += 1,
+            RetryEffect::CreateDeadLetterTopic => cx.create_dead_letter_topic(self.id.topic),
+        }
+    }
 }

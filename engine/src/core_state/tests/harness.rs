@@ -587,8 +587,7 @@ impl Broker {
     ) -> Result<Vec<(BatchHeader, Bytes)>, Rejection> {
         let id = self.send_fetch(from, offset, bytes_max);
         self.run();
-        let chunks =
-            crate::core_state::host::loader::fetched_batches(self.take_response(id).unwrap())?;
+        let chunks = crate::core_state::host::fetched_batches(self.take_response(id).unwrap())?;
         Ok(chunks
             .into_iter()
             .flat_map(corelog_batch::batches)

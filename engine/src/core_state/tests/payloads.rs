@@ -26,7 +26,7 @@ fn broker() -> Broker {
         settings.config.object_url_ttl_ms = TTL_MS;
         settings.config.object_grace_ms = GRACE_MS;
         settings.config.object_sweep_interval_ms = 5_000;
-        settings.store.compaction_entries = 2;
+        settings.store.snapshot_bytes = 300;
     });
     broker.create_catalog();
     broker

@@ -30,6 +30,7 @@ use crate::group::request::{
 use crate::ids::{Generation, Offset, PartitionId, PartitionIndex, TenantId};
 use crate::invariants::Checker;
 use crate::metadata::{Config, Image};
+use crate::state_log::Snapshots;
 use crate::time::Wall;
 
 type GroupResult = Result<GroupResponse, Rejection>;
@@ -42,10 +43,11 @@ struct Harness {
     settings: Settings,
     config: Config,
     now: Now,
-    /// Committed batches. Each batch occupies one offset.
+    /// Committed batches. Each batch occupies one offset, and a failed one is empty.
     log: Vec<Vec<GroupRecord>>,
     /// Batches before this index are treated as deleted.
     log_start_offset: usize,
+    snapshots: Snapshots,
     pending_appends: VecDeque<(AppendToken, Vec<GroupRecord>)>,
     responses: BTreeMap<RequestId, GroupResult>,
     /// Request ids in the order of their responses.
@@ -80,6 +82,7 @@ impl Harness {
             metadata_version: 0,
             log: Vec::new(),
             log_start_offset: 0,
+            snapshots: Snapshots::default(),
             pending_appends: VecDeque::new(),
             responses: BTreeMap::new(),
             response_order: Vec::new(),
@@ -100,11 +103,12 @@ impl Harness {
     }
 
     fn replay(&mut self) {
-        for batch in &self.log[self.log_start_offset..] {
+        self.snapshots = Snapshots::default();
+        for (index, batch) in self.log.iter().enumerate().skip(self.log_start_offset) {
             for record in batch {
-                self.coordinator
-                    .replay(&record.key, record.value.as_ref())
-                    .unwrap();
+                let replayed = self.coordinator.replay(&record.key, record.value.as_ref());
+                self.snapshots
+                    .on_replayed(Offset(index as u64), replayed.unwrap());
             }
         }
     }
@@ -116,6 +120,14 @@ impl Harness {
     }
 
     fn apply_effects(&mut self, out: GroupEffects) {
+        self.collect_effects(out);
+        self.advance_snapshot();
+        if self.auto_commit {
+            self.commit_all();
+        }
+    }
+
+    fn collect_effects(&mut self, out: GroupEffects) {
         self.coordinator.check_invariants(&mut Checker::default());
         for effect in out {
             match effect {
@@ -128,18 +140,41 @@ impl Harness {
                 }
                 GroupEffect::Append { token, records } => {
                     assert!(!records.is_empty());
+                    self.snapshots
+                        .on_appended(records.iter().map(GroupRecord::bytes_len).sum());
                     self.pending_appends.push_back((token, records));
                 }
                 GroupEffect::Rebalance(_) | GroupEffect::MemberEvicted => {}
-                GroupEffect::AdvanceLogStart(offset) => {
-                    let start = usize::try_from(offset.0).unwrap();
-                    assert!(start >= self.log_start_offset && start < self.log.len());
-                    self.log_start_offset = start;
-                }
             }
         }
-        if self.auto_commit {
-            self.commit_all();
+    }
+
+    fn uncommitted(&self) -> core::ops::Range<Offset> {
+        let committed = Offset(self.log.len() as u64);
+        committed..committed.plus(self.pending_appends.len() as u64)
+    }
+
+    fn begin_snapshot(&mut self) {
+        self.snapshots.begin();
+        self.apply_effects(Vec::new());
+    }
+
+    fn advance_snapshot(&mut self) {
+        let now = self.now.monotonic;
+        let uncommitted = self.uncommitted();
+        self.snapshots
+            .begin_if_due(self.coordinator.state_size(), now);
+        if let Some(part) = self.snapshots.next_part(uncommitted.clone()) {
+            let mut out = Vec::new();
+            let progress = self.coordinator.write_snapshot(part, self.now, &mut out);
+            self.collect_effects(out);
+            let written = uncommitted.end..self.uncommitted().end;
+            self.snapshots.on_written(progress, written, now);
+        }
+        if let Some(offset) = self.snapshots.take_truncation(uncommitted.start) {
+            let start = usize::try_from(offset.0).unwrap();
+            assert!(start >= self.log_start_offset && start < self.log.len());
+            self.log_start_offset = start;
         }
     }
 
@@ -148,11 +183,10 @@ impl Harness {
         let Some((token, records)) = self.pending_appends.pop_front() else {
             return false;
         };
-        let offset = Offset(self.log.len() as u64);
         self.log.push(records);
         let mut out = Vec::new();
         self.coordinator
-            .complete_append(token, Ok(offset), self.now, &mut out);
+            .complete_append(token, Ok(()), self.now, &mut out);
         self.apply_effects(out);
         true
     }
@@ -166,6 +200,7 @@ impl Harness {
         let Some((token, _)) = self.pending_appends.pop_front() else {
             return false;
         };
+        self.log.push(Vec::new());
         let mut out = Vec::new();
         self.coordinator
             .complete_append(token, Err(rejection), self.now, &mut out);
@@ -237,6 +272,7 @@ impl Harness {
             self.tick();
         }
         self.advance_clock_ms(until.ms_since(self.now.monotonic));
+        self.apply_effects(Vec::new());
     }
 
     /// Advances time without running timers.

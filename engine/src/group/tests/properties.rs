@@ -354,13 +354,7 @@ impl Model {
             }
             Step::FailAppend => drop(self.harness.fail_one(Rejection::PolicyViolation)),
             Step::AdvanceTime { ms } => self.harness.advance_ms(u64::from(*ms)),
-            Step::Snapshot => {
-                let mut out = Vec::new();
-                self.harness
-                    .coordinator
-                    .begin_snapshot(self.harness.now, &mut out);
-                self.harness.apply_effects(out);
-            }
+            Step::Snapshot => self.harness.begin_snapshot(),
             Step::Restart => {
                 self.harness.restart();
                 self.pending.clear();

@@ -11,12 +11,6 @@ fn small_part_settings() -> Settings {
     }
 }
 
-fn begin_snapshot(harness: &mut Harness) {
-    let mut out = Vec::new();
-    harness.coordinator.begin_snapshot(harness.now, &mut out);
-    harness.apply_effects(out);
-}
-
 fn populated_harness() -> Harness {
     let mut harness = Harness::with_settings(small_part_settings());
     for number in 0..10 {
@@ -42,23 +36,23 @@ fn restart_from_snapshot_restores_all_state() {
     let mut harness = populated_harness();
     let before = harness.dump_state();
     let size = harness.log.len();
-    begin_snapshot(&mut harness);
+    harness.begin_snapshot();
     assert!(harness.log_start_offset >= size);
     assert!(
         harness.log.len() - harness.log_start_offset > 20,
         "the snapshot should have many parts"
     );
-    assert_eq!(harness.coordinator.bytes_since_snapshot(), 0);
+    assert_eq!(harness.snapshots.bytes_since(), 0);
     harness.restart();
     assert_eq!(harness.dump_state(), before);
-    assert_eq!(harness.coordinator.bytes_since_snapshot(), 0);
+    assert_eq!(harness.snapshots.bytes_since(), 0);
 }
 
 #[test]
 fn interleaved_appends_override_snapshot_records() {
     let mut harness = populated_harness();
     harness.auto_commit = false;
-    begin_snapshot(&mut harness);
+    harness.begin_snapshot();
     let mut round = 0;
     while !harness.pending_appends.is_empty() {
         // These commits are in flight while the previous part is committed and the next one is
@@ -104,7 +98,7 @@ fn interleaved_appends_override_snapshot_records() {
 fn records_before_snapshot_do_not_affect_replay() {
     let mut harness = populated_harness();
     harness.auto_commit = false;
-    begin_snapshot(&mut harness);
+    harness.begin_snapshot();
     // Snapshot records of just deleted keys are appended after their tombstones.
     for number in 0..10 {
         harness.commit_one();
@@ -119,7 +113,7 @@ fn records_before_snapshot_do_not_affect_replay() {
     harness.auto_commit = true;
     let first = harness.log_start_offset;
     assert!(first > 0);
-    begin_snapshot(&mut harness);
+    harness.begin_snapshot();
     let newest = harness.log_start_offset;
     assert!(newest > first);
     let before = harness.dump_state();
@@ -136,7 +130,7 @@ fn snapshot_includes_append_in_flight_at_its_start() {
     harness.auto_commit = false;
     let first = harness.send("g", commit(None, partition(1, 0), 5));
     let failing = harness.send("h", commit(None, partition(1, 0), 6));
-    begin_snapshot(&mut harness);
+    harness.begin_snapshot();
     harness.commit_one();
     harness.fail_one(Rejection::PolicyViolation);
     harness.commit_all();
@@ -152,7 +146,7 @@ fn unfinished_snapshot_does_not_advance_log_start() {
     let mut harness = populated_harness();
     let before = harness.dump_state();
     harness.auto_commit = false;
-    begin_snapshot(&mut harness);
+    harness.begin_snapshot();
     for _ in 0..5 {
         harness.commit_one();
     }
@@ -161,7 +155,7 @@ fn unfinished_snapshot_does_not_advance_log_start() {
     harness.auto_commit = true;
     assert_eq!(harness.dump_state(), before);
     // The next snapshot completes.
-    begin_snapshot(&mut harness);
+    harness.begin_snapshot();
     assert!(harness.log_start_offset > 0);
     harness.restart();
     assert_eq!(harness.dump_state(), before);
@@ -209,9 +203,9 @@ fn automatic_snapshots_bound_log_size() {
         .map(GroupRecord::bytes_len)
         .sum();
     assert!(retained_bytes < 15_000, "{retained_bytes}");
-    assert!(harness.coordinator.bytes_since_snapshot() <= 10_100);
+    assert!(harness.snapshots.bytes_since() <= 10_100);
     harness.restart();
-    assert!(harness.coordinator.bytes_since_snapshot() <= 10_100);
+    assert!(harness.snapshots.bytes_since() <= 10_100);
     assert_eq!(harness.offset("g"), Some(9_999));
     assert_eq!(harness.heartbeat("g", &fences[0]), Ok(()));
 }
@@ -222,7 +216,7 @@ fn kafka_readers_see_no_stale_copy_and_a_tombstone_for_each_offset() {
     harness.settings.snapshot_part_bytes = 1 << 20;
     harness.restart();
     harness.auto_commit = false;
-    begin_snapshot(&mut harness);
+    harness.begin_snapshot();
     harness.send("s0", commit(None, partition(1, 0), 1_000));
     harness.send("s1", GroupAction::DeleteOffsets(vec![partition(1, 0)]));
     harness.send("s2", GroupAction::Delete);

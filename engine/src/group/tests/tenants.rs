@@ -20,9 +20,7 @@ fn equal_names_in_different_tenants_survive_restarts_and_snapshots() {
             let listed = harness.call("", GroupAction::ListAfter("".into()));
             assert!(matches!(listed, Ok(GroupResponse::Listed(groups)) if groups.len() == 1));
         }
-        let mut out = Vec::new();
-        harness.coordinator.begin_snapshot(harness.now, &mut out);
-        harness.apply_effects(out);
+        harness.begin_snapshot();
     }
 }
 

@@ -81,12 +81,6 @@ impl Harness {
             other => panic!("{other:?}"),
         }
     }
-
-    fn snapshot(&mut self) {
-        let mut out = Vec::new();
-        self.coordinator.begin_snapshot(self.now, &mut out);
-        self.apply_effects(out);
-    }
 }
 
 const UNSTABLE: Result<Option<u64>, Rejection> = Err(Rejection::UnstableOffsetCommit);
@@ -96,7 +90,7 @@ fn offsets_take_effect_with_the_marker_of_their_transaction() {
     for (outcome, expected) in [(Outcome::Commit, Some(5)), (Outcome::Abort, None)] {
         let mut harness = Harness::new();
         harness.commit_pending((1, 2), None, 5).unwrap();
-        harness.snapshot();
+        harness.begin_snapshot();
         harness.advance_ms(30 * 86_400_000);
         harness.restart();
         harness.end((1, 1), Outcome::Commit);
@@ -311,7 +305,7 @@ proptest! {
                     requests.push((None, step, offset));
                     continue;
                 }
-                Step::Snapshot => { harness.snapshot(); continue }
+                Step::Snapshot => { harness.begin_snapshot(); continue }
                 Step::CompleteAppend(true) => { harness.commit_one(); continue }
                 Step::CompleteAppend(false) => { harness.fail_one(Rejection::NotEnoughReplicas(None)); continue }
             };

@@ -38,6 +38,11 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
         Some(chunk[index].1)
     }
 
+    pub fn last_key(&self) -> Option<K> {
+        let (_, chunk) = self.chunks.last_key_value()?;
+        chunk.last().map(|(key, _)| *key)
+    }
+
     /// The entries at or after `key`.
     pub fn iter_from(&self, key: K) -> impl Iterator<Item = (K, V)> {
         let first = self.chunks.range(..=key).next_back();

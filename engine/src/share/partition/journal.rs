@@ -13,8 +13,6 @@ pub(super) struct Journal {
     batch: Option<BatchBuilder>,
     /// The log offset of the next entry.
     pub next_offset: u64,
-    /// The size of all batches that were replayed or written.
-    pub total_bytes: u64,
 }
 
 impl Journal {
@@ -42,7 +40,6 @@ impl Journal {
     pub fn take_batch(&mut self, now_ms: u64) -> Option<Bytes> {
         let mut batch = self.batch.take()?.build().ok()?;
         corelog_batch::stamp_log_append_time(&mut batch, now_ms as i64);
-        self.total_bytes += batch.len() as u64;
         Some(batch.freeze())
     }
 }

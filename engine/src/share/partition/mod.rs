@@ -57,19 +57,20 @@ use self::reads::Reader;
 use self::rescan::Rescan;
 use self::reservation_round::Tokens;
 use self::selection::{Limits, Offer, Selection};
-use self::snapshot::Snapshots;
+use self::snapshot::SnapshotWriter;
 use self::source_watch::SourceWatch;
 use self::state::State;
 use super::{
     Availability, CallToken, Content, LeaseRequest, Leased, OUTBOX_BATCH_BYTES, Outbox, Recipient,
-    Redrives, ShareAction, ShareContext, ShareResponse, ShareStatus, Stall, SubscriptionKind,
-    WorkerId,
+    Redrives, ShareAction, ShareContext, ShareResponse, ShareSettings, ShareStatus, Stall,
+    Subscription, SubscriptionKind, WorkerId,
 };
 use crate::ids::{Offset, PartitionId};
 use crate::invariants::Checker;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::CallResult;
+use crate::state_log::{Part, Progress, Replayed, StateSize};
 use crate::time::Monotonic;
 
 /// The work that an activity may still do in this call, in bytes processed.
@@ -111,7 +112,7 @@ pub struct SharePartition {
     losses: Losses,
     /// Whether the last poll could copy failed messages into the retry log.
     may_copy: bool,
-    snapshots: Snapshots,
+    snapshot: SnapshotWriter,
     outbox: Outbox,
     redrives: Redrives,
     draining: Draining,
@@ -140,22 +141,27 @@ impl core::fmt::Debug for SharePartition {
 
 impl SharePartition {
     /// Creates the state of an empty retry log.
-    pub fn new(log: PartitionId, cx: &mut ShareContext) -> Self {
+    pub fn new(
+        log: PartitionId,
+        subscription: &Subscription,
+        settings: &ShareSettings,
+        now: Monotonic,
+    ) -> Self {
         let source = PartitionId {
-            topic: cx.subscription.source,
+            topic: subscription.source,
             ..log
         };
-        let start = cx.subscription.start_offsets.get(log.partition.0 as usize);
+        let start = subscription.start_offsets.get(log.partition.0 as usize);
         Self {
             log,
             source,
-            state: State::new(start.map_or(0, |start| start.0), cx.settings),
+            state: State::new(start.map_or(0, |start| start.0), settings),
             buffers: Buffers::new(source, log),
             rescan: Rescan::default(),
-            watch: SourceWatch::new(source, cx.now.monotonic),
+            watch: SourceWatch::new(source, now),
             losses: Losses::default(),
             may_copy: true,
-            snapshots: Snapshots::new(Reader::new(log, 0)),
+            snapshot: SnapshotWriter::new(Reader::new(log, 0)),
             outbox: Outbox::new(log),
             redrives: Redrives::new(log),
             draining: Draining::new(log),
@@ -173,8 +179,11 @@ impl SharePartition {
     ///
     /// # Errors
     /// The reason, if the batch is invalid.
-    pub fn replay(&mut self, batch: &Bytes, _: &mut ShareContext) -> Result<(), String> {
-        self.state.journal.total_bytes += batch.len() as u64;
+    pub fn replay(&mut self, batch: &Bytes) -> Result<Replayed, String> {
+        let mut replayed = Replayed {
+            bytes: batch.len(),
+            ..Replayed::default()
+        };
         journal::read_entries(batch, |offset, bytes| {
             match Entry::parse(bytes)
                 .map_err(|error| format!("invalid entry at offset {offset}: {error}"))?
@@ -184,13 +193,14 @@ impl SharePartition {
                 Entry::SnapshotStart(outbox, redrives) => {
                     self.outbox.restore(outbox);
                     self.redrives.restore(redrives);
-                    self.snapshots.on_start(offset, &self.state);
+                    replayed.begins_snapshot = true;
                 }
-                Entry::SnapshotEnd => self.snapshots.on_end(&self.state),
+                Entry::SnapshotEnd => replayed.ends_snapshot = true,
                 entry => self.state.apply(offset, entry),
             }
             Ok(())
-        })
+        })?;
+        Ok(replayed)
     }
 
     /// Decodes one entry of a retry log.
@@ -199,19 +209,31 @@ impl SharePartition {
         Entry::parse(bytes).map(drop)
     }
 
-    /// Ends the replay. `log` is the range of offsets in the retry log.
+    /// Ends the replay. `log` is the range of offsets in the retry log, and `has_snapshot` tells whether they
+    /// contain a complete snapshot.
     ///
     /// # Errors
     /// The reason, if the replayed state is incomplete.
-    pub fn activate(&mut self, log: Range<Offset>, cx: &mut ShareContext) -> Result<(), String> {
+    pub fn activate(
+        &mut self,
+        log: Range<Offset>,
+        has_snapshot: bool,
+        now: Monotonic,
+    ) -> Result<(), String> {
+        if log.start > Offset::ZERO && !has_snapshot {
+            return Err(format!(
+                "the retry log starts at offset {} but has no complete snapshot",
+                log.start
+            ));
+        }
         self.state.journal.next_offset = log.end.0;
         if holds(Rule::LeaseSurvivesFailover) {
             // Workers still hold the leases of the previous leader, whose deadlines were on its own clock.
-            self.state.window.restart_leases(cx.now.monotonic);
+            self.state.window.restart_leases(now);
         }
         self.watch.inherit(&self.state);
-        self.next_wake = Some(cx.now.monotonic);
-        self.snapshots.activate(log.start, cx)
+        self.next_wake = Some(now);
+        Ok(())
     }
 
     /// Whether messages can be leased. A call also signals demand, which starts reads. It is repeated
@@ -475,8 +497,8 @@ impl SharePartition {
         } else if token == SourceWatch::TOKEN {
             self.watch
                 .on_response(&result, state, &mut self.buffers.source, cx);
-        } else if self.snapshots.reader.owns(token) {
-            self.snapshots.on_response(result, state, cx);
+        } else if self.snapshot.reader.owns(token) {
+            self.snapshot.on_response(result, state, cx);
         } else {
             self.buffers.on_response(token, result, cx);
         }
@@ -486,8 +508,8 @@ impl SharePartition {
     /// the other methods, at [`Self::next_wake`], when congestion ends, and once a second.
     pub fn poll(&mut self, cx: &mut ShareContext) {
         // Each activity has its own budget, so that none can starve another.
-        let mut budgets = [(); 5].map(|()| Budget::new(cx));
-        let [decoding, expiring, parking, redriving, snapshotting] = &mut budgets;
+        let mut budgets = [(); 4].map(|()| Budget::new(cx));
+        let [decoding, expiring, parking, redriving] = &mut budgets;
         let state = &mut self.state;
         state.awaits_quota = false;
         state.recent.shrink(cx.memory_bytes_max);
@@ -513,16 +535,6 @@ impl SharePartition {
                 .poll(&mut self.state, &self.buffers.source, cx);
         }
         self.submit_dead_letters(cx);
-        if !cx.is_congested {
-            if self.snapshots.is_due(&self.state, cx) {
-                let entry = Entry::SnapshotStart(
-                    self.outbox.state().clone(),
-                    self.redrives.state().clone(),
-                );
-                self.snapshots.start(entry, &mut self.state, cx);
-            }
-            self.snapshots.advance(&mut self.state, snapshotting, cx);
-        }
         // Publishes and reads of the retry log must follow the appends that they depend on.
         self.state.flush(cx);
         self.outbox.poll(cx);
@@ -539,6 +551,31 @@ impl SharePartition {
         };
     }
 
+    /// The sizes that determine whether a snapshot is due.
+    pub fn size(&self, settings: &ShareSettings) -> StateSize {
+        StateSize {
+            live_bytes: self.state.memory_bytes() as u64 + self.state.copy_bytes(),
+            growth_bytes_min: settings.snapshot_bytes,
+        }
+    }
+
+    /// Emits the appends of one part of a snapshot.
+    pub fn write_snapshot(&mut self, part: Part, cx: &mut ShareContext) -> Progress {
+        // The copies can be large, and settlements need the space that remains.
+        if cx.is_congested {
+            return Progress::Blocked;
+        }
+        if part == Part::First {
+            let outbox = self.outbox.state().clone();
+            let redrives = self.redrives.state().clone();
+            let entry = Entry::SnapshotStart(outbox, redrives);
+            self.snapshot.start(entry, &mut self.state, cx);
+        }
+        let progress = self.snapshot.advance(&mut self.state, cx);
+        self.state.flush(cx);
+        progress
+    }
+
     /// When [`Self::poll`] is next due.
     pub fn next_wake(&self) -> Option<Monotonic> {
         self.next_wake
@@ -548,7 +585,7 @@ impl SharePartition {
     pub fn memory_bytes(&self) -> usize {
         self.state.memory_bytes()
             + self.buffers.memory_bytes()
-            + self.snapshots.reader.memory_bytes()
+            + self.snapshot.reader.memory_bytes()
             + self.outbox.memory_bytes()
             + self.redrives.memory_bytes()
             + self.isolation.memory_bytes()
@@ -765,7 +802,7 @@ impl SharePartition {
         } else {
             None
         };
-        let readers = self.buffers.readers().chain([&self.snapshots.reader]);
+        let readers = self.buffers.readers().chain([&self.snapshot.reader]);
         readers
             .map(|reader| reader.next_wake(now))
             .chain([

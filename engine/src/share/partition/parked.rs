@@ -147,6 +147,10 @@ impl Parked {
         self.messages.get(offset).map(Packed::unpack)
     }
 
+    pub fn last_offset(&self) -> Option<u64> {
+        self.messages.last_key()
+    }
+
     /// The first message at or after `offset`.
     pub fn next(&self, offset: u64) -> Option<(u64, ParkedMessage)> {
         let (offset, packed) = self.messages.iter_from(offset).next()?;

@@ -1,13 +1,9 @@
-//! Keeps the retry log short. A snapshot writes every row again, in bounded steps between other
-//! transitions, and then reads the old part of the log to carry its live copies forward.
+//! The content of a snapshot of a retry log. It writes every row again, and then reads the old part of the log to carry its
+//! live copies forward. [`crate::state_log::Snapshots`] decides when each part is written.
 //!
-//! Invariants:
-//! 1. Each row that exists at `SnapshotEnd` was written after `SnapshotStart`, either by the snapshot or
-//!    by a transition. A replay can therefore begin at or anywhere before `SnapshotStart`.
-//! 2. The log is truncated only up to the start of a complete snapshot.
+//! Invariant 1: each row that exists at `SnapshotEnd` was written after `SnapshotStart`, either by the snapshot or by a
+//! transition. A replay can therefore begin at or anywhere before `SnapshotStart`.
 
-use alloc::format;
-use alloc::string::String;
 use core::ops::Range;
 
 use super::Budget;
@@ -16,34 +12,25 @@ use super::journal::read_entries;
 use super::parked::CopyRef;
 use super::reads::Reader;
 use super::state::State;
-use crate::ids::Offset;
-use crate::share::{CallResult, ShareContext, ShareEffect};
+use crate::share::{CallResult, ShareContext};
+use crate::state_log::Progress;
 
 #[derive(Debug)]
-pub(super) struct Snapshots {
+pub(super) struct SnapshotWriter {
     pub reader: Reader,
     running: Option<Snapshot>,
-    /// The start of the latest complete snapshot.
-    complete: Option<Mark>,
-    /// The journal's total size at the end of that snapshot.
-    end_bytes: u64,
-}
-
-/// A log offset, and the journal's total size at that offset.
-#[derive(Clone, Copy, Debug)]
-struct Mark {
-    offset: u64,
-    bytes: u64,
 }
 
 #[derive(Debug)]
 struct Snapshot {
-    start: Mark,
+    /// The log offset of its `SnapshotStart`.
+    start: u64,
     /// The remaining tables, and the next row of the first one.
     tables: &'static [Table],
     cursor: u64,
     /// Rows beyond these were added after the start.
     window_end: u64,
+    last_parked: Option<u64>,
     last_settlement: u64,
     /// The log offsets that may contain live copies.
     copies: Range<u64>,
@@ -60,41 +47,24 @@ enum Table {
     Reported,
 }
 
-impl Snapshots {
+impl SnapshotWriter {
     pub fn new(reader: Reader) -> Self {
         Self {
             reader,
             running: None,
-            complete: None,
-            end_bytes: 0,
         }
-    }
-
-    /// Whether at least half of the log is obsolete.
-    pub fn is_due(&self, state: &State, cx: &ShareContext) -> bool {
-        let total_bytes = state.journal.total_bytes;
-        let live_bytes = state.memory_bytes() as u64 + state.copy_bytes();
-        self.running.is_none()
-            && total_bytes - self.end_bytes >= cx.settings.snapshot_bytes.max(1)
-            && total_bytes - self.complete.map_or(0, |mark| mark.bytes) >= 2 * live_bytes
     }
 
     /// Starts a snapshot with its `SnapshotStart` entry.
     pub fn start(&mut self, entry: Entry, state: &mut State, cx: &mut ShareContext) {
         state.flush(cx);
-        self.on_start(state.journal.next_offset, state);
+        let start = state.journal.next_offset;
         state.write(entry);
         for (second, count) in state.dead_letters.rates().clone() {
             state.write(Entry::DeadLetterRate(second, count));
         }
-    }
-
-    pub fn on_start(&mut self, offset: u64, state: &State) {
         self.running = Some(Snapshot {
-            start: Mark {
-                offset,
-                bytes: state.journal.total_bytes,
-            },
+            start,
             tables: &[
                 Table::Window,
                 Table::Parked,
@@ -106,46 +76,22 @@ impl Snapshots {
             ],
             cursor: 0,
             window_end: state.window.end(),
+            last_parked: state.parked.last_offset(),
             last_settlement: state.progress.last_settlement,
-            copies: Range {
-                start: offset,
-                end: 0,
-            },
+            copies: Range { start, end: 0 },
         });
     }
 
-    pub fn on_end(&mut self, state: &State) {
-        if let Some(snapshot) = self.running.take() {
-            self.complete = Some(snapshot.start);
-            self.end_bytes = state.journal.total_bytes;
-        }
-    }
-
-    /// Ends the replay, and abandons an incomplete snapshot.
-    pub fn activate(&mut self, log_start: Offset, cx: &mut ShareContext) -> Result<(), String> {
-        self.running = None;
-        match self.complete {
-            None if log_start > Offset::ZERO => {
-                return Err(format!(
-                    "the retry log starts at offset {log_start} but has no complete snapshot"
-                ));
-            }
-            Some(start) if start.offset > log_start.0 => {
-                cx.effects
-                    .push(ShareEffect::AdvanceLogStart(Offset(start.offset)));
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    pub fn advance(&mut self, state: &mut State, budget: &mut Budget, cx: &mut ShareContext) {
+    /// Writes the next rows, reads the next copies, or ends the snapshot.
+    pub fn advance(&mut self, state: &mut State, cx: &mut ShareContext) -> Progress {
         let Some(snapshot) = &mut self.running else {
-            return;
+            return Progress::Failed;
         };
+        let had_rows = !snapshot.tables.is_empty();
+        let mut budget = Budget::new(cx);
         while let Some((&table, later)) = snapshot.tables.split_first() {
             if budget.is_spent() {
-                return;
+                return Progress::Written;
             }
             match snapshot
                 .write_row(table, state)
@@ -157,15 +103,19 @@ impl Snapshots {
             budget.spend_row(0);
             state.end_transition(cx);
         }
-        if !snapshot.copies.is_empty() {
-            let bytes_max = cx.settings.read_bytes.min(cx.settings.work_bytes);
-            return self.reader.read(snapshot.copies.start, bytes_max, cx);
+        if snapshot.copies.is_empty() {
+            state.write(Entry::SnapshotEnd);
+            self.running = None;
+            return Progress::Finished;
         }
-        state.write(Entry::SnapshotEnd);
-        state.flush(cx);
-        cx.effects
-            .push(ShareEffect::AdvanceLogStart(Offset(snapshot.start.offset)));
-        self.on_end(state);
+        // The read waits for the commit of all earlier appends, which paces the copies that its response writes.
+        let bytes_max = cx.settings.read_bytes.min(cx.settings.work_bytes);
+        self.reader.read(snapshot.copies.start, bytes_max, cx);
+        if had_rows {
+            Progress::Written
+        } else {
+            Progress::Blocked
+        }
     }
 
     /// Carries the live copies in a part of the log forward.
@@ -219,7 +169,10 @@ impl Snapshot {
                 Some(first)
             }
             Table::Parked => {
-                let (offset, parked) = state.parked.next(self.cursor)?;
+                let (offset, parked) = state
+                    .parked
+                    .next(self.cursor)
+                    .filter(|(offset, _)| Some(*offset) <= self.last_parked)?;
                 if let Some(failure) = state.parked.failure(offset) {
                     state.write(Entry::LastFailure(failure));
                 }
@@ -263,7 +216,7 @@ impl Snapshot {
     }
 
     fn include(&mut self, CopyRef { log_offset, .. }: CopyRef) {
-        if log_offset < self.start.offset {
+        if log_offset < self.start {
             self.copies = self.copies.start.min(log_offset)..self.copies.end.max(log_offset + 1);
         }
     }

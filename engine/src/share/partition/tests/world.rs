@@ -20,6 +20,7 @@ use crate::share::{
     CallResponse, DeadLetter, Redrive, RedriveId, RedriveState, RetryPolicy, SessionId, ShareCall,
     ShareEffect, Subscription,
 };
+use crate::state_log::Snapshots;
 use crate::tests::metadata::{apply_all, create, image_with_broker, request, sequential_ids};
 use crate::time::{Now, Wall};
 
@@ -138,6 +139,9 @@ pub struct World {
     pub calls: Vec<(CallToken, PartitionId, ShareCall)>,
     pub peak_memory_bytes: usize,
     pub log_id: PartitionId,
+    snapshots: Snapshots,
+    /// Whether the next part of a snapshot can be written.
+    has_snapshot_work: bool,
     image: Image,
     dead_letters: Log,
     /// The record count of each stored batch of dead letters, by producer id and sequence.
@@ -204,6 +208,8 @@ impl World {
                 topic: image.topic_named("default", "retries").unwrap().id,
                 partition: PartitionIndex::ZERO,
             },
+            snapshots: Snapshots::default(),
+            has_snapshot_work: false,
             image,
             dead_letters: Log::default(),
             published: BTreeMap::new(),
@@ -285,17 +291,22 @@ impl World {
 
     /// Replays these batches of the retry log.
     pub fn load(&self, indexes: Range<usize>) -> Result<SharePartition, String> {
-        let mut effects = Vec::new();
-        let cx = &mut self.context(&mut effects);
+        self.replay(indexes).map(|(partition, _)| partition)
+    }
+
+    fn replay(&self, indexes: Range<usize>) -> Result<(SharePartition, Snapshots), String> {
+        let now = self.now.monotonic;
         let batches = &self.log.batches[indexes];
-        let mut partition = SharePartition::new(self.log_id, cx);
-        batches
-            .iter()
-            .try_for_each(|batch| partition.replay(&batch.1, cx))?;
+        let mut partition =
+            SharePartition::new(self.log_id, &self.subscription, &self.settings, now);
+        let mut snapshots = Snapshots::default();
+        for (offsets, batch) in batches {
+            snapshots.on_replayed(Offset(offsets.start), partition.replay(batch)?);
+        }
         let start = batches.first().map_or(0, |batch| batch.0.start);
         let end = batches.last().map_or(0, |batch| batch.0.end);
-        partition.activate(Offset(start)..Offset(end), cx)?;
-        Ok(partition)
+        partition.activate(Offset(start)..Offset(end), snapshots.has_complete(), now)?;
+        Ok((partition, snapshots))
     }
 
     pub fn retained_batches(&self) -> Range<usize> {
@@ -304,7 +315,9 @@ impl World {
 
     pub fn fail_over(&mut self) {
         self.calls.clear();
-        self.partition = Some(self.load(self.retained_batches()).unwrap());
+        let (partition, snapshots) = self.replay(self.retained_batches()).unwrap();
+        self.partition = Some(partition);
+        self.snapshots = snapshots;
     }
 
     /// Calls the partition, polls it and commits its appends.
@@ -319,22 +332,48 @@ impl World {
         let mut effects = Vec::new();
         let result = operation(&mut partition, &mut self.context(&mut effects));
         partition.poll(&mut self.context(&mut effects));
+        self.perform(effects);
+        self.advance_snapshot(&mut partition);
         self.checks = self
             .checks
             .after_step(|checker| partition.check_invariants(checker));
         self.peak_memory_bytes = self.peak_memory_bytes.max(partition.memory_bytes());
         self.partition = Some(partition);
+        result
+    }
+
+    fn perform(&mut self, effects: Vec<ShareEffect>) {
         for effect in effects {
             match effect {
-                ShareEffect::Append(batch) => self.log.append(&batch),
+                ShareEffect::Append(batch) => {
+                    self.snapshots.on_appended(batch.len());
+                    self.log.append(&batch);
+                }
                 ShareEffect::Call(token, target, request) => {
                     self.calls.push((token, target, request))
                 }
-                ShareEffect::AdvanceLogStart(offset) => self.log.start = offset.0,
                 ShareEffect::CreateDeadLetterTopic => {}
             }
         }
-        result
+    }
+
+    fn advance_snapshot(&mut self, partition: &mut SharePartition) {
+        let now = self.now.monotonic;
+        let end = Offset(self.log.end);
+        self.snapshots
+            .begin_if_due(partition.size(&self.settings), now);
+        self.has_snapshot_work = false;
+        if let Some(part) = self.snapshots.next_part(end..end) {
+            let mut effects = Vec::new();
+            let progress = partition.write_snapshot(part, &mut self.context(&mut effects));
+            self.perform(effects);
+            self.snapshots
+                .on_written(progress, end..Offset(self.log.end), now);
+            self.has_snapshot_work = progress == Progress::Written;
+        }
+        if let Some(start) = self.snapshots.take_truncation(Offset(self.log.end)) {
+            self.log.start = self.log.start.max(start.0);
+        }
     }
 
     /// Executes a call. Returns `None` while it waits.
@@ -384,6 +423,7 @@ impl World {
                 .as_ref()
                 .and_then(|partition| partition.next_wake())
                 .is_some_and(|wake_at| wake_at <= self.now.monotonic);
+            is_busy |= self.has_snapshot_work;
             if is_busy {
                 self.call(|_, _| ());
             }

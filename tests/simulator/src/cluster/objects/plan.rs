@@ -81,5 +81,5 @@ fn shrink_store(core: &mut CoreSettings, rng: &mut Rng) {
     store.part_bytes = rng.pick(&[1 << 10, 4 << 10, 1 << 20]);
     store.block_bytes = rng.pick(&[512, 2 << 10, 1 << 20]);
     store.page_segments = rng.pick(&[2, 4, 256]);
-    store.compaction_entries = rng.pick(&[4, 50]);
+    store.snapshot_bytes = rng.pick(&[600, 8 << 10]);
 }
