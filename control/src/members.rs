@@ -147,7 +147,7 @@ impl Members {
             let is_leaving = |id| {
                 image
                     .broker(broker_id(id))
-                    .is_some_and(|known| known.draining)
+                    .is_some_and(|known| known.is_decommissioning())
             };
             let staying = self.nodes().into_keys().filter(|id| !is_leaving(*id));
             voter_count(staying.count(), voters_max(image))
@@ -184,7 +184,7 @@ impl Members {
             learners.retain(|&id| {
                 let known = image.broker(broker_id(id));
                 known.is_none_or(|known| {
-                    !known.draining
+                    !known.is_decommissioning()
                         && (id == joining || (!known.fenced && known.leader_exclusion().is_none()))
                 })
             });
@@ -235,7 +235,7 @@ impl Members {
                         .incarnation
                         .is_some_and(|process| restarting.contains(&process)),
                     is_ready: learners.contains(&node) && broker.leader_exclusion().is_none(),
-                    is_leaving: broker.draining,
+                    is_leaving: broker.is_decommissioning(),
                     has_replicas: broker.replica_count() > 0,
                 }),
                 None if is_voter => return None,

@@ -14,7 +14,7 @@ use corelog_control::{
 use corelog_engine::controller::{BrokerStart, start_broker};
 use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
 use corelog_engine::metadata::{
-    Address, BROKER_ADDRESSES_MAX, BrokerRegistered, ClusterConfigChange, FeatureLevel,
+    Address, BROKER_ADDRESSES_MAX, BrokerMode, BrokerRegistered, ClusterConfigChange, FeatureLevel,
     FeatureRange, Image, MetadataRecord, STRING_BYTES_MAX,
 };
 use tokio::sync::mpsc;
@@ -282,17 +282,17 @@ async fn member_catches_up_on_more_entries_than_one_message_holds() {
 /// Marks a broker as decommissioned, and returns the report of its exit.
 async fn decommission(controls: &[Control], broker: BrokerId) -> HashMap<BrokerId, IncarnationId> {
     let incarnation = controls[0].read(|image| image.broker(broker).unwrap().incarnation.unwrap());
-    let cordoned = MetadataRecord::BrokerCordoned {
+    let decommissioned = MetadataRecord::BrokerModeChanged {
         broker,
-        cordoned: true,
-        draining: true,
+        from: BrokerMode::Active,
+        to: BrokerMode::Decommissioning,
     };
     let dead = MetadataRecord::BrokerFenced {
         broker,
         incarnation,
         fenced: true,
     };
-    commit(controls, vec![cordoned, dead]).await;
+    commit(controls, vec![decommissioned, dead]).await;
     HashMap::from([(broker, incarnation)])
 }
 
@@ -303,10 +303,10 @@ async fn stopped_brokers_gain_no_vote_before_they_are_fenced() {
     for learner in controls.split_off(3) {
         learner.shutdown().await.unwrap();
     }
-    let decommissioned = |id| MetadataRecord::BrokerCordoned {
+    let decommissioned = |id| MetadataRecord::BrokerModeChanged {
         broker: BrokerId(id),
-        cordoned: true,
-        draining: true,
+        from: BrokerMode::Active,
+        to: BrokerMode::Decommissioning,
     };
     commit(&controls, vec![decommissioned(2), decommissioned(3)]).await;
     for control in &controls {
@@ -559,9 +559,15 @@ async fn entries_commit_although_responses_take_longer_than_a_heartbeat() {
 }
 
 fn drained(broker: u32, drained: bool) -> MetadataRecord {
-    MetadataRecord::BrokerDrained {
+    let (from, to) = if drained {
+        (BrokerMode::Active, BrokerMode::Drained)
+    } else {
+        (BrokerMode::Drained, BrokerMode::Active)
+    };
+    MetadataRecord::BrokerModeChanged {
         broker: BrokerId(broker),
-        drained,
+        from,
+        to,
     }
 }
 

@@ -547,7 +547,7 @@ impl Shard {
                 let task = async move {
                     let result = match command {
                         DriveCommand::Drain => shard.drain_drive(drive, true).await,
-                        DriveCommand::Undrain => shard.drain_drive(drive, false).await,
+                        DriveCommand::CancelDrain => shard.drain_drive(drive, false).await,
                         DriveCommand::Receive(id) => shard.move_replica(id, drive).await,
                     };
                     let _ = reply.send(result);

@@ -78,14 +78,10 @@ pub enum ClusterCommand {
     /// Let automatic rebalancing move the replicas of a partition again.
     Unpin(PartitionArguments),
     /// Stop assigning new replicas and leaders to a broker while other brokers are eligible.
-    Cordon(BrokerArguments),
-    /// Make a cordoned broker eligible for replicas and leaders again.
-    Uncordon(BrokerArguments),
+    Cordon(CordonArguments),
     /// Move all leaders and the controller off a broker for maintenance, and wait until they have moved. Its replicas stay.
     /// Fails unless the broker can be stopped.
     Drain(DrainArguments),
-    /// Return the leaders to a drained broker.
-    Undrain(BrokerArguments),
     /// Dedicate a broker to the tenants of a pool. Replicas then move to match.
     SetPool {
         #[command(flatten)]
@@ -178,12 +174,25 @@ pub struct WaitArguments {
     connection: ConnectionArguments,
 }
 
+/// Arguments of `cordon`.
+#[derive(Args, Debug)]
+pub struct CordonArguments {
+    /// End the cordon, so that the broker receives replicas and leaders again.
+    #[arg(long)]
+    cancel: bool,
+    #[command(flatten)]
+    target: BrokerArguments,
+}
+
 /// Arguments of `drain`.
 #[derive(Args, Debug)]
 pub struct DrainArguments {
     /// Move the leaders even if the broker cannot be stopped, for example while another zone is down.
     #[arg(long)]
     force: bool,
+    /// End the drain, so that the leaders return.
+    #[arg(long, conflicts_with = "force")]
+    cancel: bool,
     #[command(flatten)]
     target: BrokerArguments,
 }
@@ -191,13 +200,14 @@ pub struct DrainArguments {
 /// Arguments of `decommission`.
 #[derive(Args, Debug)]
 pub struct DecommissionArguments {
-    /// Broker id.
-    broker: u32,
     /// Wait until the broker can be shut down, and print what remains to be done.
     #[arg(long)]
     wait: bool,
+    /// End the decommission. The broker keeps its remaining replicas, and receives new ones.
+    #[arg(long, conflicts_with = "wait")]
+    cancel: bool,
     #[command(flatten)]
-    connection: ConnectionArguments,
+    target: BrokerArguments,
 }
 
 /// Arguments of `unsafe-recover`.
@@ -303,25 +313,16 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
             };
             submit_change(&arguments.connection, change, output)
         }
-        ClusterCommand::Cordon(arguments) => {
-            let change = ClusterChange::Cordon {
-                broker: arguments.broker,
+        ClusterCommand::Cordon(CordonArguments { cancel, target }) => {
+            let broker = target.broker;
+            let change = if *cancel {
+                ClusterChange::CancelCordon { broker }
+            } else {
+                ClusterChange::Cordon { broker }
             };
-            submit_change(&arguments.connection, change, output)
+            submit_change(&target.connection, change, output)
         }
-        ClusterCommand::Uncordon(arguments) => {
-            let change = ClusterChange::Uncordon {
-                broker: arguments.broker,
-            };
-            submit_change(&arguments.connection, change, output)
-        }
-        ClusterCommand::Drain(arguments) => drain::drain(arguments, output),
-        ClusterCommand::Undrain(arguments) => {
-            let change = ClusterChange::Undrain {
-                broker: arguments.broker,
-            };
-            submit_change(&arguments.connection, change, output)
-        }
+        ClusterCommand::Drain(arguments) => drain::run(arguments, output),
         ClusterCommand::SetPool { target, pool } => {
             let change = ClusterChange::SetPool {
                 broker: target.broker,
@@ -336,17 +337,7 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
             };
             submit_change(&target.connection, change, output)
         }
-        ClusterCommand::Decommission(arguments) => {
-            let change = ClusterChange::Decommission {
-                broker: arguments.broker,
-            };
-            submit_change(&arguments.connection, change, output)?;
-            if arguments.wait {
-                decommission::wait(&arguments.connection.discover()?, arguments.broker, output)
-            } else {
-                Ok(())
-            }
-        }
+        ClusterCommand::Decommission(arguments) => decommission::run(arguments, output),
         ClusterCommand::Recover(arguments) => recovery::run(arguments, output),
         ClusterCommand::UnsafeRecover(arguments) => {
             let change = ClusterChange::UnsafeRecover {
@@ -412,15 +403,10 @@ fn format_status(status: &Cluster) -> String {
             Some(BrokerState::Down | BrokerState::Unreachable) => Severity::Bad,
             _ => Severity::Warning,
         };
-        let state = match broker.state.known() {
-            // The name in the API is easy to confuse with `drained`.
-            Some(BrokerState::Draining) => cell("decommissioning"),
-            _ => cell(&broker.state),
-        };
         [
             cell(broker.id),
             cell(&broker.zone),
-            state.with_severity(severity),
+            cell(&broker.state).with_severity(severity),
             broker.leader_count.map_or_else(|| cell("unknown"), cell),
             cell(broker.replicas),
             cell(broker.cores),

@@ -15,7 +15,7 @@ const STATES = {
   lagging: "Out of sync",
   leaderless: "No leader",
 };
-const BROKER_TONES = { up: "good", down: "bad", unreachable: "bad", cordoned: "warning", demoted: "warning", draining: "warning", drained: "warning", stopping: "warning" };
+const BROKER_TONES = { up: "good", down: "bad", unreachable: "bad", cordoned: "warning", demoted: "warning", decommissioning: "warning", drained: "warning", stopping: "warning" };
 
 const leaders = ({ leader_count }) => (leader_count == null ? "leaders unknown" : format.plural(leader_count, "leader"));
 

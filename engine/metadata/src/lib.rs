@@ -27,6 +27,7 @@ extern crate std;
 
 pub mod apply;
 mod apply_error;
+mod broker_mode;
 mod demotion;
 mod features;
 mod frame;
@@ -53,6 +54,7 @@ mod weights;
 
 pub use apply::Applied;
 pub use apply_error::ApplyError;
+pub use broker_mode::BrokerMode;
 pub use demotion::DemotionCause;
 pub use features::{FeatureLevel, FeatureRange, TEST_LEVEL_TOPIC};
 pub use frame::DecodeError;

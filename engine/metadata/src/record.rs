@@ -225,19 +225,18 @@ pub enum MetadataRecord {
         #[n(1)]
         pool: Option<String>,
     },
-    /// Cordons or uncordons a broker. A cordoned broker is avoided for new replicas and leaders.
+    /// Starts or cancels a cordon, a drain or a decommission.
     #[n(19)]
-    BrokerCordoned {
+    BrokerModeChanged {
         /// The broker.
         #[n(0)]
         broker: BrokerId,
-        /// Whether the broker is cordoned.
+        /// The mode for which the change was planned. The record has no effect on a broker in another one.
         #[n(1)]
-        cordoned: bool,
-        /// Starts moving its replicas to other brokers, which only uncordoning stops. Ignored unless
-        /// `cordoned` is set.
+        from: crate::BrokerMode,
+        /// The new mode.
         #[n(2)]
-        draining: bool,
+        to: crate::BrokerMode,
     },
     /// Fences a broker whose session ended, or unfences one whose heartbeats resumed.
     #[n(20)]
@@ -341,16 +340,6 @@ pub enum MetadataRecord {
         /// The cause, or `None` if the broker has recovered.
         #[n(2)]
         cause: Option<crate::DemotionCause>,
-    },
-    /// Keeps leaders off a broker, across its restarts, or lets them return.
-    #[n(101)]
-    BrokerDrained {
-        /// The broker.
-        #[n(0)]
-        broker: BrokerId,
-        /// Whether the broker is drained.
-        #[n(1)]
-        drained: bool,
     },
     /// Starts, ends or cancels a rebalance.
     #[n(115)]

@@ -20,7 +20,8 @@ use super::{
 };
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{
-    Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, RebalanceState, Replica,
+    Broker, BrokerMode, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX,
+    RebalanceState, Replica,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::check_name;
@@ -168,6 +169,11 @@ pub(super) fn not_controller() -> DetailedRejection {
 
 impl PendingCommand {
     fn is_recorded(&self, view: &View<'_>) -> bool {
+        let has_mode = |id, mode| {
+            view.image
+                .broker(id)
+                .is_some_and(|broker| broker.mode == mode)
+        };
         match &self.command {
             AdminCommand::MoveLeader { partition, to } => {
                 let leader = view.image.partition(*partition);
@@ -206,14 +212,25 @@ impl PendingCommand {
                     cancelable_learners(current, view).next().is_none() && !current.is_shrinking()
                 })
             }
-            AdminCommand::Cordon { broker, cordoned } => {
-                let current = view.image.broker(*broker);
-                current.is_some_and(|current| current.cordoned == *cordoned)
+            AdminCommand::Cordon {
+                broker,
+                cordoned: true,
+            } => has_mode(*broker, BrokerMode::Cordoned),
+            AdminCommand::Drain {
+                broker,
+                drained: true,
+            } => has_mode(*broker, BrokerMode::Drained),
+            AdminCommand::Decommission(broker) => has_mode(*broker, BrokerMode::Decommissioning),
+            // A client repeats a cancellation whose response was lost, so one that finds nothing to cancel succeeds.
+            AdminCommand::Cordon {
+                broker,
+                cordoned: false,
             }
-            AdminCommand::Drain { broker, drained } => {
-                let current = view.image.broker(*broker);
-                current.is_some_and(|current| current.drained == *drained)
+            | AdminCommand::Drain {
+                broker,
+                drained: false,
             }
+            | AdminCommand::CancelDecommission(broker) => has_mode(*broker, BrokerMode::Active),
             AdminCommand::SetPool { broker, pool } => view
                 .image
                 .broker(*broker)
@@ -227,7 +244,6 @@ impl PendingCommand {
             AdminCommand::RaiseReplication { topic, factor } => {
                 replication_factor::is_requested(view.image, *topic, *factor)
             }
-            AdminCommand::Decommission(broker) => view.is_draining(*broker),
             AdminCommand::UnsafeRecover { partition, .. } => {
                 let current = view.image.partition(*partition);
                 current.is_some_and(|current| current.loss_epoch > self.previous_loss_epoch)
@@ -275,8 +291,12 @@ impl AdminCommand {
                         });
                 Ok(cancel_shrink.into_iter().chain(removals).collect())
             }
-            Self::Cordon { broker, cordoned } => cordon(*broker, *cordoned, view),
-            Self::Drain { broker, drained } => drain(*broker, *drained, view),
+            Self::Cordon { broker, cordoned } => {
+                switch_mode(*broker, BrokerMode::Cordoned, *cordoned, view)
+            }
+            Self::Drain { broker, drained } => {
+                switch_mode(*broker, BrokerMode::Drained, *drained, view)
+            }
             Self::SetPool { broker, pool } => set_pool(*broker, pool.clone(), view),
             Self::Unpin(id) => {
                 find_partition(*id, view)?;
@@ -292,6 +312,9 @@ impl AdminCommand {
                 replication_factor::request(view.image, *topic, *factor, limits)
             }
             Self::Decommission(broker) => decommission(*broker, view, &out.targets),
+            Self::CancelDecommission(broker) => {
+                switch_mode(*broker, BrokerMode::Decommissioning, false, view)
+            }
             Self::UnsafeRecover {
                 partition: id,
                 survivors,
@@ -353,7 +376,7 @@ fn move_replica<'a>(
     out: &mut Decisions<'a>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let partition = find_partition(id, view)?;
-    check_registered(to, view)?;
+    find_broker(to, view)?;
     let source = partition.replica_on(from);
     let Some(source) = source.filter(|source| source.votes.any()) else {
         return reject(format!("broker {from} has no voting replica of {id}"));
@@ -407,7 +430,7 @@ pub(super) fn add_replica<'a>(
     out: &mut Decisions<'a>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let partition = find_partition(id, view)?;
-    check_registered(to, view)?;
+    find_broker(to, view)?;
     let mut next = partition.target_brokers();
     next.push(to);
     let may_share_zone = view.image.shared_zones(next.iter().copied()) > 0
@@ -454,26 +477,23 @@ pub(super) fn add_replica<'a>(
     Ok(removed.into_iter().chain([added]).collect())
 }
 
-fn cordon(
+/// Starts `mode` on an active broker, or ends it. Neither may end another mode, which the operator would not notice.
+fn switch_mode(
     broker: BrokerId,
-    cordoned: bool,
+    mode: BrokerMode,
+    is_on: bool,
     view: &View<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    check_registered(broker, view)?;
-    Ok(vec![MetadataRecord::BrokerCordoned {
-        broker,
-        cordoned,
-        draining: false,
-    }])
-}
-
-fn drain(
-    broker: BrokerId,
-    drained: bool,
-    view: &View<'_>,
-) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    check_registered(broker, view)?;
-    Ok(vec![MetadataRecord::BrokerDrained { broker, drained }])
+    let from = find_broker(broker, view)?.mode;
+    if from != mode
+        && let Some(command) = from.command()
+    {
+        return reject(format!(
+            "broker {broker} is {from}; to end that, run `corelog cluster {command} {broker} --cancel`"
+        ));
+    }
+    let to = if is_on { mode } else { BrokerMode::Active };
+    Ok(vec![MetadataRecord::BrokerModeChanged { broker, from, to }])
 }
 
 fn set_pool(
@@ -481,7 +501,7 @@ fn set_pool(
     pool: Option<String>,
     view: &View<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    check_registered(broker, view)?;
+    find_broker(broker, view)?;
     if let Some(pool) = &pool {
         check_name("pool", pool, "._-").or_else(reject)?;
     }
@@ -493,7 +513,8 @@ fn decommission(
     view: &View<'_>,
     targets: &Targets,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    check_registered(broker, view)?;
+    // A decommission replaces a cordon or a drain, which often precedes it.
+    let from = find_broker(broker, view)?.mode;
     // Simulate the placements in sequence, so that each one counts as load for the next.
     let mut dummy_id = || [0; 16];
     let mut dry_run = Decisions::new(LeaderCounts::default(), usize::MAX, &mut dummy_id);
@@ -550,10 +571,10 @@ fn decommission(
             shortages.join(", ")
         ));
     }
-    Ok(vec![MetadataRecord::BrokerCordoned {
+    Ok(vec![MetadataRecord::BrokerModeChanged {
         broker,
-        cordoned: true,
-        draining: true,
+        from,
+        to: BrokerMode::Decommissioning,
     }])
 }
 
@@ -688,9 +709,9 @@ impl<'a> UnsafeRecovery<'a, '_> {
     }
 }
 
-fn check_registered(broker: BrokerId, view: &View<'_>) -> Result<(), DetailedRejection> {
+fn find_broker<'a>(broker: BrokerId, view: &View<'a>) -> Result<&'a Broker, DetailedRejection> {
     match view.image.broker(broker) {
-        Some(_) => Ok(()),
+        Some(registered) => Ok(registered),
         None => reject(format!("broker {broker} is unknown")),
     }
 }

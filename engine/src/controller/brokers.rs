@@ -266,7 +266,7 @@ pub fn missing_replicas(image: &Image) -> Vec<(PartitionId, BrokerId)> {
             })
         };
         let eligible = image.brokers().filter(|(broker, info)| {
-            info.incarnation.is_some() && !info.fenced && !info.cordoned && is_free(*broker)
+            info.incarnation.is_some() && !info.fenced && !info.is_cordoned() && is_free(*broker)
         });
         let (broker, _) = eligible.min_by_key(|(_, info)| info.replica_count())?;
         Some((id, broker))

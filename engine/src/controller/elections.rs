@@ -213,7 +213,7 @@ impl PartitionReconciler {
     ) -> (bool, bool, Reverse<(bool, i64, u32)>) {
         let broker = view.image.broker(candidate.broker);
         let leader_count = out.leader_counts.get(candidate.broker, view.image);
-        let is_uncordoned = broker.is_some_and(|broker| !broker.cordoned);
+        let is_uncordoned = broker.is_some_and(|broker| !broker.is_cordoned());
         let is_outside = is_outside_leader_zone(view.image, id, candidate.broker);
         (
             view.is_fit(candidate.broker),

@@ -257,7 +257,9 @@ impl Evacuation {
                 return false;
             };
             let is_away = partition.leader != *origin || view.exclusion(*origin).is_some();
-            let is_cordoned = image.broker(*origin).is_none_or(|broker| broker.cordoned);
+            let is_cordoned = image
+                .broker(*origin)
+                .is_none_or(|broker| broker.is_cordoned());
             let is_fit =
                 LeaderFit::of(image, *id, *origin) <= LeaderFit::of(image, *id, partition.leader);
             is_away && !is_cordoned && is_fit && partition.replica_on(*origin).is_some()
@@ -300,7 +302,10 @@ impl Evacuation {
         let mut missed = core::mem::take(&mut self.missed);
         missed.retain(|id| {
             let may_return = (is_recent && view.is_live(*id)) || view.exclusion(*id).is_some();
-            may_return && image.broker(*id).is_some_and(|broker| !broker.cordoned)
+            may_return
+                && image
+                    .broker(*id)
+                    .is_some_and(|broker| !broker.is_cordoned())
         });
         if missed.is_empty() {
             return;

@@ -91,7 +91,7 @@ pub use restores::{
     RestoreOutcome, RestoreRequest, abort_restore, restore_topic, restored_id_prefix,
 };
 pub use settings::ControllerSettings;
-pub use status::{BrokerStatus, ControllerStatus};
+pub use status::ControllerStatus;
 pub use subscriptions::{
     SubscriptionRequest, add_redrive, change_group_config, create_dead_letter_topic,
     find_subscription, remove_group, set_redrive_state, subscribe, unsubscribe,
@@ -226,19 +226,22 @@ pub enum AdminCommand {
         #[n(0)]
         partition: PartitionId,
     },
-    /// Cordons or uncordons a broker. A cordoned broker is avoided for new replicas and leaders.
+    /// Avoids a broker for new replicas and leaders, or ends that.
     #[n(5)]
     Cordon {
         /// The broker.
         #[n(0)]
         broker: BrokerId,
-        /// `true` to cordon, `false` to uncordon.
+        /// `false` cancels the cordon.
         #[n(1)]
         cordoned: bool,
     },
     /// Moves all replicas off a broker.
     #[n(6)]
     Decommission(#[n(0)] BrokerId),
+    /// Lets a broker keep its remaining replicas, and receive new ones.
+    #[n(9)]
+    CancelDecommission(#[n(0)] BrokerId),
     /// Restores a partition that lost its quorum from the surviving replicas. May lose records.
     #[n(7)]
     UnsafeRecover {
@@ -268,7 +271,7 @@ pub enum AdminCommand {
         /// The broker.
         #[n(0)]
         broker: BrokerId,
-        /// `true` to drain, `false` to undrain.
+        /// `false` cancels the drain.
         #[n(1)]
         drained: bool,
     },

@@ -125,8 +125,8 @@ impl<'a> BrokerLoads<'a> {
     pub(super) fn new(image: &'a Image, tenant: &'a str, limits: ReplicaLimits) -> Self {
         let load = |broker: &'a Broker| BrokerLoad {
             zone: &broker.zone,
-            cordoned: broker.cordoned,
-            draining: broker.draining,
+            cordoned: broker.is_cordoned(),
+            draining: broker.is_decommissioning(),
             fenced: broker.fenced,
             is_outside_leader_zone: false,
             is_excluded: broker.leader_exclusion().is_some(),

@@ -80,7 +80,9 @@ fn check_capacity(
     factor: u8,
     limits: ReplicaLimits,
 ) -> Result<(), DetailedRejection> {
-    let brokers = image.brokers().filter(|(_, broker)| !broker.draining);
+    let brokers = image
+        .brokers()
+        .filter(|(_, broker)| !broker.is_decommissioning());
     let mut candidates = Vec::from_iter(brokers.map(|(id, broker)| Candidate {
         id,
         broker,
@@ -98,7 +100,7 @@ fn check_capacity(
     let limit = limits.lowest(image.broker(broker).map_or(0, Broker::cores), true);
     let detail = format!(
         "with replication factor {factor}, {replicas} replicas of topic {} and its retry logs do not fit: the limit of \
-         broker {broker} is {limit}; delete topics or groups, start or uncordon brokers of the tenant's pool, or {}",
+         broker {broker} is {limit}; delete topics or groups, start brokers of the tenant's pool or cancel their cordons, or {}",
         topic.name,
         limit.remedy()
     );
@@ -127,7 +129,7 @@ fn reserve_replicas(
 ) -> Option<Excess> {
     let pool = Pool::of_tenant(image, &topic.tenant);
     let mut ranked = Vec::from_iter(candidates.iter_mut().map(|candidate| {
-        let must_wait = candidate.broker.cordoned || candidate.broker.fenced;
+        let must_wait = candidate.broker.is_cordoned() || candidate.broker.fenced;
         ((must_wait, pool.fit(candidate.id)), candidate)
     }));
     let topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
@@ -294,6 +296,7 @@ mod tests {
 
     use super::*;
     use crate::controller::{TopicRequest, start_broker};
+    use crate::metadata::BrokerMode;
     use crate::tenant::DEFAULT_TENANT;
     use crate::tests::metadata::{
         self, apply_all, create, image_with_broker, sequential_ids, start,
@@ -364,10 +367,10 @@ mod tests {
     }
 
     fn cordon(image: &mut Image, broker: BrokerId) {
-        let record = MetadataRecord::BrokerCordoned {
+        let record = MetadataRecord::BrokerModeChanged {
             broker,
-            cordoned: true,
-            draining: false,
+            from: BrokerMode::Active,
+            to: BrokerMode::Cordoned,
         };
         apply_all(image, &[record]);
     }

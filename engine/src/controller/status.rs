@@ -1,10 +1,9 @@
 //! The cluster status reported to operators.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Controller;
-use crate::ids::{BrokerId, LogId, PartitionId};
+use crate::ids::{LogId, PartitionId};
 use crate::time::Monotonic;
 
 const LISTED_PARTITIONS_MAX: usize = 100;
@@ -12,8 +11,6 @@ const LISTED_PARTITIONS_MAX: usize = 100;
 /// The active controller's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ControllerStatus {
-    /// All brokers, ordered by id.
-    pub brokers: Vec<BrokerStatus>,
     /// The number of partitions.
     pub partitions: usize,
     /// The number of partitions without a live leader.
@@ -27,25 +24,6 @@ pub struct ControllerStatus {
     pub lost_logs: Vec<(PartitionId, LogId)>,
 }
 
-/// The status of one broker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BrokerStatus {
-    /// The broker id.
-    pub broker: BrokerId,
-    /// The broker's zone.
-    pub zone: String,
-    /// Whether the broker has a live session.
-    pub is_live: bool,
-    /// Whether the broker is avoided for new replicas and leaders.
-    pub cordoned: bool,
-    /// Whether the broker's replicas are being moved to other brokers.
-    pub draining: bool,
-    /// The number of replicas on the broker. Zero once it is drained.
-    pub replicas: u32,
-    /// The number of partitions whose current or most recent leader is this broker.
-    pub leader_count: u32,
-}
-
 impl Controller {
     /// Returns the data for `cluster status`, or `None` on standby. Visits every partition.
     pub fn status(&self) -> Option<ControllerStatus> {
@@ -53,17 +31,6 @@ impl Controller {
         // The status does not depend on the current time.
         let view = self.view(term, Monotonic::default());
         let mut status = ControllerStatus::default();
-        for (id, broker) in self.image.brokers() {
-            status.brokers.push(BrokerStatus {
-                broker: id,
-                zone: broker.zone.clone(),
-                is_live: view.is_live(id),
-                cordoned: broker.cordoned,
-                draining: broker.draining,
-                replicas: broker.replica_count(),
-                leader_count: broker.leader_count(),
-            });
-        }
         for (id, partition) in self.image.partitions() {
             status.partitions += 1;
             status.unsettled += usize::from(!view.is_settled(partition));

@@ -779,7 +779,7 @@ pub(super) fn check_brokers(
                  different brokers in all zones"
             ));
         }
-        let cordoned = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.cordoned);
+        let cordoned = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.is_cordoned());
         if let Some(broker) = placed.iter().find(|id| cordoned(id)) {
             return reject(format!("broker {broker} is cordoned"));
         }

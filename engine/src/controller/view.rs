@@ -51,7 +51,7 @@ impl<'a> View<'a> {
 
     /// Whether the broker is live and not cordoned.
     pub(super) fn accepts_replicas(&self, broker: BrokerId) -> bool {
-        let is_uncordoned = |info: &Broker| !info.cordoned;
+        let is_uncordoned = |info: &Broker| !info.is_cordoned();
         self.is_live(broker) && self.image.broker(broker).is_some_and(is_uncordoned)
     }
 
@@ -87,7 +87,7 @@ impl<'a> View<'a> {
 
     pub(super) fn is_draining(&self, broker: BrokerId) -> bool {
         let info = self.image.broker(broker);
-        info.is_some_and(|info| info.draining)
+        info.is_some_and(|info| info.is_decommissioning())
     }
 
     /// Whether the broker has been down long enough for its replicas to be replaced.

@@ -72,19 +72,29 @@ pub struct Broker {
     pub stop_blockers: Vec<String>,
 }
 
+/// The state of a broker. If several apply, it is the first of them in this list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum BrokerState {
-    Up,
-    Down,
-    Unreachable,
-    Cordoned,
-    Draining,
+    /// It was decommissioned, has no replicas and has stopped.
     Removed,
-    Drained,
+    /// Its session with the controller has ended.
+    Down,
+    /// It does not respond, and there is no controller to end its session.
+    Unreachable,
+    /// It hands over its leaders in a controlled shutdown.
     Stopping,
+    /// An operator is moving its replicas and its controller vote to other brokers.
+    Decommissioning,
+    /// An operator keeps leaders off it.
+    Drained,
+    /// The controller keeps leaders off it, because it is much slower than the others.
     Demoted,
+    /// An operator keeps new replicas and leaders off it.
+    Cordoned,
+    /// It is running, without restrictions.
+    Up,
 }
 
 /// The audit record of a cluster recovery.
@@ -172,8 +182,8 @@ pub enum ClusterChange {
         /// The broker.
         broker: u32,
     },
-    /// Makes a broker eligible for replicas and leaders again.
-    Uncordon {
+    /// Makes a cordoned broker eligible for replicas and leaders again.
+    CancelCordon {
         /// The broker.
         broker: u32,
     },
@@ -183,7 +193,7 @@ pub enum ClusterChange {
         broker: u32,
     },
     /// Returns the leaders to a drained broker.
-    Undrain {
+    CancelDrain {
         /// The broker.
         broker: u32,
     },
@@ -196,6 +206,11 @@ pub enum ClusterChange {
     },
     /// Moves all replicas and leaders off a broker.
     Decommission {
+        /// The broker.
+        broker: u32,
+    },
+    /// Lets a decommissioning broker keep its remaining replicas, and receive new ones.
+    CancelDecommission {
         /// The broker.
         broker: u32,
     },
@@ -245,6 +260,7 @@ pub struct ClusterHealth {
     pub broker_id: u32,
     #[cfg_attr(feature = "openapi", schema(required))]
     pub controller_id: Option<u32>,
+    /// What causes the `status`, and the brokers on which an operator has not ended an operation.
     pub problems: Vec<String>,
     /// The next step for each of the `problems`, in the same order.
     pub remedies: Vec<String>,
@@ -338,13 +354,14 @@ impl ClusterChange {
             } => Some((topic, *partition)),
             Self::RaiseReplication { topic, .. } => Some((topic, 0)),
             Self::Cordon { .. }
-            | Self::Uncordon { .. }
+            | Self::CancelCordon { .. }
             | Self::Drain { .. }
-            | Self::Undrain { .. }
+            | Self::CancelDrain { .. }
             | Self::SetPool { .. }
             | Self::Rebalance {}
             | Self::CancelRebalance {}
-            | Self::Decommission { .. } => None,
+            | Self::Decommission { .. }
+            | Self::CancelDecommission { .. } => None,
         }
     }
 }

@@ -96,7 +96,7 @@ pub enum DriveChange {
     /// Moves all replicas to the broker's other drives and keeps them away, also across restarts.
     Drain { broker: u32, drive: String },
     /// Lets a drained drive receive replicas again.
-    Undrain { broker: u32, drive: String },
+    CancelDrain { broker: u32, drive: String },
     /// Moves the broker's replica of a partition to the drive. Naming its current drive cancels a move.
     MoveReplica {
         broker: u32,

@@ -9,7 +9,7 @@ use corelog_engine::controller::{
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::recovery::Recovery;
-use corelog_engine::metadata::{Address, Broker, Image, Partition, Topic};
+use corelog_engine::metadata::{Address, Broker, BrokerMode, Image, Partition, Topic};
 use corelog_engine::rejection::Rejection;
 
 use super::HttpResponse;
@@ -17,7 +17,7 @@ use super::redundancy::Redundancy;
 use crate::endpoint::Endpoint;
 use crate::kafka::EXTERNAL_LISTENER;
 
-pub use corelog_api::cluster::{ClusterChange, PartitionCounts, RecoveryRecord};
+pub use corelog_api::cluster::{BrokerState, ClusterChange, PartitionCounts, RecoveryRecord};
 
 /// Counts the partitions of `image` by their state in `view`.
 pub fn count_partitions(image: &Image, view: &ClusterView) -> PartitionCounts {
@@ -56,6 +56,26 @@ pub(super) fn is_below_factor(
     in_sync.count() < partition.replication_factor().max(target)
 }
 
+/// The one state that the API, the command line, the console and the metrics show for broker `id`.
+pub fn broker_state(
+    image: &Image,
+    view: &ClusterView,
+    id: BrokerId,
+    broker: &Broker,
+) -> BrokerState {
+    match broker.mode {
+        _ if broker.is_decommissioned() => BrokerState::Removed,
+        _ if broker.fenced => BrokerState::Down,
+        _ if !view.is_online(image, id) => BrokerState::Unreachable,
+        _ if broker.stopping => BrokerState::Stopping,
+        BrokerMode::Decommissioning => BrokerState::Decommissioning,
+        BrokerMode::Drained => BrokerState::Drained,
+        _ if broker.demotion.is_some() => BrokerState::Demoted,
+        BrokerMode::Cordoned => BrokerState::Cordoned,
+        BrokerMode::Active => BrokerState::Up,
+    }
+}
+
 /// Builds the response to `GET /v1/cluster`.
 pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> HttpResponse {
     let format_address = |address: &Address| Endpoint::from(address).to_string();
@@ -69,18 +89,7 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
         id: id.get(),
         zone: broker.zone.clone(),
         pool: broker.pool.clone(),
-        state: match broker {
-            broker if broker.is_decommissioned() => api::BrokerState::Removed,
-            broker if broker.fenced => api::BrokerState::Down,
-            _ if !view.is_online(image, id) => api::BrokerState::Unreachable,
-            broker if broker.stopping => api::BrokerState::Stopping,
-            broker if broker.draining => api::BrokerState::Draining,
-            broker if broker.drained => api::BrokerState::Drained,
-            broker if broker.demotion.is_some() => api::BrokerState::Demoted,
-            broker if broker.cordoned => api::BrokerState::Cordoned,
-            _ => api::BrokerState::Up,
-        }
-        .into(),
+        state: broker_state(image, view, id, broker).into(),
         kafka: broker.address("kafka").map(format_address),
         external_kafka: broker.address(EXTERNAL_LISTENER).map(format_address),
         http: broker.address("http").map(format_address),
@@ -92,7 +101,9 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
             (Some(counts), true) => Some(counts.get(&id).copied().unwrap_or(0)),
             (Some(_), false) => None,
         },
-        decommission_waits_for: broker.draining.then(|| decommission_waits(image, view, id)),
+        decommission_waits_for: broker
+            .is_decommissioning()
+            .then(|| decommission_waits(image, view, id)),
         disk_full_in_ms: view
             .drives_of(id)
             .iter()
@@ -150,10 +161,11 @@ fn describe_vote_wait(image: &Image, view: &ClusterView) -> String {
     let wait = "another running broker to take over its controller vote";
     let mut spares = image
         .brokers()
-        .filter(|(id, broker)| !view.voters.contains(id) && !broker.draining);
-    match spares.find(|(_, broker)| broker.drained || broker.demotion.is_some()) {
-        Some((id, broker)) if broker.drained => {
-            format!("{wait} (broker {id} is drained; run `corelog cluster undrain {id}`)")
+        .filter(|(id, broker)| !view.voters.contains(id) && !broker.is_decommissioning());
+    match spares.find(|(_, broker)| broker.mode == BrokerMode::Drained || broker.demotion.is_some())
+    {
+        Some((id, broker)) if broker.mode == BrokerMode::Drained => {
+            format!("{wait} (broker {id} is drained; run `corelog cluster drain {id} --cancel`)")
         }
         Some((id, _)) => format!("{wait} (broker {id} is demoted; see `corelog cluster health`)"),
         None => wait.into(),
@@ -253,13 +265,13 @@ pub fn admin_command(
         ClusterChange::CancelMoves { partition, .. } => AdminCommand::CancelMoves {
             partition: resolve_partition(*partition)?,
         },
-        ClusterChange::Cordon { broker: id } | ClusterChange::Uncordon { broker: id } => {
+        ClusterChange::Cordon { broker: id } | ClusterChange::CancelCordon { broker: id } => {
             AdminCommand::Cordon {
                 broker: broker(*id),
                 cordoned: matches!(change, ClusterChange::Cordon { .. }),
             }
         }
-        ClusterChange::Drain { broker: id } | ClusterChange::Undrain { broker: id } => {
+        ClusterChange::Drain { broker: id } | ClusterChange::CancelDrain { broker: id } => {
             AdminCommand::Drain {
                 broker: broker(*id),
                 drained: matches!(change, ClusterChange::Drain { .. }),
@@ -278,6 +290,9 @@ pub fn admin_command(
             factor: *replication_factor,
         },
         ClusterChange::Decommission { broker: id } => AdminCommand::Decommission(broker(*id)),
+        ClusterChange::CancelDecommission { broker: id } => {
+            AdminCommand::CancelDecommission(broker(*id))
+        }
         ClusterChange::UnsafeRecover {
             partition,
             survivors,

@@ -200,6 +200,7 @@ impl ClusterHealth {
         health.check_placement(image, view);
         health.check_topics(image);
         health.check_replicas_per_core(image);
+        health.list_operations(image);
         health
     }
 
@@ -261,6 +262,21 @@ impl ClusterHealth {
                 (None, DiskLevel::Normal) => continue,
             };
             self.degrade(format!("broker {id} {state}"), remedy);
+        }
+    }
+
+    /// Names each cordon, drain and decommission, so that none is forgotten. They are intended, and leave the status as it is.
+    fn list_operations(&mut self, image: &Image) {
+        for (id, broker) in image.brokers() {
+            if let Some(command) = broker.mode.command()
+                && !broker.is_decommissioned()
+            {
+                self.add(
+                    HealthStatus::Healthy,
+                    format!("broker {id} is {}", broker.mode),
+                    format!("if that is no longer intended, run `corelog cluster {command} {id} --cancel`"),
+                );
+            }
         }
     }
 
@@ -353,7 +369,11 @@ impl ClusterHealth {
 
     /// Reports a quorum that would not survive a restart or a zone failure, although the cluster is large enough.
     fn check_voters(&mut self, image: &Image, view: &ClusterView) {
-        let staying = || image.brokers().filter(|(_, broker)| !broker.draining);
+        let staying = || {
+            image
+                .brokers()
+                .filter(|(_, broker)| !broker.is_decommissioning())
+        };
         let voters = view.voters.len();
         let reachable = view.reachable_voters;
         let quorum = commit_quorum(voters);
@@ -437,10 +457,10 @@ impl ClusterHealth {
                 ),
                 None => (
                     String::from(
-                        "no running broker in a suitable zone is uncordoned and below its limit of replicas",
+                        "every running broker in a suitable zone is cordoned or at its limit of replicas",
                     ),
                     String::from(
-                        "add a broker, or see `corelog cluster status` for those to start or uncordon",
+                        "add a broker, or see `corelog cluster status` for those that are down or cordoned",
                     ),
                 ),
             };

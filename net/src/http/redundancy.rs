@@ -220,7 +220,10 @@ impl<'a> Redundancy<'a> {
         if view.controller.is_none() {
             return quorum_problem(view);
         }
-        let staying = self.image.brokers().filter(|(_, broker)| !broker.draining);
+        let staying = self
+            .image
+            .brokers()
+            .filter(|(_, broker)| !broker.is_decommissioning());
         let voters = view.voters.len();
         let reachable = view.reachable_voters;
         let is_essential = view.voters.contains(&broker)

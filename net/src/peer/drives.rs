@@ -24,7 +24,7 @@ pub enum DriveCommand {
     Drain,
     /// Ends a drain.
     #[n(1)]
-    Undrain,
+    CancelDrain,
     /// Moves the broker's replica of this partition to the drive.
     #[n(2)]
     Receive(#[n(0)] PartitionId),

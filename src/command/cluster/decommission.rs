@@ -1,12 +1,12 @@
-//! `cluster decommission --wait`: waits until a broker can be switched off.
+//! `cluster decommission`: empties a broker, and waits until it can be switched off.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_api::cluster::{Broker, Cluster};
+use corelog_api::cluster::{Broker, Cluster, ClusterChange};
 use corelog_client::admin::AdminClient;
 
-use super::{NO_CONTROLLER, status};
+use super::{DecommissionArguments, NO_CONTROLLER, status, submit_change};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 
@@ -22,8 +22,25 @@ const ABSENT_POLLS_MAX: u32 = 20;
 /// How long the wait continues while no broker responds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
+pub(super) fn run(arguments: &DecommissionArguments, output: &Output) -> Result<(), Failure> {
+    let connection = &arguments.target.connection;
+    let broker = arguments.target.broker;
+    if arguments.cancel {
+        return submit_change(
+            connection,
+            ClusterChange::CancelDecommission { broker },
+            output,
+        );
+    }
+    submit_change(connection, ClusterChange::Decommission { broker }, output)?;
+    if arguments.wait {
+        wait(&connection.discover()?, broker, output)?;
+    }
+    Ok(())
+}
+
 /// Waits until broker `id` has no replicas and no part in the controller quorum.
-pub(super) fn wait(brokers: &AdminClient, id: u32, output: &Output) -> Result<(), Failure> {
+fn wait(brokers: &AdminClient, id: u32, output: &Output) -> Result<(), Failure> {
     let progress = output.progress(Some(0), Unit::Steps);
     let mut total = 0;
     let mut absent_polls = 0;

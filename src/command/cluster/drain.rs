@@ -8,7 +8,7 @@ use corelog_api::operations;
 use corelog_client::admin::AdminClient;
 
 use super::wait::{find_broker, stop_problem};
-use super::{DrainArguments, status};
+use super::{DrainArguments, status, submit_change};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::units::counted;
@@ -21,9 +21,17 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the command waits for a reason not to stop the broker to pass, such as a leader transfer.
 const BLOCKER_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) fn drain(arguments: &DrainArguments, output: &Output) -> Result<(), Failure> {
-    let brokers = arguments.target.connection.discover()?;
+pub(super) fn run(arguments: &DrainArguments, output: &Output) -> Result<(), Failure> {
+    let connection = &arguments.target.connection;
     let id = arguments.target.broker;
+    if arguments.cancel {
+        return submit_change(
+            connection,
+            ClusterChange::CancelDrain { broker: id },
+            output,
+        );
+    }
+    let brokers = connection.discover()?;
     if !arguments.force {
         let remedy = "Nothing was changed; see `corelog cluster health`, or use --force to move the leaders anyway";
         check_stoppable(&brokers, id, remedy)?;
@@ -38,7 +46,7 @@ pub(super) fn drain(arguments: &DrainArguments, output: &Output) -> Result<(), F
         output.note(&format!("warning: {problem}"));
     }
     output.result(&status, |_| {
-        format!("broker {id} is drained; undo with `corelog cluster undrain {id}`")
+        format!("broker {id} is drained; undo with `corelog cluster drain {id} --cancel`")
     })
 }
 

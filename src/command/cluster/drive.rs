@@ -52,11 +52,12 @@ pub enum DriveCommand {
         /// Start the drain without waiting for its end.
         #[arg(long)]
         no_wait: bool,
+        /// End the drain, so that the drive receives replicas again.
+        #[arg(long, conflicts_with = "no_wait")]
+        cancel: bool,
         #[command(flatten)]
         target: DriveArguments,
     },
-    /// Let a drained drive receive replicas again.
-    Undrain(DriveArguments),
     /// Move a replica to another drive of its broker. Naming its current drive cancels a move.
     MoveReplica(MoveArguments),
 }
@@ -117,9 +118,17 @@ pub(super) fn run(command: &DriveCommand, output: &Output) -> Result<(), Failure
                 None => output.list(&list.drives, drive_table),
             }
         }
-        DriveCommand::Drain { no_wait, target } => drain(target, *no_wait, output),
-        DriveCommand::Undrain(target) => {
-            let change = DriveChange::Undrain {
+        DriveCommand::Drain {
+            cancel: false,
+            no_wait,
+            target,
+        } => drain(target, *no_wait, output),
+        DriveCommand::Drain {
+            cancel: true,
+            target,
+            ..
+        } => {
+            let change = DriveChange::CancelDrain {
                 broker: target.broker,
                 drive: target.drive.clone(),
             };

@@ -72,7 +72,7 @@ fn racing_workers_share_one_subscription_that_follows_its_source() {
         [leader(&fixture, "orders"), leader(&fixture, RETRY_TOPIC)],
         [source_leader, other]
     );
-    change(json!({ "change": "uncordon", "broker": source_leader }));
+    change(json!({ "change": "cancel_cordon", "broker": source_leader }));
     wait::until("the leaders are together", || {
         leader(&fixture, "orders") == leader(&fixture, RETRY_TOPIC)
     });

@@ -239,7 +239,7 @@ fn drives_are_administered_through_another_broker() {
     let id = describe(other, &second).id;
     drive_command(other, &format!("drain 1 {id}")).unwrap();
     assert_eq!(describe(other, &first).partitions, [0, 1, 2, 3]);
-    drive_command(other, &format!("undrain 1 {id}")).unwrap();
+    drive_command(other, &format!("drain 1 {id} --cancel")).unwrap();
     move_replica(other, 2, &second);
     assert_eq!(describe(other, &second).partitions, [2]);
     for (arguments, message) in [

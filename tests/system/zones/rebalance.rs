@@ -55,7 +55,7 @@ fn start_unbalanced() -> TestCluster {
             .all(|status| status.is_some_and(|status| status["brokers"][3]["state"] == "cordoned"))
     });
     cluster.create_topic(TOPIC, 4).unwrap();
-    run(broker, "uncordon 4");
+    run(broker, "cordon 4 --cancel");
     cluster
 }
 

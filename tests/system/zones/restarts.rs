@@ -21,7 +21,9 @@ use super::{PARTITIONS, TOPIC, print_longest_gap, start_cluster};
 
 fn cluster_command(zones: &TestCluster, command: &str, index: usize) {
     let output = Command::new(binary().unwrap())
-        .args(["cluster", command, &(index + 1).to_string()])
+        .arg("cluster")
+        .args(command.split(' '))
+        .arg((index + 1).to_string())
         .args(["--http", &zones.brokers[0].http_address()])
         .output()
         .unwrap();
@@ -123,8 +125,10 @@ fn drain_redirects_kafka_clients_and_fails_no_http_publish() {
             zones.status().unwrap()["brokers"][index]["state"],
             "drained"
         );
-        assert_eq!(broker.counter("corelog_broker_drained").unwrap(), 1);
-        cluster_command(&zones, "undrain", index);
+        let metrics = broker.http().unwrap().request("GET", "/metrics", b"");
+        let metrics = String::from_utf8(metrics.unwrap().body.to_vec()).unwrap();
+        assert!(metrics.contains("corelog_broker_state{state=\"drained\"} 1"));
+        cluster_command(&zones, "drain --cancel", index);
         wait_until_leader(&zones, index);
         println!(
             "broker {} named {hint}; failed publishes: {failures:?}",
@@ -339,7 +343,7 @@ fn drain_and_stop_fail_repeat_and_reorder_no_message() {
         let operations = scope.spawn(|| {
             for index in 0..3 {
                 cluster_command(&zones, "drain", index);
-                cluster_command(&zones, "undrain", index);
+                cluster_command(&zones, "drain --cancel", index);
             }
             assert!(zones.brokers[1].stop().unwrap().success());
         });

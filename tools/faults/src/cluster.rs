@@ -330,8 +330,8 @@ impl Cluster {
             self.needs_restart.set(None);
         }
         for broker in self.wait_until_healthy().await? {
-            let uncordon = operations::change_cluster(&ClusterChange::Uncordon { broker });
-            self.operator(1).call(&uncordon).await?;
+            let cancel = operations::change_cluster(&ClusterChange::CancelCordon { broker });
+            self.operator(1).call(&cancel).await?;
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ pub enum Applied {
     Nothing,
     /// The cluster's feature level was set.
     FeatureLevel(FeatureLevel),
-    /// A broker registered, or its addresses, zone, pool, cordon or fencing changed.
+    /// A broker registered, or its addresses, zone, pool, mode or fencing changed.
     Broker(BrokerId),
     /// A broker has a new incarnation, which affects all partitions that it led.
     BrokerStarted(BrokerId),
@@ -221,16 +221,14 @@ impl Image {
                 keeps_last_voter,
             } => self.mark_log_lost(*partition, *log_id, *keeps_last_voter),
             MetadataRecord::LossAccepted(loss) => self.accept_loss(loss),
-            MetadataRecord::BrokerCordoned {
-                broker,
-                cordoned,
-                draining,
-            } => {
+            MetadataRecord::BrokerModeChanged { broker, from, to } => {
                 let entry = self.brokers.get_mut(broker);
                 let entry = entry.ok_or(ApplyError::UnknownBroker(*broker))?;
-                entry.cordoned = *cordoned;
-                // A cordon that was planned before a decommission must not cancel it.
-                entry.draining = *cordoned && (*draining || entry.draining);
+                // Another command was applied first. A cordon, for example, must not end a concurrent decommission.
+                if entry.mode != *from {
+                    return Ok(Applied::Nothing);
+                }
+                entry.mode = *to;
                 Ok(Applied::Broker(*broker))
             }
             MetadataRecord::BrokerStopping {
@@ -250,12 +248,6 @@ impl Image {
                 incarnation,
                 cause,
             } => self.set_demotion(*broker, *incarnation, *cause),
-            MetadataRecord::BrokerDrained { broker, drained } => {
-                let entry = self.brokers.get_mut(broker);
-                let entry = entry.ok_or(ApplyError::UnknownBroker(*broker))?;
-                entry.drained = *drained;
-                Ok(Applied::Broker(*broker))
-            }
             MetadataRecord::BrokerPoolChanged { broker, pool } => {
                 let entry = self.brokers.get_mut(broker);
                 let entry = entry.ok_or(ApplyError::UnknownBroker(*broker))?;
@@ -307,13 +299,11 @@ impl Image {
                     addresses: registered.addresses.clone(),
                     feature_levels: registered.feature_levels,
                     incarnation: None,
-                    cordoned: false,
-                    draining: false,
+                    mode: crate::BrokerMode::Active,
                     fenced: false,
                     pool: None,
                     last_core_move: None,
                     stopping: false,
-                    drained: false,
                     demotion: None,
                     leader_count: 0,
                     replicas_per_core: alloc::vec![0; usize::from(registered.cores)],

@@ -36,9 +36,9 @@ impl Image {
         self.registry.check(author, change)?;
         if let Some(pool) = change.tenant_patch().and_then(|patch| patch.pool.as_ref())
             && !pool.is_empty()
-            && self
-                .brokers()
-                .all(|(_, broker)| broker.draining || broker.pool.as_ref() != Some(pool))
+            && self.brokers().all(|(_, broker)| {
+                broker.is_decommissioning() || broker.pool.as_ref() != Some(pool)
+            })
         {
             let detail =
                 format!("pool {pool} has no brokers; add them with `corelog cluster set-pool`");

@@ -32,6 +32,7 @@ use corelog_base::invariants::{Checker, invariant, invariant_eq};
 use minicbor::{Decode, Encode};
 
 use self::recoveries::Recovery;
+use crate::BrokerMode;
 use crate::settings::{GroupConfig, Partitioner, StoredConfig, TopicSettings};
 use crate::share::Subscription;
 use crate::slot_map::SlotMap;
@@ -114,12 +115,9 @@ pub struct Broker {
     /// The latest incarnation, or `None` before the first start.
     #[n(3)]
     pub incarnation: Option<IncarnationId>,
-    /// Whether the broker is avoided for new replicas and leaders.
+    /// The operation that an operator has started on the broker.
     #[n(4)]
-    pub cordoned: bool,
-    /// Whether the broker's replicas are being moved to other brokers. Implies `cordoned`.
-    #[n(5)]
-    pub draining: bool,
+    pub mode: BrokerMode,
     /// Whether the latest incarnation's session has ended, so that the broker is considered down.
     #[n(6)]
     pub fenced: bool,
@@ -138,9 +136,6 @@ pub struct Broker {
     /// Whether the latest incarnation has begun a controlled shutdown.
     #[cbor(n(10), skip_if = "encoding::is_false")]
     pub stopping: bool,
-    /// Whether an operator keeps leaders off the broker. It keeps its replicas.
-    #[cbor(n(11), skip_if = "encoding::is_false")]
-    pub drained: bool,
     /// Why the controller has demoted the latest incarnation, if it has.
     #[n(12)]
     pub demotion: Option<crate::DemotionCause>,
@@ -319,7 +314,20 @@ impl Broker {
         if self.demotion.is_some() {
             return Some(LeaderExclusion::Demoted);
         }
-        self.drained.then_some(LeaderExclusion::Drained)
+        (self.mode == BrokerMode::Drained).then_some(LeaderExclusion::Drained)
+    }
+
+    /// Whether the broker is avoided for new replicas and leaders, as it also is during a decommission.
+    pub fn is_cordoned(&self) -> bool {
+        matches!(
+            self.mode,
+            BrokerMode::Cordoned | BrokerMode::Decommissioning
+        )
+    }
+
+    /// Whether the broker's replicas are being moved to other brokers, or have been.
+    pub fn is_decommissioning(&self) -> bool {
+        self.mode == BrokerMode::Decommissioning
     }
 
     /// The number of cores.
@@ -332,9 +340,9 @@ impl Broker {
         self.replicas_per_core.iter().sum()
     }
 
-    /// Whether the broker is fully drained and shut down.
+    /// Whether the broker has given up all its replicas and is shut down.
     pub fn is_decommissioned(&self) -> bool {
-        self.draining && self.fenced && self.replica_count() == 0
+        self.is_decommissioning() && self.fenced && self.replica_count() == 0
     }
 
     /// The number of partitions whose current or most recent leader is this broker.

@@ -27,7 +27,9 @@ pub enum FailureDomain<'a> {
 
 impl Image {
     fn staying_brokers(&self) -> impl Iterator<Item = &Broker> {
-        self.brokers.values().filter(|broker| !broker.draining)
+        self.brokers
+            .values()
+            .filter(|broker| !broker.is_decommissioning())
     }
 
     /// The number of zones with a broker that is not being decommissioned.

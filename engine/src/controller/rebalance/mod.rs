@@ -135,7 +135,7 @@ impl Rebalancer {
         let ids = || {
             view.image
                 .brokers()
-                .filter(|(_, broker)| !broker.cordoned)
+                .filter(|(_, broker)| !broker.is_cordoned())
                 .map(|(id, _)| id)
         };
         let restarting =
@@ -188,7 +188,9 @@ impl Rebalancer {
         // The replicas of such a broker will return or be replaced, which changes the balance.
         let is_changing = view.image.brokers().any(|(id, broker)| {
             broker.replica_count() > 0
-                && (broker.draining || !view.is_live(id) || view.exclusion(id).is_some())
+                && (broker.is_decommissioning()
+                    || !view.is_live(id)
+                    || view.exclusion(id).is_some())
         });
         if is_changing {
             self.uneven_since = None;
@@ -289,11 +291,11 @@ impl Controller {
             image
                 .brokers()
                 .map(|(_, broker)| broker)
-                .filter(|broker| !broker.draining)
+                .filter(|broker| !broker.is_decommissioning())
         };
         let has_choice = brokers().count() > image.zone_count();
         let has_new_broker = image.brokers().any(|(id, broker)| {
-            !broker.fenced && !broker.cordoned && !term.rebalancer.brokers.contains(&id)
+            !broker.fenced && !broker.is_cordoned() && !term.rebalancer.brokers.contains(&id)
         });
         if has_choice && has_new_broker && term.rebalancer.waits_for.is_none() {
             return Some(PROGRESS_INTERVAL_MS);

@@ -1,5 +1,6 @@
 //! Admin commands and their responses.
 
+use alloc::format;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -7,7 +8,7 @@ use super::three_brokers;
 use super::world::{Faults, World};
 use crate::controller::{AdminCommand, TopicChange, TopicDefaults, change_topic};
 use crate::ids::{BrokerId, Offset, PartitionId, PartitionIndex, TopicId};
-use crate::metadata::VoterSet;
+use crate::metadata::{BrokerMode, VoterSet};
 use crate::rejection::Rejection;
 
 /// Submits a command, asserts that it fails without changing the metadata, and returns the
@@ -128,7 +129,7 @@ fn cordoned_broker_gets_no_replicas_or_leaders() {
     });
     world.run(20);
     assert_eq!(world.responses[&command], Ok(()));
-    assert!(!world.image.broker(BrokerId(2)).unwrap().cordoned);
+    assert!(!world.image.broker(BrokerId(2)).unwrap().is_cordoned());
 }
 
 /// Starts to move a replica from broker 3 to broker 4. In a scripted world, the learner never catches up.
@@ -302,10 +303,55 @@ fn concurrent_cordon_does_not_cancel_a_decommission() {
     let mut world = World::new(&["a", "b"]);
     let broker = BrokerId(2);
     world.submit(AdminCommand::Decommission(broker));
-    for cordoned in [true, false] {
-        world.submit(AdminCommand::Cordon { broker, cordoned });
+    let cordoned = true;
+    world.submit(AdminCommand::Cordon { broker, cordoned });
+    world.run(50);
+    assert!(world.image.broker(broker).unwrap().is_decommissioning());
+}
+
+#[test]
+fn each_operation_on_a_broker_ends_only_with_its_own_cancellation() {
+    let broker = BrokerId(2);
+    let cordon = |cordoned| AdminCommand::Cordon { broker, cordoned };
+    let drain = |drained| AdminCommand::Drain { broker, drained };
+    let operations = [
+        (BrokerMode::Cordoned, cordon(true), cordon(false)),
+        (BrokerMode::Drained, drain(true), drain(false)),
+        (
+            BrokerMode::Decommissioning,
+            AdminCommand::Decommission(broker),
+            AdminCommand::CancelDecommission(broker),
+        ),
+    ];
+    let run = |world: &mut World, command: &AdminCommand| {
+        let id = world.submit(command.clone());
         world.run(50);
-        assert_eq!(world.image.broker(broker).unwrap().draining, cordoned);
+        let mode = world.image.broker(broker).unwrap().mode;
+        world.responses[&id].clone().map(|()| mode)
+    };
+    for (mode, start, cancel) in &operations {
+        let mut world = World::new(&["a", "b"]);
+        assert_eq!(run(&mut world, start), Ok(*mode));
+        let remedy = format!("`corelog cluster {} 2 --cancel`", mode.command().unwrap());
+        for (other, other_start, other_cancel) in &operations {
+            if other == mode {
+                continue;
+            }
+            let detail = run(&mut world, other_cancel).unwrap_err().detail;
+            assert!(detail.starts_with(&format!("broker 2 is {mode};")));
+            assert!(detail.ends_with(&remedy), "{detail}");
+            if *other != BrokerMode::Decommissioning {
+                assert_eq!(run(&mut world, other_start).unwrap_err().detail, detail);
+            }
+        }
+        for _ in 0..2 {
+            assert_eq!(run(&mut world, cancel), Ok(BrokerMode::Active));
+        }
+        assert_eq!(run(&mut world, start), Ok(*mode));
+        assert_eq!(
+            run(&mut world, &AdminCommand::Decommission(broker)),
+            Ok(BrokerMode::Decommissioning)
+        );
     }
 }
 

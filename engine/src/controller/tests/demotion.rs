@@ -8,7 +8,7 @@ use crate::disk::DiskLevel;
 use crate::drive::DriveIndex;
 use crate::ids::{BrokerId, PartitionId};
 use crate::metadata::DemotionCause::{self, HungDisk, LossyNetwork, SlowDisk, StalledCore};
-use crate::metadata::{ClusterConfigChange, MetadataRecord};
+use crate::metadata::{BrokerMode, ClusterConfigChange, MetadataRecord};
 use crate::partition::protocol::ReplicaReport;
 use crate::vitals::{
     ClusterVitals, DiskProbe, DriveSample, LossyLinks, Sample, Segments, VitalsHistory,
@@ -295,10 +295,13 @@ fn evacuation_prefers_a_disk_with_space() {
         cluster.run(2, &[]);
         let epoch = |cluster: &Cluster| cluster.world.partition(cluster.partition).leader_epoch.0;
         let before = epoch(&cluster);
-        cluster.world.append(vec![MetadataRecord::BrokerDrained {
-            broker: BrokerId(1),
-            drained: true,
-        }]);
+        cluster
+            .world
+            .append(vec![MetadataRecord::BrokerModeChanged {
+                broker: BrokerId(1),
+                from: BrokerMode::Active,
+                to: BrokerMode::Drained,
+            }]);
         cluster.run(10, &[]);
         assert_eq!(cluster.leader(), Some(other));
         assert_eq!(epoch(&cluster), before + 1);
@@ -324,18 +327,18 @@ fn balancing_moves_no_leader_to_a_full_disk() {
 #[test]
 fn evacuated_leader_returns_only_to_a_disk_with_space() {
     let mut cluster = Cluster::new(1);
-    let drain = |cluster: &mut Cluster, drained| {
+    let change_mode = |cluster: &mut Cluster, from, to| {
         let broker = BrokerId(1);
-        let record = MetadataRecord::BrokerDrained { broker, drained };
+        let record = MetadataRecord::BrokerModeChanged { broker, from, to };
         cluster.world.append(vec![record]);
     };
     let epoch = |cluster: &Cluster| cluster.world.partition(cluster.partition).leader_epoch;
-    drain(&mut cluster, true);
+    change_mode(&mut cluster, BrokerMode::Active, BrokerMode::Drained);
     cluster.run(5, &[]);
     cluster.full_disks = vec![1];
     cluster.run(1, &[]);
     let evacuated = epoch(&cluster);
-    drain(&mut cluster, false);
+    change_mode(&mut cluster, BrokerMode::Drained, BrokerMode::Active);
     cluster.run(30, &[]);
     assert_eq!(epoch(&cluster), evacuated);
     cluster.full_disks.clear();

@@ -7,7 +7,7 @@ use super::three_brokers;
 use super::world::World;
 use crate::controller::{AdminCommand, ControllerSettings};
 use crate::ids::BrokerId;
-use crate::metadata::MetadataRecord;
+use crate::metadata::{BrokerMode, MetadataRecord};
 
 /// Three brokers that lead `each` partitions.
 fn cluster(each: usize) -> World {
@@ -141,8 +141,11 @@ fn drained_broker_gets_leaders_of_each_topic_from_a_restarted_controller() {
     world.run(3_000);
     assert_eq!(counts(&world)[0], 0);
     let broker = BrokerId(1);
-    let drained = false;
-    world.append(vec![MetadataRecord::BrokerDrained { broker, drained }]);
+    world.append(vec![MetadataRecord::BrokerModeChanged {
+        broker,
+        from: BrokerMode::Drained,
+        to: BrokerMode::Active,
+    }]);
     world.run(3_000);
     assert_eq!(counts(&world), [4, 4, 4]);
     let returned = events

@@ -16,7 +16,9 @@ use crate::load::DiskSpace;
 use crate::metadata::settings::{
     NEW_TOPIC_RETENTION_MS, SEGMENT_MS_DEFAULT, Setting, TimestampType,
 };
-use crate::metadata::{Durability, Image, MetadataRecord, OFFSETS_TOPIC, Partition, Partitioner};
+use crate::metadata::{
+    BrokerMode, Durability, Image, MetadataRecord, OFFSETS_TOPIC, Partition, Partitioner,
+};
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::DEFAULT_TENANT;
 
@@ -168,12 +170,15 @@ fn cordoned_broker_gets_only_required_replicas_and_no_leaders() {
         apply_all(&mut image, &records);
     }
     let mut ids = sequential_ids();
-    let cordon = |draining| MetadataRecord::BrokerCordoned {
+    let change = |from, to| MetadataRecord::BrokerModeChanged {
         broker: BrokerId(3),
-        cordoned: true,
-        draining,
+        from,
+        to,
     };
-    apply_all(&mut image, &[cordon(false)]);
+    apply_all(
+        &mut image,
+        &[change(BrokerMode::Active, BrokerMode::Cordoned)],
+    );
     let mut unreplicated = request("one-copy", 6);
     unreplicated.replication_factor = 1;
     create(&mut image, &unreplicated, &mut ids);
@@ -182,7 +187,10 @@ fn cordoned_broker_gets_only_required_replicas_and_no_leaders() {
     assert_eq!(image.replicas_on(BrokerId(3)).count(), 6);
     let is_led = |(_, partition): (_, &Partition)| partition.leader == BrokerId(3);
     assert!(!image.partitions().any(is_led));
-    apply_all(&mut image, &[cordon(true)]);
+    apply_all(
+        &mut image,
+        &[change(BrokerMode::Cordoned, BrokerMode::Decommissioning)],
+    );
     let planned = plan(&image, &request("later", 1), &mut ids).unwrap();
     assert_eq!(planned.replication_factor, 2);
 }
@@ -511,10 +519,10 @@ fn added_partitions_require_a_zone_for_each_replica() {
     let mut ids = sequential_ids();
     create(&mut image, &request("orders", 1), &mut ids);
     let id = image.topics().next().unwrap().id;
-    let decommissioned = MetadataRecord::BrokerCordoned {
+    let decommissioned = MetadataRecord::BrokerModeChanged {
         broker: BROKER,
-        cordoned: true,
-        draining: true,
+        from: BrokerMode::Active,
+        to: BrokerMode::Decommissioning,
     };
     apply_all(&mut image, &[decommissioned]);
     let error = add_partitions(&image, id, 2, &TopicDefaults::default(), &mut ids).unwrap_err();

@@ -17,7 +17,7 @@ use crate::metadata::record::{
 };
 use crate::metadata::settings::{KeyOrder, Partitioner, TimestampType, TopicSettings};
 use crate::metadata::{
-    ClusterConfigChange, Durability, ElectionStarted, FeatureLevel, FeatureRange,
+    BrokerMode, ClusterConfigChange, Durability, ElectionStarted, FeatureLevel, FeatureRange,
     GroupConfigChange, Image, LeaderAssigned, LossAccepted, RedriveChange, SubscriptionCreated,
     TopicTag,
 };
@@ -27,6 +27,15 @@ use crate::tenant::{Quota, RegistryChange, Role};
 /// Uses few distinct ids, so that records often refer to the same entities.
 fn id() -> impl Strategy<Value = [u8; 16]> {
     (0_u8..6).prop_map(|byte| [byte; 16])
+}
+
+fn broker_mode() -> impl Strategy<Value = BrokerMode> {
+    prop_oneof![
+        3 => Just(BrokerMode::Active),
+        1 => Just(BrokerMode::Cordoned),
+        1 => Just(BrokerMode::Drained),
+        1 => Just(BrokerMode::Decommissioning),
+    ]
 }
 
 fn broker() -> impl Strategy<Value = BrokerId> {
@@ -183,7 +192,6 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
             let cause = is_sick.then_some(crate::metadata::DemotionCause::SlowDisk);
             MetadataRecord::BrokerDemoted { broker, incarnation: IncarnationId(incarnation), cause }
         }),
-        1 => (broker(), any::<bool>()).prop_map(|(broker, drained)| MetadataRecord::BrokerDrained { broker, drained }),
         1 => (broker(), any::<[u8; 16]>()).prop_map(|(broker, id)| MetadataRecord::BrokerStopping { broker, incarnation: IncarnationId(id) }),
         1 => (partition_id(), any::<bool>()).prop_map(|(id, pins)| {
             if pins { MetadataRecord::PartitionPinned(id) } else { MetadataRecord::PartitionsUnpinned }
@@ -195,8 +203,8 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
             1 => MetadataRecord::ReplicationReached { topic, factor },
             _ => MetadataRecord::RebalanceChanged { from: Default::default(), to: crate::metadata::RebalanceState::Running },
         }),
-        1 => (broker(), any::<bool>(), any::<bool>()).prop_map(|(broker, cordoned, draining)| {
-            MetadataRecord::BrokerCordoned { broker, cordoned, draining }
+        2 => (broker(), broker_mode(), broker_mode()).prop_map(|(broker, from, to)| {
+            MetadataRecord::BrokerModeChanged { broker, from, to }
         }),
         1 => (broker(), id(), any::<bool>()).prop_map(|(broker, incarnation, fenced)| {
             MetadataRecord::BrokerFenced { broker, incarnation: IncarnationId(incarnation), fenced }

@@ -142,10 +142,10 @@ fn initial_records() -> Vec<MetadataRecord> {
             log_id: learner,
             keeps_last_voter: false,
         },
-        Record::BrokerCordoned {
+        Record::BrokerModeChanged {
             broker,
-            cordoned: true,
-            draining: false,
+            from: BrokerMode::Active,
+            to: BrokerMode::Cordoned,
         },
         Record::BrokerFenced {
             broker,
@@ -555,9 +555,10 @@ fn operation_records() -> (Vec<MetadataRecord>, Image) {
             incarnation,
             cause: Some(DemotionCause::SlowDisk),
         },
-        Record::BrokerDrained {
+        Record::BrokerModeChanged {
             broker,
-            drained: true,
+            from: BrokerMode::Cordoned,
+            to: BrokerMode::Drained,
         },
         Record::BrokerStopping {
             broker,

@@ -4,7 +4,7 @@ use corelog_engine::controller::{self, BrokerStart, TopicDefaults, TopicRequest}
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, IncarnationId};
-use corelog_engine::metadata::Image;
+use corelog_engine::metadata::{BrokerMode, Image, MetadataRecord};
 use corelog_engine::tenant::DEFAULT_TENANT;
 
 use super::json;
@@ -134,6 +134,22 @@ fn cluster(zones: &[&str]) -> (Image, ClusterView) {
 
 fn evaluate(image: &Image, view: &ClusterView) -> serde_json::Value {
     json(&ClusterHealth::evaluate(BrokerId(1), image, view).response())
+}
+
+#[test]
+fn health_names_a_drained_broker_and_the_command_that_ends_the_drain() {
+    let (mut image, view) = cluster(&["a", "b", "c"]);
+    let drain = MetadataRecord::BrokerModeChanged {
+        broker: BrokerId(2),
+        from: BrokerMode::Active,
+        to: BrokerMode::Drained,
+    };
+    image.apply(&drain).unwrap();
+    let health = evaluate(&image, &view);
+    assert_eq!(health["status"], "healthy");
+    assert_eq!(health["problems"][0], "broker 2 is drained");
+    let remedy = health["remedies"][0].as_str().unwrap();
+    assert!(remedy.contains("`corelog cluster drain 2 --cancel`"));
 }
 
 #[test]

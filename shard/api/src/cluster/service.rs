@@ -235,11 +235,11 @@ impl Cluster<'_> {
             AdminCommand::Unpin(partition) => ("unpin", name(partition)),
             AdminCommand::CancelMoves { partition } => ("cancel_moves", name(partition)),
             AdminCommand::Cordon { broker, cordoned } => (
-                if *cordoned { "cordon" } else { "uncordon" },
+                if *cordoned { "cordon" } else { "cancel_cordon" },
                 format!("broker {broker}"),
             ),
             AdminCommand::Drain { broker, drained } => (
-                if *drained { "drain" } else { "undrain" },
+                if *drained { "drain" } else { "cancel_drain" },
                 format!("broker {broker}"),
             ),
             AdminCommand::SetPool { broker, pool } => (
@@ -259,6 +259,9 @@ impl Cluster<'_> {
                 ),
             ),
             AdminCommand::Decommission(broker) => ("decommission", format!("broker {broker}")),
+            AdminCommand::CancelDecommission(broker) => {
+                ("cancel_decommission", format!("broker {broker}"))
+            }
             AdminCommand::UnsafeRecover {
                 partition,
                 survivors,

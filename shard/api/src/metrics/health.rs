@@ -4,11 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_api::Open;
+use corelog_api::cluster::BrokerState;
 use corelog_engine::cluster_clock::ClockStatus;
 use corelog_engine::health::{ClusterView, DriveHealth};
 use corelog_engine::metadata::DemotionCause;
 use corelog_engine::metadata::RebalanceState;
 use corelog_engine::rejection::Rejection;
+use corelog_net::http::cluster::broker_state;
 use corelog_runtime::timeout;
 
 use super::exposition::Exposition;
@@ -28,8 +31,8 @@ pub(super) struct HealthMetrics {
     pub(super) brokers: usize,
     pub(super) offline_brokers: usize,
     pub(super) rebalance: RebalanceState,
-    pub(super) is_drained: bool,
-    pub(super) is_stopping: bool,
+    /// `None` until this broker has registered.
+    pub(super) state: Option<BrokerState>,
     pub(super) feature_level: u32,
     pub(super) is_upgrade_pending: bool,
     pub(super) stored_settings: usize,
@@ -53,8 +56,9 @@ impl HealthMetrics {
                 is_controller: view.controller == Some(shard.settings().broker),
                 sickness: view.demoted.get(&local).copied().or(hung_disk),
                 clock: view.clocks.get(&local).copied().unwrap_or_default(),
-                is_drained: image.broker(local).is_some_and(|broker| broker.drained),
-                is_stopping: shard.is_leaving(),
+                state: image
+                    .broker(local)
+                    .map(|broker| broker_state(image, &view, local, broker)),
                 brokers: brokers().count(),
                 rebalance: image.rebalance(),
                 offline_brokers: brokers()
@@ -174,16 +178,6 @@ impl HealthMetrics {
                 Some(self.stored_settings as u64),
             ),
             (
-                "corelog_broker_drained",
-                "1 if an operator keeps leaders off this broker",
-                Some(u64::from(self.is_drained)),
-            ),
-            (
-                "corelog_broker_stopping",
-                "1 while this broker hands over its leaders and stops",
-                Some(u64::from(self.is_stopping)),
-            ),
-            (
                 "corelog_rebalance_running",
                 "1 while replicas move to even out the brokers",
                 Some(u64::from(self.rebalance == RebalanceState::Running)),
@@ -197,6 +191,12 @@ impl HealthMetrics {
         for (name, help, value) in gauges {
             out.gauges(name, help, value.map(|value| (Vec::new(), value)))?;
         }
+        out.gauges(
+            "corelog_broker_state",
+            "1, with the state that the cluster's status shows for this broker",
+            self.state
+                .map(|state| (vec![("state", Open::Known(state).to_string())], 1_u64)),
+        )?;
         self.encode_vitals(out)?;
         out.thousandths(
             "corelog_clock_skew_seconds",

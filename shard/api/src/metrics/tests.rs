@@ -206,6 +206,7 @@ fn snapshot() -> Snapshot {
         },
         health: HealthMetrics {
             view: view.into(),
+            state: Some(corelog_api::cluster::BrokerState::Up),
             drives: vec![DriveHealth {
                 incoming_bytes: 0,
                 id: Default::default(),

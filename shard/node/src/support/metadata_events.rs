@@ -64,15 +64,11 @@ fn log_event(image: &Image, record: &MetadataRecord, applied: Applied) {
             // The health monitor logs it, also on a broker that cannot apply the record.
             (MetadataRecord::BrokerDemoted { .. }, _) => {}
             (MetadataRecord::BrokerStopping { .. }, _) => tracing::info!("broker {id} is stopping"),
-            (MetadataRecord::BrokerDrained { drained, .. }, _) => {
-                let state = if *drained { "drained" } else { "undrained" };
-                tracing::info!("broker {id} is {state}");
+            (MetadataRecord::BrokerModeChanged { to, .. }, _) => {
+                tracing::info!("broker {id} is {to}")
             }
             (_, Some(broker)) => {
-                let zone = &broker.zone;
-                let cordoned = broker.cordoned;
-                let draining = broker.draining;
-                tracing::info!(zone, cordoned, draining, "broker {id} registration updated");
+                tracing::info!(zone = broker.zone, "broker {id} registration updated")
             }
             (_, None) => {}
         },

@@ -133,7 +133,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "list_drives" => (Operator, Null),
         "change_drive" => (
             Operator,
-            json!({ "change": "undrain", "broker": 1, "drive": "0".repeat(32) }),
+            json!({ "change": "cancel_drain", "broker": 1, "drive": "0".repeat(32) }),
         ),
         "change_cluster" => (Operator, json!({ "change": "cordon", "broker": 3 })),
         "list_tenants" | "describe_tenant" | "describe_quotas" => {

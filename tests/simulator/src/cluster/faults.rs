@@ -58,9 +58,9 @@ pub enum Fault {
     Reassign,
     /// An operator starts or cancels a rebalance.
     Rebalance,
-    /// An operator cordons or uncordons a broker.
+    /// An operator cordons a broker, or cancels its cordon or decommission.
     Cordon,
-    /// An operator drains or undrains a broker.
+    /// An operator drains a broker, or cancels its drain.
     Drain,
     /// A broker announces its shutdown, and exits whether or not its leaders have moved.
     PlannedRestart,
@@ -294,10 +294,17 @@ impl World {
             Fault::Reassign => self.reassign_randomly(id)?,
             Fault::Cordon => {
                 let cordoned = self.rng.one_in(2);
-                self.submit_command(AdminCommand::Cordon {
-                    broker: id,
-                    cordoned,
-                })?;
+                let registered = self.consensus.image.broker(id);
+                let command = match registered {
+                    Some(broker) if broker.is_decommissioning() && !cordoned => {
+                        AdminCommand::CancelDecommission(id)
+                    }
+                    _ => AdminCommand::Cordon {
+                        broker: id,
+                        cordoned,
+                    },
+                };
+                self.submit_command(command)?;
             }
             Fault::Drain => {
                 let broker = id;

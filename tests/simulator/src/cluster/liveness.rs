@@ -13,7 +13,7 @@ use corelog_engine::disk::LogFile;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId};
 use corelog_engine::limits::BLOCK_BYTES;
 use corelog_engine::log::LogPhase;
-use corelog_engine::metadata::{MetadataRecord, Replica};
+use corelog_engine::metadata::{BrokerMode, MetadataRecord, Replica};
 use corelog_engine::request::{RequestId, Response};
 
 use super::clients::{Client, SCENARIO_CLIENT};
@@ -89,7 +89,7 @@ impl World {
         self.drain_store()
     }
 
-    /// Clears network and disk faults, and starts and uncordons every broker.
+    /// Clears network and disk faults, starts every broker, and cancels cordons and decommissions.
     pub fn clear_faults(&mut self) -> CheckResult {
         self.plan.disk_faults = DiskFaults::default();
         // Producers can queue a thousand segments of 8 KiB, which the slowest disks would take 200 s to close.
@@ -108,11 +108,16 @@ impl World {
             self.resume(id);
             self.clear_disk_faults(id)?;
             // A lost replica cannot be replaced if all other brokers in its zone are cordoned.
-            self.commit(MetadataRecord::BrokerCordoned {
-                broker: id,
-                cordoned: false,
-                draining: false,
-            });
+            if let Some(registered) = self.consensus.image.broker(id)
+                && registered.is_cordoned()
+            {
+                let from = registered.mode;
+                self.commit(MetadataRecord::BrokerModeChanged {
+                    broker: id,
+                    from,
+                    to: BrokerMode::Active,
+                });
+            }
             let broker = self.broker_mut(id);
             broker.stays_down = false;
             match &mut broker.incarnation {

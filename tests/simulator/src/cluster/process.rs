@@ -7,7 +7,7 @@ use corelog_engine::disk::LogFile;
 use corelog_engine::effect::{Effects, Event};
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::invariants::CheckSchedule;
-use corelog_engine::metadata::MetadataRecord;
+use corelog_engine::metadata::{BrokerMode, MetadataRecord};
 use corelog_engine::time::Wall;
 
 use super::broker::{Clock, Component, Core, Incarnation, Listener};
@@ -166,7 +166,10 @@ impl World {
         if self.in_liveness_phase
             && matches!(
                 record,
-                MetadataRecord::BrokerCordoned { cordoned: true, .. }
+                MetadataRecord::BrokerModeChanged {
+                    to: BrokerMode::Cordoned | BrokerMode::Decommissioning,
+                    ..
+                }
             )
         {
             return false;

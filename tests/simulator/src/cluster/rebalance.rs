@@ -3,7 +3,7 @@
 use corelog_engine::controller::ControllerEvent;
 use corelog_engine::ids::BrokerId;
 use corelog_engine::load::{DiskSpace, LogSizes};
-use corelog_engine::metadata::{MetadataRecord, RebalanceState};
+use corelog_engine::metadata::{BrokerMode, MetadataRecord, RebalanceState};
 
 use super::world::World;
 use crate::violation::CheckResult;
@@ -55,9 +55,12 @@ impl World {
         let process = self.broker(broker).incarnation.as_ref();
         if registered.stopping && process.map(|process| process.id) == registered.incarnation {
             self.kill(broker);
-        } else if registered.drained {
-            let drained = false;
-            self.commit(MetadataRecord::BrokerDrained { broker, drained });
+        } else if registered.mode == BrokerMode::Drained {
+            self.commit(MetadataRecord::BrokerModeChanged {
+                broker,
+                from: BrokerMode::Drained,
+                to: BrokerMode::Active,
+            });
         }
     }
 

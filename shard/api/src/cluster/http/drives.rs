@@ -31,7 +31,7 @@ pub(crate) async fn change_drive(context: &mut RequestContext) -> Result<HttpRes
     let service = &context.service;
     let (broker, drive, command) = match change {
         DriveChange::Drain { broker, drive } => (broker, drive, DriveCommand::Drain),
-        DriveChange::Undrain { broker, drive } => (broker, drive, DriveCommand::Undrain),
+        DriveChange::CancelDrain { broker, drive } => (broker, drive, DriveCommand::CancelDrain),
         DriveChange::MoveReplica {
             broker,
             drive,

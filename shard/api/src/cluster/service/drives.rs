@@ -118,7 +118,7 @@ impl Drives<'_> {
         let target = format!("drive {drive} of broker {broker}");
         let (operation, resource) = match command {
             DriveCommand::Drain => ("drain_drive", target),
-            DriveCommand::Undrain => ("undrain_drive", target),
+            DriveCommand::CancelDrain => ("cancel_drive_drain", target),
             DriveCommand::Receive(id) => {
                 let topic = self.service.audit_name(id.topic);
                 (

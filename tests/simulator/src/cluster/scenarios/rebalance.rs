@@ -62,16 +62,13 @@ fn new_brokers_fill(world: &mut World, variant: u64) -> CheckResult {
         "three brokers are empty",
         |world| replica_counts(world) == [4, 4, 4, 0, 0, 0],
     )?;
-    let uncordons = added.map(|broker| AdminCommand::Cordon {
-        broker,
-        cordoned: false,
-    });
-    world.submit_until(&uncordons, "the brokers accept replicas", |world| {
+    let cancellations = added.map(AdminCommand::CancelDecommission);
+    world.submit_until(&cancellations, "the brokers accept replicas", |world| {
         world
             .consensus
             .image
             .brokers()
-            .all(|(_, broker)| !broker.cordoned)
+            .all(|(_, broker)| !broker.is_cordoned())
     })?;
     world.submit_command(AdminCommand::Rebalance)?;
     world.run_until("a move starts", |world| replica_counts(world)[3] > 0)?;
