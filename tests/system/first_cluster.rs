@@ -112,6 +112,20 @@ fn account_of_the_broker_can_read_but_not_change_its_files() {
 }
 
 #[test]
+fn hosts_need_no_zones() {
+    let directory = Scratch::new("first-cluster").unwrap();
+    let output = run_in(
+        &directory,
+        "corelog cluster init a b c --no-object-store 2>&1; cat cluster/brokers/b/corelog.toml",
+    );
+    assert!(output.contains("broker_id = 2"), "{output}");
+    assert!(
+        !output.contains("zone =") && !output.contains("warning"),
+        "{output}"
+    );
+}
+
+#[test]
 fn later_runs_add_brokers_and_never_replace_a_secret() {
     let directory = Scratch::new("first-cluster").unwrap();
     let init = "corelog cluster init --owner $(id -u) --config-dir $PWD/etc --data-dirs $PWD/data";
@@ -147,6 +161,7 @@ fn later_runs_add_brokers_and_never_replace_a_secret() {
     for (arguments, expected) in [
         ("a=a b=b c=c", "pass --object-store-url"),
         ("a=a b=b --object-store-url bucket", "must start with"),
+        ("a=a b c=c --no-object-store", "b has no zone"),
         ("a=a a=b --no-object-store", "listed twice"),
         ("a=a ../b=b --no-object-store", "not a host name"),
         ("a=a b=b --no-object-store", "is not listed"),

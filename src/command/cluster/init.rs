@@ -21,9 +21,9 @@ const UNIT_DATA_DIR: &str = "/var/lib/corelog";
 /// Arguments of `init`.
 #[derive(Args, Debug)]
 pub struct InitArguments {
-    /// The brokers, such as broker-1.example=a. They get the ids from 1, in this order.
-    #[arg(value_name = "HOST=ZONE", required = true, num_args = 2.., value_parser = parse_broker)]
-    brokers: Vec<(String, String)>,
+    /// The brokers, such as broker-1.example=a. They get the ids from 1, in this order. Give all of them a zone, or none.
+    #[arg(value_name = "HOST[=ZONE]", required = true, num_args = 2.., value_parser = parse_broker)]
+    brokers: Vec<(String, Option<String>)>,
     /// Where to write the files. Existing files are kept, so a later run can add brokers.
     #[arg(short, long, default_value = "cluster")]
     directory: PathBuf,
@@ -60,16 +60,21 @@ pub struct InitArguments {
     peer_port: u16,
 }
 
-fn parse_broker(text: &str) -> Result<(String, String), String> {
-    let (host, zone) = text
-        .split_once('=')
-        .filter(|(_, zone)| !zone.is_empty() && !zone.contains([',', '=']))
-        .ok_or("expected HOST=ZONE, such as broker-1.example=a, with spaces between brokers")?;
+fn parse_broker(text: &str) -> Result<(String, Option<String>), String> {
+    let (host, zone) = match text.split_once('=') {
+        Some((host, zone)) => (host, Some(zone)),
+        None => (text, None),
+    };
+    if text.contains(',') || zone.is_some_and(|zone| zone.is_empty() || zone.contains('=')) {
+        return Err(String::from(
+            "expected HOST or HOST=ZONE, such as broker-1.example=a, with spaces between brokers",
+        ));
+    }
     let endpoint = Endpoint::new(host, 0)?;
     if endpoint.is_wildcard() {
         return Err(format!("other machines cannot connect to {host}"));
     }
-    Ok((endpoint.host, zone.to_owned()))
+    Ok((endpoint.host, zone.map(str::to_owned)))
 }
 
 impl InitArguments {
@@ -79,6 +84,14 @@ impl InitArguments {
                 "large payloads and tiered topics need a store that all brokers share; pass \
                  --object-store-url, or --no-object-store to do without them",
             ));
+        }
+        // A broker without a zone would share the default zone with others by accident.
+        if self.brokers.iter().any(|(_, zone)| zone.is_some())
+            && let Some((host, _)) = self.brokers.iter().find(|(_, zone)| zone.is_none())
+        {
+            return Err(Failure::usage(format!(
+                "{host} has no zone, but other hosts do; write {host}=ZONE, or omit all zones"
+            )));
         }
         let secret_store_options = self.object_store_options_file.as_ref().map(|path| {
             fs::read_to_string(path)
@@ -174,10 +187,15 @@ The install script sets the owners and modes with which the account {owner} can 
 fn warnings(plan: &ClusterPlan) -> Vec<String> {
     let mut warnings = Vec::new();
     let zones = BTreeSet::from_iter(plan.brokers.iter().map(|broker| &broker.zone));
-    if zones.len() < 3 {
+    // In a cluster with one zone, replicas are spread over the brokers instead.
+    let (count, domain) = match zones.len() {
+        1 => (plan.brokers.len(), "broker"),
+        count => (count, "zone"),
+    };
+    if count < 3 {
         warnings.push(format!(
-            "the brokers are in {}; a cluster needs three to stay available when a broker fails",
-            counted(zones.len(), "zone")
+            "the cluster has {}; it needs three to stay available when a broker fails",
+            counted(count, domain)
         ));
     }
     let store_url = plan.store_url.as_deref();

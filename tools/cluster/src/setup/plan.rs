@@ -18,8 +18,8 @@ pub struct PlannedBroker {
     pub id: u32,
     /// A valid host name or IP address, without brackets.
     pub host: String,
-    /// The availability zone.
-    pub zone: String,
+    /// The availability zone, or `None` in a cluster without zones.
+    pub zone: Option<String>,
 }
 
 /// A cluster to set up. In a directory, `{host}` stands for the host of each broker.
@@ -93,9 +93,9 @@ impl ClusterPlan {
         let listen_host = host.parse::<IpAddr>().map_or("0.0.0.0", |_| host);
         let file = |name| self.config_file(broker, name);
         let others = self.brokers.iter().filter(|other| *other != broker);
-        let mut lines = vec![
-            setting("broker_id", broker.id),
-            setting("zone", broker.zone.as_str()),
+        let mut lines = vec![setting("broker_id", broker.id)];
+        lines.extend(broker.zone.as_deref().map(|zone| setting("zone", zone)));
+        lines.extend([
             match self.data_dirs_of(broker).as_slice() {
                 [only] => setting("data_dir", only.as_str()),
                 several => setting("data_dirs", several),
@@ -115,7 +115,7 @@ impl ClusterPlan {
             setting("cluster_secret_file", file("secret")),
             setting("peer_tls", "required"),
             setting("peer_tls_ca_file", file("ca.pem")),
-        ];
+        ]);
         if let Some(url) = &self.store_url {
             lines.push("\n# Large payloads and tiered topics\n".to_owned());
             lines.push(setting("object_store_url", url.as_str()));
