@@ -48,7 +48,7 @@ enum Command {
     #[command(subcommand)]
     Topic(command::topic::TopicCommand),
     /// List the topics, like `corelog topic list`.
-    Ls(command::topic::ListArguments),
+    Ls(corelog_cli::http_client::ConnectionArguments),
     /// Publish arguments, or the lines of a file or standard input, as records.
     #[command(visible_alias = "produce")]
     Publish(command::publish::PublishArguments),
@@ -135,9 +135,7 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Dev(arguments) => command::broker::dev(&arguments, output),
         Command::Serve(arguments) => command::broker::serve(arguments, output),
         Command::Topic(command) => command::topic::run(&command, output),
-        Command::Ls(arguments) => {
-            command::topic::run(&command::topic::TopicCommand::List(arguments), output)
-        }
+        Command::Ls(connection) => command::topic::list(&connection, output),
         Command::Publish(arguments) => command::publish::run(&arguments, output),
         Command::Consume(arguments) => command::consume::run(&arguments, output),
         Command::Search(arguments) => command::search::run(&arguments, output),

@@ -119,22 +119,20 @@ class KafkaProtocolSystem(System):
 
     def try_create(self, topic):
         """Creates the topic. Deletes it and returns False if a broker leads no partition, which would skew failover times."""
-        bootstrap = ["--bootstrap", self.bootstrap()]
         size = RETENTION_BYTES // self.topics[topic]
         settings = {"retention.bytes": size, "segment.bytes": size} | self.topic_settings
-        configs = [f"--config={name}={value}" for name, value in settings.items()]
-        # A request that timed out may still have created the topic, so check with describe.
-        try_run(self.corelog, "topic", "create", topic, "--partitions", self.topics[topic], *configs, *bootstrap)
-        output = try_run(self.corelog, "topic", "describe", topic, "--json", *bootstrap)
-        leaders = {partition["leader"] for partition in json.loads(output.stdout)["partitions"]} if not output.returncode else set()
-        if len(leaders) == self.count:
+        configs = ",".join(f"{name}={value}" for name, value in settings.items())
+        command = [workloads.LOAD, f"--bootstrap={self.bootstrap()}", f"--topic={topic}"]
+        output = try_run(*command, "--mode=add", f"--partitions={self.topics[topic]}", f"--settings={configs}")
+        if not output.returncode and json.loads(output.stdout)["leaders"] == self.count:
             return True
-        try_run(self.corelog, "topic", "delete", topic, *bootstrap)
+        # A request that timed out may still have created the topic.
+        try_run(*command, "--mode=delete")
         return False
 
     def delete(self, topic):
         del self.topics[topic]
-        run(self.corelog, "topic", "delete", topic, "--bootstrap", self.bootstrap())
+        workloads.load(self.bootstrap(), "delete", topic=topic)
 
     def in_sync(self, topic):
         """Returns the smallest in-sync replica count of any partition, or None if kcat is not installed."""

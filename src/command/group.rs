@@ -7,16 +7,14 @@ use clap::{Args, Subcommand};
 use corelog_api::groups::{ResetRequest, ResetTarget};
 use corelog_api::operations;
 use corelog_client::core::StartAt;
-use serde::Serialize;
+use serde_json::json;
 
 pub use self::delivery::SubscriptionArguments;
-use super::Bootstrap;
 use super::consume::parse_start;
-use super::http_client::HttpAddress;
+use super::http_client::ConnectionArguments;
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::signals::runtime;
 use crate::table::{Table, cell, optional_cell};
 
 /// Subcommands of `group`.
@@ -24,7 +22,7 @@ use crate::table::{Table, cell, optional_cell};
 pub enum GroupCommand {
     /// List the groups.
     #[command(visible_alias = "ls")]
-    List(ListArguments),
+    List(ConnectionArguments),
     /// Show the members, offsets, lag and catch-up time of a group.
     Describe(GroupArguments),
     /// Reset the offsets of a group that has no members. A share group loses its pending retries.
@@ -40,13 +38,6 @@ pub enum GroupCommand {
     /// Show or change the settings of a group.
     #[command(visible_alias = "alter")]
     Settings(delivery::SettingsArguments),
-}
-
-/// Arguments of `list`.
-#[derive(Args, Debug)]
-pub struct ListArguments {
-    #[command(flatten)]
-    bootstrap: Bootstrap,
 }
 
 /// Arguments of `reset`.
@@ -68,9 +59,7 @@ pub struct ResetArguments {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    bootstrap: Bootstrap,
-    #[command(flatten)]
-    address: HttpAddress,
+    connection: ConnectionArguments,
 }
 
 /// Arguments of `describe` and `delete`.
@@ -80,66 +69,37 @@ pub struct GroupArguments {
     #[arg(value_parser = crate::units::parse_id)]
     group: String,
     #[command(flatten)]
-    bootstrap: Bootstrap,
-    #[command(flatten)]
-    address: HttpAddress,
-}
-
-#[derive(Serialize)]
-struct DeletedGroup<'a> {
-    group: &'a str,
-    status: &'static str,
-}
-
-#[derive(Serialize)]
-struct GroupListing {
-    group: String,
-    #[serde(rename = "type")]
-    kind: String,
-    state: String,
-    protocol_type: String,
+    connection: ConnectionArguments,
 }
 
 /// Runs the command.
 pub fn run(command: &GroupCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        GroupCommand::List(arguments) => runtime()?.block_on(list(arguments, output)),
-        GroupCommand::Describe(arguments) => {
-            runtime()?.block_on(describe::describe(arguments, output))
-        }
-        GroupCommand::Reset(arguments) => runtime()?.block_on(reset(arguments, output)),
-        GroupCommand::Delete(arguments) => runtime()?.block_on(delete(arguments, output)),
+        GroupCommand::List(connection) => list(connection, output),
+        GroupCommand::Describe(arguments) => describe::run(arguments, output),
+        GroupCommand::Reset(arguments) => reset(arguments, output),
+        GroupCommand::Delete(arguments) => delete(arguments, output),
         GroupCommand::Paused(arguments) => delivery::paused(arguments, output),
         GroupCommand::Skip(arguments) => delivery::skip(arguments, output),
         GroupCommand::Settings(arguments) => delivery::settings(arguments, output),
     }
 }
 
-async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
-    let mut client = arguments.bootstrap.connect().await?;
-    let groups = client.groups().await?;
-    let listings = groups.iter().map(|group| GroupListing {
-        group: group.group_id.to_string(),
-        kind: group.group_type.as_str().to_lowercase(),
-        state: group.group_state.to_string(),
-        protocol_type: group.protocol_type.to_string(),
-    });
-    output.list(&listings.collect::<Vec<_>>(), |listings| {
-        let rows = listings.iter();
-        Table::new(
-            ["GROUP", "TYPE", "STATE"],
-            rows.map(|listing| {
-                [
-                    cell(&listing.group),
-                    cell(&listing.kind),
-                    cell(&listing.state),
-                ]
-            }),
-        )
+fn list(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
+    let groups = connection.discover()?.list(operations::list_groups())?;
+    output.list(&groups, |groups| {
+        let rows = groups.iter().map(|group| {
+            [
+                cell(&group.group),
+                cell(&group.group_type),
+                cell(&group.state),
+            ]
+        });
+        Table::new(["GROUP", "TYPE", "STATE"], rows)
     })
 }
 
-async fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {
+fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {
     let request = ResetRequest {
         topic: arguments.topic.clone(),
         to: reset_target(arguments.to)?,
@@ -147,7 +107,7 @@ async fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failur
         partitions: arguments.partitions.clone(),
         dry_run: arguments.dry_run,
     };
-    let brokers = arguments.address.discover(&arguments.bootstrap).await?;
+    let brokers = arguments.connection.discover()?;
     let reset = brokers.call(&operations::reset_offsets(&arguments.group, &request))?;
     if !output.is_json() {
         for warning in &reset.warnings {
@@ -186,23 +146,18 @@ fn reset_target(to: StartAt) -> Result<ResetTarget, Failure> {
     })
 }
 
-async fn delete(arguments: &GroupArguments, output: &Output) -> Result<(), Failure> {
-    let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    brokers.call(&operations::delete_group(&arguments.group))?;
-    let deleted = DeletedGroup {
-        group: &arguments.group,
-        status: "deleted",
-    };
-    output.result(&deleted, |deleted| {
-        format!("deleted group {}", escape(deleted.group))
+fn delete(arguments: &GroupArguments, output: &Output) -> Result<(), Failure> {
+    let brokers = arguments.connection.discover()?;
+    let group = &arguments.group;
+    brokers.call(&operations::delete_group(group))?;
+    output.result(&json!({ "group": group, "status": "deleted" }), |_| {
+        format!("deleted group {}", escape(group))
     })
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
-
-    use serde_json::json;
 
     use super::*;
 

@@ -18,12 +18,13 @@ mod spool;
 pub mod store;
 pub mod tenant;
 pub mod topic;
-mod topic_changes;
 pub mod trace;
 pub mod transaction;
 pub mod tune;
 pub mod user;
 pub mod zones;
+
+use std::fmt::Display;
 
 use corelog_cli::connection::Bootstrap;
 use corelog_cli::{dev_security, http_client};
@@ -48,8 +49,16 @@ fn check_partition(topic: &str, metadata: &TopicMetadata, partition: i32) -> Res
     if metadata.partitions.contains_key(&partition) {
         return Ok(());
     }
-    Err(Failure::usage(format!(
+    Err(no_such_partition(
+        topic,
+        partition,
+        metadata.partitions.len(),
+    ))
+}
+
+fn no_such_partition(topic: &str, partition: impl Display, count: usize) -> Failure {
+    Failure::usage(format!(
         "topic {topic} has no partition {partition}; it has {}, numbered from 0",
-        counted(metadata.partitions.len(), "partition")
-    )))
+        counted(count, "partition")
+    ))
 }

@@ -2,16 +2,14 @@
 
 use clap::{Args, Subcommand};
 use corelog_api::operations;
-use corelog_client::tokio::Client;
-use corelog_client::transport::OpenTransaction;
+use corelog_api::transactions::Transaction;
+use corelog_client::admin::AdminClient;
 use serde_json::{Value, json};
 
-use super::Bootstrap;
-use super::http_client::HttpAddress;
+use super::http_client::ConnectionArguments;
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::signals::runtime;
 use crate::table::{Table, cell, time_cell};
 
 /// Subcommands of `transaction`.
@@ -36,9 +34,7 @@ pub struct ListArguments {
     #[arg(long)]
     hanging: bool,
     #[command(flatten)]
-    bootstrap: Bootstrap,
-    #[command(flatten)]
-    address: HttpAddress,
+    connection: ConnectionArguments,
 }
 
 /// Arguments of `describe`.
@@ -47,7 +43,7 @@ pub struct DescribeArguments {
     /// Transactional id.
     id: String,
     #[command(flatten)]
-    bootstrap: Bootstrap,
+    connection: ConnectionArguments,
 }
 
 /// Arguments of `abort`.
@@ -61,7 +57,7 @@ pub struct AbortArguments {
     topic: Option<String>,
     /// Partition of the hanging transaction.
     #[arg(short, long, requires = "topic")]
-    partition: Option<i32>,
+    partition: Option<u32>,
     /// Offset of its first record, as shown by `list --hanging`.
     #[arg(
         long,
@@ -69,39 +65,37 @@ pub struct AbortArguments {
         value_name = "OFFSET",
         requires = "topic"
     )]
-    first_offset: Option<i64>,
+    first_offset: Option<u64>,
     #[command(flatten)]
-    bootstrap: Bootstrap,
-    #[command(flatten)]
-    address: HttpAddress,
+    connection: ConnectionArguments,
 }
 
 /// Runs the command.
 pub fn run(command: &TransactionCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        TransactionCommand::List(arguments) => runtime()?.block_on(list(arguments, output)),
-        TransactionCommand::Describe(arguments) => runtime()?.block_on(describe(arguments, output)),
-        TransactionCommand::Abort(arguments) => runtime()?.block_on(abort(arguments, output)),
+        TransactionCommand::List(arguments) => list(arguments, output),
+        TransactionCommand::Describe(DescribeArguments { id, connection }) => {
+            let describe = operations::describe_transaction(id).verbatim();
+            let transaction = connection.discover()?.call(&describe)?;
+            output.result(&transaction, |transaction| format_transaction(transaction))
+        }
+        TransactionCommand::Abort(arguments) => abort(arguments, output),
     }
 }
 
-async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
-    let mut client = arguments.bootstrap.connect().await?;
-    if arguments.topic.is_none() && !arguments.hanging {
-        let rows = Vec::from_iter(client.transactions().await?.iter().map(
-            |transaction| json!({ "transactional_id": transaction.id, "state": transaction.state, "producer_id": transaction.producer_id }),
-        ));
-        return output.list(&rows, |rows| {
-            Table::of_fields(["transactional_id", "state", "producer_id"], rows)
-        });
-    }
-    let mut rows = Vec::new();
-    for topic in topics(&mut client, arguments).await? {
-        let mut open = client.open_transactions(&topic).await?;
-        if arguments.hanging {
-            open = select_hanging(open, &arguments.address, &arguments.bootstrap).await?;
+fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
+    let brokers = arguments.connection.discover()?;
+    let topics = match &arguments.topic {
+        Some(topic) => vec![topic.clone()],
+        None if arguments.hanging => {
+            let topics = brokers.list(operations::list_topics())?;
+            topics.iter().map(|topic| topic.name.to_string()).collect()
         }
-        rows.extend(open.iter().map(open_row));
+        None => return list_ids(&brokers, output),
+    };
+    let mut rows = Vec::new();
+    for topic in &topics {
+        rows.extend(open_transactions(&brokers, topic, arguments.hanging)?);
     }
     output.list(&rows, |rows| {
         let fields = [
@@ -116,144 +110,106 @@ async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure>
     })
 }
 
-/// Selects the hanging transactions among those of one topic. In the Kafka protocol, a transaction also lacks its id if the
-/// user may not describe that, or if its coordinator has no leader.
-async fn select_hanging(
-    mut open: Vec<OpenTransaction>,
-    address: &HttpAddress,
-    bootstrap: &Bootstrap,
-) -> Result<Vec<OpenTransaction>, Failure> {
-    open.retain(|transaction| transaction.id.is_none());
-    if open.is_empty() {
-        return Ok(open);
-    }
-    let brokers = address.discover(bootstrap).await?;
-    let mut hanging = Vec::new();
-    for candidates in open.chunk_by(|left, right| left.partition == right.partition) {
-        let operation = operations::list_open_transactions(
-            &candidates[0].topic,
-            candidates[0].partition.unsigned_abs(),
-        );
-        let listed = brokers.call(&operation)?.transactions;
-        let is_hanging = |candidate: &&OpenTransaction| {
-            let offset = candidate.first_offset.unsigned_abs();
-            listed
-                .iter()
-                .any(|transaction| transaction.hanging && transaction.first_offset == offset)
-        };
-        hanging.extend(candidates.iter().filter(is_hanging).cloned());
-    }
-    Ok(hanging)
-}
-
-async fn topics(client: &mut Client, arguments: &ListArguments) -> Result<Vec<String>, Failure> {
-    if let Some(topic) = &arguments.topic {
-        return Ok(vec![topic.clone()]);
-    }
-    client.refresh_metadata(None).await?;
-    let topics = client.metadata().topics().iter();
-    let topics = topics.filter(|(_, topic)| !topic.is_internal);
-    Ok(topics.map(|(name, _)| name.clone()).collect())
-}
-
-fn open_row(open: &OpenTransaction) -> Value {
-    json!({
-        "topic": open.topic,
-        "partition": open.partition,
-        "first_offset": open.first_offset,
-        "producer_id": open.producer_id,
-        "producer_epoch": open.producer_epoch,
-        "transactional_id": open.id,
+fn list_ids(brokers: &AdminClient, output: &Output) -> Result<(), Failure> {
+    let transactions = brokers.list(operations::list_transactions())?;
+    output.list(&transactions, |transactions| {
+        let rows = transactions.iter().map(|transaction| {
+            [
+                cell(&transaction.transactional_id),
+                cell(&transaction.state),
+                cell(transaction.producer_id),
+            ]
+        });
+        Table::new(["TRANSACTIONAL ID", "STATE", "PRODUCER ID"], rows)
     })
 }
 
-async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), Failure> {
-    let mut client = arguments.bootstrap.connect().await?;
-    let described = client.describe_transaction(&arguments.id).await?;
-    let partitions = described.partitions.iter();
-    let partitions = Vec::from_iter(
-        partitions.map(|(topic, partition)| json!({ "topic": topic, "partition": partition })),
-    );
-    let row = json!({
-        "transactional_id": described.id,
-        "state": described.state,
-        "producer_id": described.producer_id,
-        "producer_epoch": described.producer_epoch,
-        "timeout_ms": described.timeout_ms,
-        "started_ms": described.started_ms,
-        "partitions": partitions,
-    });
-    output.result(&row, |_| {
-        let started_ms = described
-            .started_ms
-            .and_then(|time_ms| u64::try_from(time_ms).ok());
-        let header = [
-            "TRANSACTIONAL ID",
-            "STATE",
-            "PRODUCER ID",
-            "EPOCH",
-            "TIMEOUT MS",
-            "STARTED",
-        ];
-        let cells = [
-            cell(&described.id),
-            cell(&described.state),
-            cell(described.producer_id),
-            cell(described.producer_epoch),
-            cell(described.timeout_ms),
-            started_ms.map_or(cell(""), time_cell),
-        ];
-        let mut text = Table::new(header, [cells]).to_string();
-        if !partitions.is_empty() {
-            text += &format!(
-                "\n\n{}",
-                Table::of_fields(["topic", "partition"], &partitions)
-            );
+/// The open transactions of a topic as the API lists them, each with its `topic` and `partition`.
+fn open_transactions(
+    brokers: &AdminClient,
+    topic: &str,
+    only_hanging: bool,
+) -> Result<Vec<Value>, Failure> {
+    let mut rows = Vec::new();
+    for state in brokers
+        .call(&operations::describe_topic(topic))?
+        .partition_states
+    {
+        // Each partition costs a request. An unavailable one is not skipped, so that the command reports its error.
+        if state
+            .log
+            .is_some_and(|log| log.last_stable_offset == log.log_end_offset)
+        {
+            continue;
         }
-        text
-    })
+        for transaction in
+            brokers.list(operations::list_open_transactions(topic, state.partition))?
+        {
+            if transaction.hanging || !only_hanging {
+                let mut row = json!(transaction);
+                row["topic"] = topic.into();
+                row["partition"] = state.partition.into();
+                rows.push(row);
+            }
+        }
+    }
+    Ok(rows)
 }
 
-async fn abort(arguments: &AbortArguments, output: &Output) -> Result<(), Failure> {
-    let mut client = arguments.bootstrap.connect().await?;
-    if let Some(id) = &arguments.id {
-        client.abort_transaction(id).await?;
-        return output.result(
-            &json!({ "transactional_id": id, "status": "fenced" }),
-            |_| {
-                format!(
-                    "fenced the producer of {} and aborted its open transaction, if any",
-                    escape(id)
-                )
-            },
-        );
+fn format_transaction(transaction: &Transaction<'_>) -> String {
+    let summary = &transaction.summary;
+    let header = [
+        "TRANSACTIONAL ID",
+        "STATE",
+        "PRODUCER ID",
+        "EPOCH",
+        "TIMEOUT MS",
+        "STARTED",
+    ];
+    let cells = [
+        cell(&summary.transactional_id),
+        cell(&summary.state),
+        cell(summary.producer_id),
+        cell(summary.producer_epoch),
+        cell(summary.timeout_ms),
+        summary.started_ms.map_or(cell(""), time_cell),
+    ];
+    let mut text = Table::new(header, [cells]).to_string();
+    if !transaction.partitions.is_empty() {
+        let rows = transaction
+            .partitions
+            .iter()
+            .map(|entry| [cell(&entry.topic), cell(entry.partition)]);
+        text += &format!("\n\n{}", Table::new(["TOPIC", "PARTITION"], rows));
     }
+    if !transaction.groups.is_empty() {
+        let rows = transaction.groups.iter().map(|group| [cell(group)]);
+        text += &format!("\n\n{}", Table::new(["GROUP"], rows));
+    }
+    text
+}
+
+fn abort(arguments: &AbortArguments, output: &Output) -> Result<(), Failure> {
+    let brokers = arguments.connection.discover()?;
+    if let Some(id) = &arguments.id {
+        brokers.call(&operations::abort_transaction(id))?;
+        let result = json!({ "transactional_id": id, "status": "fenced" });
+        return output.result(&result, |_| {
+            format!(
+                "fenced the producer of {} and aborted its open transaction, if any",
+                escape(id)
+            )
+        });
+    }
+    // Without an id, the parser has required these three.
     let topic = arguments.topic.as_deref().unwrap_or_default();
     let partition = arguments.partition.unwrap_or_default();
     let offset = arguments.first_offset.unwrap_or_default();
-    let name = format!("offset {offset} of {topic}/{partition}");
-    let mut open = client.open_transactions(topic).await?.into_iter();
-    let Some(open) = open.find(|transaction| {
-        (transaction.partition, transaction.first_offset) == (partition, offset)
-    }) else {
-        return Err(Failure::new(format!(
-            "no open transaction starts at {name}; see `corelog transaction list --topic {topic}`"
-        )));
-    };
-    if let Some(id) = &open.id {
-        return Err(Failure::new(format!(
-            "the transaction at {name} is not hanging; abort it in all partitions with \
-             `corelog transaction abort {id}`"
-        )));
-    }
-    let hanging = select_hanging(vec![open], &arguments.address, &arguments.bootstrap);
-    let Some(open) = hanging.await?.pop() else {
-        return Err(Failure::new(format!(
-            "the transaction at {name} is not hanging; wait for its timeout, or ask an admin to abort its transactional id"
-        )));
-    };
-    client.abort_hanging_transaction(&open).await?;
-    output.result(&open_row(&open), |_| {
-        format!("aborted the transaction at {name}")
+    brokers.call(&operations::abort_hanging_transaction(
+        topic, partition, offset,
+    ))?;
+    let result = json!({ "topic": topic, "partition": partition, "first_offset": offset, "status": "aborted" });
+    output.result(&result, |_| {
+        format!("aborted the transaction at offset {offset} of {topic}/{partition}")
     })
 }

@@ -115,7 +115,8 @@ def check_monitoring(kubelet):
 
 def check_rolling_restart(kubelet, outside):
     """Changes a setting and restarts the brokers while a client publishes."""
-    run(*outside, "topic", "create", "load", "--partitions", "3")
+    # Node ports do not expose the HTTP API.
+    run(*kubelet.containers[BROKERS[0]].command("corelog"), "topic", "create", "load", "--partitions", "3")
     publisher = subprocess.Popen([*outside, "publish", "load"], stdin=subprocess.PIPE, text=True, bufsize=1)
     helm("upgrade", "corelog", values={**VALUES, "settings": {**VALUES["settings"], "default_partitions": 2}})
     restart, count = subprocess.Popen([PACKAGING / "helm/rolling-restart", "corelog"]), 0

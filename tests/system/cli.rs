@@ -88,12 +88,12 @@ impl Shell {
 
     fn partition_count(&self, topic: &str) -> usize {
         let description = self.run_json(&format!("topic describe {topic}"));
-        description[0]["partitions"].as_array().unwrap().len()
+        description[0]["partition_states"].as_array().unwrap().len()
     }
 
     fn setting(&self, topic: &str, name: &str) -> String {
         let description = self.run_json(&format!("topic describe {topic}"));
-        let settings = description[0]["settings"].as_array().unwrap();
+        let settings = description[0]["all_settings"].as_array().unwrap();
         let entry = settings.iter().find(|entry| entry["name"] == name).unwrap();
         entry["value"].as_str().unwrap().to_owned()
     }
@@ -183,7 +183,7 @@ fn topic_commands_accept_short_flags_aliases_and_units() {
         let list = format!("topic ls {flag} {},127.9.9.9", shell.broker.kafka_address());
         assert_eq!(
             shell.run(&list, ""),
-            "TOPIC  PARTITIONS\nt               3\n"
+            "TOPIC  PARTITIONS  ON DISK  TIERED\nt               3  0 B      0 B\n"
         );
     }
     shell.run("topic rm t", "");
@@ -192,7 +192,7 @@ fn topic_commands_accept_short_flags_aliases_and_units() {
     assert!(
         shell
             .run_failing("topic create b c")
-            .contains("TOPIC_ALREADY_EXISTS")
+            .contains("already exists")
     );
     assert_eq!(shell.run_json("ls").len(), 3);
     assert!(
@@ -350,17 +350,17 @@ fn delete_records_removes_only_earlier_offsets() {
     }
 
     let starts = shell.run_json("topic delete-records orders --partition 0 --before 2");
-    assert_eq!(starts[0]["earliest"], 2);
+    assert_eq!(starts[0]["log_start_offset"], 2);
     let read = shell.run("consume orders --from earliest --exit-at-end", "");
     assert!(read.contains("three") && !read.contains("two"), "{read}");
 
     let past_the_end = shell.run_failing("topic delete-records orders --partition 0 --before 9");
     assert!(
-        past_the_end.contains("OFFSET_OUT_OF_RANGE"),
+        past_the_end.contains("shows the valid offsets"),
         "{past_the_end}"
     );
     let all = shell.run_json("topic delete-records orders --before latest");
-    assert_eq!(all[0]["earliest"], 3);
+    assert_eq!(all[0]["log_start_offset"], 3);
 }
 
 #[test]
@@ -374,7 +374,9 @@ fn group_reset_changes_offsets_unless_dry_run() {
     );
     let position = || {
         let description = shell.run_json("group describe billing");
-        description[0]["positions"][0]["offset"].as_i64().unwrap()
+        description[0]["partitions"][0]["committed_offset"]
+            .as_i64()
+            .unwrap()
     };
     assert_eq!(position(), 3);
     shell.run("group reset billing --topic orders --to 1 --dry-run", "");
@@ -396,15 +398,17 @@ fn group_commands_handle_offsets_outside_the_log() {
     for (offset, past_end) in [(3, false), (4, true)] {
         kafka.commit("g", "orders", 0, offset).unwrap();
         let description = shell.run_json("group describe g");
-        assert_eq!(description[0]["positions"][0]["past_end"], past_end);
+        let position = &description[0]["partitions"][0];
+        assert_eq!(position["committed_offset"], offset);
+        assert_eq!(position["high_watermark"], 3);
         let text = shell.run("group describe g", "");
         assert_eq!(text.contains("(past end)"), past_end, "{text}");
     }
     for offset in [-1, i64::MIN] {
         kafka.commit("g", "orders", 0, offset).unwrap();
         let description = shell.run_json("group describe g");
-        let position = &description[0]["positions"][0];
-        assert!(position["offset"].is_null(), "{position}");
+        let position = &description[0]["partitions"][0];
+        assert!(position["committed_offset"].is_null(), "{position}");
         assert_eq!(position["lag_records"], 3);
         shell.run("group reset g --topic orders --to 1 --dry-run", "");
         let consumed = shell.run("consume orders --group g --from earliest --exit-at-end", "");
@@ -422,7 +426,7 @@ fn group_describe_shows_assignments_without_commits() {
     let positions = loop {
         let output = shell.try_run("group describe g --json", "");
         let description: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        match description["positions"].as_array() {
+        match description["partitions"].as_array() {
             Some(positions) if !positions.is_empty() => break positions.clone(),
             _ => assert!(Instant::now() < deadline, "{description}"),
         }
@@ -433,7 +437,7 @@ fn group_describe_shows_assignments_without_commits() {
     assert!(
         positions
             .iter()
-            .all(|entry| entry["offset"].is_null() && entry["lag_records"] == 0)
+            .all(|entry| entry["committed_offset"].is_null() && entry["lag_records"] == 0)
     );
 }
 
@@ -771,13 +775,21 @@ fn lowering_the_retention_of_stored_messages_warns() {
 }
 
 #[test]
-fn usage_permissions_and_control_characters_are_printed() {
+fn sizes_permissions_and_control_characters_are_printed() {
     let shell = Shell::start();
     shell.run("topic create t", "");
     shell.run("publish t", "\x1b[2J\n");
     assert!(shell.run("search t", "").ends_with("\t\\x1b[2J\n"));
     assert_eq!(shell.run("search t -f %v", ""), "\x1b[2J");
-    assert!(shell.run_json("topic usage")[0]["log_bytes"].as_u64() > Some(0));
+    let bytes = shell.run_json("topic list")[0]["log_bytes"]
+        .as_u64()
+        .unwrap();
+    assert!(bytes > 0);
+    let described = shell.run("topic describe t", "");
+    assert!(
+        described.contains(&format!("{bytes} B on disk")),
+        "{described}"
+    );
     let permissions = shell.run("whoami --permissions --topic t", "");
     let last = permissions.lines().last().unwrap();
     assert!(

@@ -13,7 +13,6 @@ use crate::problem::ItemProblem;
 #[cfg(feature = "openapi")]
 use crate::schema;
 use crate::share::{SourcePosition, Stall};
-use crate::verbatim::Verbatim;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -383,11 +382,3 @@ pub struct ResetOffset {
 }
 
 listing!(GroupList<'static>, groups: GroupSummary<'static>, next_page_token);
-listing!(Group<'static>, partitions: PartitionLag<'static>);
-
-impl Verbatim<PartitionLag<'static>> {
-    /// The state of a share group, with its JSON.
-    pub fn verbatim_share(&self) -> Option<Verbatim<SharePartition>> {
-        Some(self.member("share", self.share.as_ref()?))
-    }
-}

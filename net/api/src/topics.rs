@@ -11,7 +11,6 @@ use crate::open::Open;
 use crate::problem::ItemProblem;
 #[cfg(feature = "openapi")]
 use crate::schema;
-use crate::verbatim::Verbatim;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -44,6 +43,10 @@ pub struct CreateTopicRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::PartitionCount>))]
     pub partitions: Option<u32>,
+    /// The number of replicas of each partition. If absent, the broker chooses it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(minimum = 1))]
+    pub replication_factor: Option<u16>,
     /// Settings by name, as in Kafka's topic configuration.
     #[serde(default, deserialize_with = "settings")]
     #[cfg_attr(feature = "openapi", schema(value_type = schema::TopicSettings))]
@@ -111,6 +114,9 @@ pub struct TopicDescription<'a> {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PartitionState<'a> {
     pub partition: u32,
+    /// The broker that leads the partition, or null if no leader can commit.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub leader: Option<u32>,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(inline))]
     pub log: Option<PartitionLog>,
@@ -243,6 +249,7 @@ pub struct TopicUsageList {
 pub struct TopicUsage {
     pub name: String,
     pub id: String,
+    pub partitions: u32,
     /// The partitions that the sums omit.
     pub unavailable_partitions: u32,
     /// The size of the leaders' local logs.
@@ -355,11 +362,4 @@ pub enum DeleteStatus {
 
 listing!(TopicUsageList, topics: TopicUsage, next_page_token);
 listing!(TopicList<'static>, topics: Topic<'static>, next_page_token);
-listing!(TopicDescription<'static>, partition_states: PartitionState<'static>);
-
-impl Verbatim<PartitionState<'static>> {
-    /// The hot keys, each with its JSON.
-    pub fn verbatim_hot_keys(&self) -> Option<Vec<Verbatim<HotKey<'static>>>> {
-        Some(self.elements("hot_keys", self.hot_keys.as_ref()?))
-    }
-}
+listing!(DeleteMessagesResponse, offsets: DeleteResult);

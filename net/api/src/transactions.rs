@@ -144,4 +144,5 @@ pub struct OpenTransaction<'a> {
     pub hanging: bool,
 }
 
+listing!(OpenTransactionList<'static>, transactions: OpenTransaction<'static>);
 listing!(TransactionList<'static>, transactions: TransactionSummary<'static>, next_page_token);

@@ -146,6 +146,10 @@ pub fn describe_topic_response(
     let states = partitions.iter().zip(replicas);
     let states = states.map(|((partition, state), replicas)| api::PartitionState {
         partition: partition.get(),
+        leader: replicas
+            .iter()
+            .find(|replica| replica.role == ReplicaRole::Leader)
+            .map(|replica| replica.broker),
         log: state.ok().map(|description| api::PartitionLog {
             leader_epoch: description.leader_epoch.get(),
             log_start_offset: description.log_start_offset.get(),
@@ -215,6 +219,7 @@ pub fn topic_usage(
         ..TopicUsage::default()
     };
     for partition in partitions {
+        usage.partitions += 1;
         let Ok(partition) = partition else {
             usage.unavailable_partitions += 1;
             continue;

@@ -7,7 +7,7 @@ use corelog_api::{Field, Verbatim, operations};
 use corelog_client::admin::{AdminClient, AdminError};
 
 use crate::command::http_client::ConnectionArguments;
-use crate::command::topic_changes::changed_settings;
+use crate::command::topic::changed_settings;
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;

@@ -1,17 +1,14 @@
-//! `group describe`. The Kafka protocol provides members and committed offsets. The HTTP API adds the
-//! lag in bytes and age, the catch-up time, and the state of share groups.
+//! `group describe`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use corelog_api::groups::{Group, GroupType, SharePartition, WithheldPartition};
-use corelog_api::{Open, Verbatim, operations};
-use corelog_client::tokio::Client;
-use corelog_client::transport::GroupPosition;
-use corelog_client::wire::WireString;
+use corelog_api::groups::{Group, GroupType, PartitionLag, SharePartition, WithheldPartition};
+use corelog_api::{Verbatim, operations};
+use corelog_client::admin::{AdminClient, AdminError};
 use corelog_tuning::quantity::pluralize;
-use serde::Serialize;
 
 use super::GroupArguments;
 use crate::escape::escape;
@@ -23,287 +20,107 @@ use crate::units::format_duration_ms;
 /// A broker derives the net rate from two requests that are at least a second apart.
 const RATE_INTERVAL: Duration = Duration::from_millis(1_050);
 
-#[derive(Serialize)]
-struct GroupDescription {
-    group: String,
-    state: String,
-    members: Vec<MemberDescription>,
-    positions: Vec<PartitionPosition>,
-    /// `None` if the lag of a partition is unknown.
-    lag_records: Option<i64>,
-    #[serde(flatten)]
-    details: GroupDetails,
+pub(super) fn run(arguments: &GroupArguments, output: &Output) -> Result<(), Failure> {
+    let brokers = arguments.connection.discover()?;
+    let mut group = describe(&brokers, &arguments.group)?;
+    if group.catch_up_ms.is_none() && group.net_records_per_s.is_none() {
+        thread::sleep(RATE_INTERVAL);
+        group = describe(&brokers, &arguments.group)?;
+    }
+    output.result(&group, |group| format_description(group))
 }
 
-/// The totals that only the HTTP API reports.
-#[derive(Default, Serialize)]
-struct GroupDetails {
-    #[serde(rename = "type")]
-    kind: Option<Open<GroupType>>,
-    lag_bytes: Option<u64>,
-    lag_ms: Option<u64>,
-    net_records_per_s: Option<f64>,
-    catch_up_ms: Option<u64>,
-    withheld: Vec<WithheldPartition>,
-}
-
-impl GroupDetails {
-    fn new(group: &Group<'_>) -> Self {
-        Self {
-            kind: Some(group.group_type.clone()),
-            lag_bytes: group.lag_bytes,
-            lag_ms: group.lag_ms,
-            net_records_per_s: group.net_records_per_s,
-            catch_up_ms: group.catch_up_ms,
-            withheld: group.withheld.to_vec(),
+fn describe(brokers: &AdminClient, group: &str) -> Result<Verbatim<Group<'static>>, Failure> {
+    match brokers.call(&operations::describe_group(group).verbatim()) {
+        Err(AdminError::Rejected(problem)) if problem.kind == "group_id_not_found" => {
+            Err(Failure::new(format!(
+                "group {} does not exist; `corelog group list` shows the existing groups",
+                escape(group)
+            )))
         }
+        result => Ok(result?),
     }
 }
 
-#[derive(Serialize)]
-struct MemberDescription {
-    member: String,
-    client: String,
-    host: String,
-}
-
-#[derive(Default, Serialize)]
-struct PartitionPosition {
-    topic: String,
-    partition: i32,
-    /// The member of a consumer group to which the partition is assigned.
-    member: Option<String>,
-    /// The committed offset, or the oldest unfinished offset of a share group.
-    offset: Option<i64>,
-    latest: Option<i64>,
-    /// Whether `offset` is greater than `latest`, for example after records were lost.
-    past_end: bool,
-    lag_records: Option<i64>,
-    lag_bytes: Option<u64>,
-    lag_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    share: Option<Verbatim<SharePartition>>,
-}
-
-type Positions = BTreeMap<(String, i32), PartitionPosition>;
-
-/// Runs the command.
-pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(), Failure> {
-    let mut client = arguments.bootstrap.connect().await?;
-    let member = |id: &WireString, client: &WireString, host: &WireString| MemberDescription {
-        member: id.to_string(),
-        client: client.to_string(),
-        host: host.to_string(),
-    };
-    let (state, members, mut positions, detailed);
-    if let Ok(group) = client.describe_share_group(&arguments.group).await {
-        state = group.group_state;
-        members = group
-            .members
-            .iter()
-            .map(|described| {
-                member(
-                    &described.member_id,
-                    &described.client_id,
-                    &described.client_host,
-                )
-            })
-            .collect();
-        positions = Positions::new();
-        detailed = Some(http_group(arguments).await?);
-    } else {
-        let (group, committed) = client.describe_group(&arguments.group).await?;
-        state = group.group_state;
-        members = group
-            .members
-            .iter()
-            .map(|described| {
-                member(
-                    &described.member_id,
-                    &described.client_id,
-                    &described.client_host,
-                )
-            })
-            .collect();
-        positions = consumer_positions(&mut client, committed).await;
-        // Other Kafka-compatible brokers have no HTTP API.
-        detailed = http_group(arguments).await.ok();
+fn format_description(group: &Group<'_>) -> String {
+    let partitions = &group.partitions;
+    let mut text = format!(
+        "{} group {}: {}, {}",
+        group.group_type,
+        escape(&group.group),
+        group.state,
+        format_lag(group)
+    );
+    if !group.members.is_empty() {
+        text += &format!("\n\n{}", member_table(group));
     }
-    for partition in detailed.iter().flat_map(Verbatim::verbatim_items) {
-        let position = position_mut(
-            &mut positions,
-            &partition.topic,
-            partition.partition.cast_signed(),
-        );
-        if let Some(lag) = partition.lag {
-            position.offset = partition.committed_offset.map(u64::cast_signed);
-            position.latest = Some(lag.high_watermark.cast_signed());
-            position.lag_records = Some(lag.lag_records.cast_signed());
-            position.lag_bytes = Some(lag.lag_bytes);
-            position.lag_ms = lag.lag_ms;
-            position.share = partition.verbatim_share();
-        }
+    if !partitions.is_empty() {
+        text += &format!("\n\n{}", lag_table(group));
     }
-    for position in positions.values_mut() {
-        position.past_end = position.latest.is_some() && position.offset > position.latest;
+    if partitions.iter().any(|entry| entry.share.is_some()) {
+        text += &format!("\n\n{}", share_table(partitions));
     }
-    let description = GroupDescription {
-        group: arguments.group.clone(),
-        state: state.to_string(),
-        members,
-        lag_records: positions
-            .values()
-            .map(|position| position.lag_records)
-            .sum(),
-        positions: positions.into_values().collect(),
-        details: detailed
-            .as_deref()
-            .map(GroupDetails::new)
-            .unwrap_or_default(),
-    };
-    output.result(&description, format_description)
-}
-
-async fn http_group(arguments: &GroupArguments) -> Result<Verbatim<Group<'static>>, Failure> {
-    let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    let describe = operations::describe_group(&arguments.group).verbatim();
-    let group = brokers.call(&describe)?;
-    if group.catch_up_ms.is_some() || group.net_records_per_s.is_some() {
-        return Ok(group);
-    }
-    tokio::time::sleep(RATE_INTERVAL).await;
-    Ok(brokers.call(&describe)?)
-}
-
-fn position_mut<'a>(
-    positions: &'a mut Positions,
-    topic: &str,
-    partition: i32,
-) -> &'a mut PartitionPosition {
-    let empty = PartitionPosition {
-        topic: topic.into(),
-        partition,
-        ..PartitionPosition::default()
-    };
-    positions.entry((topic.into(), partition)).or_insert(empty)
-}
-
-async fn consumer_positions(client: &mut Client, committed: Vec<GroupPosition>) -> Positions {
-    let mut positions = Positions::new();
-    let mut topics: Vec<&String> = committed.iter().map(|entry| &entry.topic).collect();
-    topics.dedup();
-    for topic in topics {
-        // If the topic was deleted, its committed offsets are still shown, without lag.
-        for offsets in client.partition_offsets(topic).await.unwrap_or_default() {
-            let position = position_mut(&mut positions, topic, offsets.partition);
-            position.latest = Some(offsets.latest);
-            // For a partition without a committed offset, all records count as lag.
-            position.lag_records = Some(offsets.latest - offsets.earliest);
-        }
-    }
-    for entry in committed {
-        let position = position_mut(&mut positions, &entry.topic, entry.partition);
-        position.member = entry.member;
-        if let Some(offset) = entry.committed {
-            position.offset = Some(offset);
-            position.lag_records = position.latest.map(|latest| (latest - offset).max(0));
-        }
-    }
-    positions
-}
-
-fn format_lag(description: &GroupDescription) -> String {
-    if description.positions.is_empty() {
-        return "no committed offsets".to_owned();
-    }
-    let Some(records) = description.lag_records else {
-        let positions = &description.positions;
-        let unknown = positions
-            .iter()
-            .filter(|position| position.lag_records.is_none());
-        return format!(
-            "lag unknown ({} of {} partitions unavailable)",
-            unknown.count(),
-            positions.len()
-        );
-    };
-    let details = &description.details;
-    let mut text = pluralize(records as u64, "record", "records") + " behind";
-    if records > 0 {
-        text.extend(
-            details
-                .lag_bytes
-                .map(|bytes| format!(", {}", ByteSize(bytes).display().si())),
-        );
-        text.extend(
-            details
-                .lag_ms
-                .map(|age_ms| format!(", oldest {}", format_duration_ms(age_ms))),
-        );
-        text.extend(
-            details
-                .net_records_per_s
-                .map(|rate| match details.catch_up_ms {
-                    Some(time_ms @ 1..) => format!(
-                        "; catches up in {} at {rate:.1} records/s",
-                        format_duration_ms(time_ms)
-                    ),
-                    _ => "; not catching up".to_owned(),
-                }),
-        );
-    }
-    text
-}
-
-fn format_description(description: &GroupDescription) -> String {
-    let GroupDescription {
-        group,
-        state,
-        members,
-        positions,
-        details,
-        ..
-    } = description;
-    let kind = details
-        .kind
-        .as_ref()
-        .map_or(String::new(), |kind| format!("{kind} "));
-    let mut tables = Vec::new();
-    if !members.is_empty() {
-        let rows = members
-            .iter()
-            .map(|entry| [cell(&entry.member), cell(&entry.client), cell(&entry.host)]);
-        tables.push(Table::new(["MEMBER", "CLIENT", "HOST"], rows));
-    }
-    if !positions.is_empty() {
-        tables.push(lag_table(positions));
-    }
-    if positions.iter().any(|position| position.share.is_some()) {
-        tables.push(share_table(positions));
-    }
-    let group = escape(group);
-    let mut text = format!("{kind}group {group}: {state}, {}", format_lag(description));
-    text.extend(tables.iter().map(|table| format!("\n\n{table}")));
-    text.extend(shadow_notes(positions));
-    text.extend(positions.iter().filter_map(share_wait_note));
-    text.extend(positions.iter().filter_map(share_loss_note));
-    if !details.withheld.is_empty() {
+    text.extend(shadow_notes(partitions));
+    text.extend(partitions.iter().filter_map(share_wait_note));
+    text.extend(partitions.iter().filter_map(share_loss_note));
+    if !group.withheld.is_empty() {
         text.push('\n');
-        text.extend(details.withheld.iter().map(withheld_note));
+        text.extend(group.withheld.iter().map(withheld_note));
     }
-    if positions.iter().any(|position| position.past_end) {
+    if partitions.iter().any(is_past_end) {
         text += "\n\nAn offset is past the end of its partition, so the group can miss the next \
                  records. Correct it with `corelog group reset`.";
     }
     text
 }
 
+fn format_lag(group: &Group<'_>) -> String {
+    if group.partitions.is_empty() {
+        return "no committed offsets".to_owned();
+    }
+    let Some(records) = group.lag_records else {
+        let unknown = group.partitions.iter().filter(|entry| entry.lag.is_none());
+        return format!(
+            "lag unknown ({} of {} partitions unavailable)",
+            unknown.count(),
+            group.partitions.len()
+        );
+    };
+    let mut text = pluralize(records, "record", "records") + " behind";
+    if records == 0 {
+        return text;
+    }
+    if let Some(bytes) = group.lag_bytes {
+        text += &format!(", {}", ByteSize(bytes).display().si());
+    }
+    if let Some(age_ms) = group.lag_ms {
+        text += &format!(", oldest {}", format_duration_ms(age_ms));
+    }
+    match (group.net_records_per_s, group.catch_up_ms) {
+        (Some(rate), Some(time_ms @ 1..)) => {
+            let time = format_duration_ms(time_ms);
+            text += &format!("; catches up in {time} at {rate:.1} records/s");
+        }
+        (Some(_), _) => text += "; not catching up",
+        (None, _) => {}
+    }
+    text
+}
+
+/// Whether the committed offset exceeds the end of the partition, for example after records were lost.
+fn is_past_end(entry: &PartitionLag<'_>) -> bool {
+    match (entry.committed_offset, entry.lag) {
+        (Some(offset), Some(lag)) => offset > lag.high_watermark,
+        _ => false,
+    }
+}
+
 /// Names the topics of which the group receives no new messages.
-fn shadow_notes(positions: &[PartitionPosition]) -> impl Iterator<Item = String> {
-    let shadowed = positions
+fn shadow_notes(partitions: &[PartitionLag<'_>]) -> impl Iterator<Item = String> {
+    let shadowed = partitions
         .iter()
-        .filter(|position| position.share.as_ref().is_some_and(|share| share.shadow));
-    let topics = BTreeSet::from_iter(shadowed.map(|position| &position.topic));
+        .filter(|entry| entry.share.as_ref().is_some_and(|share| share.shadow));
+    let topics = BTreeSet::from_iter(shadowed.map(|entry| &entry.topic));
     topics.into_iter().map(|topic| {
         format!("\n\nThe subscription to {topic} is a shadow: it receives only the redriven dead letters of another group.")
     })
@@ -329,13 +146,13 @@ fn withheld_note(withheld: &WithheldPartition) -> String {
 }
 
 /// Says what an added partition of a share group waits for.
-fn share_wait_note(position: &PartitionPosition) -> Option<String> {
-    let PartitionPosition {
+fn share_wait_note(entry: &PartitionLag<'_>) -> Option<String> {
+    let PartitionLag {
         topic,
         partition,
         share,
         ..
-    } = position;
+    } = entry;
     let share = share.as_ref()?;
     if let Some(source) = &share.waits_for {
         return Some(format!(
@@ -351,24 +168,53 @@ fn share_wait_note(position: &PartitionPosition) -> Option<String> {
 }
 
 /// Says how many messages of a partition a share group has lost.
-fn share_loss_note(position: &PartitionPosition) -> Option<String> {
-    let lost = Some(position.share.as_ref()?.expired).filter(|count| *count > 0)?;
+fn share_loss_note(entry: &PartitionLag<'_>) -> Option<String> {
+    let lost = Some(entry.share.as_ref()?.expired).filter(|count| *count > 0)?;
     Some(format!(
         "\n\n{}/{} has lost {}, which the topic removed before the group had finished.",
-        position.topic,
-        position.partition,
+        entry.topic,
+        entry.partition,
         pluralize(lost, "message", "messages")
     ))
 }
 
-fn lag_table(positions: &[PartitionPosition]) -> Table {
-    let rows = positions.iter().map(|entry| {
-        let severity = match entry.lag_records {
+fn member_table(group: &Group<'_>) -> Table {
+    let rows = group.members.iter().map(|member| {
+        [
+            cell(&member.member_id),
+            cell(&member.client_id),
+            cell(&member.client_host),
+        ]
+    });
+    Table::new(["MEMBER", "CLIENT", "HOST"], rows)
+}
+
+/// The member to which each topic and partition is assigned. The members of a share group own no partitions.
+fn owners<'a>(group: &'a Group<'_>) -> BTreeMap<(&'a str, u32), &'a str> {
+    let mut owners = BTreeMap::new();
+    if group.group_type == GroupType::Share {
+        return owners;
+    }
+    for member in &group.members {
+        for assigned in member.assignment.iter().flatten() {
+            for partition in &assigned.partitions {
+                owners.insert((assigned.topic.as_str(), *partition), &*member.member_id);
+            }
+        }
+    }
+    owners
+}
+
+fn lag_table(group: &Group<'_>) -> Table {
+    let owners = owners(group);
+    let rows = group.partitions.iter().map(|entry| {
+        let lag_records = entry.lag.map(|lag| lag.lag_records);
+        let severity = match lag_records {
             None | Some(0) => Severity::Plain,
             Some(_) => Severity::Warning,
         };
-        let offset = match entry.offset {
-            Some(offset) if entry.past_end => {
+        let offset = match entry.committed_offset {
+            Some(offset) if is_past_end(entry) => {
                 cell(format!("{offset} (past end)")).with_severity(Severity::Warning)
             }
             offset => optional_cell(offset),
@@ -377,11 +223,11 @@ fn lag_table(positions: &[PartitionPosition]) -> Table {
             cell(&entry.topic),
             cell(entry.partition),
             offset,
-            optional_cell(entry.latest),
-            optional_cell(entry.lag_records).with_severity(severity),
-            optional_cell(entry.lag_bytes),
-            optional_cell(entry.lag_ms.map(format_duration_ms)),
-            optional_cell(entry.member.as_ref()),
+            optional_cell(entry.lag.map(|lag| lag.high_watermark)),
+            optional_cell(lag_records).with_severity(severity),
+            optional_cell(entry.lag.map(|lag| lag.lag_bytes)),
+            optional_cell(entry.lag.and_then(|lag| lag.lag_ms).map(format_duration_ms)),
+            optional_cell(owners.get(&(&*entry.topic, entry.partition))),
         ]
     });
     Table::new(
@@ -399,9 +245,9 @@ fn lag_table(positions: &[PartitionPosition]) -> Table {
     )
 }
 
-fn share_table(positions: &[PartitionPosition]) -> Table {
-    let rows = positions.iter().map(|entry| {
-        let share = entry.share.as_deref();
+fn share_table(partitions: &[PartitionLag<'_>]) -> Table {
+    let rows = partitions.iter().map(|entry| {
+        let share = entry.share.as_ref();
         let count = |field: fn(&SharePartition) -> u64| optional_cell(share.map(field));
         [
             cell(&entry.topic),

@@ -164,6 +164,7 @@ fn usage_adds_up_the_partitions_of_each_topic() {
         }
     }
     let first = fixture.get("/v1/usage/topics?page_size=2");
+    assert_eq!(first["topics"][0]["partitions"], 2);
     assert_eq!(first["topics"][0]["published_offsets"], 3);
     assert_eq!(first["topics"][1]["published_offsets"], 2);
     assert!(first["topics"][0]["log_bytes"].as_u64() > Some(0));

@@ -82,16 +82,26 @@ fn wait_for_log(broker: &Broker, text: &str) {
     );
 }
 
-/// Checks HTTP and the CLI, which reads the Kafka Metadata response through the native client.
+/// Checks the Kafka Metadata response and the HTTP API.
 #[track_caller]
 fn wait_for_in_sync(broker: &Broker, expected: &[usize]) {
     let matches = |ids: &Vec<Value>| {
         ids.len() == expected.len() && expected.iter().all(|index| ids.contains(&json!(index + 1)))
     };
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let from_cli =
-        || list(&cli(&[broker], "topic describe orders").1["partitions"][0]["in_sync_replicas"]);
-    wait::for_state(from_cli, matches);
+    let from_kafka = || {
+        let metadata = broker.kafka().and_then(|mut kafka| kafka.metadata());
+        let topics = metadata.unwrap_or_default().topics;
+        let topic = topics
+            .iter()
+            .find(|topic| topic.name.as_deref() == Some(TOPIC));
+        let partitions = topic.iter().flat_map(|topic| &topic.partitions);
+        partitions
+            .flat_map(|partition| &partition.isr_nodes)
+            .map(|id| json!(id))
+            .collect()
+    };
+    wait::for_state(from_kafka, matches);
     let from_http = || {
         let states = partition_states(broker, TOPIC).unwrap_or_default();
         let replicas = states.iter().flat_map(|state| list(&state["replicas"]));
@@ -185,7 +195,7 @@ fn usage_is_unknown_without_a_quorum() {
         || cli(&survivor, &format!("topic describe {TOPIC}")).1,
         |topic| {
             let has_no_leader = |partition: &Value| partition["leader"].is_null();
-            let partitions = topic["partitions"].as_array();
+            let partitions = topic["partition_states"].as_array();
             partitions.is_some_and(|partitions| partitions.iter().all(has_no_leader))
         },
     );
@@ -354,7 +364,7 @@ fn running_follower_that_cannot_replicate_is_out_of_sync() {
     let network = Network::new(3).unwrap();
     let (zones, baseline) = start(|index, spec| spec.host = Some(network.hosts()[index].clone()));
     let (_, topic) = cli(&[&zones.brokers[0]], "topic describe orders");
-    let leader = topic["partitions"][0]["leader"].as_u64().unwrap() as usize - 1;
+    let leader = topic["partition_states"][0]["leader"].as_u64().unwrap() as usize - 1;
     let lagging = (leader + 1) % 3;
     let other = (leader + 2) % 3;
     // Only the replication port is blocked, so the broker keeps its controller session.

@@ -129,7 +129,7 @@ fn command_line_publishes_reads_and_aborts_transactions() {
     );
     check(
         "corelog transaction abort a; corelog transaction abort b",
-        &["fenced", "NOT_FOUND"],
+        &["fenced", "shows the transactional ids"],
     );
     assert_eq!(records(&format!("{consume} -g g")), "k:v\nk:NULL\n");
     check(

@@ -94,8 +94,8 @@ fn descriptions_and_metrics_report_each_tier() {
         &broker.kafka_address(),
     ]);
     let described: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
-    let described = &described["partitions"][0];
-    assert_eq!(described["local_bytes"], local_bytes, "{described}");
+    let described = &described["partition_states"][0];
+    assert_eq!(described["log_bytes"], local_bytes, "{described}");
     assert_eq!(
         described["remote"]["local_start_offset"], local_start,
         "{described}"

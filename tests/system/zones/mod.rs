@@ -171,10 +171,10 @@ fn topic_is_described_with_majority_down() {
     let described: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
         panic!("{}", String::from_utf8_lossy(&output.stderr));
     });
-    let partitions = described["partitions"].as_array().unwrap();
+    let partitions = described["partition_states"].as_array().unwrap();
     assert_eq!(partitions.len(), PARTITIONS as usize);
     for partition in partitions {
-        let replicas = partition["replica_states"].as_array().map(Vec::len);
+        let replicas = partition["replicas"].as_array().map(Vec::len);
         assert_eq!(replicas, Some(3), "{partition}");
     }
     // A consumer waits for leaders and reports that it is retrying.

@@ -8,7 +8,7 @@ use corelog_api::problem::Problem;
 use corelog_client::admin::{AdminClient, AdminError, BrokerFailure, FailureCause};
 use corelog_client::tokio::Client;
 use corelog_client::transport::ClientSettings;
-use corelog_client::wire::{DescribeConfigsRequest, DescribeConfigsResource};
+use corelog_client::wire::{DescribeConfigsRequest, DescribeConfigsResource, ErrorCode};
 use corelog_cluster::shell_quote;
 
 use crate::connection::{self, Bootstrap, parse_addresses};
@@ -20,8 +20,8 @@ use crate::signals::runtime;
 const DISCOVERY_TIMEOUT_MS: u64 = 1_000;
 /// The same timeout if a TLS handshake or a login is needed, or if no broker has responded in time.
 const SLOW_DISCOVERY_TIMEOUT_MS: u64 = 5_000;
-/// The problem types whose detail already names the user and a remedy.
-const DENIALS_WITH_REMEDY: [&str; 3] = [
+/// The denials that an ACL can lift. Their detail names the user.
+const ACL_DENIALS: [&str; 3] = [
     "topic_authorization_failed",
     "group_authorization_failed",
     "transactional_id_authorization_failed",
@@ -39,7 +39,7 @@ pub struct HttpAddress {
     http: Option<String>,
 }
 
-/// The connection flags of a command that uses only the HTTP API.
+/// The connection flags of an administrative command, which uses the HTTP API.
 #[derive(Args, Clone, Debug)]
 pub struct ConnectionArguments {
     #[command(flatten)]
@@ -68,8 +68,8 @@ impl ConnectionArguments {
     pub fn to_flags(&self) -> Vec<String> {
         fn flag(name: &str, variable: &str, value: Option<impl AsRef<OsStr>>) -> Option<String> {
             let value = value?;
-            let is_inherited = env::var_os(variable).as_deref() == Some(value.as_ref());
-            (!is_inherited).then(|| format!("--{name}={}", shell_quote(value.as_ref())))
+            (!is_inherited(variable, &value))
+                .then(|| format!("--{name}={}", shell_quote(value.as_ref())))
         }
 
         let Bootstrap {
@@ -101,10 +101,24 @@ impl ConnectionArguments {
     }
 }
 
+/// Whether the value of a flag comes from its environment variable.
+fn is_inherited(variable: &str, value: impl AsRef<OsStr>) -> bool {
+    env::var_os(variable).as_deref() == Some(value.as_ref())
+}
+
 impl HttpAddress {
     fn profile(&self, bootstrap: &Bootstrap) -> Result<Profile, Failure> {
         let mut profile = bootstrap.profile()?.clone();
-        profile.http = self.http.clone().or(profile.http);
+        // CORELOG_HTTP probably belongs to another cluster than `--bootstrap`, and a command must not change that one.
+        let names_cluster = bootstrap
+            .bootstrap
+            .as_ref()
+            .is_some_and(|list| !is_inherited("CORELOG_BOOTSTRAP", list));
+        if let Some(http) = &self.http
+            && !(names_cluster && is_inherited("CORELOG_HTTP", http))
+        {
+            profile.http = Some(http.clone());
+        }
         Ok(profile)
     }
 
@@ -144,11 +158,23 @@ pub async fn fetch_http_addresses(bootstrap: &Bootstrap) -> Result<Vec<String>, 
             ))
         });
         let mut addresses = Vec::new();
+        let mut lacks_http_api = false;
         for lookup in lookups.collect::<Vec<_>>() {
-            addresses.extend(lookup.await.ok().flatten());
+            match lookup.await.ok().flatten() {
+                Some(Advertised::Http(address)) => addresses.push(address),
+                Some(Advertised::KafkaOnly) => lacks_http_api = true,
+                None => {}
+            }
         }
         if !addresses.is_empty() {
             return Ok(addresses);
+        }
+        if lacks_http_api {
+            return Err(Failure::new(format!(
+                "this command needs the HTTP API of corelog, but the brokers at {} do not advertise one; \
+                 administer other Kafka brokers with their own tools, or pass --http HOST:PORT",
+                bootstrap.addresses()?
+            )));
         }
     }
     Err(Failure::new(
@@ -157,12 +183,18 @@ pub async fn fetch_http_addresses(bootstrap: &Bootstrap) -> Result<Vec<String>, 
     .unreachable_if(true))
 }
 
-/// Fetches the HTTP address that a broker advertises, the only broker setting that needs no ACL.
+/// A broker's response to the question for its HTTP address.
+enum Advertised {
+    Http(String),
+    KafkaOnly,
+}
+
+/// Fetches the HTTP address that a broker advertises, the only broker setting that needs no ACL. `None` if the broker fails.
 async fn fetch_http_address(
     broker: i32,
     kafka: String,
     settings: ClientSettings,
-) -> Option<String> {
+) -> Option<Advertised> {
     let request = DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {
             resource_type: RESOURCE_BROKER,
@@ -172,11 +204,17 @@ async fn fetch_http_address(
         ..DescribeConfigsRequest::default()
     };
     let mut client = Client::connect(&kafka, settings).await.ok()?;
-    let configs = client.call(&request).await.ok()?.results.pop()?.configs;
-    let setting = configs
-        .into_iter()
-        .find(|setting| setting.name.as_str() == HTTP_ADDRESS_SETTING)?;
-    Some(setting.value?.to_string())
+    let result = client.call(&request).await.ok()?.results.pop()?;
+    let mut configs = result.configs.into_iter();
+    let setting = configs.find(|setting| setting.name.as_str() == HTTP_ADDRESS_SETTING);
+    match (setting.and_then(|setting| setting.value), result.error_code) {
+        (Some(address), _) => Some(Advertised::Http(address.to_string())),
+        // Apache Kafka omits a setting that it does not know, or requires an ACL for the request.
+        (None, ErrorCode::NONE | ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
+            Some(Advertised::KafkaOnly)
+        }
+        (None, _) => None,
+    }
 }
 
 impl From<AdminError> for Failure {
@@ -194,8 +232,9 @@ impl From<AdminError> for Failure {
                 problem,
                 "check that the token is valid and names an existing user".into(),
             ),
-            AdminError::Forbidden(problem) if DENIALS_WITH_REMEDY.contains(&&*problem.kind) => {
-                return Self::new(problem.detail);
+            AdminError::Forbidden(problem) if ACL_DENIALS.contains(&&*problem.kind) => {
+                let remedy = "an admin can grant access with `corelog acl create`, except to the role monitor";
+                (problem, remedy.into())
             }
             AdminError::Forbidden(problem) => {
                 (problem, "`corelog whoami` shows your user and role".into())
@@ -222,7 +261,7 @@ impl From<AdminError> for Failure {
 fn explain_problem(problem: &Problem) -> String {
     let message = problem.message();
     let remedy = match &*problem.kind {
-        "unknown_topic_or_partition" => {
+        "unknown_topic_or_partition" if problem.detail.is_empty() => {
             return "no such topic or partition; `corelog topic list` shows the topics and their \
                     partition counts (partitions are numbered from 0)"
                 .to_owned();
@@ -231,6 +270,19 @@ fn explain_problem(problem: &Problem) -> String {
             return "a partition has no reachable leader; `corelog cluster health` shows the \
                     unavailable brokers and partitions"
                 .to_owned();
+        }
+        "transaction_not_hanging" => {
+            return "the transaction is not hanging; wait for its timeout, or abort it in all partitions with \
+                    `corelog transaction abort ID`, which may need an admin"
+                .to_owned();
+        }
+        "unknown_topic_or_partition" => {
+            "`corelog topic list` shows the topics and their partition counts"
+        }
+        "offset_out_of_range" => "`corelog topic describe` shows the valid offsets",
+        "transactional_id_not_found" => "`corelog transaction list` shows the transactional ids",
+        "no_such_transaction" => {
+            "`corelog transaction list --topic TOPIC` shows the open transactions"
         }
         "group_id_not_found" => "`corelog group list` shows the existing groups",
         "not_paused" => "`corelog group paused` shows the paused keys",

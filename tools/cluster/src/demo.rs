@@ -168,6 +168,7 @@ impl Demo {
             operations::create_topic(&CreateTopicRequest {
                 name: name.into(),
                 partitions: Some(partitions),
+                replication_factor: None,
                 settings: settings
                     .map(|(name, value)| (name.into(), value.into()))
                     .into(),

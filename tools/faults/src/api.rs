@@ -63,6 +63,7 @@ pub fn topic_request(name: &str, partitions: u32, settings: &[(&str, &str)]) -> 
     CreateTopicRequest {
         name: name.to_owned(),
         partitions: Some(partitions),
+        replication_factor: None,
         settings: settings.collect(),
     }
 }

@@ -49,11 +49,16 @@ pub(crate) async fn create_topic(context: &mut RequestContext) -> Result<HttpRes
         Some(Ok(partitions)) => partitions,
         Some(Err(_)) => return Err(Rejection::InvalidPartitions.into()),
     };
+    let replication_factor = match requested.replication_factor.map(i16::try_from) {
+        None => -1,
+        Some(Ok(factor)) => factor,
+        Some(Err(_)) => return Err(Rejection::InvalidReplicationFactor.into()),
+    };
     let configs = requested.settings.into_iter();
     let request = TopicRequest {
         name: requested.name.clone(),
         partitions,
-        replication_factor: -1,
+        replication_factor,
         configs: configs.map(|(key, value)| (key, Some(value))).collect(),
         ..TopicRequest::default()
     };

@@ -21,7 +21,7 @@ import (
 const deliverAt = "corelog.deliver-at"
 
 var (
-	mode       = flag.String("mode", "", "publish, fetch, accept, reject, create, wait or keyed")
+	mode       = flag.String("mode", "", "publish, fetch, accept, reject, create, wait, add, delete or keyed")
 	bootstrap  = flag.String("bootstrap", "", "comma-separated broker addresses")
 	topic      = flag.String("topic", "", "topic")
 	group      = flag.String("group", "", "share group, or consumer group in the mode keyed")
@@ -134,6 +134,10 @@ func main() {
 		result = consume(joinShareGroup(), kgo.AckReject)
 	case "create", "wait":
 		result = create()
+	case "add":
+		result = addTopic()
+	case "delete":
+		deleteTopic()
 	case "keyed":
 		result = keyed()
 	default:

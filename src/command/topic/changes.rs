@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use corelog_api::operations;
-use corelog_api::topics::{ChangeTopicRequest, TopicDescription};
+use corelog_api::topics::{
+    ChangeTopicRequest, DeleteBefore, DeleteMessagesRequest, TopicDescription,
+};
 use corelog_client::admin::AdminClient;
-use serde::Serialize;
+use corelog_client::batch::{SlotRange, SlotTable};
 
-use super::http_client::HttpAddress;
-use super::{Bootstrap, check_partition};
+use crate::command::http_client::ConnectionArguments;
+use crate::command::no_such_partition;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::table::{Table, cell};
+use crate::table::{Table, cell, optional_cell};
 use crate::units::{format_duration_ms, parse_setting};
 
 const RETENTION: &str = "retention.ms";
@@ -25,8 +27,8 @@ pub struct AlterArguments {
     topic: String,
     /// New number of partitions, which must exceed the current one. Keys may then map to different
     /// partitions. An ordered, versioned or routed topic keeps their order.
-    #[arg(short, long, value_parser = clap::value_parser!(i32).range(1..))]
-    partitions: Option<i32>,
+    #[arg(short, long, value_parser = clap::value_parser!(u32).range(1..))]
+    partitions: Option<u32>,
     /// Move this slot of a routed topic to a new partition. May be repeated, and adds one partition.
     #[arg(long = "move-slot", value_name = "SLOT", conflicts_with = "partitions")]
     move_slots: Vec<u32>,
@@ -43,9 +45,7 @@ pub struct AlterArguments {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    bootstrap: Bootstrap,
-    #[command(flatten)]
-    address: HttpAddress,
+    connection: ConnectionArguments,
 }
 
 /// Arguments of `delete-records`.
@@ -54,70 +54,51 @@ pub struct DeleteRecordsArguments {
     /// Topic name.
     topic: String,
     /// Partition number. Omit it with `--before latest` to select all partitions.
-    #[arg(short, long, value_parser = clap::value_parser!(i32).range(0..))]
-    partition: Option<i32>,
+    #[arg(short, long)]
+    partition: Option<u32>,
     /// First offset to keep, or `latest` to delete all records.
     #[arg(long, value_name = "OFFSET|latest", value_parser = parse_before)]
-    before: DeleteBefore,
+    before: Bound,
     #[command(flatten)]
-    bootstrap: Bootstrap,
+    connection: ConnectionArguments,
 }
 
 /// The exclusive upper bound of a deletion.
 #[derive(Clone, Copy, Debug)]
-enum DeleteBefore {
-    Offset(i64),
+enum Bound {
+    Offset(u64),
     Latest,
 }
 
-fn parse_before(text: &str) -> Result<DeleteBefore, String> {
+fn parse_before(text: &str) -> Result<Bound, String> {
     match text.parse() {
-        _ if text == "latest" => Ok(DeleteBefore::Latest),
-        Ok(offset) if offset >= 0 => Ok(DeleteBefore::Offset(offset)),
-        _ => Err("expected an offset, such as 1000, or latest".to_owned()),
+        _ if text == "latest" => Ok(Bound::Latest),
+        Ok(offset) => Ok(Bound::Offset(offset)),
+        Err(_) => Err("expected an offset, such as 1000, or latest".to_owned()),
     }
 }
 
-#[derive(Serialize)]
-struct AlteredTopic<'a> {
-    topic: &'a str,
-    status: &'static str,
-    partitions: Option<i32>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    moved_slots: Vec<u32>,
-    settings: BTreeMap<String, Option<String>>,
-}
-
-#[derive(Serialize)]
-struct PartitionStart {
-    partition: i32,
-    earliest: i64,
-}
-
-/// Alters a topic. Uses the HTTP API, which changes settings and partition count atomically.
-pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
+/// Changes the settings and the partition count of a topic atomically.
+pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
     let topic = &arguments.topic;
     let dry_run = arguments.dry_run;
     let settings = changed_settings(&arguments.configs, &arguments.delete_configs)?;
-
-    let mut moved_slots = arguments.move_slots.clone();
+    let brokers = arguments.connection.discover()?;
+    let mut move_slots = arguments.move_slots.clone();
     if !arguments.move_keys.is_empty() {
-        let mut client = arguments.bootstrap.connect().await?;
-        let table = client.topic(topic).await?.slot_table.as_ref();
+        let description = brokers.call(&operations::describe_topic(topic))?;
         for key in &arguments.move_keys {
-            let slot = table.and_then(|table| table.slot_of(key.as_bytes()));
-            moved_slots.push(slot.ok_or_else(|| {
+            move_slots.push(slot_of(&description, key).ok_or_else(|| {
                 Failure::new(format!("--move-key requires corelog.partitioner=routed, which topic {topic} does not have"))
             })?);
         }
     }
     let request = ChangeTopicRequest {
         settings,
-        partitions: arguments.partitions.map(i32::unsigned_abs),
-        move_slots: moved_slots,
+        partitions: arguments.partitions,
+        move_slots,
         validate_only: dry_run,
     };
-    let brokers = arguments.address.discover(&arguments.bootstrap).await?;
 
     // Only a warning depends on the description, so a principal that may not read it can still alter the topic.
     let describe = || brokers.call(&operations::describe_topic(topic));
@@ -125,7 +106,7 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
         !request.settings.is_empty() && describe().is_ok_and(has_unchecked_records);
     let retention = request.settings.get(RETENTION);
     let previous_retention_ms = retention.and_then(|_| retention_ms(&brokers, topic));
-    let changed = brokers.call(&operations::change_topic(topic, &request))?;
+    let changed = brokers.call(&operations::change_topic(topic, &request).verbatim())?;
     let new_retention_ms = retention.and_then(|value| match value {
         Some(value) => parse_retention(value),
         None => retention_ms(&brokers, topic),
@@ -157,33 +138,35 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
     } else {
         "altered"
     };
-    let altered = AlteredTopic {
-        topic,
-        status,
-        partitions: arguments.partitions,
-        moved_slots: request.move_slots,
-        settings: request.settings,
-    };
-    output.result(&altered, |altered| {
+    output.result(&changed, |changed| {
         let mut text = format!("topic {topic}: {status}");
-        text.extend(
-            altered
-                .partitions
-                .map(|count| format!("\n  partitions = {count}")),
-        );
-        for slot in &altered.moved_slots {
-            text += &match changed.partitions {
-                count @ 1.. => {
-                    format!("\n  slot {slot} moves to the new partition {}", count - 1)
-                }
-                _ => format!("\n  slot {slot} moves to a new partition"),
-            };
+        if let Some(count) = request.partitions {
+            text += &format!("\n  partitions = {count}");
         }
-        for (name, value) in &altered.settings {
+        for slot in &request.move_slots {
+            let added = changed.partitions.saturating_sub(1);
+            text += &format!("\n  slot {slot} moves to the new partition {added}");
+        }
+        for (name, value) in &request.settings {
             text += &format!("\n  {name} = {}", value.as_deref().unwrap_or("(default)"));
         }
         text
     })
+}
+
+/// `None` unless the topic is routed.
+fn slot_of(description: &TopicDescription<'_>, key: &str) -> Option<u32> {
+    let slots = description.slots.as_ref()?;
+    let ranges = slots.ranges.iter().map(|range| SlotRange {
+        first_slot: range.first_slot,
+        partition: range.partition,
+    });
+    let table = SlotTable::from_parts(
+        description.topic.partitions,
+        slots.hash_seed,
+        ranges.collect(),
+    )?;
+    table.slot_of(key.as_bytes())
 }
 
 /// The retention in effect, unless the principal may not read it.
@@ -240,42 +223,69 @@ pub fn changed_settings(
 }
 
 /// Deletes records and prints the new log start offset of each partition.
-pub async fn delete_records(
-    arguments: &DeleteRecordsArguments,
-    output: &Output,
-) -> Result<(), Failure> {
-    let before = match (arguments.before, arguments.partition) {
-        (DeleteBefore::Latest, _) => None,
-        (DeleteBefore::Offset(offset), Some(_)) => Some(offset),
-        (DeleteBefore::Offset(_), None) => {
-            return Err(Failure::usage(
-                "--before OFFSET requires --partition; use --before latest to delete from all partitions",
-            ));
-        }
-    };
-    let mut client = arguments.bootstrap.connect().await?;
-    let topic = &arguments.topic;
-    let metadata = client.topic(topic).await?;
-    let partitions: Vec<i32> = match arguments.partition {
-        Some(partition) => {
-            check_partition(topic, metadata, partition)?;
-            vec![partition]
-        }
-        None => metadata.partitions.keys().copied().collect(),
-    };
-    let mut starts = Vec::with_capacity(partitions.len());
-    for partition in partitions {
-        let earliest = client.delete_records(topic, partition, before).await?;
-        starts.push(PartitionStart {
-            partition,
-            earliest,
-        });
+pub fn delete_records(arguments: &DeleteRecordsArguments, output: &Output) -> Result<(), Failure> {
+    if matches!(arguments.before, Bound::Offset(_)) && arguments.partition.is_none() {
+        return Err(Failure::usage(
+            "--before OFFSET requires --partition; use --before latest to delete from all partitions",
+        ));
     }
-    output.list(&starts, |starts| {
-        let rows = starts.iter();
-        Table::new(
-            ["PARTITION", "EARLIEST"],
-            rows.map(|start| [cell(start.partition), cell(start.earliest)]),
-        )
-    })
+    let topic = &arguments.topic;
+    let brokers = arguments.connection.discover()?;
+    let description = brokers.call(&operations::describe_topic(topic))?;
+    let offsets = deletions(arguments, &description)?;
+    let results = brokers.list(operations::delete_messages(
+        topic,
+        &DeleteMessagesRequest { offsets },
+    ))?;
+    let printed = output.list(&results, |results| {
+        let rows = results.iter().map(|result| {
+            [
+                cell(result.partition),
+                optional_cell(result.log_start_offset),
+            ]
+        });
+        Table::new(["PARTITION", "EARLIEST"], rows)
+    });
+    for result in &results {
+        if let Some(error) = &result.error {
+            return Err(Failure::new(format!(
+                "failed to delete records from partition {} of {topic}: {}",
+                result.partition, error.title
+            )));
+        }
+    }
+    printed
+}
+
+/// The first offset to keep in each of the selected partitions.
+fn deletions(
+    arguments: &DeleteRecordsArguments,
+    description: &TopicDescription<'_>,
+) -> Result<Vec<DeleteBefore>, Failure> {
+    let topic = &arguments.topic;
+    let all = description.partition_states.as_slice();
+    let selected = match arguments.partition {
+        None => all,
+        Some(partition) => {
+            let state = all.iter().find(|state| state.partition == partition);
+            std::slice::from_ref(
+                state.ok_or_else(|| no_such_partition(topic, partition, all.len()))?,
+            )
+        }
+    };
+    let mut deletions = Vec::new();
+    for state in selected {
+        let partition = state.partition;
+        let offset = match (arguments.before, &state.log) {
+            (Bound::Offset(offset), _) => offset,
+            (Bound::Latest, Some(log)) => log.high_watermark,
+            (Bound::Latest, None) => {
+                return Err(Failure::new(format!(
+                    "partition {partition} of {topic} is unavailable, so nothing was deleted; see `corelog cluster health`"
+                )));
+            }
+        };
+        deletions.push(DeleteBefore { partition, offset });
+    }
+    Ok(deletions)
 }
