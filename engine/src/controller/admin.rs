@@ -11,17 +11,16 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
-use super::rebalance::Targets;
-use super::replica_sets::{can_host_successor, is_obsolete, is_optional_copy, place_successor};
-use super::view::{LeaderCounts, View};
+use super::moves::{add_replica, is_obsolete, is_optional_copy, place_successor};
+use super::placement::{Obstacle, Occupancy, Vacancy};
+use super::view::View;
 use super::work_queue::WorkQueue;
 use super::{
     AdminCommand, ControllerEffect, ControllerSettings, reassignment, rebalance, replication_factor,
 };
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{
-    Broker, BrokerMode, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX,
-    RebalanceState, Replica,
+    Broker, BrokerMode, Image, LossAccepted, MetadataRecord, Partition, RebalanceState, Replica,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::check_name;
@@ -268,7 +267,11 @@ impl AdminCommand {
                 from,
                 to,
             } => move_replica(*partition, *from, *to, view, out),
-            Self::AddReplica { partition, to } => add_replica(*partition, *to, view, out),
+            Self::AddReplica { partition: id, to } => {
+                let partition = find_partition(*id, view)?;
+                find_broker(*to, view)?;
+                add_replica(*id, partition, *to, view, out)
+            }
             Self::Reassign {
                 partition,
                 replicas,
@@ -311,7 +314,7 @@ impl AdminCommand {
                 let limits = view.settings.replica_limits();
                 replication_factor::request(view.image, *topic, *factor, limits)
             }
-            Self::Decommission(broker) => decommission(*broker, view, &out.targets),
+            Self::Decommission(broker) => decommission(*broker, view, &out.occupancy),
             Self::CancelDecommission(broker) => {
                 switch_mode(*broker, BrokerMode::Decommissioning, false, view)
             }
@@ -390,21 +393,10 @@ fn move_replica<'a>(
             "the replica of {id} on broker {from} is already moving to broker {target}"
         ));
     }
-    if !can_host_successor(partition, source, to, view) {
-        return reject(format!(
-            "cannot move the replica of {id} to broker {to}: the broker already has one, is \
-             cordoned or unreachable, or shares a zone with another replica"
-        ));
-    }
-    out.check_space(view, id, to)?;
-    let Some(replica) = out.assign_replica(view, id, to) else {
-        return reject(format!("broker {to} has reached its partition limit"));
-    };
-    Ok(vec![MetadataRecord::ReplicaAdded {
-        partition: id,
-        replica,
-        replaces: Some(source.log_id),
-    }])
+    let reject = |obstacle: Obstacle| obstacle.reject(id, to, Rejection::InvalidRequest);
+    let vacancy = Vacancy::successor(id, partition, source);
+    out.occupancy.check(vacancy, to).map_err(reject)?;
+    Ok(vec![out.add_learner(id, to, Some(source)).map_err(reject)?])
 }
 
 /// Learners that an admin command added. The controller does not recreate them if they are removed.
@@ -420,61 +412,6 @@ fn cancelable_learners<'a>(
     replicas.filter(move |replica| {
         !replica.votes.any() && !replica.marked_lost && !replica.replaces.is_some_and(is_needed)
     })
-}
-
-/// Adds a learner, which becomes a voter once it has caught up.
-pub(super) fn add_replica<'a>(
-    id: PartitionId,
-    to: BrokerId,
-    view: &View<'a>,
-    out: &mut Decisions<'a>,
-) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    let partition = find_partition(id, view)?;
-    find_broker(to, view)?;
-    let mut next = partition.target_brokers();
-    next.push(to);
-    let may_share_zone = view.image.shared_zones(next.iter().copied()) > 0
-        && view.image.allows_voters(id.topic, partition, &next);
-    let is_in_the_way = |other: &&Replica| {
-        other.broker == to
-            || (!may_share_zone && view.image.zone_of(other.broker) == view.image.zone_of(to))
-    };
-    let existing = partition.replicas.iter().find(is_in_the_way);
-    // Wait for the obsolete replica to be removed.
-    if existing.is_some_and(|existing| is_obsolete(id, partition, existing, view)) {
-        return Ok(Vec::new());
-    }
-    // Remove a replica that `unsafe-recover` left on a failed broker.
-    let is_abandoned = |existing: &&Replica| {
-        !existing.votes.any() && existing.replaces.is_none() && !view.is_live(existing.broker)
-    };
-    let abandoned = existing.filter(is_abandoned);
-    let is_zone_free = existing.is_none() || abandoned.is_some();
-    if !view.accepts_replicas(to) || !is_zone_free {
-        return reject(format!(
-            "cannot add a replica of {id} on broker {to}: the broker is cordoned or \
-             unreachable, or its zone already has a replica"
-        ));
-    }
-    if partition.replication_factor() >= REPLICAS_MAX {
-        return reject(format!(
-            "{id} already has the maximum of {REPLICAS_MAX} replicas"
-        ));
-    }
-    out.check_space(view, id, to)?;
-    let Some(replica) = out.assign_replica(view, id, to) else {
-        return reject(format!("broker {to} has reached its partition limit"));
-    };
-    let removed = abandoned.map(|abandoned| MetadataRecord::ReplicaRemoved {
-        partition: id,
-        log_id: abandoned.log_id,
-    });
-    let added = MetadataRecord::ReplicaAdded {
-        partition: id,
-        replica,
-        replaces: None,
-    };
-    Ok(removed.into_iter().chain([added]).collect())
 }
 
 /// Starts `mode` on an active broker, or ends it. Neither may end another mode, which the operator would not notice.
@@ -511,14 +448,13 @@ fn set_pool(
 fn decommission(
     broker: BrokerId,
     view: &View<'_>,
-    targets: &Targets,
+    occupancy: &Occupancy<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     // A decommission replaces a cordon or a drain, which often precedes it.
     let from = find_broker(broker, view)?.mode;
     // Simulate the placements in sequence, so that each one counts as load for the next.
     let mut dummy_id = || [0; 16];
-    let mut dry_run = Decisions::new(LeaderCounts::default(), usize::MAX, &mut dummy_id);
-    dry_run.targets = targets.clone();
+    let mut dry_run = Decisions::new(occupancy.clone(), usize::MAX, &mut dummy_id);
     let replicas = view.image.partitions().flat_map(|(id, partition)| {
         let hosted = partition.replicas.iter();
         // A lost log remains a voter until a successor replaces it.
@@ -553,7 +489,7 @@ fn decommission(
         };
         let target = place_successor(id, partition, &moving, view, &mut dry_run);
         let is_placed =
-            target.is_some_and(|other| dry_run.assign_replica(view, id, other).is_some());
+            target.is_some_and(|other| dry_run.add_learner(id, other, Some(replica)).is_ok());
         if !is_placed && !dry_run.waiting.lacks_space(id) {
             return reject(format!(
                 "cannot move {id} off broker {broker}: no broker in the same zone, or in a zone \
@@ -561,7 +497,7 @@ fn decommission(
             ));
         }
     }
-    let waiting = dry_run.waiting.summarize(&dry_run.targets, |_, _| true);
+    let waiting = dry_run.waiting.summarize(&dry_run.occupancy, |_, _| true);
     if !waiting.is_empty() {
         let shortages = Vec::from_iter(waiting.iter().filter_map(|group| group.shortage));
         let shortages = Vec::from_iter(shortages.iter().map(ToString::to_string));
@@ -670,7 +606,7 @@ impl<'a> UnsafeRecovery<'a, '_> {
                  restart it empty"
             ));
         };
-        let Some(replica) = out.assign_replica(view, id, existing.broker) else {
+        let Ok(replica) = out.assign_replica(id, existing.broker) else {
             return reject(format!(
                 "broker {} has reached its partition limit",
                 existing.broker

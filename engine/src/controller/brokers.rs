@@ -1,15 +1,15 @@
 //! Broker registration, producer ids and log initialization.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::retry_logs::source_of;
+use super::placement::spread_over_cores;
 use crate::disk::DiskLevel;
 use crate::ids::{
-    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, Producer,
-    ProducerEpoch, TenantId,
+    BrokerId, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, Producer, ProducerEpoch,
+    TenantId,
 };
 use crate::metadata::record::{Address, BrokerRegistered, LossAccepted, MetadataRecord};
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, PRODUCER_ID_GAP};
@@ -202,55 +202,9 @@ fn check_start(start: &BrokerStart) -> Result<(), DetailedRejection> {
     Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
 }
 
-/// Assigns a broker's replicas to its cores evenly. No data moves, because paths do not include the core. A replica prefers
-/// the index that its partition has on a broker with as many cores. A retry log gets the core of its source.
-fn spread_over_cores(image: &Image, broker: BrokerId, cores: u16) -> MetadataRecord {
-    let sources = image
-        .replicas_on(broker)
-        .filter(|hosted| source_of(image, hosted.id).is_none());
-    let mean = sources.count().div_ceil(cores.into());
-    let mut counts = alloc::vec![0; cores.into()];
-    let is_alike = |other| {
-        other != broker
-            && image
-                .broker(other)
-                .is_some_and(|info| info.cores() == cores)
-    };
-    let mut choose = |partition: &Partition| {
-        let aligned = partition
-            .replicas
-            .iter()
-            .find(|replica| is_alike(replica.broker));
-        let has_room = |core: &usize| {
-            counts
-                .get(*core)
-                .is_some_and(|count| *count < mean + mean / 4)
-        };
-        let aligned = aligned
-            .map(|replica| usize::from(replica.core.0))
-            .filter(has_room);
-        let core = aligned
-            .or_else(|| (0..counts.len()).min_by_key(|core| counts[*core]))
-            .unwrap_or(0);
-        counts[core] += 1;
-        CoreIndex(core as u16)
-    };
-    let mut assigned = BTreeMap::new();
-    let place = |HostedReplica { id, partition, .. }| {
-        let entry = assigned.entry(source_of(image, id).unwrap_or(id));
-        (id, *entry.or_insert_with(|| choose(partition)))
-    };
-    let placements = image.replicas_on(broker).map(place).collect();
-    MetadataRecord::CoresChanged {
-        broker,
-        cores,
-        placements,
-    }
-}
-
-/// Returns the internal partitions with fewer than three replicas, each with a broker in an unused failure
-/// domain that can host another. Such partitions were created when the cluster had fewer of these.
-pub fn missing_replicas(image: &Image) -> Vec<(PartitionId, BrokerId)> {
+/// Returns the internal partitions with fewer than three replicas for which a broker in an unused failure
+/// domain can host another. Such partitions were created when the cluster had fewer of these.
+pub fn missing_replicas(image: &Image) -> Vec<PartitionId> {
     let is_single_zone = image.zone_count() == 1;
     let internal = image.topics().filter(|topic| topic.is_cluster_wide());
     let next = |(id, partition): (PartitionId, &Partition)| {
@@ -265,11 +219,10 @@ pub fn missing_replicas(image: &Image) -> Vec<(PartitionId, BrokerId)> {
                     && (may_share || image.zone_of(replica.broker) != image.zone_of(broker))
             })
         };
-        let eligible = image.brokers().filter(|(broker, info)| {
-            info.incarnation.is_some() && !info.fenced && !info.is_cordoned() && is_free(*broker)
+        let has_host = image.brokers().any(|(broker, info)| {
+            info.incarnation.is_some() && !info.fenced && !info.is_cordoned() && is_free(broker)
         });
-        let (broker, _) = eligible.min_by_key(|(_, info)| info.replica_count())?;
-        Some((id, broker))
+        has_host.then_some(id)
     };
     internal.flat_map(Topic::iter).filter_map(next).collect()
 }

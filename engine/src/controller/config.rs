@@ -5,8 +5,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use super::TopicDefaults;
-use super::leader_zones::check_coordinator_zone;
+use super::placement::check_coordinator_zone;
+use super::topics::TopicDefaults;
 use crate::ids::BrokerId;
 use crate::metadata::{
     ApplyError, ClusterConfig, ClusterConfigChange, ClusterSetting, Config, ConfigSource, Image,

@@ -1,23 +1,20 @@
 //! Batches the decisions of one pass, so that one record covers many partitions.
 
+use alloc::collections::BTreeMap;
+use alloc::vec;
 use alloc::vec::Vec;
-use alloc::{format, vec};
 
 use super::ControllerEffect;
-use super::placement::BrokerLoads;
-use super::pools::tenant_of;
+use super::placement::{BrokerUsage, Need, Obstacle, Occupancy, Vacancy};
 use super::promotion_pace::PromotionPace;
-use super::rebalance::Targets;
-use super::retry_logs::source_of;
-use super::view::{LeaderCounts, View};
+use super::view::View;
 use super::waiting::WaitingPlacements;
-use crate::health::SpaceShortage;
-use crate::ids::{BrokerId, LeaderEpoch, PartitionId, RandomId};
+use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId, RandomId};
 use crate::metadata::{
     ElectionStarted, LeaderAssigned, MetadataRecord, Replica, ReplicaAssignment,
 };
 use crate::partition::protocol::ControlRequest;
-use crate::rejection::{DetailedRejection, Rejection};
+use crate::rejection::DetailedRejection;
 
 /// Keeps an entry of the metadata log within a few hundred kilobytes.
 pub(super) const PARTITIONS_PER_RECORD_MAX: usize = 4_000;
@@ -25,14 +22,11 @@ pub(super) const PARTITIONS_PER_RECORD_MAX: usize = 4_000;
 /// The decisions of one pass.
 pub(super) struct Decisions<'a> {
     random_id: RandomId<'a>,
-    /// Broker loads, including the replicas placed in this pass. Computed on first use.
-    loads: Option<BrokerLoads<'a>>,
+    /// Includes the replicas and leaders that this pass has chosen.
+    pub(super) occupancy: Occupancy<'a>,
     /// How many more partitions may get a learner.
     pub(super) learners_left: usize,
-    pub(super) leader_counts: LeaderCounts,
-    /// The measured usage of the brokers, which outlasts the pass.
-    pub(super) targets: Targets,
-    /// Also outlasts the pass.
+    /// Outlasts the pass.
     pub(super) waiting: WaitingPlacements,
     /// Also outlasts the pass.
     pub(super) promotions: PromotionPace,
@@ -48,16 +42,14 @@ pub(super) struct Decisions<'a> {
 
 impl<'a> Decisions<'a> {
     pub(super) fn new(
-        leader_counts: LeaderCounts,
+        occupancy: Occupancy<'a>,
         learners_left: usize,
         random_id: RandomId<'a>,
     ) -> Self {
         Self {
             random_id,
-            loads: None,
+            occupancy,
             learners_left,
-            leader_counts,
-            targets: Targets::default(),
             waiting: WaitingPlacements::default(),
             promotions: PromotionPace::default(),
             preferred_leaders: Vec::new(),
@@ -109,130 +101,69 @@ impl<'a> Decisions<'a> {
         self.effects.push(ControllerEffect::Respond { id, result });
     }
 
-    /// The best eligible broker with the disk space for a new replica. Without measurements, it is the one with the fewest replicas.
+    /// Whether an optional copy may start. The last learners are left to replacements.
+    pub(super) fn has_spare_learners(&self, view: &View<'_>) -> bool {
+        self.learners_left > view.settings.reserved_learners()
+    }
+
+    /// See [`Occupancy::choose_broker`]. Without a broker, the replica is reported as waiting.
     pub(super) fn choose_broker(
         &mut self,
-        view: &View<'a>,
-        id: PartitionId,
-        zone: &str,
-        is_eligible: impl Fn(BrokerId) -> bool,
+        vacancy: Vacancy<'_>,
+        view: &View<'_>,
+        accepts: impl Fn(&Occupancy<'a>, BrokerId) -> bool,
     ) -> Option<BrokerId> {
-        let loads = Self::loads(&mut self.loads, view, id);
-        let missing_bytes = |broker| self.targets.missing_bytes(id, broker);
-        let mut candidates = loads.candidates(zone, |broker| {
-            is_eligible(broker) && missing_bytes(broker) == 0
-        });
-        if candidates.is_empty() {
-            candidates = loads.candidates(zone, is_eligible);
-            if candidates.is_empty() || !ignores_space(view, id) {
-                let brokers = candidates.iter().map(|(broker, _)| *broker);
-                let nearest = brokers.min_by_key(|broker| missing_bytes(*broker));
-                self.waiting.on_failed(id, nearest, view.now);
-                return None;
+        match self.occupancy.choose_broker(vacancy, accepts) {
+            Ok(broker) => Some(broker),
+            Err(short_broker) => {
+                self.waiting.on_failed(vacancy.id, short_broker, view.now);
+                None
             }
         }
-        let (emptiest, _) = *candidates.first()?;
-        self.targets
-            .choose(id, &candidates, view)
-            .or(Some(emptiest))
     }
 
-    /// Checks that a new replica fits on the disk of `broker`, beside the copies in progress.
-    pub(super) fn check_space(
-        &self,
-        view: &View<'_>,
-        id: PartitionId,
-        broker: BrokerId,
-    ) -> Result<(), DetailedRejection> {
-        let missing_bytes = self.targets.missing_bytes(id, broker);
-        if missing_bytes == 0 || ignores_space(view, id) {
-            return Ok(());
-        }
-        let shortage = SpaceShortage {
-            broker,
-            missing_bytes,
-        };
-        let detail = format!(
-            "a replica of {id} does not fit: {shortage}; free space or choose another broker"
-        );
-        Err(DetailedRejection::new(Rejection::PolicyViolation, detail))
-    }
-
-    /// Like [`View::has_spare_room`], but also counts the replicas that these decisions have placed, and the disk space.
-    pub(super) fn has_spare_room(
+    /// The record that starts a copy to `broker`. Every move and every additional replica starts here, and `replica_sets`
+    /// completes it. The caller checks the constraints, of which only `partitions_per_broker_max` has no exception.
+    pub(super) fn add_learner(
         &mut self,
-        view: &View<'a>,
         id: PartitionId,
         broker: BrokerId,
-    ) -> bool {
-        Self::loads(&mut self.loads, view, id).has_spare_room(broker)
-            && self.targets.missing_bytes(id, broker) == 0
-    }
-
-    /// Places a new replica on `broker`. Returns `None` if the broker has no capacity.
-    pub(super) fn assign_replica(
-        &mut self,
-        view: &View<'a>,
-        id: PartitionId,
-        broker: BrokerId,
-    ) -> Option<ReplicaAssignment> {
-        let source = if view.settings.config.colocate_retry_logs {
-            source_of(view.image, id)
-        } else {
-            None
-        };
-        let source_core = source
-            .and_then(|source| view.image.replica(source, broker))
-            .map(|replica| replica.core);
-        let partition = view.image.partition(id)?;
-        let loads = Self::loads(&mut self.loads, view, id);
-        if !loads.has_room(broker) {
-            return None;
-        }
-        let required = partition.core_on(broker).or(source_core);
-        let core = required.or_else(|| loads.core_like_leader(broker, partition));
-        let replica = loads.assign(broker, core, self.random_id).ok()?;
-        self.targets.on_placed(id, broker);
+        replaced: Option<&Replica>,
+    ) -> Result<MetadataRecord, Obstacle> {
+        let replica = self.assign_replica(id, broker)?;
+        let from = replaced.map(|replaced| replaced.broker);
+        self.occupancy.add_copy(id, from, broker);
+        self.learners_left = self.learners_left.saturating_sub(1);
         self.waiting.on_placed(id);
-        Some(replica)
-    }
-
-    /// The record that starts an optional move of `source` to `target`, unless that would use the target's reserves for dead letters.
-    pub(super) fn start_optional_move(
-        &mut self,
-        view: &View<'a>,
-        id: PartitionId,
-        source: &Replica,
-        target: BrokerId,
-    ) -> Option<MetadataRecord> {
-        if !self.has_spare_room(view, id, target) {
-            return None;
-        }
-        let replica = self.assign_replica(view, id, target)?;
-        self.learners_left -= 1;
-        self.targets.on_leaving(id, source.broker);
-        Some(MetadataRecord::ReplicaAdded {
+        Ok(MetadataRecord::ReplicaAdded {
             partition: id,
             replica,
-            replaces: Some(source.log_id),
+            replaces: replaced.map(|replaced| replaced.log_id),
         })
     }
 
-    fn loads<'l>(
-        cache: &'l mut Option<BrokerLoads<'a>>,
-        view: &View<'a>,
+    /// Chooses the core and the log id of a new replica.
+    pub(super) fn assign_replica(
+        &mut self,
         id: PartitionId,
-    ) -> &'l mut BrokerLoads<'a> {
-        let tenant = tenant_of(view.image, id);
-        let loads = cache.get_or_insert_with(|| {
-            BrokerLoads::new(view.image, tenant, view.settings.replica_limits())
-        });
-        loads.select_tenant(tenant);
-        loads
+        broker: BrokerId,
+    ) -> Result<ReplicaAssignment, Obstacle> {
+        if !self.occupancy.has_room(broker, Need::Required) {
+            return Err(Obstacle::ReplicaLimit);
+        }
+        let core = self.occupancy.assign_core(id, broker);
+        Ok(ReplicaAssignment {
+            broker,
+            core: core.ok_or(Obstacle::Unavailable)?,
+            log_id: LogId((self.random_id)()),
+        })
     }
 
-    /// Converts the decisions into effects.
-    pub(super) fn flush(self, effects: &mut Vec<ControllerEffect>) {
+    /// Converts the decisions into effects. Returns [`Occupancy::into_usage`].
+    pub(super) fn flush(
+        self,
+        effects: &mut Vec<ControllerEffect>,
+    ) -> BTreeMap<BrokerId, BrokerUsage> {
         let propose = |records| ControllerEffect::Propose(records);
         for leaders in self.leaders.chunks(PARTITIONS_PER_RECORD_MAX) {
             effects.push(propose(vec![MetadataRecord::LeadersAssigned(
@@ -257,11 +188,6 @@ impl<'a> Decisions<'a> {
             )]));
         }
         effects.extend(self.effects);
+        self.occupancy.into_usage()
     }
-}
-
-/// The logs of the coordinators are small, and all groups depend on them.
-fn ignores_space(view: &View<'_>, id: PartitionId) -> bool {
-    let topic = view.image.topic(id.topic);
-    topic.is_some_and(|topic| topic.is_cluster_wide())
 }

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::decisions::Decisions;
-use super::leader_zones::is_outside_leader_zone;
+use super::placement::{Affinity, LeaderCost};
 use super::reconcile::PartitionReconciler;
 use super::view::View;
 use super::work_queue::Requeue;
@@ -61,7 +61,8 @@ impl PartitionReconciler {
             }
             out.preferred_leaders
                 .extend(self.preferred_promise(partition, view));
-            out.leader_counts.transfer(partition.leader, leader.broker);
+            out.occupancy
+                .transfer_leader(id, partition.leader, leader.broker);
             out.assign_leader(leader);
             return self.await_proposal(view);
         }
@@ -140,7 +141,8 @@ impl PartitionReconciler {
             return Requeue::OnEvent;
         };
         self.preferred = Some(leader.log_id);
-        out.leader_counts.transfer(partition.leader, leader.broker);
+        out.occupancy
+            .transfer_leader(id, partition.leader, leader.broker);
         match leader_assignment(id, leader, election.epoch, view) {
             Some(leader) if is_uninitialized(partition) => {
                 out.elect_immediately(election, without_promises(leader));
@@ -168,13 +170,14 @@ impl PartitionReconciler {
         let Some(leader) = leader else {
             return Requeue::OnEvent;
         };
-        out.leader_counts.transfer(partition.leader, leader.broker);
+        out.occupancy
+            .transfer_leader(id, partition.leader, leader.broker);
         out.assign_leader(without_promises(leader));
         self.await_proposal(view)
     }
 
     /// The preferred leader among equally ranked replicas: the handover target, then the current
-    /// leader, then the broker with the fewest leaders.
+    /// leader, then the cheapest broker.
     pub(super) fn choose_preferred<'a>(
         &self,
         id: PartitionId,
@@ -203,23 +206,17 @@ impl PartitionReconciler {
         })
     }
 
-    /// Prefers brokers that are fit to lead, then uncordoned ones, then the topic's leader zone, then brokers with fewer leaders.
+    /// Prefers brokers that are fit to lead, and then the cheapest.
     fn tie_breaker(
         &self,
         id: PartitionId,
         candidate: &Replica,
         view: &View<'_>,
         out: &Decisions<'_>,
-    ) -> (bool, bool, Reverse<(bool, i64, u32)>) {
-        let broker = view.image.broker(candidate.broker);
-        let leader_count = out.leader_counts.get(candidate.broker, view.image);
-        let is_uncordoned = broker.is_some_and(|broker| !broker.is_cordoned());
-        let is_outside = is_outside_leader_zone(view.image, id, candidate.broker);
-        (
-            view.is_fit(candidate.broker),
-            is_uncordoned,
-            Reverse((is_outside, leader_count, candidate.broker.0)),
-        )
+    ) -> (bool, Reverse<LeaderCost>) {
+        let affinity = Affinity::of_partition(view.image, id);
+        let cost = out.occupancy.leader_cost(affinity, candidate.broker);
+        (view.is_fit(candidate.broker), Reverse(cost))
     }
 
     /// Chooses a leader that satisfies invariant 1, preferring the newest log.

@@ -14,8 +14,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
-use super::leader_zones::LeaderFit;
-use super::retry_logs::source_of;
+use super::placement::{Affinity, Scope, source_of};
 use super::view::View;
 use super::work_queue::WorkQueue;
 use crate::ids::{BrokerId, PartitionId};
@@ -260,8 +259,8 @@ impl Evacuation {
             let is_cordoned = image
                 .broker(*origin)
                 .is_none_or(|broker| broker.is_cordoned());
-            let is_fit =
-                LeaderFit::of(image, *id, *origin) <= LeaderFit::of(image, *id, partition.leader);
+            let affinity = Affinity::of_partition(image, *id);
+            let is_fit = affinity.fit(*origin) <= affinity.fit(partition.leader);
             is_away && !is_cordoned && is_fit && partition.replica_on(*origin).is_some()
         });
         self.fill_missing_origins(view);
@@ -291,7 +290,7 @@ impl Evacuation {
     /// Chooses partitions to return to the `missed` brokers, so that they end with as many leaders as the others.
     ///
     /// This happens once, during the first evacuation or return that this controller performs. A broker that has been running for
-    /// a while is left to `balance`, which also considers its load.
+    /// a while is left to `scan`, which also considers its load.
     fn fill_missing_origins(&mut self, view: &View<'_>) {
         let image = view.image;
         let has_excluded = image.brokers().any(|(id, _)| view.exclusion(id).is_some());
@@ -310,54 +309,38 @@ impl Evacuation {
         if missed.is_empty() {
             return;
         }
+        // It counts the leaders as they will be once all have returned.
+        let mut occupancy = view.occupancy();
+        for (id, origin) in &self.origins {
+            if let Some(partition) = image.partition(*id) {
+                occupancy.transfer_leader(*id, partition.leader, origin.broker);
+            }
+        }
         // Retry logs follow their sources.
         let topics = || image.topics().filter(|topic| !topic.is_retry_topic());
-        let mut totals = self.count_final_leaders(topics().flat_map(|topic| topic.iter()));
         // Moves that even out their topic come first, so that the last topics get their share.
         let passes = [1, 0].map(|margin| topics().map(move |topic| (topic, margin)));
         for (topic, margin) in passes.into_iter().flatten() {
-            let mut of_topic = self.count_final_leaders(topic.iter());
+            let affinity = Affinity::of_topic(image, topic);
             for (id, partition) in topic.iter() {
-                let from = self.final_leader(id, partition);
-                let is_improvement = |to: &BrokerId| {
-                    missed.contains(to)
-                        && totals[&from] > totals[to] + 1
-                        && of_topic[&from] > of_topic[to] + margin
-                        && LeaderFit::of(image, id, *to) <= LeaderFit::of(image, id, from)
-                };
-                let voters = partition.voters(VoterSet::Elected);
-                let targets = voters.map(|voter| voter.broker).filter(is_improvement);
-                let Some(to) = targets.min_by_key(|to| totals[to]) else {
-                    continue;
-                };
-                for counts in [&mut totals, &mut of_topic] {
-                    counts.entry(from).and_modify(|count| *count -= 1);
-                    counts.entry(to).and_modify(|count| *count += 1);
+                let origin = self.origins.get(&id);
+                let from = origin.map_or(partition.leader, |origin| origin.broker);
+                let mut targets = Vec::from_iter(partition.voting_brokers(VoterSet::Elected));
+                targets.retain(|&to| {
+                    let mut surplus =
+                        |scope| occupancy.leaders(scope, from) - occupancy.leaders(scope, to);
+                    missed.contains(&to)
+                        && surplus(Scope::Cluster) > 1
+                        && surplus(Scope::Topic(topic.id)) > margin
+                        && affinity.fit(to) <= affinity.fit(from)
+                });
+                let targets = targets.into_iter();
+                if let Some(to) = targets.min_by_key(|to| occupancy.leader_cost(affinity, *to)) {
+                    occupancy.transfer_leader(id, from, to);
+                    self.origins.insert(id, Origin::new(to, view.now));
                 }
-                self.origins.insert(id, Origin::new(to, view.now));
             }
         }
-    }
-
-    /// The leader of the partition once all leaders have returned.
-    fn final_leader(&self, id: PartitionId, partition: &Partition) -> BrokerId {
-        let origin = self.origins.get(&id);
-        origin.map_or(partition.leader, |origin| origin.broker)
-    }
-
-    /// Counts the partitions by [`Self::final_leader`]. Every broker with a replica of one has an entry.
-    fn count_final_leaders<'a>(
-        &self,
-        partitions: impl Iterator<Item = (PartitionId, &'a Partition)>,
-    ) -> BTreeMap<BrokerId, usize> {
-        let mut counts = BTreeMap::new();
-        for (id, partition) in partitions {
-            for replica in partition.replicas.iter() {
-                counts.entry(replica.broker).or_default();
-            }
-            *counts.entry(self.final_leader(id, partition)).or_default() += 1;
-        }
-        counts
     }
 
     /// The size of the next wave, from the duration of the one that has just ended.
@@ -451,7 +434,8 @@ impl Evacuation {
             }
         };
         state.request_urgent_handover(target.log_id);
-        out.leader_counts.transfer(leader.broker, target.broker);
+        out.occupancy
+            .transfer_leader(id, leader.broker, target.broker);
         Some(target.broker)
     }
 

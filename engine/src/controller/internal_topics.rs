@@ -3,9 +3,9 @@
 //! The first broker creates the internal topics with one replica. The cluster cannot survive the
 //! loss of that broker until they span all zones, and only brokers with replicas can coordinate groups and transactions.
 
-use super::admin::add_replica;
+use super::brokers::missing_replicas;
 use super::decisions::Decisions;
-use super::missing_replicas;
+use super::moves::add_next_replica;
 use super::view::View;
 use crate::time::Monotonic;
 
@@ -33,11 +33,11 @@ impl InternalTopics {
         if self.next_check.take_if(|due| *due <= view.now).is_none() {
             return;
         }
-        for (partition, broker) in missing_replicas(view.image) {
+        for id in missing_replicas(view.image) {
             self.next_check = Some(view.now.plus_ms(CHECK_INTERVAL_MS));
-            // If the broker is unreachable or full, the next check tries again.
-            if let Ok(records) = add_replica(partition, broker, view, out) {
-                out.propose(records);
+            // If no broker is reachable and has room, the next check tries again.
+            if let Some(partition) = view.image.partition(id) {
+                add_next_replica(id, partition, view, out);
             }
         }
     }

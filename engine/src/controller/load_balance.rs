@@ -1,64 +1,50 @@
-//! Moves leaders away from brokers whose measured write load stays above that of others.
-//!
-//! Load takes precedence over the leader counts that `balance` equalizes. The thresholds keep the
-//! two from undoing each other's moves.
+//! Evens out the measured write load (`docs/load.md`): leaders move to other brokers, and followers to other cores of their broker.
 //!
 //! Invariants:
-//! 1. A move for load starts only after its broker has been overloaded for `balance_after_ms`. It
-//!    lowers the higher load of the two brokers, so the reverse move does not qualify.
-//! 2. A move for counts may not leave a difference in load of half the size that starts a move for load.
-//! 3. A partition that has moved for load stays on its new leader for [`PIN_MS`].
-//! 4. Without current reports, or below [`DIFFERENCE_MIN`], load has no effect.
-//! 5. A saturated broker reports a low load. A broker whose load has not risen after a transfer therefore gets no further leaders
+//! 1. A move starts only after its broker has had one to make for `balance_after_ms`. It lowers the higher of the two loads by
+//!    a margin, so the reverse move does not qualify.
+//! 2. A partition that has moved for load stays on its new leader for [`PIN_MS`].
+//! 3. A saturated broker reports a low load. A broker whose load has not risen after a transfer therefore gets no further leaders
 //!    for [`PIN_MS`].
+//! 4. At most one follower of a partition moves at a time, and only while the brokers of all replicas are up. The move restarts
+//!    its broker's wait, so the next decision uses new measurements.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::leader_zones::LeaderFit;
+use super::decisions::Decisions;
+use super::placement::{Affinity, Occupancy, are_loads_uneven, load_gain};
 use super::view::View;
 use super::work_queue::WorkQueue;
-use crate::ids::{BrokerId, LogId, PartitionId};
-use crate::load::{ClusterLoad, WINDOW_MS};
-use crate::metadata::Partition;
+use crate::ids::{BrokerId, CoreIndex, PartitionId};
+use crate::load::{BrokerLoad, FollowerLoad, WINDOW_MS};
+use crate::metadata::{Partition, Replica, Setting};
+use crate::partition::protocol::ControlRequest;
 use crate::time::Monotonic;
-
-/// Smaller differences between the loads of two brokers or cores are ignored.
-const DIFFERENCE_MIN: u64 = 1_000_000;
 
 const PIN_MS: u64 = 10 * 60_000;
 
 /// The time after a transfer by which the reports cover only the new leader.
 const MEASURED_MS: u64 = 3 * WINDOW_MS;
 
-/// Whether the load `high` exceeds `low` by a quarter of itself, and by enough to matter.
-pub(super) fn is_uneven(high: u64, low: u64) -> bool {
-    high.saturating_sub(low) >= DIFFERENCE_MIN.max(high / 4)
-}
-
-/// By how much the higher of two loads falls if `removed` leaves `high` and `added` joins `low`, if that is worth a move.
-pub(super) fn gain(high: u64, low: u64, removed: u64, added: u64) -> Option<u64> {
-    // The margin keeps measurement noise from justifying the reverse move.
-    let margin = high.checked_sub(low)?.checked_sub(added)?;
-    (is_uneven(high, low) && margin >= high / 8).then_some(removed.min(margin))
-}
-
-/// A transfer of leadership.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Transfer {
-    pub partition: PartitionId,
-    pub from: BrokerId,
-    pub to: BrokerId,
-}
-
-/// A transfer that would even out the load.
-#[derive(Clone, Copy, Debug)]
-struct Candidate {
-    partition: PartitionId,
+/// A transfer of leadership that would even out the load.
+struct LeaderMove<'a> {
+    id: PartitionId,
+    partition: &'a Partition,
     load: u64,
-    to: BrokerId,
-    log_id: LogId,
+    to: &'a Replica,
+    gain: u128,
+}
+
+/// The move of a follower to the least loaded core of its broker.
+struct CoreMove<'a> {
+    id: PartitionId,
+    replica: &'a Replica,
+    to: CoreIndex,
+    /// The load of the follower's present core.
+    core_load: u64,
+    gain: u128,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -74,49 +60,65 @@ struct ExpectedLoad {
     transferred_at: Monotonic,
 }
 
-/// The load reports, and the history that keeps leaders from moving back and forth.
+/// The history that keeps leaders and followers from moving back and forth.
 #[derive(Debug, Default)]
 pub(super) struct LoadBalancer {
-    reports: ClusterLoad,
     /// Since when each broker has continuously had a leader that should move.
     overloaded_since: BTreeMap<BrokerId, Monotonic>,
     /// `leader_moves_max` per window bounds the entries.
-    moved: BTreeMap<PartitionId, RecentMove>,
-    /// The targets of recent moves.
+    moved_leaders: BTreeMap<PartitionId, RecentMove>,
+    /// The targets of recent transfers.
     expected: BTreeMap<BrokerId, ExpectedLoad>,
+    /// Since when each broker has continuously had a follower that should move.
+    uneven_cores_since: BTreeMap<BrokerId, Monotonic>,
+    /// The start of each recent move. A round adds at most one entry per broker.
+    moved_followers: BTreeMap<PartitionId, Monotonic>,
     next_round: Monotonic,
 }
 
 impl LoadBalancer {
-    pub(super) fn set_reports(&mut self, reports: ClusterLoad) {
-        self.reports = reports;
-    }
-
-    pub(super) fn reports(&self) -> &ClusterLoad {
-        &self.reports
-    }
-
-    /// Starts the leadership transfers that are due.
-    pub(super) fn step(&mut self, view: &View<'_>, queue: &mut WorkQueue) {
-        let now = view.now;
-        if now < self.next_round {
+    /// Starts the moves that are due.
+    pub(super) fn step(&mut self, view: &View<'_>, queue: &mut WorkQueue, out: &mut Decisions<'_>) {
+        if view.now < self.next_round {
             return;
         }
-        self.next_round = now.plus_ms(WINDOW_MS);
-        self.moved
-            .retain(|_, moved| now.ms_since(moved.started_at) < PIN_MS);
-        let mut led: BTreeMap<_, _> = self
-            .reports
-            .iter()
-            .map(|(id, report)| (*id, report.led))
-            .collect();
+        self.next_round = view.now.plus_ms(WINDOW_MS);
+        self.expire(view);
+        self.move_leaders(view, queue);
+        if view.settings.config.balance_replicas {
+            self.move_followers(view, queue, out);
+        }
+    }
+
+    /// Whether the partition must keep its leader (invariant 2). A transfer that failed is repeated after `balance_after_ms`.
+    pub(super) fn is_pinned(
+        &self,
+        id: PartitionId,
+        partition: &Partition,
+        view: &View<'_>,
+    ) -> bool {
+        self.moved_leaders
+            .get(&id)
+            .is_some_and(|moved| partition.leader == moved.to || !view.has_lasted(moved.started_at))
+    }
+
+    fn expire(&mut self, view: &View<'_>) {
+        self.moved_leaders
+            .retain(|_, moved| view.now.ms_since(moved.started_at) < PIN_MS);
+        self.moved_followers.retain(|_, at| !view.has_lasted(*at));
         self.expected.retain(|id, expected| {
-            let age_ms = now.ms_since(expected.transferred_at);
-            age_ms < MEASURED_MS
-                || (age_ms < PIN_MS && led.get(id).is_some_and(|led| *led < expected.load))
+            let age_ms = view.now.ms_since(expected.transferred_at);
+            let report = view.measured.load.get(id);
+            let is_saturated = report.is_some_and(|report| report.led < expected.load);
+            age_ms < MEASURED_MS || (age_ms < PIN_MS && is_saturated)
         });
-        let mut brokers = Vec::from_iter(led.keys().copied());
-        brokers.sort_by_key(|id| Reverse(led[id]));
+    }
+
+    fn move_leaders(&mut self, view: &View<'_>, queue: &mut WorkQueue) {
+        let now = view.now;
+        let mut occupancy = view.occupancy();
+        let mut brokers = Vec::from_iter(view.measured.load.keys().copied());
+        brokers.sort_by_key(|id| Reverse(occupancy.led_load(*id)));
         let transfers = queue
             .iter()
             .filter(|(_, partition)| partition.handover_target.is_some());
@@ -126,141 +128,127 @@ impl LoadBalancer {
             .saturating_sub(transfers.count());
         let previous = core::mem::take(&mut self.overloaded_since);
         for from in brokers {
-            while let Some(best) = self.best_move(from, &led, view, queue) {
-                let Candidate {
-                    partition: id,
-                    load,
-                    to,
-                    log_id,
-                } = best;
+            while let Some(best) = self.best_leader_move(from, &occupancy, view, queue) {
                 let since = previous.get(&from).copied().unwrap_or(now);
                 self.overloaded_since.insert(from, since);
-                let is_due =
-                    moves_left > 0 && now.ms_since(since) >= view.settings.balance_after_ms;
-                if !is_due {
+                if moves_left == 0 || !view.has_lasted(since) {
                     break;
                 }
-                let Some(partition) = view.image.partition(id) else {
-                    break;
+                moves_left -= 1;
+                let to = best.to.broker;
+                queue.enqueue(best.id, best.partition, now).handover_target = Some(best.to.log_id);
+                let moved = RecentMove {
+                    to,
+                    started_at: now,
                 };
-                queue.enqueue(id, partition, now).handover_target = Some(log_id);
-                self.moved.insert(
-                    id,
-                    RecentMove {
-                        to,
-                        started_at: now,
-                    },
-                );
+                self.moved_leaders.insert(best.id, moved);
                 let expected = self.expected.entry(to).or_insert(ExpectedLoad {
-                    load: led[&to],
+                    load: occupancy.led_load(to),
                     transferred_at: now,
                 });
-                expected.load = expected.load.saturating_add(load / 2);
-                led.entry(from)
-                    .and_modify(|total| *total = total.saturating_sub(load));
-                led.entry(to)
-                    .and_modify(|total| *total = total.saturating_add(load));
-                moves_left -= 1;
+                expected.load = expected.load.saturating_add(best.load / 2);
+                occupancy.transfer_leader(best.id, from, to);
             }
         }
     }
 
-    /// The move that brings `from` closest to another broker.
-    fn best_move(
+    /// The transfer away from the broker `from` that lowers the imbalance most.
+    fn best_leader_move<'a>(
         &self,
         from: BrokerId,
-        led: &BTreeMap<BrokerId, u64>,
-        view: &View<'_>,
+        occupancy: &Occupancy<'_>,
+        view: &View<'a>,
         queue: &WorkQueue,
-    ) -> Option<Candidate> {
-        let high = led[&from];
-        if !led.values().any(|low| is_uneven(high, *low)) {
+    ) -> Option<LeaderMove<'a>> {
+        let reports = &view.measured.load;
+        let high = occupancy.led_load(from);
+        let mut loads = reports.keys().map(|id| occupancy.led_load(*id));
+        if !loads.any(|low| are_loads_uneven(high, low)) {
             return None;
         }
-        let moves = self.reports[&from]
-            .leaders
-            .iter()
-            .filter_map(|&(id, load)| {
-                let partition = view.image.partition(id).filter(|partition| {
-                    partition.leader == from
-                        && view.is_settled(partition)
-                        && !self.is_pinned(id, partition, view)
-                })?;
-                let fit = |broker| LeaderFit::of(view.image, id, broker);
-                let targets = partition.replicas.iter().filter(|replica| {
-                    view.accepts_leaders(replica.broker)
-                        && fit(replica.broker) == fit(from)
-                        && self
-                            .expected
-                            .get(&replica.broker)
-                            .is_none_or(|expected| expected.transferred_at == view.now)
-                });
-                let (low, target) = targets
-                    .filter_map(|replica| {
-                        Some((*led.get(&replica.broker)?, (replica.broker, replica.log_id)))
-                    })
-                    .min()?;
-                let gain = gain(high, low, load, load)?;
-                (!queue.contains(id)).then_some((Reverse(gain), id, load, target))
+        let may_receive = |broker| {
+            let expected = self.expected.get(&broker);
+            reports.contains_key(&broker)
+                && view.accepts_leaders(broker)
+                && expected.is_none_or(|expected| expected.transferred_at == view.now)
+        };
+        let moves = reports[&from].leaders.iter().filter_map(|&(id, load)| {
+            let partition = idle_partition(id, view, queue)?;
+            if partition.leader != from || self.is_pinned(id, partition, view) {
+                return None;
+            }
+            let affinity = Affinity::of_partition(view.image, id);
+            let targets = partition.replicas.iter().filter(|replica| {
+                may_receive(replica.broker) && affinity.fit(replica.broker) == affinity.fit(from)
             });
-        let (_, partition, load, (to, log_id)) = moves.min()?;
-        Some(Candidate {
-            partition,
-            load,
-            to,
-            log_id,
-        })
-    }
-
-    /// A transfer that failed is repeated after `balance_after_ms`.
-    fn is_pinned(&self, id: PartitionId, partition: &Partition, view: &View<'_>) -> bool {
-        self.moved.get(&id).is_some_and(|moved| {
-            partition.leader == moved.to
-                || view.now.ms_since(moved.started_at) < view.settings.balance_after_ms
-        })
-    }
-
-    /// Whether a move for counts may transfer the partition to `to`, in addition to the `planned` moves.
-    pub(super) fn permits(
-        &self,
-        (id, partition): (PartitionId, &Partition),
-        to: BrokerId,
-        planned: &[Transfer],
-        view: &View<'_>,
-    ) -> bool {
-        if self.is_pinned(id, partition, view) {
-            return false;
-        }
-        let load_of = |id, from| {
-            self.reports
-                .get(&from)
-                .map_or(0, |report| report.of_leader(id))
-        };
-        if load_of(id, partition.leader) == 0 {
-            return true;
-        }
-        let proposed = Transfer {
-            partition: id,
-            from: partition.leader,
-            to,
-        };
-        let [source, target] = [partition.leader, to].map(|broker| {
-            let moves = planned.iter().copied().chain([proposed]);
-            let led = self.reports.get(&broker).map_or(0, |report| report.led);
-            moves.fold(
-                led,
-                |led,
-                 Transfer {
-                     partition: id,
-                     from,
-                     to,
-                 }| match broker {
-                    _ if broker == from => led.saturating_sub(load_of(id, from)),
-                    _ if broker == to => led.saturating_add(load_of(id, from)),
-                    _ => led,
-                },
-            )
+            let to = targets.min_by_key(|to| (occupancy.led_load(to.broker), to.broker))?;
+            Some(LeaderMove {
+                id,
+                partition,
+                load,
+                to,
+                gain: load_gain(high, occupancy.led_load(to.broker), load)?,
+            })
         });
-        target.saturating_sub(source) < DIFFERENCE_MIN.max(target / 4) / 2
+        moves.min_by_key(|planned| (Reverse(planned.gain), planned.id))
     }
+
+    fn move_followers(&mut self, view: &View<'_>, queue: &WorkQueue, out: &mut Decisions<'_>) {
+        let previous = core::mem::take(&mut self.uneven_cores_since);
+        for (&broker, report) in &view.measured.load {
+            let followers = report.followers.iter();
+            let best = followers
+                .filter(|follower| !self.moved_followers.contains_key(&follower.partition))
+                .filter_map(|follower| core_move(broker, report, follower, view, queue))
+                .max_by_key(|planned| (planned.core_load, planned.gain, planned.id));
+            let Some(best) = best else { continue };
+            let since = previous.get(&broker).copied().unwrap_or(view.now);
+            if view.has_lasted(since) {
+                out.send_request(best.replica, best.id, ControlRequest::MoveToCore(best.to));
+                self.moved_followers.insert(best.id, view.now);
+            } else {
+                self.uneven_cores_since.insert(broker, since);
+            }
+        }
+    }
+}
+
+/// The partition, unless the controller has other work for it.
+fn idle_partition<'a>(
+    id: PartitionId,
+    view: &View<'a>,
+    queue: &WorkQueue,
+) -> Option<&'a Partition> {
+    let partition = view.image.partition(id)?;
+    (view.is_settled(partition) && !queue.contains(id)).then_some(partition)
+}
+
+fn core_move<'a>(
+    broker: BrokerId,
+    report: &BrokerLoad,
+    follower: &FollowerLoad,
+    view: &View<'a>,
+    queue: &WorkQueue,
+) -> Option<CoreMove<'a>> {
+    let id = follower.partition;
+    let partition = idle_partition(id, view, queue)?;
+    // The other replicas must be able to commit while this one is stopped.
+    let settings = &view.image.topic(id.topic)?.settings;
+    let required = settings.integer(Setting::MinInsyncReplicas).max(2);
+    let replicas = &partition.replicas;
+    let are_all_up = replicas.iter().all(|replica| view.is_live(replica.broker));
+    if partition.leader == broker || !are_all_up || replicas.len() as i64 <= required {
+        return None;
+    }
+    let replica = partition.replica_on(broker)?;
+    let cores = 0..view.image.broker(broker)?.cores();
+    let (low, to) = report.cores.iter().zip(cores).min()?;
+    let core_load = *report.cores.get(usize::from(replica.core.0))?;
+    Some(CoreMove {
+        id,
+        replica,
+        to: CoreIndex(to),
+        core_load,
+        gain: load_gain(core_load, *low, follower.load)?,
+    })
 }

@@ -14,9 +14,10 @@
 //!   change (`replica_sets`).
 //! - The committed record arrives as the next event.
 //!
-//! `balance` periodically scans all partitions for work that no event triggers, and `load_balance`
-//! moves leaders by measured load. `evacuation` moves them off brokers that should not lead.
+//! `scan` periodically visits all partitions for work that no event triggers, and `load_balance`
+//! evens out the measured load. `evacuation` moves leaders off brokers that should not lead.
 //! `rebalance` and `relocation` move replicas between brokers. `admin` handles admin commands.
+//! All of them choose brokers and cores through `placement`.
 //!
 //! `brokers`, `topics` and `topic_changes` are pure functions that validate a request against the
 //! image and convert it into records. They need no controller state, so any broker can run them.
@@ -29,11 +30,10 @@
 //!    should not, and when the sizes of the logs arrive. Other scans are incremental.
 
 mod work_queue;
-mod balance;
-mod leader_zones;
+mod scan;
+mod moves;
 mod load_balance;
 mod brokers;
-mod pools;
 mod promotion_pace;
 mod placement;
 mod topic_changes;
@@ -43,7 +43,6 @@ mod tenants;
 mod subscriptions;
 mod retry_logs;
 mod restores;
-mod core_balance;
 mod decisions;
 mod demotion;
 mod elections;
@@ -80,12 +79,10 @@ pub use brokers::{
 };
 pub use config::{ConfigDescription, StartupConfig, change_config, finalize_upgrade};
 pub use evacuation::evacuation_targets;
-pub use leader_zones::leaders_outside_zone;
-pub use pools::misplaced_replicas;
+pub use placement::{ReplicaLimits, Usage, leaders_outside_zone, misplaced_replicas};
 pub use reassignment::validate_reassignment;
 pub use rebalance::{
-    ModelBuilder, RebalancePlan, RebalancePlanner, RebalanceProgress, ReplicaMove, Usage,
-    UsageChange,
+    ModelBuilder, RebalancePlan, RebalancePlanner, RebalanceProgress, ReplicaMove, UsageChange,
 };
 pub use restores::{
     RestoreOutcome, RestoreRequest, abort_restore, restore_topic, restored_id_prefix,
@@ -99,25 +96,26 @@ pub use subscriptions::{
 pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operator};
 pub use topic_changes::{MirroredPartitions, TopicChange, change_topic};
 pub use topics::{
-    ReplicaLimits, TopicDefaults, TopicPlan, TopicRequest, create_topic, delete_topic,
-    ensure_objects_topic, ensure_offsets_topic, ensure_transactions_topic,
+    TopicDefaults, TopicPlan, TopicRequest, create_topic, delete_topic, ensure_objects_topic,
+    ensure_offsets_topic, ensure_transactions_topic,
 };
 
 use self::admin::{PendingCommands, not_controller};
-use self::balance::PartitionScan;
-use self::core_balance::CoreBalancer;
 use self::decisions::Decisions;
 use self::demotion::{Demotions, has_hung_disk};
 use self::evacuation::Evacuation;
 use self::internal_topics::InternalTopics;
 use self::load_balance::LoadBalancer;
+use self::placement::Measurements;
 use self::promotion_pace::PromotionPace;
-use self::rebalance::{Rebalancer, Targets};
+use self::rebalance::Rebalancer;
 use self::replication_factor::ReplicationRaiser;
+use self::scan::PartitionScan;
 use self::sessions::Sessions;
-use self::view::{LeaderCounts, View};
+use self::view::View;
 use self::waiting::WaitingPlacements;
 use self::work_queue::{Requeue, WorkQueue};
+use crate::health::PlacementReport;
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, TopicId};
 use crate::load::{ClusterLoad, ClusterSizes};
 use crate::metadata::{Applied, Config, Image, MetadataRecord};
@@ -361,12 +359,11 @@ struct LastHeartbeat {
 #[derive(Debug)]
 struct Term {
     sessions: Sessions,
+    measured: Measurements,
     queue: WorkQueue,
     scan: PartitionScan,
     load: LoadBalancer,
-    cores: CoreBalancer,
     rebalancer: Rebalancer,
-    targets: Targets,
     waiting: WaitingPlacements,
     promotions: PromotionPace,
     raiser: ReplicationRaiser,
@@ -427,13 +424,19 @@ impl Controller {
             ControllerEvent::Command { id, command } => self.on_command(id, command, now, effects),
             ControllerEvent::Load(reports) => {
                 if let Some(term) = &mut self.term {
-                    term.load.set_reports(reports);
+                    term.measured.load = reports;
                 }
             }
             ControllerEvent::Vitals(reports) => self.on_vitals(&reports, now, effects),
             ControllerEvent::LogSizes(sizes) => {
                 if let Some(term) = &mut self.term {
-                    let view = View::new(&self.image, &term.sessions, &self.settings, now);
+                    let view = View::new(
+                        &self.image,
+                        &term.sessions,
+                        &term.measured,
+                        &self.settings,
+                        now,
+                    );
                     term.rebalancer.on_sizes(sizes, &view);
                 }
             }
@@ -493,6 +496,54 @@ impl Controller {
     /// The exited incarnation of each broker that has not sent a heartbeat since.
     pub fn exited(&self) -> impl Iterator<Item = (BrokerId, IncarnationId)> {
         self.exited.iter().map(|(broker, id)| (*broker, *id))
+    }
+
+    /// What keeps replicas from being placed. It is empty on standby.
+    pub fn placement_report(&self, now: Monotonic) -> PlacementReport {
+        match &self.term {
+            Some(term) => term.waiting.report(&self.view(term, now)),
+            None => PlacementReport::default(),
+        }
+    }
+
+    /// How often the controller needs [`ControllerEvent::LogSizes`] at present, in milliseconds. `None` on standby and
+    /// with a single broker.
+    pub fn log_sizes_interval_ms(&self) -> Option<u64> {
+        self.term
+            .as_ref()?
+            .rebalancer
+            .sizes_interval_ms(&self.image)
+    }
+
+    /// The progress of the rebalance, or `None` on standby.
+    pub fn rebalance_progress(&self) -> Option<RebalanceProgress> {
+        Some(self.term.as_ref()?.rebalancer.progress(&self.image))
+    }
+
+    /// Starts the model for a dry run, which [`Self::advance_model`] completes.
+    ///
+    /// # Errors
+    /// `NotController` on standby, or `RequestTimedOut` if `sizes` lacks a live broker.
+    pub fn rebalance_model(
+        &self,
+        sizes: &ClusterSizes,
+        now: Monotonic,
+    ) -> Result<ModelBuilder, DetailedRejection> {
+        let term = self.term.as_ref().ok_or_else(not_controller)?;
+        rebalance::dry_run_model(sizes, &self.view(term, now))
+    }
+
+    /// Builds a bounded portion of a model, and returns whether it is complete.
+    ///
+    /// # Errors
+    /// `NotController` on standby.
+    pub fn advance_model(
+        &self,
+        model: &mut ModelBuilder,
+        now: Monotonic,
+    ) -> Result<bool, DetailedRejection> {
+        let term = self.term.as_ref().ok_or_else(not_controller)?;
+        Ok(model.advance(&self.view(term, now)))
     }
 
     /// Extends all sessions after this process stalled, because it could not receive heartbeats
@@ -556,12 +607,11 @@ impl Controller {
                 self.evacuation.restart(now);
                 self.term = Some(Term {
                     sessions,
+                    measured: Measurements::default(),
                     queue: WorkQueue::default(),
                     scan: PartitionScan::new(now),
                     load: LoadBalancer::default(),
-                    cores: CoreBalancer::default(),
                     rebalancer: Rebalancer::new(&self.image),
-                    targets: Targets::default(),
                     waiting: WaitingPlacements::default(),
                     promotions: PromotionPace::default(),
                     raiser: ReplicationRaiser::default(),
@@ -575,7 +625,13 @@ impl Controller {
 
     fn enqueue_unsettled(&mut self, now: Monotonic) {
         let Some(term) = &mut self.term else { return };
-        let view = View::new(&self.image, &term.sessions, &self.settings, now);
+        let view = View::new(
+            &self.image,
+            &term.sessions,
+            &term.measured,
+            &self.settings,
+            now,
+        );
         for (id, partition) in self.image.partitions() {
             if !view.is_settled(partition) {
                 term.queue.enqueue(id, partition, now);
@@ -588,7 +644,13 @@ impl Controller {
         let (Some(term), Some(topic)) = (&mut self.term, self.image.topic(topic)) else {
             return;
         };
-        let view = View::new(&self.image, &term.sessions, &self.settings, now);
+        let view = View::new(
+            &self.image,
+            &term.sessions,
+            &term.measured,
+            &self.settings,
+            now,
+        );
         for (id, partition) in topic.iter() {
             if !view.is_settled(partition) {
                 term.queue.enqueue(id, partition, now);
@@ -597,7 +659,13 @@ impl Controller {
     }
 
     fn view<'a>(&'a self, term: &'a Term, now: Monotonic) -> View<'a> {
-        View::new(&self.image, &term.sessions, &self.settings, now)
+        View::new(
+            &self.image,
+            &term.sessions,
+            &term.measured,
+            &self.settings,
+            now,
+        )
     }
 
     fn on_heartbeat(&mut self, broker: BrokerId, incarnation: IncarnationId, now: Monotonic) {
@@ -770,35 +838,42 @@ impl Controller {
             self.enqueue_unsettled(now);
         }
         let Some(term) = &mut self.term else { return };
-        let view = View::new(&self.image, &term.sessions, &self.settings, now);
-        let mut settled_retry_logs = Vec::new();
-        term.load.step(&view, &mut term.queue);
-        let scan = &mut term.scan;
-        let load = &term.load;
-        let scan_started = scan.step(
-            &view,
-            load,
-            &term.targets,
-            &mut term.queue,
-            &mut settled_retry_logs,
+        let view = View::new(
+            &self.image,
+            &term.sessions,
+            &term.measured,
+            &self.settings,
+            now,
+        );
+        if let Some(sizes) = term.rebalancer.advance_model(&view) {
+            term.measured.sizes = sizes;
+        }
+        let view = View::new(
+            &self.image,
+            &term.sessions,
+            &term.measured,
+            &self.settings,
+            now,
         );
         let learners = term.queue.learner_count();
         let learners_left = self.settings.learners_max.saturating_sub(learners);
-        let mut out = Decisions::new(LeaderCounts::default(), learners_left, random_id);
-        out.targets = core::mem::take(&mut term.targets);
+        let mut out = Decisions::new(view.occupancy(), learners_left, random_id);
         out.waiting = core::mem::take(&mut term.waiting);
         out.promotions = core::mem::take(&mut term.promotions);
+        term.load.step(&view, &mut term.queue, &mut out);
+        let mut settled_retry_logs = Vec::new();
+        let scan_started =
+            term.scan
+                .step(&view, &term.load, &mut term.queue, &mut settled_retry_logs);
         if scan_started {
             out.waiting.expire(now);
-            balance::update_fencing(&view, &mut out);
+            scan::update_fencing(&view, &mut out);
             term.internal_topics.schedule(now);
         }
         term.internal_topics.process_due(&view, &mut out);
         term.commands.process_due(&view, &mut term.queue, &mut out);
         self.evacuation.step(&view, &mut term.queue, &mut out);
         retry_logs::follow_sources(&settled_retry_logs, &view, &mut term.queue, &mut out);
-        term.cores
-            .step(term.load.reports(), &view, &term.queue, &mut out);
         for id in term.queue.take_due(now) {
             let next = match (self.image.partition(id), term.queue.get_mut(id)) {
                 (Some(partition), Some(state)) => state.reconcile(id, partition, &view, &mut out),
@@ -809,11 +884,10 @@ impl Controller {
         // These come last, so that repairs get learners first.
         term.raiser.step(&view, &mut out);
         term.rebalancer.step(&view, &mut out);
-        term.targets = core::mem::take(&mut out.targets);
         term.waiting = core::mem::take(&mut out.waiting);
         term.promotions = core::mem::take(&mut out.promotions);
         let preferred_leaders = core::mem::take(&mut out.preferred_leaders);
-        out.flush(effects);
+        term.measured.sizes.brokers = out.flush(effects);
         for (broker, has_promised) in preferred_leaders {
             term.sessions.record_election(broker, has_promised, now);
         }

@@ -12,7 +12,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
-use super::replica_sets::{is_obsolete, removal_record};
+use super::moves::{is_obsolete, removal_record};
+use super::placement::{Need, Obstacle};
 use super::view::View;
 use crate::ids::{BrokerId, PartitionId};
 use crate::metadata::{Image, MetadataRecord, Partition, REPLICAS_MAX, Replica, Votes};
@@ -125,22 +126,17 @@ pub(super) fn plan<'a>(
         (broker, index.map(|index| leaving.remove(index)))
     };
     for (broker, replaced) in joining.map(pair_in_zone).collect::<Vec<_>>() {
-        if !view.accepts_replicas(broker) {
-            return Err(invalid(format!(
-                "broker {broker} is down or cordoned and cannot take a new replica"
-            )));
-        }
-        out.check_space(view, id, broker)?;
-        let replica = out.assign_replica(view, id, broker);
-        records.push(MetadataRecord::ReplicaAdded {
-            partition: id,
-            replica: replica.ok_or_else(|| {
-                invalid(format!("broker {broker} has reached its partition limit"))
-            })?,
-            replaces: replaced
-                .or_else(|| leaving.pop())
-                .map(|replica| replica.log_id),
-        });
+        let reject =
+            |obstacle: Obstacle| obstacle.reject(id, broker, Rejection::InvalidReplicaAssignment);
+        // The zones were validated for the whole target.
+        out.occupancy
+            .check_broker(id, broker, Need::Required)
+            .map_err(reject)?;
+        let replaced = replaced.or_else(|| leaving.pop());
+        records.push(
+            out.add_learner(id, broker, replaced.as_ref())
+                .map_err(reject)?,
+        );
     }
     records.push(MetadataRecord::ReplicasReassigned {
         partition: id,

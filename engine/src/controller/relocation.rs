@@ -1,105 +1,137 @@
-//! Moves that restore the redundancy of a settled partition: off a full disk, and out of a zone that has several of its replicas.
+//! The optional moves of a settled partition, each of which takes a replica to a broker with a lower penalty.
 //!
 //! Invariants:
-//! 1. A replica leaves a full disk only for a broker of the same zone, and only until enough bytes are leaving.
-//! 2. A move between zones makes the spread more even, and no move makes the pool worse, so the moves terminate.
+//! 1. No move makes the pool worse, and only a move to a better pool may worsen anything else, so the moves terminate.
+//! 2. A replica leaves a full disk only for a broker of the same zone, and only until enough bytes are leaving.
+
+use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use super::decisions::Decisions;
-use super::pools::Pool;
-use super::rebalance::Targets;
+use super::placement::{Affinity, Need, Occupancy, PoolFit, Vacancy};
 use super::view::View;
 use crate::ids::{BrokerId, PartitionId};
 use crate::metadata::{MetadataRecord, Partition, Replica};
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Cause {
+/// Why a replica should move, the most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
     FullDisk,
     SharedZone,
+    /// The partition has no replica in its leader zone.
+    LeaderZone,
+    Pool,
 }
 
 /// A replica that should move.
 pub(super) struct Relocation<'a> {
-    id: PartitionId,
-    partition: &'a Partition,
+    pub cause: Cause,
     source: &'a Replica,
-    cause: Cause,
+    vacancy: Vacancy<'a>,
+    affinity: Affinity<'a>,
 }
 
-impl<'a> Relocation<'a> {
-    /// Returns a move that is needed and has a target.
-    pub(super) fn find(
-        id: PartitionId,
-        partition: &'a Partition,
-        view: &View<'a>,
-        targets: &Targets,
-    ) -> Option<Self> {
-        let is_shared = view.image.has_shared_zone(partition);
-        let needed = partition.replicas.iter().flat_map(|source| {
-            let full = targets.must_shed(source.broker).then_some(Cause::FullDisk);
-            let causes = full
-                .into_iter()
-                .chain(is_shared.then_some(Cause::SharedZone));
-            causes.map(move |cause| Self {
-                id,
-                partition,
-                source,
-                cause,
-            })
-        });
-        // A colocated retry log follows its source.
-        let follows_source = || {
-            view.settings.config.colocate_retry_logs && view.image.subscription(id.topic).is_some()
-        };
-        let possible = needed.filter(|planned| {
-            let mut brokers = view.image.brokers().map(|(broker, _)| broker);
-            !partition.pinned
-                && !follows_source()
-                && brokers.any(|broker| {
-                    // The lack of space for a better spread is reported, whereas a full disk is reported anyway.
-                    planned.accepts(broker, view)
-                        && (planned.cause == Cause::SharedZone
-                            || targets.missing_bytes(id, broker) == 0)
-                })
-        });
-        possible.max_by_key(|planned| {
-            let broker = view.image.broker(planned.source.broker);
+/// The moves that are needed and have a target, the most urgent first. The target may lack the space, which
+/// [`start_next`] then reports.
+pub(super) fn wanted<'a>(
+    id: PartitionId,
+    partition: &'a Partition,
+    view: &View<'a>,
+    occupancy: &Occupancy<'_>,
+) -> Vec<Relocation<'a>> {
+    let affinity = Affinity::of_partition(view.image, id);
+    let followed = occupancy.colocated_source(id);
+    let is_free = !partition.pinned && followed.is_none();
+    let shares_zone = view.image.has_shared_zone(partition);
+    let is_outside = |replica: &Replica| affinity.fit(replica.broker).is_outside_leader_zone;
+    let lacks_leader_zone =
+        partition.replicas.iter().all(is_outside) && view.image.subscription(id.topic).is_none();
+    let mut moves = Vec::new();
+    for source in &partition.replicas {
+        // A colocated retry log leaves a broker only after its source. Otherwise it could take the last room and then move back.
+        let is_held = followed.is_some_and(|followed| followed.replica_on(source.broker).is_some());
+        let is_misplaced = affinity.fit(source.broker).pool != PoolFit::Own;
+        let causes = [
             (
-                planned.cause == Cause::FullDisk,
-                broker.map(|broker| broker.replica_count()),
-            )
-        })
+                Cause::FullDisk,
+                is_free && occupancy.must_shed(source.broker),
+            ),
+            (Cause::SharedZone, is_free && shares_zone),
+            (Cause::LeaderZone, is_free && lacks_leader_zone),
+            (Cause::Pool, is_misplaced && !is_held),
+        ];
+        for (cause, _) in causes.into_iter().filter(|(_, applies)| *applies) {
+            let vacancy = Vacancy {
+                need: Need::Optional,
+                ..Vacancy::successor(id, partition, source)
+            };
+            moves.push(Relocation {
+                cause,
+                source,
+                vacancy,
+                affinity,
+            });
+        }
     }
+    moves.retain(|planned| {
+        view.image.brokers().any(|(broker, _)| {
+            planned.is_helped_by(broker, view, occupancy)
+                && occupancy.needs_only_space(planned.vacancy, broker)
+        })
+    });
+    moves.sort_by_key(|planned| {
+        let broker = planned.source.broker;
+        (
+            planned.cause,
+            Reverse(affinity.fit(broker).pool),
+            broker == partition.leader,
+            Reverse(occupancy.replicas(broker)),
+        )
+    });
+    moves
+}
 
-    fn accepts(&self, broker: BrokerId, view: &View<'_>) -> bool {
+/// The record that starts the most urgent move, unless too many replicas are being copied or no target has the space.
+pub(super) fn start_next(
+    id: PartitionId,
+    partition: &Partition,
+    view: &View<'_>,
+    out: &mut Decisions<'_>,
+) -> Option<MetadataRecord> {
+    if !out.has_spare_learners(view) {
+        return None;
+    }
+    let moves = wanted(id, partition, view, &out.occupancy);
+    moves.iter().find_map(|planned| {
+        let target = out.choose_broker(planned.vacancy, view, |occupancy, broker| {
+            planned.is_helped_by(broker, view, occupancy)
+        })?;
+        out.add_learner(id, target, Some(planned.source)).ok()
+    })
+}
+
+impl Relocation<'_> {
+    fn is_helped_by(&self, target: BrokerId, view: &View<'_>, occupancy: &Occupancy<'_>) -> bool {
         let image = view.image;
+        let source = self.source.broker;
+        let from = self.affinity.fit(source);
+        let to = self.affinity.fit(target);
         let replicas_in_zone_of = |broker| {
-            let replicas = self.partition.replicas.iter();
+            let replicas = self.vacancy.partition.replicas.iter();
             replicas
                 .filter(|replica| image.zone_of(replica.broker) == image.zone_of(broker))
                 .count()
         };
-        let is_in_zone = image.zone_of(broker) == image.zone_of(self.source.broker);
         let helps = match self.cause {
-            Cause::FullDisk => is_in_zone,
-            Cause::SharedZone => {
-                !is_in_zone
-                    && replicas_in_zone_of(broker) + 1 < replicas_in_zone_of(self.source.broker)
+            // A full disk is reported anyway, so the move does not wait for space.
+            Cause::FullDisk => {
+                image.zone_of(target) == image.zone_of(source)
+                    && occupancy.missing_bytes(&[self.vacancy.id], target) == 0
             }
+            Cause::SharedZone => replicas_in_zone_of(target) + 1 < replicas_in_zone_of(source),
+            Cause::LeaderZone => !to.is_outside_leader_zone && view.accepts_leaders(target),
+            Cause::Pool => to.pool < from.pool,
         };
-        let fit = |broker| Pool::of_partition(image, self.id).fit(broker);
-        helps
-            && self.partition.replica_on(broker).is_none()
-            && view.accepts_replicas(broker)
-            && view.has_spare_room(broker)
-            && fit(broker) <= fit(self.source.broker)
-    }
-
-    /// The record that starts the move, unless too many replicas are being copied or no target has the space.
-    pub(super) fn start(self, view: &View<'a>, out: &mut Decisions<'a>) -> Option<MetadataRecord> {
-        if out.learners_left <= view.settings.reserved_learners() {
-            return None;
-        }
-        let target = out.choose_broker(view, self.id, "", |broker| self.accepts(broker, view))?;
-        out.start_optional_move(view, self.id, self.source, target)
+        helps && to.pool <= from.pool
     }
 }

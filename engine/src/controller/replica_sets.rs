@@ -1,7 +1,7 @@
 //! Replica set changes (`docs/replication.md`).
 //!
-//! A replica is replaced when it is marked lost, or when its broker is draining, has been down
-//! too long or is outside the tenant's pool:
+//! A replica is replaced when it is marked lost, when its broker is draining or has been down too long, or for
+//! a `relocation`:
 //! - The controller adds a learner as its successor.
 //! - The leader reports that the learner has caught up, and an election promotes the learner to
 //!   voter.
@@ -11,25 +11,21 @@
 //!
 //! Invariants:
 //! 1. A set changes by one voter, and only while no other change is pending.
-//! 2. A successor is placed in the zone of the replica it replaces, or in a zone without a replica
-//!    of the partition. Only the successor of a voter that shares its zone may go to any zone.
-//! 3. A retiring voter is removed last, and only while every remaining voter is available and in sync.
+//! 2. A retiring voter is removed last, and only while every remaining voter is available and in sync.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
-use super::leader_zones::ZoneMove;
-use super::pools::{Pool, PoolFit};
+use super::moves::{is_obsolete, removal_record, replace_after_drive_failure, replace_replica};
 use super::promotion_pace::Spacing;
 use super::reconcile::{PartitionReconciler, Pause};
-use super::relocation::Relocation;
-use super::retry_logs::source_of;
+use super::relocation;
 use super::view::View;
 use super::work_queue::Requeue;
-use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
+use crate::ids::{LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
-    ElectionStarted, MetadataRecord, Partition, Replica, VoterSet, Votes, commit_quorum,
+    ElectionStarted, MetadataRecord, Partition, Replica, VoterSet, commit_quorum,
 };
 use crate::mutations::{Rule, holds};
 use crate::partition::protocol::ControlRequest;
@@ -146,7 +142,7 @@ impl PartitionReconciler {
             .find(is_viable)
     }
 
-    /// The established set without one retiring voter, if invariant 3 allows its removal.
+    /// The established set without one retiring voter, if invariant 2 allows its removal.
     fn without_retiring_voter(
         &self,
         id: PartitionId,
@@ -288,11 +284,14 @@ impl PartitionReconciler {
         }
         let to_replace = partition.replicas.iter().filter(|replica| {
             let mut others = partition.replicas.iter();
-            (view.needs_successor(replica) || is_abandoned(partition, replica, view))
+            // A replica that an unsafe recovery left on a dead broker is replaced without waiting for that broker.
+            let is_abandoned =
+                partition.loss_epoch.is_some() && out.occupancy.is_abandoned(replica);
+            (view.needs_successor(replica) || is_abandoned)
                 && !replica.retiring
                 && !others.any(|other| other.replaces == Some(replica.log_id) && !other.marked_lost)
         });
-        for replica in to_replace {
+        for replica in Vec::from_iter(to_replace) {
             if self.reported_missing.contains_key(&replica.log_id)
                 && let Some(record) = replace_after_drive_failure(id, partition, replica, view, out)
             {
@@ -302,11 +301,13 @@ impl PartitionReconciler {
             // commit.
             let is_urgent =
                 replica.marked_lost || !self.may_commit(partition, VoterSet::Elected, view);
-            if let Some(records) = replace_replica(id, partition, (replica, is_urgent), view, out) {
+            let must_wait = replica.votes.any() && out.learners_left == 0 && !is_urgent;
+            if !must_wait && let Some(records) = replace_replica(id, partition, replica, view, out)
+            {
                 return Some(records);
             }
         }
-        if out.learners_left == 0 || !view.is_settled(partition) {
+        if !view.is_settled(partition) {
             return None;
         }
         // Each completed move takes an election, which should have a spare voter.
@@ -317,233 +318,6 @@ impl PartitionReconciler {
         {
             return None;
         }
-        if let Some(planned) = Relocation::find(id, partition, view, &out.targets)
-            && let Some(record) = planned.start(view, out)
-        {
-            return Some(vec![record]);
-        }
-        if let Some(planned) = ZoneMove::find(id, partition, view)
-            && let Some(record) = planned.start(view, out)
-        {
-            return Some(vec![record]);
-        }
-        let added = movable_to_pool(id, partition, view)
-            .find_map(|replica| move_to_pool(id, partition, replica, view, out))?;
-        Some(vec![added])
-    }
-}
-
-/// The replicas that a broker with a better [`PoolFit`] has room for.
-pub(super) fn movable_to_pool<'a>(
-    id: PartitionId,
-    partition: &'a Partition,
-    view: &View<'_>,
-) -> impl Iterator<Item = &'a Replica> {
-    let pool = Pool::of_partition(view.image, id);
-    // A colocated retry log leaves a broker only after its source. Otherwise it could take the last room and then move back.
-    let source = if view.settings.config.colocate_retry_logs {
-        source_of(view.image, id)
-    } else {
-        None
-    };
-    partition.replicas.iter().filter(move |replica| {
-        let mut brokers = view.image.brokers();
-        pool.fit(replica.broker) != PoolFit::Own
-            && source.is_none_or(|source| view.image.replica(source, replica.broker).is_none())
-            && brokers.any(|(broker, _)| is_better_host(pool, partition, replica, broker, view))
-    })
-}
-
-fn is_better_host(
-    pool: Pool<'_>,
-    partition: &Partition,
-    replica: &Replica,
-    broker: BrokerId,
-    view: &View<'_>,
-) -> bool {
-    pool.fit(broker) < pool.fit(replica.broker)
-        && can_host_successor(partition, replica, broker, view)
-        && view.has_spare_room(broker)
-}
-
-/// The record that starts to move a voter to a broker with a better [`PoolFit`], in the same zone if possible.
-fn move_to_pool<'a>(
-    id: PartitionId,
-    partition: &'a Partition,
-    replica: &Replica,
-    view: &View<'a>,
-    out: &mut Decisions<'a>,
-) -> Option<MetadataRecord> {
-    let pool = Pool::of_partition(view.image, id);
-    let zone = &view.image.broker(replica.broker)?.zone;
-    let target = out.choose_broker(view, id, zone, |broker| {
-        is_better_host(pool, partition, replica, broker, view)
-    })?;
-    out.start_optional_move(view, id, replica, target)
-}
-
-/// Whether a non-voting replica can never become a voter, because it retired or another voter
-/// displaced it.
-pub(super) fn is_obsolete(
-    id: PartitionId,
-    partition: &Partition,
-    replica: &Replica,
-    view: &View<'_>,
-) -> bool {
-    let image = view.image;
-    let may_share_zone = || {
-        let established = partition.voters(VoterSet::Established);
-        let staying = established.filter(|voter| Some(voter.log_id) != replica.replaces);
-        let next = Vec::from_iter(staying.chain([replica]).map(|voter| voter.broker));
-        image.shared_zones(next.iter().copied()) > 0
-            && image.allows_voters(id.topic, partition, &next)
-    };
-    let is_displaced_by = |voter: &Replica| {
-        let is_in_zone = image.zone_of(voter.broker) == image.zone_of(replica.broker);
-        let is_successor = voter.replaces == Some(replica.log_id);
-        is_successor || (is_in_zone && replica.replaces != Some(voter.log_id) && !may_share_zone())
-    };
-    let mut voters = partition.replicas.iter().filter(|other| other.votes.any());
-    !replica.votes.any() && (replica.retiring || voters.any(is_displaced_by))
-}
-
-/// Whether the replica is a learner that would replace a voter which can stay.
-pub(super) fn is_optional_copy(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
-    let source = replica.replaces.and_then(|log| partition.replica_of(log));
-    let can_stay = |source: &Replica| {
-        source.votes == Votes::ALL && !source.marked_lost && !view.needs_successor(source)
-    };
-    !replica.votes.any() && source.is_some_and(can_stay)
-}
-
-/// Whether an unsafe recovery left this replica on a dead broker. It is replaced without waiting for that broker.
-fn is_abandoned(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
-    partition.loss_epoch.is_some()
-        && !replica.votes.any()
-        && replica.replaces.is_none()
-        && !view.is_live(replica.broker)
-}
-
-/// The records that add a successor for `replica`. A learner is removed immediately, and a voter
-/// after its successor is promoted.
-fn replace_replica<'a>(
-    id: PartitionId,
-    partition: &'a Partition,
-    (replica, is_urgent): (&Replica, bool),
-    view: &View<'a>,
-    out: &mut Decisions<'a>,
-) -> Option<Vec<MetadataRecord>> {
-    let is_voter = replica.votes.any();
-    if is_voter && out.learners_left == 0 && !is_urgent {
-        return None;
-    }
-    let Some(broker) = place_successor(id, partition, replica, view, out) else {
-        let is_withdrawn =
-            view.is_draining(replica.broker) && is_optional_copy(partition, replica, view);
-        return is_withdrawn.then(|| vec![removal_record(id, replica)]);
-    };
-    let added = MetadataRecord::ReplicaAdded {
-        partition: id,
-        replica: out.assign_replica(view, id, broker)?,
-        replaces: if is_voter {
-            Some(replica.log_id)
-        } else {
-            replica.replaces
-        },
-    };
-    if !is_voter {
-        return Some(vec![removal_record(id, replica), added]);
-    }
-    out.learners_left = out.learners_left.saturating_sub(1);
-    Some(vec![added])
-}
-
-/// Adds the successor of a voter whose drive has failed. Its broker has lost capacity, so it competes with the others of its zone.
-fn replace_after_drive_failure<'a>(
-    id: PartitionId,
-    partition: &'a Partition,
-    lost: &Replica,
-    view: &View<'a>,
-    out: &mut Decisions<'a>,
-) -> Option<MetadataRecord> {
-    if !lost.marked_lost || !lost.votes.any() {
-        return None;
-    }
-    let zone_of = |broker| view.image.broker(broker).map(|info| &info.zone);
-    let zone = zone_of(lost.broker)?;
-    let broker = out.choose_broker(view, id, zone, |broker| {
-        zone_of(broker) == Some(zone) && can_host_successor(partition, lost, broker, view)
-    })?;
-    Some(MetadataRecord::ReplicaAdded {
-        partition: id,
-        replica: out.assign_replica(view, id, broker)?,
-        replaces: Some(lost.log_id),
-    })
-}
-
-/// Chooses the broker for a successor. In order of preference: the same broker if only the log was
-/// lost, another broker in the same zone, or a broker in a zone without a replica of the partition.
-/// The tenant's pool takes precedence over the zone.
-pub(super) fn place_successor<'a>(
-    id: PartitionId,
-    partition: &'a Partition,
-    replaced: &Replica,
-    view: &View<'a>,
-    out: &mut Decisions<'a>,
-) -> Option<BrokerId> {
-    let can_stay =
-        replaced.marked_lost && view.is_live(replaced.broker) && !view.is_draining(replaced.broker);
-    if can_stay && out.targets.missing_bytes(id, replaced.broker) == 0 {
-        return Some(replaced.broker);
-    }
-    let zone = &view.image.broker(replaced.broker)?.zone;
-    let chosen = out.choose_broker(view, id, zone, |broker| {
-        can_host_successor(partition, replaced, broker, view)
-    });
-    // The lost log may occupy the missing space. Its successor pauses if the disk is still too small.
-    chosen.or(can_stay.then_some(replaced.broker))
-}
-
-pub(super) fn can_host_successor(
-    partition: &Partition,
-    replaced: &Replica,
-    broker: BrokerId,
-    view: &View<'_>,
-) -> bool {
-    let zone = |broker| view.image.zone_of(broker);
-    let is_replaced = |other: &Replica| {
-        other.log_id == replaced.log_id || Some(other.log_id) == replaced.replaces
-    };
-    let others = || {
-        partition
-            .replicas
-            .iter()
-            .filter(|other| !is_replaced(other))
-    };
-    let is_zone_free = others()
-        .filter(|other| other.votes.any() || !other.marked_lost)
-        .all(|other| zone(other.broker) != zone(broker));
-    let shares_its_zone = || {
-        let staying = others().filter(|other| other.votes.established);
-        let all = partition.voting_brokers(VoterSet::Established);
-        view.image.shared_zones(staying.map(|voter| voter.broker)) < view.image.shared_zones(all)
-            || is_additional_copy_in_zone(partition, replaced, view)
-    };
-    view.accepts_replicas(broker)
-        && partition.replica_on(broker).is_none()
-        && (is_zone_free || shares_its_zone())
-}
-
-/// Whether the replica is a learner that raises the replication factor above the number of zones.
-fn is_additional_copy_in_zone(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
-    !replica.votes.any()
-        && replica.replaces.is_none()
-        && partition.voters(VoterSet::Established).count() >= view.image.zone_count()
-}
-
-pub(super) fn removal_record(id: PartitionId, replica: &Replica) -> MetadataRecord {
-    MetadataRecord::ReplicaRemoved {
-        partition: id,
-        log_id: replica.log_id,
+        relocation::start_next(id, partition, view, out).map(|record| vec![record])
     }
 }

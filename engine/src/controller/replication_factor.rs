@@ -8,17 +8,16 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
-use core::cmp::Reverse;
 
-use super::ReplicaLimits;
-use super::admin::add_replica;
 use super::decisions::Decisions;
-use super::pools::Pool;
+use super::moves::add_next_replica;
+use super::placement::{Affinity, Need, Occupancy, ReplicaLimits};
 use super::view::View;
-use crate::ids::{BrokerId, PartitionId, TopicId};
+use crate::ids::{BrokerId, TopicId};
+use crate::load::{ClusterDisks, ClusterLoad};
 use crate::metadata::{
-    Broker, Durability, FAULT_TOLERANT_REPLICAS, Image, MetadataRecord, Partition, Setting, Topic,
-    VoterSet,
+    Broker, Config, Durability, FAULT_TOLERANT_REPLICAS, Image, MetadataRecord, Partition, Setting,
+    Topic, VoterSet,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::time::Monotonic;
@@ -66,13 +65,6 @@ pub(super) fn request(
     }
 }
 
-/// A broker that can get new replicas, and the number that it has room for.
-struct Candidate<'a> {
-    id: BrokerId,
-    broker: &'a Broker,
-    room: u32,
-}
-
 /// Checks that the brokers have room for the new replicas, in addition to those of earlier targets.
 fn check_capacity(
     image: &Image,
@@ -80,20 +72,20 @@ fn check_capacity(
     factor: u8,
     limits: ReplicaLimits,
 ) -> Result<(), DetailedRejection> {
-    let brokers = image
-        .brokers()
-        .filter(|(_, broker)| !broker.is_decommissioning());
-    let mut candidates = Vec::from_iter(brokers.map(|(id, broker)| Candidate {
-        id,
-        broker,
-        room: limits.room(broker.cores(), broker.replica_count()),
-    }));
+    let load = ClusterLoad::new();
+    let mut occupancy = Occupancy::of_image(
+        image,
+        &Config::default(),
+        limits,
+        &load,
+        &ClusterDisks::new(),
+    );
     for (other, target) in image.replication_targets() {
         if other.id != topic.id {
-            reserve_replicas(image, other, target, &mut candidates);
+            reserve_replicas(image, other, target, &mut occupancy);
         }
     }
-    let Some(Excess { replicas, broker }) = reserve_replicas(image, topic, factor, &mut candidates)
+    let Some(Excess { replicas, broker }) = reserve_replicas(image, topic, factor, &mut occupancy)
     else {
         return Ok(());
     };
@@ -117,54 +109,59 @@ struct Excess {
     broker: BrokerId,
 }
 
-/// Deducts the replicas that a topic and its retry logs lack from the room of the brokers.
+/// Places the replicas that a topic and its retry logs lack, as [`add_next_replica`] will.
 ///
-/// The room in other pools does not help, because [`add_next_replica`] first fills the tenant's pool beyond these limits.
-/// It waits for a cordoned or fenced broker only if no other can hold the replica.
-fn reserve_replicas(
-    image: &Image,
-    topic: &Topic,
+/// The room in other pools does not help, because it first fills the tenant's pool beyond these limits.
+fn reserve_replicas<'a>(
+    image: &'a Image,
+    topic: &'a Topic,
     factor: u8,
-    candidates: &mut [Candidate<'_>],
+    occupancy: &mut Occupancy<'a>,
 ) -> Option<Excess> {
-    let pool = Pool::of_tenant(image, &topic.tenant);
-    let mut ranked = Vec::from_iter(candidates.iter_mut().map(|candidate| {
-        let must_wait = candidate.broker.is_cordoned() || candidate.broker.fenced;
-        ((must_wait, pool.fit(candidate.id)), candidate)
-    }));
+    let affinity = Affinity::of_topic(image, topic);
     let topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
     let mut excess = None;
     for partition in topics.flat_map(|topic| &topic.partitions) {
         let mut used = Vec::from_iter(partition.replicas.iter().map(|replica| replica.broker));
         for _ in partition.replication_factor()..usize::from(factor) {
-            let is_zone_used = |zone| used.iter().any(|id| image.zone_of(*id) == Some(zone));
-            let best = ranked
-                .iter_mut()
-                .filter(|(_, candidate)| !used.contains(&candidate.id))
-                .min_by_key(|(rank, candidate)| {
-                    (
-                        is_zone_used(&candidate.broker.zone),
-                        *rank,
-                        Reverse(candidate.room),
-                    )
-                });
-            let Some((_, candidate)) = best else {
+            let Some(broker) = expected_broker(image, affinity, &used, occupancy) else {
                 break;
             };
-            used.push(candidate.id);
-            match candidate.room.checked_sub(1) {
-                Some(room) => candidate.room = room,
-                None => {
-                    let first = Excess {
-                        replicas: 0,
-                        broker: candidate.id,
-                    };
-                    excess.get_or_insert(first).replicas += 1;
-                }
+            if !occupancy.has_room(broker, Need::Optional) {
+                let first = Excess {
+                    replicas: 0,
+                    broker,
+                };
+                excess.get_or_insert(first).replicas += 1;
             }
+            occupancy.add_replica(&topic.tenant, broker, None);
+            used.push(broker);
         }
     }
     excess
+}
+
+/// The broker that will get a replica beside those on `used`.
+fn expected_broker<'a>(
+    image: &Image,
+    affinity: Affinity<'a>,
+    used: &[BrokerId],
+    occupancy: &mut Occupancy<'a>,
+) -> Option<BrokerId> {
+    let best = occupancy.choose_broker_beside(affinity, used, |_, _| true)?;
+    if occupancy.accepts_replicas(best) {
+        return Some(best);
+    }
+    // The replica waits for a broker that is cordoned or down only if another would make it share a zone.
+    let shares_zone = |broker| {
+        used.iter()
+            .any(|id| image.zone_of(*id) == image.zone_of(broker))
+    };
+    let available = occupancy.choose_broker_beside(affinity, used, Occupancy::accepts_replicas);
+    match available {
+        Some(other) if shares_zone(best) || !shares_zone(other) => Some(other),
+        _ => Some(best),
+    }
 }
 
 /// Whether the topic has this replication factor or will get it.
@@ -211,34 +208,15 @@ impl ReplicationRaiser {
                 continue;
             }
             for (id, partition) in topic.iter() {
-                if out.learners_left > view.settings.reserved_learners()
+                if out.has_spare_learners(view)
                     && partition.replication_factor() < factor
                     && view.is_settled(partition)
-                    && let Some(records) = add_next_replica(id, partition, view, out)
                 {
-                    out.learners_left -= 1;
-                    out.propose(records);
+                    add_next_replica(id, partition, view, out);
                 }
             }
         }
     }
-}
-
-fn add_next_replica<'a>(
-    id: PartitionId,
-    partition: &Partition,
-    view: &View<'a>,
-    out: &mut Decisions<'a>,
-) -> Option<Vec<MetadataRecord>> {
-    let zone = |broker| view.image.zone_of(broker);
-    let must_share = partition.replication_factor() >= view.image.zone_count();
-    let broker = out.choose_broker(view, id, "", |broker| {
-        view.accepts_replicas(broker)
-            && partition.replicas.iter().all(|replica| {
-                replica.broker != broker && (must_share || zone(replica.broker) != zone(broker))
-            })
-    })?;
-    add_replica(id, broker, view, out).ok()
 }
 
 /// Whether the durability is `two-brokers` only because the topic had too few zones, and each replica now has its own.

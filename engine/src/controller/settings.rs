@@ -1,6 +1,6 @@
 //! Controller configuration.
 
-use super::ReplicaLimits;
+use super::placement::ReplicaLimits;
 use crate::metadata::Config;
 
 /// The controller's timeouts and concurrency limits.
@@ -36,7 +36,7 @@ pub struct ControllerSettings {
 }
 
 impl ControllerSettings {
-    /// The part of `learners_max` that rebalances and higher replication factors leave to replacements.
+    /// The part of `learners_max` that optional moves and higher replication factors leave to replacements.
     pub(super) fn reserved_learners(&self) -> usize {
         self.learners_max / 4
     }

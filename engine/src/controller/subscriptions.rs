@@ -6,8 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use super::placement::BrokerLoads;
-use super::retry_logs::place_retry_log;
+use super::placement::NewPartitions;
 use super::topic_changes::replication_factor;
 use super::topics::{ShortDisks, TopicDefaults, TopicRequest, find_topic, plan_topic};
 use crate::ids::{Offset, RandomId, TenantId, TopicId};
@@ -96,19 +95,13 @@ pub fn subscribe(
         SubscriptionKind::Share => false,
         SubscriptionKind::Consumer | SubscriptionKind::Shadow => true,
     };
-    let mut loads = BrokerLoads::new(image, &source.tenant, limits).with_disks(&defaults.disks);
+    let mut new = NewPartitions::new(defaults.occupancy(image, limits), &source.tenant, None);
     let mut partitions = Vec::new();
     for partition in &source.partitions {
-        partitions.push(place_retry_log(
-            image,
-            partition,
-            defaults.config.colocate_retry_logs,
-            &mut loads,
-            random_id,
-        )?);
+        partitions.push(new.place_retry_log(partition, random_id)?);
     }
-    loads.check_limits(&partitions)?;
-    loads.check_disk_space(&partitions)?;
+    new.check_limits(&partitions, 0)?;
+    new.check_disk_space(&partitions)?;
     let secret = u128::from_le_bytes(random_id());
     Ok(vec![MetadataRecord::SubscriptionCreated(Box::new(
         SubscriptionCreated {

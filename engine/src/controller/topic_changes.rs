@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use corelog_batch::SlotTable;
 
-use super::placement::BrokerLoads;
+use super::placement::{NewPartitions, check_leader_zone};
 use super::topics::{
     Placement, TopicDefaults, TopicPlan, check_brokers, check_expected_tag, check_segment_settings,
     check_settings_size, durability, find_topic, internal_topic_error,
@@ -244,7 +244,7 @@ fn changed_settings(
         }
     }
     let (mut settings, partitioner) = settings.with_configs(&values)?;
-    super::leader_zones::check_leader_zone(image, &topic.settings, &settings)?;
+    check_leader_zone(image, &topic.settings, &settings)?;
     if partitioner.is_some_and(|requested| requested != topic.partitioner) {
         return Err(routed_is_fixed());
     }
@@ -447,14 +447,11 @@ fn place_new_partitions(
         }
         Placement::Assignments(assigned)
     };
-    let mut loads = BrokerLoads::new(image, &topic.tenant, defaults.replica_limits())
-        .with_measured(&defaults.load)
-        .with_disks(&defaults.disks)
-        .with_leader_zone(topic.settings.leader_zone());
-    let placed = placement.place(image, topic.settings.durability, &mut loads, random_id)?;
-    loads.check_disk_space(&placed)?;
-    loads.add_retry_logs(&placed, image.retry_topics_on(topic.id).count() as u32);
-    loads.check_limits(&placed)?;
+    let occupancy = defaults.occupancy(image, defaults.replica_limits());
+    let mut new = NewPartitions::new(occupancy, &topic.tenant, topic.settings.leader_zone());
+    let placed = placement.place(image, topic.settings.durability, &mut new, random_id)?;
+    new.check_disk_space(&placed)?;
+    new.check_limits(&placed, image.retry_topics_on(topic.id).count() as u32)?;
     Ok(placed)
 }
 

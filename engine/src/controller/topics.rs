@@ -4,14 +4,13 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::fmt;
 
-use super::placement::BrokerLoads;
-use super::pools::{Pool, PoolFit};
+use super::placement::{
+    Affinity, NewPartitions, Occupancy, PoolFit, ReplicaLimits, check_leader_zone,
+};
 use crate::ids::{BrokerId, RandomId, TenantId, TopicId};
 use crate::limits::{
-    BROKER_RESERVE_DIVISOR, CORE_REPLICAS_MAX, CORE_REPLICAS_RESERVE, OFFSETS_TOPIC_PARTITIONS,
-    SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX,
+    CORE_REPLICAS_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX,
 };
 use crate::load::ClusterDisks;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
@@ -44,117 +43,6 @@ pub struct TopicDefaults {
     pub disks: ClusterDisks,
 }
 
-/// The limits on the replicas of one broker, including those of internal topics. Lowering one does not affect existing topics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReplicaLimits {
-    /// See [`Config::partitions_per_broker_max`].
-    pub partitions_per_broker_max: u32,
-    /// See [`CORE_REPLICAS_MAX`].
-    pub replicas_per_core_max: u32,
-    /// Whether the new partitions may use the reserves for dead letters. See [`CORE_REPLICAS_RESERVE`] and [`BROKER_RESERVE_DIVISOR`].
-    pub uses_reserve: bool,
-}
-
-impl Default for ReplicaLimits {
-    fn default() -> Self {
-        Self::new(&Config::default())
-    }
-}
-
-/// A limit on the replicas of one broker. It is displayed as that number and its origin.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum ReplicaLimit {
-    /// The limit that follows from the number of cores.
-    Cores { replicas: u32, per_core: u32 },
-    /// `partitions_per_broker_max`, less the `reserve`.
-    Setting { replicas: u32, reserve: u32 },
-}
-
-impl ReplicaLimit {
-    pub(super) fn replicas(self) -> u32 {
-        match self {
-            Self::Cores { replicas, .. } | Self::Setting { replicas, .. } => replicas,
-        }
-    }
-
-    /// How an operator raises the limit.
-    pub(super) fn remedy(self) -> &'static str {
-        match self {
-            Self::Cores { .. } => "add cores or brokers",
-            Self::Setting { .. } => "raise partitions_per_broker_max",
-        }
-    }
-}
-
-impl fmt::Display for ReplicaLimit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.replicas())?;
-        match self {
-            Self::Cores { per_core, .. } => write!(f, " ({per_core} per core)"),
-            Self::Setting { reserve: 0, .. } => Ok(()),
-            Self::Setting { reserve, .. } => {
-                write!(f, " (it keeps {reserve} more for dead letters)")
-            }
-        }
-    }
-}
-
-impl ReplicaLimits {
-    /// The limits for partitions that may not use the reserves.
-    pub(super) fn new(config: &Config) -> Self {
-        Self {
-            partitions_per_broker_max: config.partitions_per_broker_max,
-            replicas_per_core_max: CORE_REPLICAS_MAX,
-            uses_reserve: false,
-        }
-    }
-
-    /// The replicas up to which a broker gets new partitions.
-    pub(super) fn per_broker(&self) -> u32 {
-        let max = self.partitions_per_broker_max;
-        if self.uses_reserve {
-            max
-        } else {
-            max - max / BROKER_RESERVE_DIVISOR
-        }
-    }
-
-    /// The average of replicas per core up to which a broker gets new replicated partitions.
-    fn per_core(&self) -> u32 {
-        let max = self.replicas_per_core_max;
-        if self.uses_reserve {
-            max.saturating_add(CORE_REPLICAS_RESERVE)
-        } else {
-            max
-        }
-    }
-
-    /// The limit that a broker's `cores` put on its replicas. It applies only to replicated partitions.
-    pub fn of_cores(&self, cores: u16) -> u32 {
-        self.per_core().saturating_mul(cores.into())
-    }
-
-    /// The lowest limit that applies to a new partition on a broker with these `cores`.
-    pub(super) fn lowest(&self, cores: u16, is_replicated: bool) -> ReplicaLimit {
-        if is_replicated && self.of_cores(cores) < self.per_broker() {
-            ReplicaLimit::Cores {
-                replicas: self.of_cores(cores),
-                per_core: self.per_core(),
-            }
-        } else {
-            ReplicaLimit::Setting {
-                replicas: self.per_broker(),
-                reserve: self.partitions_per_broker_max - self.per_broker(),
-            }
-        }
-    }
-
-    /// The replicas that a broker with these `cores` and `replicas` can add within both limits.
-    pub(super) fn room(&self, cores: u16, replicas: u32) -> u32 {
-        self.lowest(cores, true).replicas().saturating_sub(replicas)
-    }
-}
-
 impl TopicDefaults {
     pub(super) fn replica_limits(&self) -> ReplicaLimits {
         ReplicaLimits {
@@ -162,6 +50,15 @@ impl TopicDefaults {
             uses_reserve: self.uses_reserve,
             ..ReplicaLimits::new(&self.config)
         }
+    }
+
+    /// The model of the cluster at the time of the request.
+    pub(super) fn occupancy<'a>(
+        &'a self,
+        image: &'a Image,
+        limits: ReplicaLimits,
+    ) -> Occupancy<'a> {
+        Occupancy::of_image(image, &self.config, limits, &self.load, &self.disks)
     }
 
     fn check_new_topic(&self, image: &Image) -> Result<(), DetailedRejection> {
@@ -296,12 +193,8 @@ pub(super) fn plan_topic(
     if partitioner != Partitioner::Routed {
         settings.start_key_checks();
     }
-    super::leader_zones::check_leader_zone(image, &defaults.topic, &settings)?;
+    check_leader_zone(image, &defaults.topic, &settings)?;
     defaults.check_new_topic(image)?;
-    let mut loads = BrokerLoads::new(image, &request.tenant, defaults.replica_limits())
-        .with_measured(&defaults.load)
-        .with_disks(&defaults.disks)
-        .with_leader_zone(settings.leader_zone());
     let placement = if request.assignments.is_empty() {
         let partitions = partition_count(request.partitions, defaults)?;
         // This default is not among `defaults`, because it must not apply to internal topics.
@@ -331,10 +224,12 @@ pub(super) fn plan_topic(
     )?;
     check_segment_settings(&request.tenant, &settings, &defaults.topic)?;
     let topic = TopicId(random_id());
-    let partitions = placement.place(image, settings.durability, &mut loads, random_id)?;
-    loads.check_limits(&partitions)?;
+    let occupancy = defaults.occupancy(image, defaults.replica_limits());
+    let mut new = NewPartitions::new(occupancy, &request.tenant, settings.leader_zone());
+    let partitions = placement.place(image, settings.durability, &mut new, random_id)?;
+    new.check_limits(&partitions, 0)?;
     if short_disks == ShortDisks::Reject {
-        loads.check_disk_space(&partitions)?;
+        new.check_disk_space(&partitions)?;
     }
     defaults.check_partitions(partitions.len() as u32)?;
     let mut plan = TopicPlan {
@@ -482,8 +377,8 @@ fn create_internal_topic(
     random_id: RandomId<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     // The limits are not checked, because they must not prevent the broker from starting.
-    let mut loads = BrokerLoads::new(image, DEFAULT_TENANT, defaults.replica_limits())
-        .with_disks(&defaults.disks);
+    let occupancy = defaults.occupancy(image, defaults.replica_limits());
+    let mut new = NewPartitions::new(occupancy, DEFAULT_TENANT, None);
     let replicas = replication_factor(-1, defaults, image)?;
     let placement = Placement::Counts {
         partitions,
@@ -496,7 +391,7 @@ fn create_internal_topic(
         ..TopicSettings::default()
     };
     settings.durability = durability(&settings, replicas, placement.shares_zones(image))?;
-    let placed = placement.place(image, settings.durability, &mut loads, random_id)?;
+    let placed = placement.place(image, settings.durability, &mut new, random_id)?;
     Ok(alloc::vec![MetadataRecord::TopicCreated(TopicCreated {
         topic: TopicId(random_id()),
         tenant: DEFAULT_TENANT.to_string(),
@@ -550,7 +445,7 @@ impl Placement {
         &self,
         image: &Image,
         durability: Durability,
-        loads: &mut BrokerLoads<'_>,
+        new: &mut NewPartitions<'_>,
         random_id: RandomId<'_>,
     ) -> Result<Vec<PartitionAssignment>, DetailedRejection> {
         let factor = self.replication_factor();
@@ -576,13 +471,13 @@ impl Placement {
             } => {
                 placed.reserve_exact(*partitions as usize);
                 for _ in 0..*partitions {
-                    let brokers = loads.choose_brokers(*replicas);
-                    placed.push(loads.place(&brokers, random_id)?);
+                    let brokers = new.choose_brokers(*replicas);
+                    placed.push(new.place(&brokers, random_id)?);
                 }
             }
             Self::Assignments(partitions) => {
                 for brokers in partitions {
-                    placed.push(loads.place(brokers, random_id)?);
+                    placed.push(new.place(brokers, random_id)?);
                 }
             }
         }
@@ -783,8 +678,11 @@ pub(super) fn check_brokers(
         if let Some(broker) = placed.iter().find(|id| cordoned(id)) {
             return reject(format!("broker {broker} is cordoned"));
         }
-        let pool = Pool::of_tenant(image, tenant);
-        if let Some(broker) = placed.iter().find(|id| pool.fit(**id) != PoolFit::Own) {
+        let affinity = Affinity::new(image, tenant, None);
+        if let Some(broker) = placed
+            .iter()
+            .find(|id| affinity.fit(**id).pool != PoolFit::Own)
+        {
             return reject(format!(
                 "broker {broker} is outside the pool of tenant {tenant}; choose other brokers or omit the assignment"
             ));

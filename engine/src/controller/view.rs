@@ -1,18 +1,18 @@
 //! The cluster-wide inputs to the controller's decisions.
 
-use alloc::collections::BTreeMap;
-
+use super::placement::{Measurements, Occupancy};
 use super::sessions::Sessions;
 use super::settings::ControllerSettings;
 use crate::ids::{BrokerId, IncarnationId};
 use crate::metadata::{Broker, Image, LeaderExclusion, Partition, Replica, Votes};
 use crate::time::Monotonic;
 
-/// A read-only view of the image, sessions and settings at one point in time.
+/// A read-only view of the image, sessions, reports and settings at one point in time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct View<'a> {
     pub(super) image: &'a Image,
     pub(super) sessions: &'a Sessions,
+    pub(super) measured: &'a Measurements,
     pub(super) settings: &'a ControllerSettings,
     pub(super) now: Monotonic,
 }
@@ -21,15 +21,28 @@ impl<'a> View<'a> {
     pub(super) fn new(
         image: &'a Image,
         sessions: &'a Sessions,
+        measured: &'a Measurements,
         settings: &'a ControllerSettings,
         now: Monotonic,
     ) -> Self {
         Self {
             image,
             sessions,
+            measured,
             settings,
             now,
         }
+    }
+
+    /// A new model of what the brokers hold.
+    pub(super) fn occupancy(&self) -> Occupancy<'a> {
+        let is_live = |broker| self.is_live(broker);
+        Occupancy::of_controller(self.image, &self.settings.config, self.measured, is_live)
+    }
+
+    /// Whether `balance_after_ms` has passed since then.
+    pub(super) fn has_lasted(&self, since: Monotonic) -> bool {
+        self.now.ms_since(since) >= self.settings.balance_after_ms
     }
 
     /// The broker's registered incarnation, if it is live.
@@ -55,18 +68,10 @@ impl<'a> View<'a> {
         self.is_live(broker) && self.image.broker(broker).is_some_and(is_uncordoned)
     }
 
-    /// Whether the broker can take another replica without using its reserves for dead letters. Optional moves wait until it can.
-    pub(super) fn has_spare_room(&self, broker: BrokerId) -> bool {
-        let limits = self.settings.replica_limits();
-        let has_room = |info: &Broker| limits.room(info.cores(), info.replica_count()) > 0;
-        self.image.broker(broker).is_some_and(has_room)
-    }
-
     /// Whether balancing may move leaders to the broker.
     pub(super) fn accepts_leaders(&self, broker: BrokerId) -> bool {
         let since = self.sessions.live_since(broker);
-        since.is_some_and(|since| self.now.ms_since(since) >= self.settings.balance_after_ms)
-            && self.can_take_leaders(broker)
+        since.is_some_and(|since| self.has_lasted(since)) && self.can_take_leaders(broker)
     }
 
     /// Like [`View::accepts_leaders`], but also for a broker that has only just started.
@@ -77,7 +82,7 @@ impl<'a> View<'a> {
     /// Whether the broker has recently neither had a full disk nor missed its elections.
     pub(super) fn is_fit(&self, broker: BrokerId) -> bool {
         let unfit_at = self.sessions.unfit_at(broker);
-        unfit_at.is_none_or(|at| self.now.ms_since(at) >= self.settings.balance_after_ms)
+        unfit_at.is_none_or(|at| self.has_lasted(at))
     }
 
     /// Why the broker should not lead, if there is a reason.
@@ -115,24 +120,5 @@ impl<'a> View<'a> {
         self.leader(partition).is_some()
             && partition.established_epoch == partition.leader_epoch
             && partition.replicas.iter().all(is_settled)
-    }
-}
-
-/// Leaders per broker, including decisions that are not in the image yet.
-#[derive(Debug, Default)]
-pub(super) struct LeaderCounts {
-    deltas: BTreeMap<BrokerId, i64>,
-}
-
-impl LeaderCounts {
-    pub(super) fn get(&self, broker: BrokerId, image: &Image) -> i64 {
-        let count = image.broker(broker).map_or(0, Broker::leader_count);
-        i64::from(count) + self.deltas.get(&broker).copied().unwrap_or_default()
-    }
-
-    /// Accounts for one leadership transfer.
-    pub(super) fn transfer(&mut self, from: BrokerId, to: BrokerId) {
-        *self.deltas.entry(from).or_default() -= 1;
-        *self.deltas.entry(to).or_default() += 1;
     }
 }

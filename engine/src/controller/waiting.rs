@@ -3,8 +3,8 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::Controller;
-use super::rebalance::Targets;
+use super::placement::{Need, Occupancy};
+use super::view::View;
 use crate::health::{PlacementReport, SpaceShortage, WAITING_PARTITIONS_MAX, WaitingReplicas};
 use crate::ids::{BrokerId, PartitionId};
 use crate::time::Monotonic;
@@ -55,7 +55,7 @@ impl WaitingPlacements {
     /// Groups the partitions by their cause. `is_current` gets each with the time of its last attempt.
     pub(super) fn summarize(
         &self,
-        targets: &Targets,
+        occupancy: &Occupancy<'_>,
         is_current: impl Fn(PartitionId, Monotonic) -> bool,
     ) -> Vec<WaitingReplicas> {
         let mut groups: BTreeMap<Option<BrokerId>, Vec<PartitionId>> = BTreeMap::new();
@@ -70,7 +70,7 @@ impl WaitingPlacements {
             count: ids.len() as u64,
             shortage: broker.map(|broker| SpaceShortage {
                 broker,
-                missing_bytes: targets.missing_bytes_for_all(ids.iter().copied(), broker),
+                missing_bytes: occupancy.missing_bytes(&ids, broker),
             }),
             partitions: ids.into_iter().take(WAITING_PARTITIONS_MAX).collect(),
         });
@@ -83,25 +83,21 @@ impl WaitingPlacements {
             })
             .collect()
     }
-}
 
-impl Controller {
-    /// What keeps replicas from being placed. It is empty on standby.
-    pub fn placement_report(&self, now: Monotonic) -> PlacementReport {
-        let Some(term) = &self.term else {
-            return PlacementReport::default();
-        };
-        let view = self.view(term, now);
+    /// What keeps replicas from being placed.
+    pub(super) fn report(&self, view: &View<'_>) -> PlacementReport {
+        let occupancy = view.occupancy();
         let is_current = |id, attempted_at| {
-            self.image.partition(id).is_some_and(|partition| {
-                !view.is_settled(partition) || now.ms_since(attempted_at) < OPTIONAL_ATTEMPT_TTL_MS
+            view.image.partition(id).is_some_and(|partition| {
+                !view.is_settled(partition)
+                    || view.now.ms_since(attempted_at) < OPTIONAL_ATTEMPT_TTL_MS
             })
         };
-        let brokers = self.image.brokers().map(|(id, _)| id);
+        let brokers = view.image.brokers().map(|(id, _)| id);
         PlacementReport {
-            waiting: term.waiting.summarize(&term.targets, is_current),
+            waiting: self.summarize(&occupancy, is_current),
             brokers_at_limit: brokers
-                .filter(|id| view.accepts_replicas(*id) && !view.has_spare_room(*id))
+                .filter(|id| view.accepts_replicas(*id) && !occupancy.has_room(*id, Need::Optional))
                 .collect(),
         }
     }

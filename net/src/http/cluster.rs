@@ -34,7 +34,7 @@ pub fn count_partitions(image: &Image, view: &ClusterView) -> PartitionCounts {
         } else if view.active_leader(image, id, partition).is_none() {
             counts.leaderless += 1;
         }
-        let has_missing_replicas = missing.iter().any(|(missing_id, _)| *missing_id == id);
+        let has_missing_replicas = missing.contains(&id);
         let is_under_replicated =
             has_missing_replicas || is_below_factor(image, view, id, partition);
         counts.under_replicated += u64::from(is_under_replicated);

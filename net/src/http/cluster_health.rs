@@ -404,7 +404,7 @@ impl ClusterHealth {
             .topics()
             .map(|topic| u64::from(topic.partition_count()))
             .sum();
-        let growing = BTreeSet::from_iter(missing_replicas(image).into_iter().map(|(id, _)| id));
+        let growing = BTreeSet::from_iter(missing_replicas(image));
         let mut outages: BTreeMap<Outage, Affected> = BTreeMap::new();
         let mut under_replicated = Affected::default();
         for topic in user_topics_first(image) {

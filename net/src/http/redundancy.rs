@@ -117,7 +117,7 @@ impl<'a> Redundancy<'a> {
         let voters = view.voters.iter().copied();
         let reachable = Vec::from_iter(voters.filter(|id| !view.unreachable.contains(id)));
         redundancy.require(&reachable, commit_quorum(view.voters.len()));
-        let growing = BTreeSet::from_iter(missing_replicas(image).into_iter().map(|(id, _)| id));
+        let growing = BTreeSet::from_iter(missing_replicas(image));
         for topic in user_topics_first(image) {
             let is_raised = image.replication_target(topic.id).is_some();
             for (id, partition) in topic.iter() {

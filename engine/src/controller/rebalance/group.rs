@@ -1,50 +1,26 @@
 //! Chooses the moves among brokers that can replace each other.
 //!
-//! Each broker has a fair share of the replicas and the load, by its cores, and of the bytes, by its disk. The *cost* is the sum
-//! of the squared deviations from these shares. A step takes the two brokers that differ most, and moves the replica whose
-//! usage has the proportions of their difference. All three deviations then shrink together, and nothing has to move back.
+//! A step takes the two brokers that are furthest apart, and moves the replica that [`Shares::rate_moves`] rates highest.
 //!
 //! Invariants:
-//! 1. A move lowers the cost by a margin, so measurement noise does not justify the reverse move.
-//! 2. A replica moves at most once.
-//! 3. A broker receives no more than it has space and replica slots for.
+//! 1. A replica moves at most once.
+//! 2. A broker receives no more than it has space and replica slots for.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use core::array::from_fn;
-use core::num::NonZeroU64;
 
-use super::report::{ReplicaMove, Usage};
+use super::report::ReplicaMove;
+use crate::controller::placement::{BrokerUsage, Shares, Usage, Vector};
 use crate::ids::{BrokerId, PartitionId, TopicId};
-
-/// Replicas, bytes and load.
-type Vector = [f64; 3];
-
-/// Deviations are relative to the mean share, but at least to these amounts, so that a nearly empty or idle cluster is even.
-const SCALE_MIN: Vector = [1.0, 64e6, 5e6];
 
 /// The replicas that a step examines, evenly spaced by size.
 const SAMPLES: usize = 32;
-
-/// A large replica leaves one part in this many of a disk for others.
-const MARGIN_DIVISOR: u64 = 20;
-
-/// See invariant 1.
-const MARGIN: f64 = 1.25;
 
 /// A follower is preferred, because a leader must also hand over.
 const LEADER_PREFERENCE: f64 = 0.9;
 
 /// The lowest preference, for a move that takes a topic's last replica to a broker with many.
 const TOPIC_PREFERENCE_MIN: f64 = 0.1;
-
-fn vector(usage: Usage) -> Vector {
-    [usage.replicas, usage.bytes, usage.load].map(|amount| amount as f64)
-}
-
-fn dot(left: Vector, right: Vector) -> f64 {
-    left[0] * right[0] + left[1] * right[1] + left[2] * right[2]
-}
 
 /// A replica that may move.
 #[derive(Clone, Copy, Debug)]
@@ -60,13 +36,9 @@ pub(super) struct Candidate {
 #[derive(Clone, Debug)]
 pub(super) struct Member {
     broker: BrokerId,
-    /// The broker's capacity. A [`Group`] scales it so that the mean is one.
-    weights: Vector,
-    /// The replicas and bytes that the broker can still receive.
-    room: Usage,
-    /// `None` if the broker has not reported its disks.
-    capacity_bytes: Option<NonZeroU64>,
-    usage: Usage,
+    pub usage: BrokerUsage,
+    /// The number of replicas that the broker can still receive.
+    room: u64,
     topics: BTreeMap<TopicId, u32>,
     candidates: Vec<Candidate>,
     /// Its partitions that share a zone, of which it must not get a second replica.
@@ -74,14 +46,11 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub fn new(broker: BrokerId, cores: u16, capacity_bytes: u64, room: Usage) -> Self {
-        let cores = f64::from(cores.max(1));
+    pub fn new(broker: BrokerId, usage: BrokerUsage, room: u32) -> Self {
         Self {
             broker,
-            weights: [cores, capacity_bytes.max(1) as f64, cores],
-            room,
-            capacity_bytes: NonZeroU64::new(capacity_bytes),
-            usage: Usage::default(),
+            usage,
+            room: room.into(),
             topics: BTreeMap::new(),
             candidates: Vec::new(),
             shared: BTreeSet::new(),
@@ -89,57 +58,12 @@ impl Member {
     }
 
     pub fn add(&mut self, replica: Candidate, may_move: bool) {
-        self.usage.add(replica.usage);
+        self.usage.used.add(replica.usage);
         *self.topics.entry(replica.partition.topic).or_default() += 1;
         self.candidates.extend(may_move.then_some(replica));
         if replica.shares_zone {
             self.shared.insert(replica.partition);
         }
-    }
-
-    /// Sets space aside for the rest of a copy in progress.
-    pub fn expect_bytes(&mut self, bytes: u64) {
-        self.room.bytes = self.room.bytes.saturating_sub(bytes);
-    }
-
-    /// The space that the broker lacks for this many bytes. They must leave as much again, up to a part of the disk, so
-    /// that large logs do not take the space that the small ones need.
-    pub fn missing_bytes(&self, bytes: u64) -> u64 {
-        let margin_max = self.capacity_bytes.map_or(0, NonZeroU64::get) / MARGIN_DIVISOR;
-        let needed = bytes.saturating_add(bytes.min(margin_max));
-        needed.max(1).saturating_sub(self.room.bytes)
-    }
-
-    pub fn has_reported_disks(&self) -> bool {
-        self.capacity_bytes.is_some()
-    }
-
-    pub fn usage(&self) -> Usage {
-        self.usage
-    }
-
-    /// A copy that has only the totals, with this number of replicas.
-    pub fn summary(&self, replicas: u32) -> Self {
-        Self {
-            usage: Usage {
-                replicas: replicas.into(),
-                ..self.usage
-            },
-            topics: BTreeMap::new(),
-            candidates: Vec::new(),
-            shared: BTreeSet::new(),
-            ..*self
-        }
-    }
-
-    /// Adds a new replica to the totals.
-    pub fn reserve(&mut self, usage: Usage) {
-        self.usage.add(usage);
-        self.room.subtract(usage);
-    }
-
-    fn replicas_of(&self, topic: TopicId) -> f64 {
-        f64::from(self.topics.get(&topic).copied().unwrap_or(0)) / self.weights[0]
     }
 }
 
@@ -149,8 +73,7 @@ pub(super) struct Group {
     members: Vec<Member>,
     /// The number of members whose candidates are sorted.
     sorted: usize,
-    mean: Vector,
-    scale: Vector,
+    shares: Shares,
     /// The deviation that is not worth a move.
     tolerance: f64,
     /// The sources and targets for which no move was found. They are tried again once all others are done.
@@ -160,27 +83,12 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub fn new(mut members: Vec<Member>, tolerance: f64) -> Self {
-        let mean_of = |value: fn(&Member) -> Vector| -> Vector {
-            from_fn(|axis| {
-                members
-                    .iter()
-                    .map(|member| value(member)[axis])
-                    .sum::<f64>()
-                    / members.len() as f64
-            })
-        };
-        let mean = mean_of(|member| vector(member.usage));
-        let weights = mean_of(|member| member.weights);
-        let scale: Vector = from_fn(|axis| mean[axis].max(SCALE_MIN[axis]));
-        for member in &mut members {
-            member.weights = from_fn(|axis| member.weights[axis] / weights[axis]);
-        }
+    pub fn new(members: Vec<Member>, tolerance: f64) -> Self {
+        let usages = Vec::from_iter(members.iter().map(|member| member.usage));
         Self {
             members,
             sorted: 0,
-            mean,
-            scale,
+            shares: Shares::new(&usages),
             tolerance,
             exhausted: BTreeSet::new(),
             moves: 0,
@@ -191,32 +99,14 @@ impl Group {
     /// Sorts the candidates of one more broker by size, and returns their number, but at least one. All must be sorted before the first move.
     pub fn sort_next(&mut self) -> Option<usize> {
         let candidates = &mut self.members.get_mut(self.sorted)?.candidates;
-        let inverse = self.scale.map(|amount| 1.0 / amount);
         // Positive numbers have the order of their bits.
-        candidates.sort_by_cached_key(|replica| dot(vector(replica.usage), inverse).to_bits());
+        candidates.sort_by_cached_key(|replica| self.shares.size(replica.usage).to_bits());
         self.sorted += 1;
         Some(candidates.len().max(1))
     }
 
-    /// The broker on which a new replica raises the cost least. If none has space for it, the one that lacks the fewest bytes.
-    pub fn best_target(&self, usage: Usage) -> Option<BrokerId> {
-        let step: Vector = from_fn(|axis| vector(usage)[axis] / self.scale[axis]);
-        let shortage = |member: &Member| member.missing_bytes(usage.bytes);
-        let increase = |member: &Member| {
-            let weighted = from_fn(|axis| step[axis] / member.weights[axis]);
-            2.0 * dot(self.deviation(member), step) + dot(weighted, step)
-        };
-        let best = self.members.iter().min_by(|left, right| {
-            let by_cost = increase(left).total_cmp(&increase(right));
-            shortage(left).cmp(&shortage(right)).then(by_cost)
-        });
-        best.map(|member| member.broker)
-    }
-
-    /// The distance from the broker's fair share, as a fraction of it.
     fn deviation(&self, member: &Member) -> Vector {
-        let usage = vector(member.usage);
-        from_fn(|axis| (usage[axis] / member.weights[axis] - self.mean[axis]) / self.scale[axis])
+        self.shares.deviation(&member.usage)
     }
 
     fn deviations(&self) -> impl Iterator<Item = f64> {
@@ -274,20 +164,15 @@ impl Group {
     }
 
     fn best_candidate(&self, source: &Member, target: &Member) -> Option<usize> {
-        let high = self.deviation(source);
-        let low = self.deviation(target);
-        let gap: Vector = from_fn(|axis| high[axis] - low[axis]);
-        let leverage: Vector =
-            from_fn(|axis| 1.0 / source.weights[axis] + 1.0 / target.weights[axis]);
+        let rate = self.shares.rate_moves(&source.usage, &target.usage);
         let merit = |replica: &Candidate| {
-            let usage = vector(replica.usage);
-            let step: Vector = from_fn(|axis| usage[axis] / self.scale[axis]);
-            let gain = 2.0 * dot(gap, step) - MARGIN * dot(step.map(|part| part * part), leverage);
-            let fits = target.missing_bytes(replica.usage.bytes) == 0
-                && replica.usage.replicas <= target.room.replicas
+            let fits = target.usage.missing_bytes(replica.usage.bytes) == 0
+                && replica.usage.replicas <= target.room
                 && !target.shared.contains(&replica.partition);
-            (fits && gain > 0.0)
-                .then(|| gain * gain / dot(step, step) * preference(replica, source, target))
+            if !fits {
+                return None;
+            }
+            Some(rate(replica.usage)? * self.preference(replica, source, target))
         };
         let count = source.candidates.len();
         let stride = count.div_ceil(SAMPLES).max(1);
@@ -302,14 +187,15 @@ impl Group {
     fn apply(&mut self, from: usize, to: usize, index: usize) -> ReplicaMove {
         let source = &mut self.members[from];
         let replica = source.candidates.remove(index);
-        source.usage.subtract(replica.usage);
+        source.usage.used.subtract(replica.usage);
         source
             .topics
             .entry(replica.partition.topic)
             .and_modify(|count| *count -= 1);
         let target = &mut self.members[to];
         target.add(replica, false);
-        target.room.subtract(replica.usage);
+        target.usage.expect_bytes(replica.usage.bytes);
+        target.room -= replica.usage.replicas;
         self.moves += 1;
         ReplicaMove {
             partition: replica.partition,
@@ -318,15 +204,23 @@ impl Group {
             usage: replica.usage,
         }
     }
-}
 
-/// Favors a move that also spreads its topic, because the partitions of a topic grow and get busy together.
-fn preference(replica: &Candidate, source: &Member, target: &Member) -> f64 {
-    let [here, there] = [source, target].map(|member| member.replicas_of(replica.partition.topic));
-    let spread = (1.0 + (here - there - 1.0) / (here + there)).max(TOPIC_PREFERENCE_MIN);
-    if replica.is_leader {
-        spread * LEADER_PREFERENCE
-    } else {
-        spread
+    /// Favors a move that also spreads its topic, because the partitions of a topic grow and get busy together.
+    fn preference(&self, replica: &Candidate, source: &Member, target: &Member) -> f64 {
+        let [here, there] = [source, target].map(|member| {
+            let replicas = member
+                .topics
+                .get(&replica.partition.topic)
+                .copied()
+                .unwrap_or(0);
+            let [weight, ..] = self.shares.weights(&member.usage);
+            f64::from(replicas) / weight
+        });
+        let spread = (1.0 + (here - there - 1.0) / (here + there)).max(TOPIC_PREFERENCE_MIN);
+        if replica.is_leader {
+            spread * LEADER_PREFERENCE
+        } else {
+            spread
+        }
     }
 }

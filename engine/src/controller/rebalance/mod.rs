@@ -14,23 +14,21 @@ mod model;
 mod planner;
 mod report;
 mod run;
-mod targets;
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
 pub use self::model::ModelBuilder;
-use self::model::{PartitionUsage, Pins};
+use self::model::Pins;
 pub use self::planner::RebalancePlanner;
 use self::planner::{is_gone, participants};
-pub use self::report::{RebalancePlan, RebalanceProgress, ReplicaMove, Usage, UsageChange};
+pub use self::report::{RebalancePlan, RebalanceProgress, ReplicaMove, UsageChange};
 use self::run::Run;
-pub(super) use self::targets::Targets;
-use super::admin::not_controller;
+use super::AdminCommand;
 use super::decisions::Decisions;
+use super::placement::Sizes;
 use super::view::View;
-use super::{AdminCommand, Controller};
 use crate::ids::BrokerId;
 use crate::invariants::Checker;
 use crate::load::{ClusterSizes, WINDOW_MS};
@@ -93,7 +91,7 @@ pub(super) struct Rebalancer {
     uneven_since: Option<Monotonic>,
     /// The model of the last report, until it is complete.
     model: Option<ModelBuilder>,
-    /// Whether that report meets invariant 2. Otherwise the model only updates the [`Targets`].
+    /// Whether that report meets invariant 2. Otherwise the model only updates the [`Sizes`].
     may_plan: bool,
     /// Whether the current rebalance has a plan for `brokers`.
     is_planned: bool,
@@ -165,11 +163,11 @@ impl Rebalancer {
         }
     }
 
-    fn on_model(&mut self, planner: RebalancePlanner, usage: &PartitionUsage, view: &View<'_>) {
+    fn on_model(&mut self, planner: RebalancePlanner, sizes: &Sizes, view: &View<'_>) {
         match view.image.rebalance() {
             RebalanceState::Running if !self.is_planned => {
                 if core::mem::take(&mut self.has_inherited_moves) {
-                    self.run.adopt(usage, view);
+                    self.run.adopt(sizes, view);
                 }
                 self.run.clear_waiting();
                 self.planner = Some(planner);
@@ -212,20 +210,25 @@ impl Rebalancer {
         }
     }
 
+    /// Builds the next portion of the model if a pass is due. Returns the sizes once it is complete.
+    pub(super) fn advance_model(&mut self, view: &View<'_>) -> Option<Sizes> {
+        if self.next_pass.is_none_or(|due| view.now < due) {
+            return None;
+        }
+        let (planner, sizes) = self.model.take_if(|model| model.advance(view))?.finish();
+        if self.may_plan {
+            self.on_model(planner, &sizes, view);
+        }
+        Some(sizes)
+    }
+
     pub(super) fn step<'a>(&mut self, view: &View<'a>, out: &mut Decisions<'a>) {
         if self.next_pass.take_if(|due| *due <= view.now).is_none() {
             return;
         }
-        if let Some(model) = self.model.take_if(|model| model.advance(view)) {
-            let (planner, targets) = model.finish();
-            if self.may_plan {
-                self.on_model(planner, targets.usage(), view);
-            }
-            out.targets = targets;
-        }
         let from = view.image.rebalance();
         if from != RebalanceState::Running && core::mem::take(&mut self.has_inherited_moves) {
-            self.run.adopt(&PartitionUsage::default(), view);
+            self.run.adopt(&Sizes::default(), view);
         }
         self.run.review(view, out);
         let next_state = if from == RebalanceState::Running {
@@ -279,14 +282,9 @@ impl Rebalancer {
     pub(super) fn check_invariants(&self, checker: &mut Checker) {
         self.run.check_invariants(checker);
     }
-}
 
-impl Controller {
-    /// How often the controller needs [`ControllerEvent::LogSizes`](super::ControllerEvent::LogSizes) at present, in
-    /// milliseconds. `None` on standby and with a single broker.
-    pub fn log_sizes_interval_ms(&self) -> Option<u64> {
-        let term = self.term.as_ref()?;
-        let image = &self.image;
+    /// How often the controller needs the sizes of the logs at present, in milliseconds. `None` with a single broker.
+    pub(super) fn sizes_interval_ms(&self, image: &Image) -> Option<u64> {
         let brokers = || {
             image
                 .brokers()
@@ -295,15 +293,13 @@ impl Controller {
         };
         let has_choice = brokers().count() > image.zone_count();
         let has_new_broker = image.brokers().any(|(id, broker)| {
-            !broker.fenced && !broker.is_cordoned() && !term.rebalancer.brokers.contains(&id)
+            !broker.fenced && !broker.is_cordoned() && !self.brokers.contains(&id)
         });
-        if has_choice && has_new_broker && term.rebalancer.waits_for.is_none() {
+        if has_choice && has_new_broker && self.waits_for.is_none() {
             return Some(PROGRESS_INTERVAL_MS);
         }
         let base_ms = match image.rebalance() {
-            RebalanceState::Running
-                if !term.rebalancer.is_planned && term.rebalancer.waits_for.is_none() =>
-            {
+            RebalanceState::Running if !self.is_planned && self.waits_for.is_none() => {
                 return Some(PROGRESS_INTERVAL_MS);
             }
             RebalanceState::Running => PROGRESS_INTERVAL_MS,
@@ -319,45 +315,25 @@ impl Controller {
         Some(base_ms + partitions / PARTITIONS_PER_INTERVAL_MS)
     }
 
-    /// The progress of the rebalance, or `None` on standby.
-    pub fn rebalance_progress(&self) -> Option<RebalanceProgress> {
-        let Rebalancer { run, waits_for, .. } = &self.term.as_ref()?.rebalancer;
-        Some(run.progress(self.image.rebalance(), *waits_for))
+    pub(super) fn progress(&self, image: &Image) -> RebalanceProgress {
+        self.run.progress(image.rebalance(), self.waits_for)
     }
+}
 
-    /// Starts the model for a dry run, which [`Self::advance_model`] completes.
-    ///
-    /// # Errors
-    /// [`Rejection::NotController`] on standby, or [`Rejection::RequestTimedOut`] if `sizes` lacks a live broker.
-    pub fn rebalance_model(
-        &self,
-        sizes: &ClusterSizes,
-        now: Monotonic,
-    ) -> Result<ModelBuilder, DetailedRejection> {
-        let view = self.view(self.term.as_ref().ok_or_else(not_controller)?, now);
-        if let Some(broker) = unreported(sizes, &view) {
-            let detail = format!(
-                "broker {broker} did not report the sizes of its logs; check `corelog cluster health` and retry"
-            );
-            return Err(DetailedRejection::new(Rejection::RequestTimedOut, detail));
-        }
-        let pins = match self.image.rebalance() {
-            RebalanceState::Running => Pins::Keep,
-            RebalanceState::Idle | RebalanceState::Cancelled => Pins::Ignore,
-        };
-        Ok(ModelBuilder::new(sizes.clone(), pins, &view))
+/// Starts the model for a dry run.
+pub(super) fn dry_run_model(
+    sizes: &ClusterSizes,
+    view: &View<'_>,
+) -> Result<ModelBuilder, DetailedRejection> {
+    if let Some(broker) = unreported(sizes, view) {
+        let detail = format!(
+            "broker {broker} did not report the sizes of its logs; check `corelog cluster health` and retry"
+        );
+        return Err(DetailedRejection::new(Rejection::RequestTimedOut, detail));
     }
-
-    /// Builds a bounded portion of a model, and returns whether it is complete.
-    ///
-    /// # Errors
-    /// [`Rejection::NotController`] on standby.
-    pub fn advance_model(
-        &self,
-        model: &mut ModelBuilder,
-        now: Monotonic,
-    ) -> Result<bool, DetailedRejection> {
-        let term = self.term.as_ref().ok_or_else(not_controller)?;
-        Ok(model.advance(&self.view(term, now)))
-    }
+    let pins = match view.image.rebalance() {
+        RebalanceState::Running => Pins::Keep,
+        RebalanceState::Idle | RebalanceState::Cancelled => Pins::Ignore,
+    };
+    Ok(ModelBuilder::new(sizes.clone(), pins, view))
 }

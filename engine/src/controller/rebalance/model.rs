@@ -2,15 +2,13 @@
 //!
 //! The image may change between two portions. Each partition is visited once, and a move is checked again when it starts.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::{IntoIter, Vec};
 use core::iter::Flatten;
 
 use super::group::{Candidate, Group, Member};
 use super::planner::{RebalancePlanner, participants};
-use super::report::Usage;
-use super::targets::Targets;
-use crate::controller::retry_logs::source_of;
+use crate::controller::placement::{BrokerUsage, Sizes, Usage, source_of};
 use crate::controller::view::View;
 use crate::ids::{BrokerId, PartitionId, TopicId};
 use crate::load::{ClusterSizes, DiskSpace, LogSize};
@@ -21,25 +19,6 @@ const PORTION_MAX: usize = 5_000;
 
 /// Planning ends when every broker is this close to its fair share.
 const TOLERANCE: f64 = 0.03;
-
-/// One part in this many of a target's spare space remains for the growth of its logs.
-const HEADROOM_DIVISOR: u64 = 5;
-
-const EMPTY_LOG: Usage = Usage {
-    replicas: 1,
-    bytes: 0,
-    load: 0,
-};
-
-/// The usage of the partitions that have more than an empty log. A retry log that follows its source counts toward it.
-#[derive(Clone, Debug, Default)]
-pub(super) struct PartitionUsage(BTreeMap<PartitionId, Usage>);
-
-impl PartitionUsage {
-    pub fn get(&self, id: PartitionId) -> Usage {
-        self.0.get(&id).copied().unwrap_or(EMPTY_LOG)
-    }
-}
 
 /// Whether a plan leaves pinned partitions where they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,32 +49,24 @@ enum Scope {
 pub struct ModelBuilder {
     pins: Pins,
     stage: Stage,
-    /// The disks of the participants.
+    participants: BTreeSet<BrokerId>,
+    /// The disks of the brokers that have reported.
     disks: BTreeMap<BrokerId, DiskSpace>,
-    /// The bytes that must still leave each full broker.
-    excess_bytes: BTreeMap<BrokerId, u64>,
     /// The sizes of the learners.
     copied_bytes: BTreeMap<(BrokerId, PartitionId), u64>,
     logs: Flatten<IntoIter<Vec<LogSize>>>,
     /// The last partition that the current stage has visited.
     cursor: Option<PartitionId>,
-    usage: PartitionUsage,
+    sizes: Sizes,
     members: BTreeMap<Scope, BTreeMap<BrokerId, Member>>,
-    targets: Targets,
     planner: RebalancePlanner,
 }
 
 impl ModelBuilder {
     pub(super) fn new(sizes: ClusterSizes, pins: Pins, view: &View<'_>) -> Self {
-        let disk = |id| sizes.get(&id).map(|report| report.disk).unwrap_or_default();
-        let disks = participants(view)
-            .into_iter()
-            .map(|id| (id, disk(id)))
-            .collect();
-        let excess_bytes = sizes
+        let disks = sizes
             .iter()
-            .map(|(id, report)| (*id, report.disk.excess_bytes))
-            .filter(|(_, bytes)| *bytes > 0)
+            .map(|(id, report)| (*id, report.disk))
             .collect();
         let learners = sizes.iter().flat_map(|(id, report)| {
             let logs = report.learners.iter();
@@ -108,18 +79,17 @@ impl ModelBuilder {
             stage: Stage::Sizes,
             members: [(Scope::Others, empty_members(Scope::Others, &disks, view))].into(),
             disks,
-            excess_bytes,
+            participants: participants(view),
             copied_bytes,
             logs: logs.into_iter().flatten(),
             cursor: None,
-            usage: PartitionUsage::default(),
-            targets: Targets::default(),
+            sizes: Sizes::default(),
             planner: RebalancePlanner::default(),
         }
     }
 
     /// Does one portion of the work, and returns whether the model is complete.
-    pub(super) fn advance(&mut self, view: &View<'_>) -> bool {
+    pub(in crate::controller) fn advance(&mut self, view: &View<'_>) -> bool {
         let mut budget = PORTION_MAX;
         while budget > 0 {
             let (work, next) = match self.stage {
@@ -149,9 +119,9 @@ impl ModelBuilder {
         self.finish().0
     }
 
-    pub(super) fn finish(self) -> (RebalancePlanner, Targets) {
+    pub(super) fn finish(self) -> (RebalancePlanner, Sizes) {
         debug_assert_eq!(self.stage, Stage::Complete);
-        (self.planner, self.targets)
+        (self.planner, self.sizes)
     }
 
     fn add_sizes(&mut self, limit: usize) -> usize {
@@ -162,12 +132,12 @@ impl ModelBuilder {
             load,
         } in self.logs.by_ref().take(limit)
         {
-            self.usage.0.insert(
+            self.sizes.partitions.insert(
                 partition,
                 Usage {
                     bytes,
                     load,
-                    ..EMPTY_LOG
+                    ..Usage::EMPTY_LOG
                 },
             );
             added += 1;
@@ -195,8 +165,12 @@ impl ModelBuilder {
         if view.settings.config.colocate_retry_logs
             && let Some(source) = source_of(view.image, id)
         {
-            let log = self.usage.get(id);
-            self.usage.0.entry(source).or_insert(EMPTY_LOG).add(log);
+            let log = self.sizes.of_partition(id);
+            self.sizes
+                .partitions
+                .entry(source)
+                .or_insert(Usage::EMPTY_LOG)
+                .add(log);
         }
     }
 
@@ -205,8 +179,8 @@ impl ModelBuilder {
             Some(topic) if topic.is_retry_topic() && view.settings.config.colocate_retry_logs => {
                 return;
             }
-            Some(topic) if topic.is_cluster_wide() => (Scope::Internal(id.topic), EMPTY_LOG),
-            _ => (Scope::Others, self.usage.get(id)),
+            Some(topic) if topic.is_cluster_wide() => (Scope::Internal(id.topic), Usage::EMPTY_LOG),
+            _ => (Scope::Others, self.sizes.of_partition(id)),
         };
         let members = self
             .members
@@ -214,14 +188,17 @@ impl ModelBuilder {
             .or_insert_with(|| empty_members(scope, &self.disks, view));
         let shares_zone = view.image.has_shared_zone(partition);
         for replica in &partition.replicas {
+            let Some(member) = members.get_mut(&replica.broker) else {
+                continue;
+            };
             if partition.is_leaving(replica) {
-                if let Some(excess) = self.excess_bytes.get_mut(&replica.broker) {
-                    *excess = excess.saturating_sub(usage.bytes);
-                }
-            } else if let Some(member) = members.get_mut(&replica.broker) {
+                member.usage.shed_bytes(usage.bytes);
+            } else {
                 if !replica.votes.any() && !replica.marked_lost {
                     let copied = self.copied_bytes.get(&(replica.broker, id));
-                    member.expect_bytes(usage.bytes.saturating_sub(copied.copied().unwrap_or(0)));
+                    member
+                        .usage
+                        .expect_bytes(usage.bytes.saturating_sub(copied.copied().unwrap_or(0)));
                 }
                 let may_move = replica.votes.established
                     && !replica.marked_lost
@@ -239,14 +216,17 @@ impl ModelBuilder {
 
     /// Forms a group for each scope, zone and pool.
     fn form_groups(&mut self, view: &View<'_>) {
-        let usage = core::mem::take(&mut self.usage);
-        let excess_bytes = core::mem::take(&mut self.excess_bytes);
-        self.targets = Targets::new(usage, &self.members[&Scope::Others], excess_bytes);
         let mut places: BTreeMap<_, Vec<Member>> = BTreeMap::new();
         let mut totals: BTreeMap<BrokerId, Usage> = BTreeMap::new();
         for (scope, members) in core::mem::take(&mut self.members) {
             for (id, member) in members {
-                totals.entry(id).or_default().add(member.usage());
+                if scope == Scope::Others {
+                    self.sizes.brokers.insert(id, member.usage);
+                }
+                if !self.participants.contains(&id) {
+                    continue;
+                }
+                totals.entry(id).or_default().add(member.usage.used);
                 let place = view
                     .image
                     .broker(id)
@@ -271,16 +251,12 @@ fn empty_members(
     let members = view.image.brokers().filter_map(|(id, broker)| {
         let disk = disks.get(&id)?;
         let replicas_max = view.settings.replica_limits().per_broker();
-        let room = Usage {
-            replicas: replicas_max.saturating_sub(broker.replica_count()).into(),
-            bytes: disk.spare_bytes - disk.spare_bytes / HEADROOM_DIVISOR,
-            load: 0,
-        };
+        let room = replicas_max.saturating_sub(broker.replica_count());
         let cores = match scope {
             Scope::Internal(_) => 1,
             Scope::Others => broker.cores(),
         };
-        Some((id, Member::new(id, cores, disk.capacity_bytes, room)))
+        Some((id, Member::new(id, BrokerUsage::new(cores, *disk), room)))
     });
     members.collect()
 }

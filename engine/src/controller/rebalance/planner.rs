@@ -4,7 +4,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::group::Group;
-use super::report::{RebalancePlan, ReplicaMove, Usage, UsageChange};
+use super::report::{RebalancePlan, ReplicaMove, UsageChange};
+use crate::controller::placement::Usage;
 use crate::controller::view::View;
 use crate::ids::BrokerId;
 use crate::metadata::{ClusterSetting, Image};

@@ -5,36 +5,9 @@ use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
 
+use crate::controller::placement::Usage;
 use crate::ids::{BrokerId, PartitionId};
 use crate::metadata::RebalanceState;
-
-/// What some replicas take from their broker.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Usage {
-    /// The number of replicas.
-    #[n(0)]
-    pub replicas: u64,
-    /// The size of their local logs.
-    #[n(1)]
-    pub bytes: u64,
-    /// Their write load per second.
-    #[n(2)]
-    pub load: u64,
-}
-
-impl Usage {
-    pub(super) fn add(&mut self, other: Self) {
-        self.replicas = self.replicas.saturating_add(other.replicas);
-        self.bytes = self.bytes.saturating_add(other.bytes);
-        self.load = self.load.saturating_add(other.load);
-    }
-
-    pub(super) fn subtract(&mut self, other: Self) {
-        self.replicas = self.replicas.saturating_sub(other.replicas);
-        self.bytes = self.bytes.saturating_sub(other.bytes);
-        self.load = self.load.saturating_sub(other.load);
-    }
-}
 
 /// The move of a replica to another broker of its zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

@@ -9,12 +9,12 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::model::PartitionUsage;
 use super::planner::is_gone;
-use super::report::{RebalanceProgress, ReplicaMove, Usage};
+use super::report::{RebalanceProgress, ReplicaMove};
 use crate::controller::decisions::Decisions;
+use crate::controller::moves::removal_record;
+use crate::controller::placement::{Sizes, Usage};
 use crate::controller::reassignment;
-use crate::controller::replica_sets::removal_record;
 use crate::controller::view::View;
 use crate::ids::{BrokerId, PartitionId};
 use crate::invariants::{Checker, invariant_eq};
@@ -83,7 +83,7 @@ fn are_peers(from: BrokerId, to: BrokerId, view: &View<'_>) -> bool {
 
 impl Run {
     /// Takes over the moves in progress that a previous controller may have started.
-    pub fn adopt(&mut self, usage: &PartitionUsage, view: &View<'_>) {
+    pub fn adopt(&mut self, sizes: &Sizes, view: &View<'_>) {
         let topics = view.image.topics().filter(|topic| !topic.is_retry_topic());
         for (id, partition) in topics.flat_map(|topic| topic.iter()) {
             let planned = partition.replicas.iter().find_map(|replica| {
@@ -94,7 +94,7 @@ impl Run {
                     partition: id,
                     from,
                     to,
-                    usage: usage.get(id),
+                    usage: sizes.of_partition(id),
                 })
             });
             if !self.active.contains_key(&id)
@@ -225,7 +225,7 @@ impl Run {
             while attempts > 0
                 && incoming < per_target
                 && self.active.len() < limit
-                && out.learners_left > view.settings.reserved_learners()
+                && out.has_spare_learners(view)
                 && let Some(planned) = queue.pop_front()
             {
                 attempts -= 1;
@@ -304,7 +304,6 @@ fn start<'a>(
     let Ok(records) = reassignment::plan(planned.partition, &brokers, view, out) else {
         return Outcome::GivenUp;
     };
-    out.learners_left -= 1;
     out.propose(records);
     Outcome::Active
 }

@@ -687,6 +687,18 @@ fn successors_avoid_a_broker_without_space() {
 }
 
 #[test]
+fn successors_avoid_a_drained_broker() {
+    let (world, _) = &mut two_targets();
+    let drain = AdminCommand::Drain {
+        broker: BrokerId(4),
+        drained: true,
+    };
+    assert!(command(world, drain));
+    assert!(command(world, AdminCommand::Decommission(BrokerId(3))));
+    world.run_until(30_000, |world| counts(world) == [20, 20, 0, 0, 20]);
+}
+
+#[test]
 fn only_the_unpinned_partition_moves() {
     let world = &mut cluster(4, 2);
     world.changed = None;
