@@ -13,11 +13,11 @@ use alloc::vec::Vec;
 use super::decisions::Decisions;
 use super::moves::{add_replica, is_obsolete, is_optional_copy, place_successor};
 use super::placement::{Obstacle, Occupancy, Vacancy};
+use super::protocol::{AdminCommand, ControllerEffect};
+use super::settings::ControllerSettings;
 use super::view::View;
 use super::work_queue::WorkQueue;
-use super::{
-    AdminCommand, ControllerEffect, ControllerSettings, reassignment, rebalance, replication_factor,
-};
+use super::{reassignment, rebalance, replication_factor};
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{
     Broker, BrokerMode, Image, LossAccepted, MetadataRecord, Partition, RebalanceState, Replica,

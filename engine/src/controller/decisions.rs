@@ -4,9 +4,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::ControllerEffect;
 use super::placement::{BrokerUsage, Need, Obstacle, Occupancy, Vacancy};
 use super::promotion_pace::PromotionPace;
+use super::protocol::ControllerEffect;
 use super::view::View;
 use super::waiting::WaitingPlacements;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId, RandomId};

@@ -16,7 +16,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::{Controller, ControllerEffect};
+use super::settings::ControllerSettings;
 use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
 use crate::metadata::{
@@ -270,8 +270,29 @@ pub(super) struct Demotions {
 }
 
 impl Demotions {
+    /// The records that change the demotions, unless an earlier proposal may still be in flight.
+    pub(super) fn next_proposal(
+        &mut self,
+        image: &Image,
+        settings: &ControllerSettings,
+        now: Monotonic,
+    ) -> Option<Vec<MetadataRecord>> {
+        let wanted = self.wanted(image, settings.config.demotion_recovery_ms, now);
+        let records = changes(image, &wanted);
+        if records.is_empty() || now < self.next_proposal_at {
+            return None;
+        }
+        self.next_proposal_at = now.plus_ms(settings.proposal_ms);
+        Some(records)
+    }
+
     /// Records the current reports. Returns the brokers whose disks are no longer full.
-    fn observe(&mut self, image: &Image, reports: &ClusterVitals, now: Monotonic) -> Vec<BrokerId> {
+    pub(super) fn observe(
+        &mut self,
+        image: &Image,
+        reports: &ClusterVitals,
+        now: Monotonic,
+    ) -> Vec<BrokerId> {
         self.links.observe(reports);
         let link_ends = ends_to_demote(&self.links, image, reports);
         let mut baselines = BTreeMap::new();
@@ -361,47 +382,4 @@ fn changes(image: &Image, wanted: &BTreeMap<BrokerId, DemotionCause>) -> Vec<Met
 /// Whether the broker is demoted for a hung disk. Its heartbeats then renew no session.
 pub(super) fn has_hung_disk(image: &Image, id: BrokerId) -> bool {
     image.broker(id).and_then(|broker| broker.demotion) == Some(DemotionCause::HungDisk)
-}
-
-impl Controller {
-    pub(super) fn on_vitals(
-        &mut self,
-        reports: &ClusterVitals,
-        now: Monotonic,
-        effects: &mut Vec<ControllerEffect>,
-    ) {
-        let with_space = self.demotions.observe(&self.image, reports, now);
-        let Some(term) = &mut self.term else { return };
-        for (broker, vitals) in reports {
-            if vitals.disk_level == DiskLevel::Full {
-                term.sessions.mark_unfit(*broker, now);
-            }
-        }
-        for broker in with_space {
-            for (id, state) in term.queue.iter_mut() {
-                if let Some(replica) = self.image.replica(id, broker) {
-                    state.clear_stuck(replica.log_id);
-                }
-            }
-        }
-        // Balancing would otherwise return the leaders to a slow drive every minute.
-        for (broker, _) in reports
-            .iter()
-            .filter(|(_, vitals)| !vitals.slow_drives.is_empty())
-        {
-            for (id, state) in term.queue.iter_mut() {
-                if let Some(replica) = self.image.replica(id, *broker) {
-                    state.keep_stuck(replica.log_id, now);
-                }
-            }
-        }
-        let wanted =
-            self.demotions
-                .wanted(&self.image, self.settings.config.demotion_recovery_ms, now);
-        let records = changes(&self.image, &wanted);
-        if !records.is_empty() && self.demotions.next_proposal_at <= now {
-            self.demotions.next_proposal_at = now.plus_ms(self.settings.proposal_ms);
-            effects.push(ControllerEffect::Propose(records));
-        }
-    }
 }

@@ -19,8 +19,7 @@
 //! `rebalance` and `relocation` move replicas between brokers. `admin` handles admin commands.
 //! All of them choose brokers and cores through `placement`.
 //!
-//! `brokers`, `topics` and `topic_changes` are pure functions that validate a request against the
-//! image and convert it into records. They need no controller state, so any broker can run them.
+//! The modules are declared in layers, from the lowest to the highest. Each uses only those before it.
 //!
 //! Invariants:
 //! 1. Only the active controller makes decisions, and a decision takes effect only once it is in
@@ -29,45 +28,51 @@
 //!    visited at once only when a broker fails, starts or becomes the controller, or leads although it
 //!    should not, and when the sizes of the logs arrive. Other scans are incremental.
 
-mod work_queue;
-mod scan;
-mod moves;
-mod load_balance;
-mod brokers;
-mod promotion_pace;
+// Types, and the choice of brokers and cores.
+mod protocol;
 mod placement;
-mod topic_changes;
+
+// Requests that any broker can convert into records.
+mod brokers;
 mod topics;
-mod config;
-mod tenants;
+mod topic_changes;
 mod subscriptions;
-mod retry_logs;
 mod restores;
-mod decisions;
-mod demotion;
-mod elections;
-mod evacuation;
-mod internal_topics;
-mod reconcile;
-mod reassignment;
-mod rebalance;
-mod relocation;
-mod replication_factor;
-mod replica_sets;
-mod sessions;
+mod tenants;
+mod config;
+
+// The inputs and the output of one pass.
 mod settings;
+mod sessions;
+mod view;
+mod promotion_pace;
+mod waiting;
+mod decisions;
+
+// Changes of one partition.
+mod moves;
+mod relocation;
+mod reassignment;
+mod reconcile;
+mod work_queue;
+
+// Work that spans partitions.
+mod demotion;
+mod evacuation;
+mod load_balance;
+mod scan;
+mod retry_logs;
+mod internal_topics;
+mod replication_factor;
+mod rebalance;
+mod admin;
 mod status;
+
 #[cfg(test)]
 mod tests;
-mod view;
-mod waiting;
-mod admin;
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
-
-use minicbor::{Decode, Decoder, Encode, decode};
 
 use crate::ids::RandomId;
 use crate::invariants::{CheckSchedule, Checker};
@@ -80,6 +85,7 @@ pub use brokers::{
 pub use config::{ConfigDescription, StartupConfig, change_config, finalize_upgrade};
 pub use evacuation::evacuation_targets;
 pub use placement::{ReplicaLimits, Usage, leaders_outside_zone, misplaced_replicas};
+pub use protocol::{AdminCommand, ControllerEffect, ControllerEvent};
 pub use reassignment::validate_reassignment;
 pub use rebalance::{
     ModelBuilder, RebalancePlan, RebalancePlanner, RebalanceProgress, ReplicaMove, UsageChange,
@@ -109,222 +115,22 @@ use self::load_balance::LoadBalancer;
 use self::placement::Measurements;
 use self::promotion_pace::PromotionPace;
 use self::rebalance::Rebalancer;
+use self::reconcile::Requeue;
 use self::replication_factor::ReplicationRaiser;
 use self::scan::PartitionScan;
 use self::sessions::Sessions;
 use self::view::View;
 use self::waiting::WaitingPlacements;
-use self::work_queue::{Requeue, WorkQueue};
+use self::work_queue::WorkQueue;
+use crate::disk::DiskLevel;
 use crate::health::PlacementReport;
-use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, TopicId};
-use crate::load::{ClusterLoad, ClusterSizes};
+use crate::ids::{BrokerId, IncarnationId, LogId, PartitionId, TopicId};
+use crate::load::ClusterSizes;
 use crate::metadata::{Applied, Config, Image, MetadataRecord};
-use crate::partition::protocol::{ControlRequest, ReplicaReport};
+use crate::partition::protocol::ReplicaReport;
 use crate::rejection::DetailedRejection;
 use crate::time::{Monotonic, Now};
 use crate::vitals::ClusterVitals;
-
-/// An input to [`Controller::step`].
-#[derive(Debug)]
-pub enum ControllerEvent {
-    /// This broker gained (`true`) or lost (`false`) leadership of the consensus group.
-    LeadershipChanged(bool),
-    /// The next record of the metadata log. Records must arrive in order and without gaps.
-    Metadata(MetadataRecord),
-    /// A heartbeat, which renews the broker's session.
-    Heartbeat {
-        /// The broker.
-        broker: BrokerId,
-        /// The incarnation that sent the heartbeat.
-        incarnation: IncarnationId,
-    },
-    /// The connection to a broker closed, and its host confirmed that the process has exited.
-    ProcessExited {
-        /// The broker.
-        broker: BrokerId,
-        /// The incarnation that exited.
-        incarnation: IncarnationId,
-    },
-    /// A report from a replica.
-    Replica {
-        /// The partition.
-        partition: PartitionId,
-        /// The log id of the reporting replica.
-        log_id: LogId,
-        /// The report.
-        report: ReplicaReport,
-    },
-    /// An admin command.
-    Command {
-        /// A correlation id chosen by the caller.
-        id: u64,
-        /// The command.
-        command: AdminCommand,
-    },
-    /// The current load reports. They replace all earlier ones.
-    Load(ClusterLoad),
-    /// The sizes of all logs, at the interval from [`Controller::log_sizes_interval_ms`].
-    LogSizes(ClusterSizes),
-    /// The current vitals of the brokers, about twice a second. A standby needs them too.
-    Vitals(ClusterVitals),
-    /// The deadline from [`Controller::next_wake`] has passed.
-    Tick,
-}
-
-/// An operator's command to the controller.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum AdminCommand {
-    /// Transfers the leadership of a partition.
-    #[n(0)]
-    MoveLeader {
-        /// The partition.
-        #[n(0)]
-        partition: PartitionId,
-        /// The new leader.
-        #[n(1)]
-        to: BrokerId,
-    },
-    /// Moves a replica to another broker.
-    #[n(1)]
-    MoveReplica {
-        /// The partition.
-        #[n(0)]
-        partition: PartitionId,
-        /// The source broker.
-        #[n(1)]
-        from: BrokerId,
-        /// The target broker.
-        #[n(2)]
-        to: BrokerId,
-    },
-    /// Adds a replica to a partition.
-    #[n(2)]
-    AddReplica {
-        /// The partition.
-        #[n(0)]
-        partition: PartitionId,
-        /// The target broker. Its zone must not have a replica of the partition, unless all zones have one.
-        #[n(1)]
-        to: BrokerId,
-    },
-    /// Adds, moves, removes and reorders replicas until the partition has exactly these.
-    #[n(3)]
-    Reassign {
-        /// The partition.
-        #[n(0)]
-        partition: PartitionId,
-        /// The target brokers, the preferred leader first.
-        #[n(1)]
-        replicas: Vec<BrokerId>,
-    },
-    /// Cancels pending replica removals, and moves whose new replica is still a learner.
-    #[n(4)]
-    CancelMoves {
-        /// The partition.
-        #[n(0)]
-        partition: PartitionId,
-    },
-    /// Avoids a broker for new replicas and leaders, or ends that.
-    #[n(5)]
-    Cordon {
-        /// The broker.
-        #[n(0)]
-        broker: BrokerId,
-        /// `false` cancels the cordon.
-        #[n(1)]
-        cordoned: bool,
-    },
-    /// Moves all replicas off a broker.
-    #[n(6)]
-    Decommission(#[n(0)] BrokerId),
-    /// Lets a broker keep its remaining replicas, and receive new ones.
-    #[n(9)]
-    CancelDecommission(#[n(0)] BrokerId),
-    /// Restores a partition that lost its quorum from the surviving replicas. May lose records.
-    #[n(7)]
-    UnsafeRecover {
-        /// The partition.
-        #[n(0)]
-        partition: PartitionId,
-        /// The brokers whose replicas are kept. The brokers of all other voters must be down.
-        #[n(1)]
-        survivors: Vec<BrokerId>,
-        /// The first offset that may be lost: the largest high watermark among the survivors.
-        #[cbor(n(2), decode_with = "unchecked_offset")]
-        accept_loss_from: Offset,
-    },
-    /// Sets a broker's pool label. The controller then moves replicas to match their tenants' pools.
-    #[n(8)]
-    SetPool {
-        /// The broker.
-        #[n(0)]
-        broker: BrokerId,
-        /// The pool, or `None` to share the broker among the tenants without one.
-        #[n(1)]
-        pool: Option<String>,
-    },
-    /// Moves all leaders off a broker and keeps them away, or lets them return.
-    #[n(20)]
-    Drain {
-        /// The broker.
-        #[n(0)]
-        broker: BrokerId,
-        /// `false` cancels the drain.
-        #[n(1)]
-        drained: bool,
-    },
-    /// Moves replicas until the brokers of each zone and pool are even.
-    #[n(35)]
-    Rebalance,
-    /// Withdraws the unfinished moves of a rebalance, and suspends automatic ones until [`Self::Rebalance`].
-    #[n(36)]
-    CancelRebalance,
-    /// Lets the controller move the replicas of a partition again that an operator has placed.
-    #[n(38)]
-    Unpin(#[n(0)] PartitionId),
-    /// Adds replicas to all partitions of a topic.
-    #[n(37)]
-    RaiseReplication {
-        /// The topic.
-        #[n(0)]
-        topic: TopicId,
-        /// The new replication factor.
-        #[n(1)]
-        factor: u8,
-    },
-}
-
-/// Leaves the range check to the controller, which can report the error to the operator.
-fn unchecked_offset<C>(decoder: &mut Decoder<'_>, _: &mut C) -> Result<Offset, decode::Error> {
-    decoder.u64().map(Offset)
-}
-
-/// An output of [`Controller::step`], which the caller performs.
-#[derive(Debug)]
-pub enum ControllerEffect {
-    /// Appends the records to the metadata log as one entry. The proposal may be lost or delayed,
-    /// in which case the controller checks the image and proposes again.
-    Propose(Vec<MetadataRecord>),
-    /// Sends a request to a replica.
-    SendRequest {
-        /// The replica's broker.
-        broker: BrokerId,
-        /// The core that owns the replica.
-        core: CoreIndex,
-        /// The partition.
-        partition: PartitionId,
-        /// The request.
-        request: ControlRequest,
-    },
-    /// Responds to an admin command. Success means that the command is in the metadata, although
-    /// replica moves may still be running. A leader move succeeds only once the target leads.
-    Respond {
-        /// The command's correlation id.
-        id: u64,
-        /// The outcome.
-        result: Result<(), DetailedRejection>,
-    },
-}
 
 /// The controller state machine. Each broker of the consensus group runs one.
 #[derive(Debug)]
@@ -496,6 +302,14 @@ impl Controller {
     /// The exited incarnation of each broker that has not sent a heartbeat since.
     pub fn exited(&self) -> impl Iterator<Item = (BrokerId, IncarnationId)> {
         self.exited.iter().map(|(broker, id)| (*broker, *id))
+    }
+
+    /// Returns the data for `cluster status`, or `None` on standby. Visits every partition.
+    pub fn status(&self) -> Option<ControllerStatus> {
+        let term = self.term.as_ref()?;
+        // The status does not depend on the current time.
+        let view = self.view(term, Monotonic::default());
+        Some(ControllerStatus::new(&view, &term.queue))
     }
 
     /// What keeps replicas from being placed. It is empty on standby.
@@ -701,6 +515,43 @@ impl Controller {
         if term.sessions.end(broker, incarnation, now, session_ms) {
             self.enqueue_unsettled(now);
         }
+    }
+
+    fn on_vitals(
+        &mut self,
+        reports: &ClusterVitals,
+        now: Monotonic,
+        effects: &mut Vec<ControllerEffect>,
+    ) {
+        let with_space = self.demotions.observe(&self.image, reports, now);
+        let Some(term) = &mut self.term else { return };
+        for (broker, vitals) in reports {
+            if vitals.disk_level == DiskLevel::Full {
+                term.sessions.mark_unfit(*broker, now);
+            }
+        }
+        for broker in with_space {
+            for (id, state) in term.queue.iter_mut() {
+                if let Some(replica) = self.image.replica(id, broker) {
+                    state.clear_stuck(replica.log_id);
+                }
+            }
+        }
+        // Balancing would otherwise return the leaders to a slow drive every minute.
+        for (broker, _) in reports
+            .iter()
+            .filter(|(_, vitals)| !vitals.slow_drives.is_empty())
+        {
+            for (id, state) in term.queue.iter_mut() {
+                if let Some(replica) = self.image.replica(id, *broker) {
+                    state.keep_stuck(replica.log_id, now);
+                }
+            }
+        }
+        let proposal = self
+            .demotions
+            .next_proposal(&self.image, &self.settings, now);
+        effects.extend(proposal.map(ControllerEffect::Propose));
     }
 
     fn on_report(&mut self, id: PartitionId, log_id: LogId, report: ReplicaReport, now: Monotonic) {

@@ -2,9 +2,9 @@
 
 use alloc::vec::Vec;
 
-use super::Controller;
+use super::view::View;
+use super::work_queue::WorkQueue;
 use crate::ids::{LogId, PartitionId};
-use crate::time::Monotonic;
 
 const LISTED_PARTITIONS_MAX: usize = 100;
 
@@ -24,14 +24,10 @@ pub struct ControllerStatus {
     pub lost_logs: Vec<(PartitionId, LogId)>,
 }
 
-impl Controller {
-    /// Returns the data for `cluster status`, or `None` on standby. Visits every partition.
-    pub fn status(&self) -> Option<ControllerStatus> {
-        let term = self.term.as_ref()?;
-        // The status does not depend on the current time.
-        let view = self.view(term, Monotonic::default());
-        let mut status = ControllerStatus::default();
-        for (id, partition) in self.image.partitions() {
+impl ControllerStatus {
+    pub(super) fn new(view: &View<'_>, queue: &WorkQueue) -> Self {
+        let mut status = Self::default();
+        for (id, partition) in view.image.partitions() {
             status.partitions += 1;
             status.unsettled += usize::from(!view.is_settled(partition));
             if view.leader(partition).is_none() {
@@ -41,13 +37,13 @@ impl Controller {
                 }
             }
         }
-        let queued = term.queue.iter();
+        let queued = queue.iter();
         let lost_logs = queued.flat_map(|(id, queued)| {
-            let partition = self.image.partition(id);
-            let logs = partition.map(|partition| queued.reported_lost_logs(partition, &view));
+            let partition = view.image.partition(id);
+            let logs = partition.map(|partition| queued.reported_lost_logs(partition, view));
             logs.into_iter().flatten().map(move |log| (id, log))
         });
         status.lost_logs = lost_logs.take(LISTED_PARTITIONS_MAX).collect();
-        Some(status)
+        status
     }
 }

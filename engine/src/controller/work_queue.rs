@@ -7,7 +7,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::reconcile::PartitionReconciler;
+use super::reconcile::{PartitionReconciler, Requeue};
 use crate::ids::PartitionId;
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::metadata::{Image, MetadataRecord, Partition};
@@ -27,17 +27,6 @@ const RETRY_BACKOFF_MS: u64 = 100;
 const RETRY_DOUBLINGS_MAX: u32 = 7;
 
 const PARTITIONS_PER_PASS_MAX: usize = 20_000;
-
-/// When to reconcile a partition again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Requeue {
-    /// At this time, or earlier if an event affects the partition.
-    At(Monotonic),
-    /// When an event affects the partition.
-    OnEvent,
-    /// The partition needs no more work and leaves the queue.
-    Never,
-}
 
 /// The state and deadline of each partition with pending work. Other partitions have no entry.
 #[derive(Debug, Default)]

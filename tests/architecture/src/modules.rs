@@ -1,4 +1,5 @@
-//! Checks that the top-level modules of a crate do not import each other in a cycle.
+//! Checks that the top-level modules of a crate do not import each other in a cycle, and that the
+//! controller's modules form layers.
 //!
 //! A dependency is a path through the crate root in code other than tests. An item that the root
 //! re-exports belongs to the module that it comes from.
@@ -8,8 +9,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::Violation;
 use super::source::{SourceFile, code_only, without_tests};
 
+/// Stands for the items that the root defines itself.
+const ROOT: &str = "mod.rs";
+
 /// The modules that each top-level module uses.
 type Graph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+
+/// The directories whose `mod.rs` declares its modules from the lowest layer to the highest.
+const LAYERED: [&str; 1] = ["engine/src/controller/"];
 
 /// Reports modules that are part of a cycle.
 pub fn check_module_cycles(files: &[SourceFile]) -> Vec<Violation> {
@@ -18,7 +25,7 @@ pub fn check_module_cycles(files: &[SourceFile]) -> Vec<Violation> {
         let Some(directory) = source_directory(root) else {
             continue;
         };
-        let graph = dependencies(root, directory, files);
+        let graph = dependencies(root, directory, "crate::", files);
         for module in graph.keys() {
             if let Some(cycle) = shortest_cycle(&graph, module) {
                 let reason = format!(
@@ -26,6 +33,39 @@ pub fn check_module_cycles(files: &[SourceFile]) -> Vec<Violation> {
                     cycle.join(" -> ")
                 );
                 violations.push(Violation::new(&root.path, 1, reason));
+            }
+        }
+    }
+    violations
+}
+
+/// Reports modules in [`LAYERED`] that use a later module, or an item of the `mod.rs` itself.
+pub fn check_module_layers(files: &[SourceFile]) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for directory in LAYERED {
+        let path = format!("{directory}mod.rs");
+        let Some(root) = files.iter().find(|file| file.path == path) else {
+            violations.push(Violation::new(&path, 1, "the file is missing"));
+            continue;
+        };
+        let (_, in_crate) = directory.split_once("src/").unwrap_or_default();
+        let root_path = format!("crate::{}", in_crate.replace('/', "::"));
+        let line_of = |module: &str| {
+            let declaration = format!("mod {module};");
+            let mut lines = root.text.lines();
+            lines.position(|line| line.ends_with(&declaration))
+        };
+        for (module, used) in dependencies(root, directory, &root_path, files) {
+            let Some(line) = line_of(module) else {
+                continue;
+            };
+            for other in used {
+                if line_of(other).is_none_or(|other_line| other_line > line) {
+                    let reason = format!(
+                        "`{module}` uses `{other}`, which is in a higher layer; move the shared items into a lower module"
+                    );
+                    violations.push(Violation::new(&path, line + 1, reason));
+                }
             }
         }
     }
@@ -41,7 +81,13 @@ fn source_directory(file: &SourceFile) -> Option<&str> {
     directory.ends_with("src/").then_some(directory)
 }
 
-fn dependencies<'a>(root: &SourceFile, directory: &str, files: &'a [SourceFile]) -> Graph<'a> {
+/// `root_path` is the absolute path of the module `root`, such as `crate::`.
+fn dependencies<'a>(
+    root: &SourceFile,
+    directory: &str,
+    root_path: &str,
+    files: &'a [SourceFile],
+) -> Graph<'a> {
     let mut sources = Vec::new();
     for file in files
         .iter()
@@ -68,10 +114,10 @@ fn dependencies<'a>(root: &SourceFile, directory: &str, files: &'a [SourceFile])
     for (path, file) in &sources {
         let code = without_tests(&code_only(&file.text));
         let used = graph.entry(path[0]).or_default();
-        for prefix in ["crate::".to_owned(), "super::".repeat(path.len())] {
+        for prefix in [root_path.to_owned(), "super::".repeat(path.len())] {
             for (start, _) in code.match_indices(&prefix) {
                 let names = first_segments(&code[start + prefix.len()..]);
-                used.extend(names.iter().filter_map(|name| owners.get(name)));
+                used.extend(names.iter().map(|name| owners.get(name).unwrap_or(&ROOT)));
             }
         }
         used.remove(path[0]);
@@ -109,7 +155,7 @@ fn shortest_cycle<'a>(graph: &Graph<'a>, start: &'a str) -> Option<Vec<&'a str>>
     let mut paths = VecDeque::from([vec![start]]);
     let mut seen = BTreeSet::new();
     while let Some(path) = paths.pop_front() {
-        for &next in &graph[path.last()?] {
+        for &next in graph.get(path.last()?).into_iter().flatten() {
             let longer = [&path[..], &[next]].concat();
             if next == start {
                 return Some(longer);
@@ -147,6 +193,29 @@ mod tests {
             "use super::super::Top;",
         ] {
             assert_eq!(cycles(code), 2, "{code}");
+        }
+    }
+
+    #[test]
+    fn layered_module_uses_only_earlier_ones() {
+        for (code, violations) in [
+            ("use super::low::Bottom; use crate::ids::BrokerId;", 0),
+            ("use super::high::Top;", 1),
+            ("use crate::controller::high::Top;", 1),
+            ("use super::Controller;", 1),
+        ] {
+            let files = [
+                (
+                    "mod.rs",
+                    "mod low;\nmod middle;\nmod high;\nstruct Controller;",
+                ),
+                ("low.rs", ""),
+                ("middle.rs", code),
+                ("high.rs", ""),
+            ];
+            let files =
+                files.map(|(name, text)| SourceFile::new(&[LAYERED[0], name].concat(), text));
+            assert_eq!(check_module_layers(&files).len(), violations, "{code}");
         }
     }
 

@@ -16,13 +16,14 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::decisions::Decisions;
-use super::moves::{is_obsolete, removal_record, replace_after_drive_failure, replace_replica};
-use super::promotion_pace::Spacing;
-use super::reconcile::{PartitionReconciler, Pause};
-use super::relocation;
-use super::view::View;
-use super::work_queue::Requeue;
+use super::{PartitionReconciler, Pause, Requeue};
+use crate::controller::decisions::Decisions;
+use crate::controller::moves::{
+    is_obsolete, removal_record, replace_after_drive_failure, replace_replica,
+};
+use crate::controller::promotion_pace::Spacing;
+use crate::controller::relocation;
+use crate::controller::view::View;
 use crate::ids::{LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
     ElectionStarted, MetadataRecord, Partition, Replica, VoterSet, commit_quorum,

@@ -12,11 +12,10 @@
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::decisions::Decisions;
-use super::placement::{Affinity, LeaderCost};
-use super::reconcile::PartitionReconciler;
-use super::view::View;
-use super::work_queue::Requeue;
+use super::{PartitionReconciler, Requeue};
+use crate::controller::decisions::Decisions;
+use crate::controller::placement::{Affinity, LeaderCost};
+use crate::controller::view::View;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{ElectionStarted, LeaderAssigned, Partition, Replica};
 use crate::mutations::{Rule, holds};
@@ -178,7 +177,7 @@ impl PartitionReconciler {
 
     /// The preferred leader among equally ranked replicas: the handover target, then the current
     /// leader, then the cheapest broker.
-    pub(super) fn choose_preferred<'a>(
+    pub(in crate::controller) fn choose_preferred<'a>(
         &self,
         id: PartitionId,
         partition: &'a Partition,

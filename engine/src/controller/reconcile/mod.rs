@@ -13,13 +13,15 @@
 //! 2. At most one proposal per partition is in flight. It is repeated only after it is considered
 //!    lost.
 
+mod elections;
+mod replica_sets;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
 use super::view::View;
-use super::work_queue::Requeue;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
     LeaderExclusion, Leadership, MetadataRecord, Partition, Replica, VoterSet, commit_quorum,
@@ -54,6 +56,17 @@ const HANDOVER_REPEATS_MS: [u64; 4] = [200, 500, 1_000, 1_600];
 /// A promise more than this far above the epoch in the metadata is ignored. Honoring it could
 /// exhaust the partition's epochs.
 const EPOCHS_AHEAD_MAX: u32 = 1 << 20;
+
+/// When to reconcile a partition again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Requeue {
+    /// At this time, or earlier if an event affects the partition.
+    At(Monotonic),
+    /// When an event affects the partition.
+    OnEvent,
+    /// The partition needs no more work and leaves the queue.
+    Never,
+}
 
 /// The controller's volatile state for a partition with pending work.
 #[derive(Debug)]
