@@ -21,7 +21,9 @@ use source::SourceFile;
 
 pub use documents::{check_dependencies_documented, check_documented_paths};
 pub use faults::check_fault_coverage;
-pub use manifests::{check_crate_layering, check_lints_inherited, check_versions_pinned};
+pub use manifests::{
+    check_crate_layering, check_lints_inherited, check_tuning_below_tools, check_versions_pinned,
+};
 pub use modules::{check_module_cycles, check_module_layers};
 pub use monitoring::{
     check_alerts_documented, check_alerts_tested, check_features_monitored, check_monitored_metrics,

@@ -280,6 +280,37 @@ pub fn check_crate_layering(files: &[SourceFile]) -> Vec<Violation> {
     violations
 }
 
+/// Reports crates in `tuning/` that depend on a crate in `tools/`. The tools build on the measurements, never the reverse.
+pub fn check_tuning_below_tools(files: &[SourceFile]) -> Vec<Violation> {
+    let below =
+        |directory| manifests(files).filter(move |(file, _)| file.path.starts_with(directory));
+    let tools: Vec<String> = below("tools/")
+        .filter_map(|(_, manifest)| {
+            Some(manifest.get("package")?.get("name")?.as_str()?.to_owned())
+        })
+        .collect();
+    let mut violations = Vec::new();
+    for (file, manifest) in below("tuning/") {
+        let tables = SECTIONS
+            .iter()
+            .filter_map(|section| manifest.get(*section)?.as_table());
+        for tool in tables
+            .flat_map(Table::keys)
+            .filter(|name| tools.contains(name))
+        {
+            let reason = format!(
+                "`tuning/` must not depend on `{tool}`; move the code that needs it to `tools/`"
+            );
+            violations.push(Violation::new(
+                &file.path,
+                line_of(&file.text, tool),
+                reason,
+            ));
+        }
+    }
+    violations
+}
+
 /// Returns the name, manifest value and line of each third-party workspace dependency.
 pub(super) fn external_dependencies(files: &[SourceFile]) -> Vec<(String, Value, usize)> {
     manifests(files)
@@ -389,6 +420,22 @@ mod tests {
         };
         assert_eq!(violations("dependencies"), 1);
         assert_eq!(violations("dev-dependencies"), 0);
+    }
+
+    #[test]
+    fn detects_tuning_crate_that_uses_a_tool() {
+        let violations = |user: &str, used: &str| {
+            let files = [
+                SourceFile::new(
+                    user,
+                    "[package]\nname = \"user\"\n[dependencies]\nused = \"1\"\n",
+                ),
+                SourceFile::new(used, "[package]\nname = \"used\"\n"),
+            ];
+            check_tuning_below_tools(&files).len()
+        };
+        assert_eq!(violations("tuning/one/Cargo.toml", "tools/Cargo.toml"), 1);
+        assert_eq!(violations("tools/one/Cargo.toml", "tuning/Cargo.toml"), 0);
     }
 
     #[test]

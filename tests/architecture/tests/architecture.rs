@@ -12,7 +12,8 @@ use corelog_architecture::{
     Violation, check_alerts_documented, check_alerts_tested, check_crate_layering,
     check_dependencies_documented, check_documented_paths, check_fault_coverage,
     check_features_monitored, check_lints_inherited, check_module_cycles, check_module_layers,
-    check_monitored_metrics, check_service_internals, check_versions_pinned, read_repository,
+    check_monitored_metrics, check_service_internals, check_tuning_below_tools,
+    check_versions_pinned, read_repository,
 };
 
 /// A rule's name and the function that finds its violations.
@@ -20,6 +21,7 @@ type Rule = (&'static str, fn(&[SourceFile]) -> Vec<Violation>);
 
 const RULES: &[Rule] = &[
     ("crates depend only on lower layers", check_crate_layering),
+    ("tuning does not depend on tools", check_tuning_below_tools),
     ("modules form no new cycles", check_module_cycles),
     ("the controller is in layers", check_module_layers),
     ("variables are descriptive", check_variable_names),
