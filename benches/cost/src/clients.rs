@@ -10,7 +10,7 @@ use corelog_batch::{
 use corelog_engine::ids::BrokerId;
 use corelog_engine::time::Now;
 use corelog_tuning::Latencies;
-use corelog_tuning::workload::{DeliveryTracker, ReadOutcome, RecordGenerator, RecordPosition};
+use corelog_tuning::workload::RecordGenerator;
 use corelog_wire::frame::{decode_response, encode_request};
 use corelog_wire::{
     DecodeLimits, FetchPartition, FetchRequest, FetchTopic, PartitionProduceData, ProduceRequest,
@@ -48,8 +48,7 @@ pub struct Acknowledged {
 struct SentRequest {
     id: i32,
     sent_at_us: u64,
-    /// The producer's sequences in the record generator.
-    records: Vec<u64>,
+    records: u64,
     batches: u64,
     is_answered: bool,
 }
@@ -59,7 +58,12 @@ pub struct Clients {
     /// By partition.
     leaders: Vec<BrokerId>,
     generator: RecordGenerator,
-    delivery: DeliveryTracker,
+    /// The number of records that each producer has sent.
+    sent: Vec<u64>,
+    /// The generator's sequences that the consumers must receive next, by producer and partition.
+    unread: Vec<Vec<VecDeque<u64>>>,
+    /// The consumers' next offset in each partition.
+    positions: Vec<i64>,
     /// The number of times that each producer has sent.
     flushes: Vec<u64>,
     /// The next Kafka sequence, by producer and partition.
@@ -77,7 +81,9 @@ impl Clients {
             scenario,
             leaders,
             generator: RecordGenerator::new(RECORD_BYTES, KEYS, 0.0),
-            delivery: DeliveryTracker::new(producers, partitions, 1),
+            sent: vec![0; producers],
+            unread: vec![vec![VecDeque::new(); partitions]; producers],
+            positions: vec![0; partitions],
             flushes: vec![0; producers],
             sequences: vec![vec![0; partitions]; producers],
             in_flight: BTreeMap::new(),
@@ -96,12 +102,14 @@ impl Clients {
             / u64::from(scenario.producers);
         let mut by_leader: BTreeMap<BrokerId, BTreeMap<usize, Vec<u64>>> = BTreeMap::new();
         let partitions = NonZeroU32::new(scenario.partitions).unwrap();
-        while self.delivery.sent(index) < due {
-            let record = self.delivery.next_sequence(index);
+        for record in std::mem::replace(&mut self.sent[index], due)..due {
             let key = self.generator.key(producer, record).unwrap();
             let partition = partition_for_key(&key, partitions) as usize;
             let of_leader = by_leader.entry(self.leaders[partition]).or_default();
             of_leader.entry(partition).or_default().push(record);
+            if scenario.consumers > 0 {
+                self.unread[index][partition].push_back(record);
+            }
         }
         let mut frames = Vec::new();
         for (broker, by_partition) in by_leader {
@@ -133,7 +141,7 @@ impl Clients {
                     id: self.last_id,
                     sent_at_us: now.monotonic.0,
                     batches: by_partition.len() as u64,
-                    records: by_partition.into_values().flatten().collect(),
+                    records: by_partition.values().flatten().count() as u64,
                     is_answered: false,
                 });
         }
@@ -188,7 +196,7 @@ impl Clients {
             .filter(|index| self.leaders[*index] == connection.broker);
         let partitions = Vec::from_iter(led.map(|index| FetchPartition {
             partition: index as i32,
-            fetch_offset: self.delivery.position(0, index).unwrap(),
+            fetch_offset: self.positions[index],
             partition_max_bytes: 1 << 20,
             ..FetchPartition::default()
         }));
@@ -253,16 +261,12 @@ impl Clients {
             .is_answered = true;
         // A broker sends the responses of a connection in order.
         while let Some(sent) = in_flight.pop_front_if(|sent| sent.is_answered) {
-            let records = sent.records.len() as u64;
+            let records = sent.records;
             self.acknowledged.records += records;
             self.acknowledged.batches += sent.batches;
             self.acknowledged
                 .latencies
                 .record_n(now.monotonic.0 - sent.sent_at_us, records);
-            for record in sent.records {
-                self.delivery
-                    .acknowledge(connection.client as usize, record);
-            }
         }
     }
 
@@ -277,12 +281,11 @@ impl Clients {
             assert!(data.error_code.is_none(), "{data:?}");
             for (header, batch) in batches(data.records.to_bytes()).map(Result::unwrap) {
                 for record in record_refs(&header, &batch[HEADER_BYTES..]).map(Result::unwrap) {
-                    let position = RecordPosition {
-                        partition: data.partition_index as usize,
-                        offset: record.offset(&header),
-                    };
-                    let id = record.value.and_then(|value| self.generator.read(value));
-                    assert_eq!(self.delivery.record_read(0, position, id), ReadOutcome::New);
+                    let partition = data.partition_index as usize;
+                    let id = self.generator.read(record.value.unwrap()).unwrap();
+                    let expected = self.unread[id.producer as usize][partition].pop_front();
+                    assert_eq!(Some(id.sequence), expected, "partition {partition}");
+                    self.positions[partition] = record.offset(&header) + 1;
                 }
             }
         }
@@ -294,12 +297,9 @@ impl Clients {
             self.in_flight.values().all(VecDeque::is_empty),
             "a produce request has no response"
         );
-        if self.scenario.consumers > 0 {
-            assert_eq!(
-                self.delivery.summarize(0).unread,
-                0,
-                "acknowledged records were not delivered"
-            );
-        }
+        assert!(
+            self.unread.iter().flatten().all(VecDeque::is_empty),
+            "acknowledged records were not delivered"
+        );
     }
 }
